@@ -32,10 +32,10 @@ impl Baseline {
             path: path.to_owned(),
             error,
         })?;
-        let refused = |reason: &str| Error::Invalid(format!("cannot check against {}: {reason}", path.display()));
-        let baseline = Self::parse(&text).ok_or_else(|| refused("the file is malformed; write it with --record"))?;
+        let invalid = |reason: &str| Error::Invalid(format!("cannot check against {}: {reason}", path.display()));
+        let baseline = Self::parse(&text).ok_or_else(|| invalid("the file is malformed; write it with --record"))?;
         if baseline.profile != profile {
-            return Err(refused(&format!(
+            return Err(invalid(&format!(
                 "it was recorded with the profile `{0}`, not `{profile}`; build with `--profile {0}`",
                 baseline.profile
             )));

@@ -12,7 +12,7 @@ use crate::{
     Error, Result,
     etcd::{self, Etcd},
     load::{self, Kind, Sample},
-    mesh::{Mesh, Patches},
+    mesh::{Mesh, MeshTarget},
     table::{Machine, Report, Row, Times},
     usage,
 };
@@ -57,7 +57,7 @@ pub struct Plan {
 
 struct Running {
     mesh: Mesh,
-    patches: Patches,
+    patches: MeshTarget,
     etcd: Option<etcd::Cluster>,
 }
 

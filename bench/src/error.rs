@@ -42,7 +42,7 @@ pub enum Error {
     },
     /// A wait timed out.
     #[error("timed out after {seconds} s waiting for {what}")]
-    Late {
+    Timeout {
         /// The awaited condition.
         what: String,
         /// The timeout.

@@ -21,13 +21,13 @@ pub mod messages;
 use messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
 /// The error if etcd is not installed.
-const INSTALL: &str =
+const INSTALL_HINT: &str =
     "cannot find etcd: run `apt-get install etcd-server` (Debian 12 has 3.4), or set ETCD to its path";
 
 const MEMBERS: usize = 3;
 
 /// Timeout for the members to elect a leader.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The running members. Dropping it kills them.
 pub struct Cluster {
@@ -42,7 +42,7 @@ pub struct Cluster {
 /// The arguments that start a member, kept for restarts.
 struct Launcher {
     program: PathBuf,
-    files: Files,
+    files: DataPaths,
     /// The client port and the peer port of each member.
     ports: Vec<(u16, u16)>,
     initial_cluster: String,
@@ -51,7 +51,7 @@ struct Launcher {
 impl Launcher {
     /// Starts a member. etcd ignores the initial cluster if the member already has data.
     fn start(&self, member: usize) -> Result<Running> {
-        member_process(
+        start_member(
             &self.program,
             &self.files,
             member,
@@ -61,7 +61,7 @@ impl Launcher {
     }
 }
 
-struct Files {
+struct DataPaths {
     directory: PathBuf,
     ca: PathBuf,
 }
@@ -73,8 +73,8 @@ impl Cluster {
     /// # Errors
     /// etcd is not installed, or the members do not elect a leader within 30 s.
     pub async fn start(programs: &Programs, directory: &Path) -> Result<Self> {
-        let program = find()?;
-        let files = certificates(programs, directory)?;
+        let program = find_program()?;
+        let files = create_certificates(programs, directory)?;
         let (client_ports, peer_ports) = (free_ports()?, free_ports()?);
         let initial: Vec<_> = peer_ports
             .iter()
@@ -117,11 +117,11 @@ impl Cluster {
             if let Some(leader) = self.find_leader_once().await {
                 return Ok(leader);
             }
-            if start.elapsed() > READY_WITHIN {
+            if start.elapsed() > ELECTION_TIMEOUT {
                 let logs = self.launcher.files.directory.display();
-                return Err(Error::Late {
+                return Err(Error::Timeout {
                     what: format!("etcd to elect a leader; logs in {logs}"),
-                    seconds: READY_WITHIN.as_secs(),
+                    seconds: ELECTION_TIMEOUT.as_secs(),
                 });
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -180,8 +180,11 @@ impl Cluster {
     /// Returns the endpoint and process id of a follower.
     pub async fn follower(&self) -> Option<(Endpoint, u32)> {
         let (leader, _) = self.find_leader_once().await?;
-        let at = self.endpoints.iter().position(|endpoint| *endpoint != leader)?;
-        Some((self.endpoints.get(at)?.clone(), self.members.get(at)?.as_ref()?.pid()))
+        let index = self.endpoints.iter().position(|endpoint| *endpoint != leader)?;
+        Some((
+            self.endpoints.get(index)?.clone(),
+            self.members.get(index)?.as_ref()?.pid(),
+        ))
     }
 
     /// Returns the leader's endpoint and version, if all members respond and one is the leader.
@@ -208,16 +211,16 @@ pub struct Etcd;
 
 impl Target for Etcd {
     async fn put(&self, link: &Link, key: usize, value: String) -> std::result::Result<(), Status> {
-        put_at(link, name(key), value).await
+        put_at(link, key_name(key), value).await
     }
 
     async fn get(&self, link: &Link, key: usize) -> std::result::Result<(), Status> {
         let request = RangeRequest {
-            key: name(key),
+            key: key_name(key),
             range_end: Bytes::new(),
         };
-        let answer: RangeResponse = link.unary("/etcdserverpb.KV/Range", Request::new(request)).await?;
-        match answer.kvs.first() {
+        let response: RangeResponse = link.unary("/etcdserverpb.KV/Range", Request::new(request)).await?;
+        match response.kvs.first() {
             Some(found) if !found.value.is_empty() => Ok(()),
             Some(_) | None => Err(Status::not_found("no value")),
         }
@@ -231,11 +234,11 @@ pub(crate) async fn put_at(link: &Link, key: Bytes, value: String) -> std::resul
     Ok(())
 }
 
-pub(crate) fn name(key: usize) -> Bytes {
+pub(crate) fn key_name(key: usize) -> Bytes {
     Bytes::from(format!("bench-{key}"))
 }
 
-fn find() -> Result<PathBuf> {
+fn find_program() -> Result<PathBuf> {
     let program = std::env::var_os("ETCD").map_or_else(|| PathBuf::from("etcd"), PathBuf::from);
     let works = Command::new(&program)
         .arg("--version")
@@ -244,11 +247,11 @@ fn find() -> Result<PathBuf> {
         .status();
     match works {
         Ok(status) if status.success() => Ok(program),
-        Ok(_) | Err(_) => Err(Error::Invalid(INSTALL.to_owned())),
+        Ok(_) | Err(_) => Err(Error::Invalid(INSTALL_HINT.to_owned())),
     }
 }
 
-fn certificates(programs: &Programs, directory: &Path) -> Result<Files> {
+fn create_certificates(programs: &Programs, directory: &Path) -> Result<DataPaths> {
     std::fs::create_dir_all(directory).map_err(|error| Error::File {
         path: directory.to_owned(),
         error,
@@ -275,13 +278,13 @@ fn certificates(programs: &Programs, directory: &Path) -> Result<Files> {
         arguments.extend(["--node", &number, "--host", "127.0.0.1", "--out", &out]);
         programs.node(arguments).ok()?;
     }
-    Ok(Files {
+    Ok(DataPaths {
         directory: directory.to_owned(),
         ca: PathBuf::from(ca),
     })
 }
 
-fn member_process(program: &Path, files: &Files, member: usize, ports: (u16, u16), initial: &str) -> Result<Running> {
+fn start_member(program: &Path, files: &DataPaths, member: usize, ports: (u16, u16), initial: &str) -> Result<Running> {
     let file = |name: String| files.directory.join(name);
     let (cert, key) = (file(format!("m{member}.crt")), file(format!("m{member}.key")));
     let (client, peer) = (
@@ -329,7 +332,7 @@ fn member_process(program: &Path, files: &Files, member: usize, ports: (u16, u16
         .stdin(Stdio::null())
         .stdout(stdout)
         .stderr(stderr);
-    // Keep `PATH`, so that the program is found as in `find`.
+    // Keep `PATH`, so that the program is found as in `find_program`.
     if let Some(path) = std::env::var_os("PATH") {
         command.env("PATH", path);
     }
@@ -359,11 +362,12 @@ fn free_ports() -> Result<Vec<u16>> {
         error,
     };
     // Keep all ports bound until the last is chosen, so that they differ.
-    let held = (0..MEMBERS)
+    let listeners = (0..MEMBERS)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
         .collect::<std::io::Result<Vec<_>>>()
         .map_err(failed)?;
-    held.iter()
+    listeners
+        .iter()
         .map(|listener| listener.local_addr().map(|address| address.port()).map_err(failed))
         .collect()
 }

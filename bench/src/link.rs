@@ -18,10 +18,10 @@ use tonic::{Request, Status, body::Body, client::Grpc};
 use crate::{Error, Result};
 
 /// Timeout for opening a connection.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for one call. A timeout counts as an error.
-const CALL_WITHIN: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One HTTP/2 connection; clones share it.
 #[derive(Clone)]
@@ -59,7 +59,7 @@ impl Link {
                 .map_err(|error| failed(error.to_string()))?;
             Ok(Self { send, origin })
         };
-        tokio::time::timeout(OPEN_WITHIN, opening)
+        tokio::time::timeout(CONNECT_TIMEOUT, opening)
             .await
             .unwrap_or_else(|_| Err(failed("timed out".to_owned())))
     }
@@ -81,8 +81,8 @@ impl Link {
             let codec = Codec::<Q, A>::default();
             grpc.unary(request, PathAndQuery::from_static(path), codec).await
         };
-        match tokio::time::timeout(CALL_WITHIN, calling).await {
-            Ok(answer) => answer.map(tonic::Response::into_inner),
+        match tokio::time::timeout(CALL_TIMEOUT, calling).await {
+            Ok(response) => response.map(tonic::Response::into_inner),
             Err(_) => Err(Status::deadline_exceeded("no response within 10 s")),
         }
     }
@@ -108,10 +108,10 @@ impl Link {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let codec = Codec::<Q, A>::default();
-        let answer = grpc
+        let response = grpc
             .server_streaming(request, PathAndQuery::from_static(path), codec)
             .await;
-        answer.map(tonic::Response::into_inner)
+        response.map(tonic::Response::into_inner)
     }
 
     /// Makes a bidirectional streaming call.
@@ -132,8 +132,8 @@ impl Link {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let codec = Codec::<Q, A>::default();
-        let answer = grpc.streaming(requests, PathAndQuery::from_static(path), codec).await;
-        answer.map(tonic::Response::into_inner)
+        let response = grpc.streaming(requests, PathAndQuery::from_static(path), codec).await;
+        response.map(tonic::Response::into_inner)
     }
 
     /// Sends a GET, and returns the response with its body unread.
@@ -150,10 +150,10 @@ impl Link {
             .header("authorization", authorization)
             .body(Body::empty())
             .map_err(|error| Status::internal(error.to_string()))?;
-        let answer = self.send.clone().send_request(request).await;
-        match answer.map_err(|error| Status::unavailable(error.to_string()))? {
-            answer if answer.status() == http::StatusCode::OK => Ok(answer),
-            answer => Err(Status::unavailable(answer.status().to_string())),
+        let response = self.send.clone().send_request(request).await;
+        match response.map_err(|error| Status::unavailable(error.to_string()))? {
+            response if response.status() == http::StatusCode::OK => Ok(response),
+            response => Err(Status::unavailable(response.status().to_string())),
         }
     }
 }

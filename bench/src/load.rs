@@ -109,7 +109,7 @@ pub async fn measure<T: Target>(
     });
     let mut clients = tokio::task::JoinSet::new();
     for (number, link) in (0..plan.clients).zip(links.iter().cycle()) {
-        clients.spawn(client(
+        clients.spawn(run_client(
             target.clone(),
             link.clone(),
             Arc::clone(&shared),
@@ -126,23 +126,26 @@ pub async fn measure<T: Target>(
     latencies_us.sort_unstable();
     let errors = shared.errors.load(Ordering::Relaxed);
     let last_error = shared.last_error.take();
-    let Some(done) = u32::try_from(latencies_us.len()).ok().filter(|done| *done > 0) else {
+    let Some(completed) = u32::try_from(latencies_us.len())
+        .ok()
+        .filter(|completed| *completed > 0)
+    else {
         let last_error = last_error.unwrap_or_else(|| "none".to_owned());
         return Err(Error::Invalid(format!(
             "no call completed in the window; {errors} errors, last: {last_error}"
         )));
     };
-    let at = |permille: usize| {
+    let percentile = |permille: usize| {
         latencies_us
             .get(latencies_us.len() * permille / 1_000)
             .copied()
             .map_or(0, u64::from)
     };
     Ok(Sample {
-        per_second: f64::from(done) / plan.window.as_secs_f64(),
-        p50_us: at(500),
-        p99_us: at(990),
-        cpu_us: after.cpu.saturating_sub(before.cpu).as_secs_f64() * 1e6 / f64::from(done),
+        per_second: f64::from(completed) / plan.window.as_secs_f64(),
+        p50_us: percentile(500),
+        p99_us: percentile(990),
+        cpu_us: after.cpu.saturating_sub(before.cpu).as_secs_f64() * 1e6 / f64::from(completed),
         rss_bytes: after.rss_bytes,
         errors,
         last_error,
@@ -150,14 +153,14 @@ pub async fn measure<T: Target>(
 }
 
 /// Runs one client. Returns the latencies of the calls that completed within the window.
-async fn client<T: Target>(target: T, link: Link, shared: Arc<Shared>, plan: Plan, number: u64) -> Vec<u32> {
+async fn run_client<T: Target>(target: T, link: Link, shared: Arc<Shared>, plan: Plan, number: u64) -> Vec<u32> {
     let mut rng = StdRng::seed_from_u64(number);
     let mut latencies_us = Vec::new();
     let filler = "x".repeat(VALUE_BYTES - 16);
     while !shared.stop.load(Ordering::Relaxed) {
         let key = rng.random_range(0..plan.keys);
-        let began = Instant::now();
-        let answered = match plan.kind {
+        let started = Instant::now();
+        let result = match plan.kind {
             // Use a new value each time, because a write that changes nothing would be cheaper.
             Kind::Put => {
                 target
@@ -167,10 +170,10 @@ async fn client<T: Target>(target: T, link: Link, shared: Arc<Shared>, plan: Pla
             Kind::Get => target.get(&link, key).await,
         };
         let ended = Instant::now();
-        match answered {
+        match result {
             Ok(()) if ended >= shared.from && ended < shared.until => {
-                let took = ended.saturating_duration_since(began).as_micros();
-                latencies_us.push(u32::try_from(took).unwrap_or(u32::MAX));
+                let latency_us = ended.saturating_duration_since(started).as_micros();
+                latencies_us.push(u32::try_from(latency_us).unwrap_or(u32::MAX));
             }
             Ok(()) => {}
             Err(status) => {
@@ -186,14 +189,14 @@ async fn client<T: Target>(target: T, link: Link, shared: Arc<Shared>, plan: Pla
 }
 
 /// Clients that write until they are stopped.
-pub struct Background {
-    answered: Arc<AtomicU64>,
+pub struct BackgroundWriters {
+    acknowledged: Arc<AtomicU64>,
     errors: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     clients: tokio::task::JoinSet<()>,
 }
 
-impl Background {
+impl BackgroundWriters {
     /// Starts `clients` writers against the server `leader`, on random keys.
     ///
     /// # Errors
@@ -209,14 +212,14 @@ impl Background {
             links.push(Link::open(&leader.0, &leader.1).await?);
         }
         let mut background = Self {
-            answered: Arc::default(),
+            acknowledged: Arc::default(),
             errors: Arc::default(),
             stop: Arc::default(),
             clients: tokio::task::JoinSet::new(),
         };
         for (number, link) in (0..clients).zip(links.iter().cycle()) {
             let (target, link) = (target.clone(), link.clone());
-            let (answered, errors) = (Arc::clone(&background.answered), Arc::clone(&background.errors));
+            let (acknowledged, errors) = (Arc::clone(&background.acknowledged), Arc::clone(&background.errors));
             let stop = Arc::clone(&background.stop);
             background.clients.spawn(async move {
                 let mut rng = StdRng::seed_from_u64(number as u64);
@@ -224,7 +227,7 @@ impl Background {
                 while !stop.load(Ordering::Relaxed) {
                     let value = format!("{:016x}{filler}", rng.random::<u64>());
                     if target.put(&link, rng.random_range(0..keys), value).await.is_ok() {
-                        answered.fetch_add(1, Ordering::Relaxed);
+                        acknowledged.fetch_add(1, Ordering::Relaxed);
                     } else {
                         errors.fetch_add(1, Ordering::Relaxed);
                         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -236,8 +239,8 @@ impl Background {
     }
 
     /// Returns the number of acknowledged writes so far.
-    pub fn answered(&self) -> u64 {
-        self.answered.load(Ordering::Relaxed)
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged.load(Ordering::Relaxed)
     }
 
     /// Stops the writers. Returns the number of failed writes.

@@ -97,7 +97,7 @@ enum Command {
         #[arg(long)]
         no_etcd: bool,
         /// A variable for the nodes' environment, such as MESHKIT_STORAGE__CACHE_BYTES=1048576. May be repeated.
-        #[arg(long = "set", value_name = "NAME=VALUE", value_parser = variable)]
+        #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_variable)]
         environment: Vec<(String, String)>,
     },
 }
@@ -255,9 +255,9 @@ fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Compare(options) => match options.run() {
             Ok(passed) => ExitCode::from(u8::from(!passed)),
-            Err(error) => printed(Err(error)),
+            Err(error) => print_table(Err(error)),
         },
-        Command::Scale(options) => judged(scale::run(options, |line| eprintln!("{line}"))),
+        Command::Scale(options) => print_verdict(scale::run(options, |line| eprintln!("{line}"))),
         Command::Transports {
             clients,
             rounds,
@@ -267,7 +267,7 @@ fn main() -> ExitCode {
             rounds,
             window: Duration::from_secs(seconds),
         }),
-        Command::Watchers(shape) => printed(watchers::run(shape.plan(), |line| eprintln!("{line}"))),
+        Command::Watchers(options) => print_table(watchers::run(options.plan(), |line| eprintln!("{line}"))),
         Command::Shards {
             peers,
             namespaces,
@@ -280,11 +280,11 @@ fn main() -> ExitCode {
                 namespaces: namespaces.into(),
                 shards: 1_000,
                 clients: clients.into(),
-                rest: Duration::ZERO,
+                pause: Duration::ZERO,
                 window: Duration::from_secs(seconds),
                 etcd: !no_etcd,
             };
-            printed(shards::run(plan, |line| eprintln!("{line}")))
+            print_table(shards::run(plan, |line| eprintln!("{line}")))
         }
         Command::Plan {
             peers,
@@ -296,11 +296,11 @@ fn main() -> ExitCode {
                 namespaces: namespaces.into(),
                 shards,
             };
-            printed(plan::run(plan, |line| eprintln!("{line}")))
+            print_table(plan::run(plan, |line| eprintln!("{line}")))
         }
-        Command::Rebalance(options) => printed(rebalance::run(options, |line| eprintln!("{line}"))),
-        Command::Regions(options) => judged(regions::run(&options, |line| eprintln!("{line}"))),
-        Command::Service(options) => judged(service::run(options, |line| eprintln!("{line}"))),
+        Command::Rebalance(options) => print_table(rebalance::run(options, |line| eprintln!("{line}"))),
+        Command::Regions(options) => print_verdict(regions::run(&options, |line| eprintln!("{line}"))),
+        Command::Service(options) => print_verdict(service::run(options, |line| eprintln!("{line}"))),
         Command::Recover {
             peers,
             entries,
@@ -319,20 +319,20 @@ fn main() -> ExitCode {
 }
 
 fn transports(plan: transports::Plan) -> ExitCode {
-    printed(transports::run(plan, |line| eprintln!("{line}")))
+    print_table(transports::run(plan, |line| eprintln!("{line}")))
 }
 
-fn judged(measured: meshkit_bench::Result<Report>) -> ExitCode {
+fn print_verdict(measured: meshkit_bench::Result<Report>) -> ExitCode {
     match measured {
         Ok(report) => {
             println!("{}", report.markdown());
             ExitCode::from(u8::from(!report.passed()))
         }
-        Err(error) => printed(Err(error)),
+        Err(error) => print_table(Err(error)),
     }
 }
 
-fn printed(measured: meshkit_bench::Result<String>) -> ExitCode {
+fn print_table(measured: meshkit_bench::Result<String>) -> ExitCode {
     match measured {
         Ok(table) => {
             println!("{table}");
@@ -358,7 +358,7 @@ fn recover(plan: recover::Plan, parts: &[Part], environment: &[(String, String)]
     }
 }
 
-fn variable(text: &str) -> Result<(String, String), String> {
+fn parse_variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }

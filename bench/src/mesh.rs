@@ -25,9 +25,9 @@ use crate::{Error, Result, link::Link, load::Target};
 const LABEL: &str = "payload";
 
 /// Number of concurrent registrations.
-const REGISTER_WIDTH: usize = 128;
+const REGISTER_CONCURRENCY: usize = 128;
 
-const LEADER_WITHIN: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The running nodes. Dropping it kills them.
 pub struct Mesh {
@@ -63,7 +63,7 @@ impl Mesh {
         let context = Context::load(&flags, &environment).map_err(call("reading the context"))?;
         let ca = context.read_ca().map_err(call("reading the CA"))?;
         let tls = TlsConnect::new(ca.as_deref(), None).map_err(call("TLS"))?;
-        let client = Client::new(&context).map_err(call("making a client"))?;
+        let client = Client::new(&context).map_err(call("creating a client"))?;
         Ok(Self {
             processes,
             client,
@@ -123,18 +123,18 @@ impl Mesh {
     pub(crate) async fn register_range(&self, peers: Range<usize>) -> Result<()> {
         let register = |key: usize| async move {
             let request = RegisterPeerRequest {
-                id: id(key),
+                id: peer_id(key),
                 endpoints: vec!["127.0.0.1:1".into()],
                 ..Default::default()
             };
             let registered = self.client.register_peer(request).await;
             registered.map_err(|error| Error::Call {
-                doing: format!("registering {}", id(key)),
+                doing: format!("registering {}", peer_id(key)),
                 error,
             })
         };
         futures::stream::iter(peers.map(register))
-            .buffer_unordered(REGISTER_WIDTH)
+            .buffer_unordered(REGISTER_CONCURRENCY)
             .try_for_each(|_| async { Ok(()) })
             .await
     }
@@ -145,7 +145,7 @@ impl Mesh {
     /// There is no leader within 30 s.
     pub async fn leader(&self) -> Result<(Arc<TlsConnect>, Endpoint)> {
         let start = Instant::now();
-        while start.elapsed() < LEADER_WITHIN {
+        while start.elapsed() < LEADER_TIMEOUT {
             for node in self.client.endpoints() {
                 let options = CallOptions {
                     only: Some(node.clone()),
@@ -153,8 +153,8 @@ impl Mesh {
                     consistency: Some(Consistency::Local),
                     ..Default::default()
                 };
-                let answer = self.client.call::<GetStatus>(GetStatusRequest {}, options).await;
-                let Some(status) = answer.ok().map(|answer| answer.message) else {
+                let response = self.client.call::<GetStatus>(GetStatusRequest {}, options).await;
+                let Some(status) = response.ok().map(|response| response.message) else {
                     continue;
                 };
                 if status.quorum && status.leader.is_some_and(|leader| leader.id == status.answered_by) {
@@ -163,9 +163,9 @@ impl Mesh {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        Err(Error::Late {
+        Err(Error::Timeout {
             what: "a node to lead".into(),
-            seconds: LEADER_WITHIN.as_secs(),
+            seconds: LEADER_TIMEOUT.as_secs(),
         })
     }
 
@@ -198,19 +198,19 @@ impl Mesh {
     ///
     /// # Errors
     /// The node does not respond in time.
-    pub async fn revision(&self, node: &Endpoint, within: Duration) -> Result<Option<u64>> {
+    pub async fn revision(&self, node: &Endpoint, timeout: Duration) -> Result<Option<u64>> {
         let options = CallOptions {
             only: Some(node.clone()),
-            timeout: Some(within),
+            timeout: Some(timeout),
             consistency: Some(Consistency::Local),
             ..Default::default()
         };
-        let answer = self.client.call::<GetStatus>(GetStatusRequest {}, options).await;
-        let answer = answer.map_err(|error| Error::Call {
-            doing: "asking for the newest revision".to_owned(),
+        let response = self.client.call::<GetStatus>(GetStatusRequest {}, options).await;
+        let response = response.map_err(|error| Error::Call {
+            doing: "reading the latest revision".to_owned(),
             error,
         })?;
-        let status = answer.message;
+        let status = response.message;
         let voteless = status
             .warnings
             .iter()
@@ -222,44 +222,44 @@ impl Mesh {
     ///
     /// # Errors
     /// The token is not a valid header value.
-    pub fn target(&self) -> Result<Patches> {
-        self.with(&self.processes.info().tokens.operate)
+    pub fn target(&self) -> Result<MeshTarget> {
+        self.target_with_token(&self.processes.info().tokens.operate)
     }
 
     /// Returns the load's operations with an admin's token.
     ///
     /// # Errors
     /// The token is not a valid header value.
-    pub fn admin(&self) -> Result<Patches> {
-        self.with(&self.processes.info().tokens.admin)
+    pub fn admin_target(&self) -> Result<MeshTarget> {
+        self.target_with_token(&self.processes.info().tokens.admin)
     }
 
-    fn with(&self, token: &str) -> Result<Patches> {
+    fn target_with_token(&self, token: &str) -> Result<MeshTarget> {
         let authorization = format!("Bearer {token}")
             .parse()
             .map_err(|_| Error::Invalid("the token is not a valid header value".to_owned()))?;
-        Ok(Patches { authorization })
+        Ok(MeshTarget { authorization })
     }
 
     /// Returns the endpoint of a node other than this one.
     ///
     /// # Errors
     /// There is no other node.
-    pub fn other_than(&self, endpoint: &Endpoint) -> Result<Endpoint> {
+    pub fn other_endpoint(&self, endpoint: &Endpoint) -> Result<Endpoint> {
         let other = self.client.endpoints().iter().find(|other| *other != endpoint);
         other
             .cloned()
-            .ok_or_else(|| Error::Invalid("there is one node only".to_owned()))
+            .ok_or_else(|| Error::Invalid("cannot pick another node: the mesh has only one".to_owned()))
     }
 }
 
 /// The load's operations on the mesh. Every call carries a token, and every write its own idempotency key.
 #[derive(Debug, Clone)]
-pub struct Patches {
+pub struct MeshTarget {
     authorization: MetadataValue<Ascii>,
 }
 
-impl Patches {
+impl MeshTarget {
     /// Wraps a message in a request with the token.
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
@@ -270,10 +270,10 @@ impl Patches {
     }
 }
 
-impl Target for Patches {
+impl Target for MeshTarget {
     async fn put(&self, link: &Link, key: usize, value: String) -> std::result::Result<(), Status> {
         let request = PatchPeerRequest {
-            id: id(key),
+            id: peer_id(key),
             labels: BTreeMap::from([(LABEL.to_owned(), value)]).into_iter().collect(),
             idempotency_key: ulid(),
             ..Default::default()
@@ -288,7 +288,7 @@ impl Target for Patches {
         let peer: Peer = link
             .unary(
                 "/meshkit.v1.PeerService/GetPeer",
-                self.request(GetPeerRequest { id: id(key) }),
+                self.request(GetPeerRequest { id: peer_id(key) }),
             )
             .await?;
         if peer.labels.contains_key(LABEL) {
@@ -299,7 +299,7 @@ impl Target for Patches {
     }
 }
 
-pub(crate) fn id(key: usize) -> String {
+pub(crate) fn peer_id(key: usize) -> String {
     format!("bench-{key}")
 }
 

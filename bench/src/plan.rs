@@ -44,53 +44,53 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
     progress(&format!("{} peers", plan.peers));
     let mut world = World::with_peers(plan.peers)?;
     progress(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
-    let (mut laid, mut shaped) = (Vec::new(), Vec::new());
+    let (mut layout_times, mut shape_times) = (Vec::new(), Vec::new());
     for number in 0..plan.namespaces {
-        make(&mut world, plan, number, &mut laid, &mut shaped)?;
+        create_namespace(&mut world, plan, number, &mut layout_times, &mut shape_times)?;
     }
-    progress("one peer is drained");
-    world.run(DrainPeer { id: peer(0)? }.into())?;
-    let (mut rounds, mut begun) = (Vec::new(), Vec::new());
+    progress("draining one peer");
+    world.apply(DrainPeer { id: peer(0)? }.into())?;
+    let (mut rounds, mut begin_times) = (Vec::new(), Vec::new());
     let mut moves = 0;
     for _ in 0..ROUNDS {
         let round = timed(&mut rounds, || {
             reconcile::round(&world.state.mesh, START_MS, &MoveBackoff::default(), &Loads::default())
         });
-        let begin = round.moves(&world.state.mesh, BATCH);
+        let begin = round.move_commands(&world.state.mesh, BATCH);
         if begin.is_empty() {
             continue;
         }
         moves = begin.iter().map(|begin| begin.moves.len()).sum::<usize>();
-        let mut took = Duration::ZERO;
+        let mut elapsed = Duration::ZERO;
         for begin in begin {
-            took += world.run(begin.into())?;
+            elapsed += world.apply(begin.into())?;
         }
-        begun.push(took);
+        begin_times.push(elapsed);
     }
     Ok(table(
         plan,
         &[
-            ("laying out a namespace".to_owned(), laid),
-            (format!("applying {BATCH} shards of a new namespace"), shaped),
-            ("a round, one peer drained".to_owned(), rounds),
-            (format!("applying the {moves} moves that it begins"), begun),
+            ("laying out a namespace".to_owned(), layout_times),
+            (format!("applying {BATCH} shards of a new namespace"), shape_times),
+            ("a controller round, one peer drained".to_owned(), rounds),
+            (format!("applying the {moves} moves that it begins"), begin_times),
         ],
     ))
 }
 
 /// Creates a namespace as the controllers do.
-fn make(
+fn create_namespace(
     world: &mut World,
     plan: Plan,
     number: usize,
-    laid: &mut Vec<Duration>,
-    shaped: &mut Vec<Duration>,
+    layout_times: &mut Vec<Duration>,
+    shape_times: &mut Vec<Duration>,
 ) -> Result<()> {
-    let (made, operation) = world.create_namespace(number, plan.shards, 0)?;
+    let (namespace, operation) = world.create_namespace(number, plan.shards, 0)?;
     let mesh = &world.state.mesh;
-    let layout = timed(laid, || {
-        let members = Members::of(mesh, &made);
-        layout(mesh, &made.id, &made.spec, members, Purpose::Balance)
+    let layout = timed(layout_times, || {
+        let members = Members::of(mesh, &namespace);
+        layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Balance)
     });
     let shards: Vec<usize> = (0..plan.shards as usize).collect();
     for batch in shards.chunks(BATCH) {
@@ -103,9 +103,9 @@ fn make(
             done: batch.first().map_or(0, |first| *first as u32),
             placements: batch.iter().map(place).collect(),
         };
-        let took = world.run(shape.into())?;
+        let elapsed = world.apply(shape.into())?;
         if batch.len() == BATCH {
-            shaped.push(took);
+            shape_times.push(elapsed);
         }
     }
     Ok(())
@@ -113,26 +113,26 @@ fn make(
 
 fn timed<T>(times: &mut Vec<Duration>, work: impl FnOnce() -> T) -> T {
     let start = Instant::now();
-    let done = work();
+    let result = work();
     times.push(start.elapsed());
-    done
+    result
 }
 
 fn table(plan: Plan, rows: &[(String, Vec<Duration>)]) -> String {
     let mut text = format!(
-        "{} shards in {} namespaces on {} peers; the pure parts alone.\n\n| | times | median ms | longest ms |\n|---|---|---|---|\n",
+        "{} shards in {} namespaces on {} peers; I/O-free code only.\n\n| | times | median ms | longest ms |\n|---|---|---|---|\n",
         plan.namespaces * plan.shards as usize,
         plan.namespaces,
         plan.peers
     );
-    for (what, times) in rows {
+    for (label, times) in rows {
         let mut sorted = times.clone();
         sorted.sort_unstable();
         let ms = |time: Option<&Duration>| time.copied().unwrap_or_default().as_secs_f64() * 1e3;
         // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
-            "| {what} | {} | {:.2} | {:.2} |",
+            "| {label} | {} | {:.2} | {:.2} |",
             sorted.len(),
             ms(sorted.get(sorted.len() / 2)),
             ms(sorted.last())

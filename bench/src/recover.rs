@@ -16,22 +16,22 @@ use std::{
 use node_harness::Options;
 use tokio::runtime::Runtime;
 
-pub use self::report::{Memory, Rebuilt, Report};
-use crate::{Error, Result, load::Background, mesh::Mesh, usage::Usage};
+pub use self::report::{Memory, RebuildResult, Report};
+use crate::{Error, Result, load::BackgroundWriters, mesh::Mesh, usage::Usage};
 
 /// Timeout for a node's recovery.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval at which a recovering node is polled.
-const POLL_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for one poll. With a longer one, the client would enter a long backoff.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 /// Idle time before memory is measured at rest.
-const REST: Duration = Duration::from_secs(30);
+const IDLE_TIME: Duration = Duration::from_secs(30);
 /// Number of writers during a rebuild, and the duration of their baseline measurement.
 const WRITERS: usize = 64;
-const BEFORE: Duration = Duration::from_secs(5);
+const BASELINE_WINDOW: Duration = Duration::from_secs(5);
 /// Minimum duration of the rate measurement during the rebuild.
-const MEANWHILE_MIN: Duration = Duration::from_secs(2);
+const REBUILD_WINDOW_MIN: Duration = Duration::from_secs(2);
 
 /// A part of the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -87,10 +87,10 @@ pub fn run(
         .enable_all()
         .build()
         .map_err(Error::Runtime)?;
-    let mut report = Report::of(plan);
+    let mut report = Report::new(plan);
     if parts.contains(&Part::Replay) {
         progress("filling a mesh that flushes nothing".to_owned());
-        report.replay = Some(replay(&runtime, plan, environment)?);
+        report.replay = Some(measure_replay(&runtime, plan, environment)?);
     }
     if parts.iter().all(|part| *part == Part::Replay) {
         return Ok(report);
@@ -100,15 +100,15 @@ pub fn run(
         environment: environment.to_vec(),
         ..Options::default()
     })?;
-    let began = Instant::now();
+    let started = Instant::now();
     runtime.block_on(fill::mesh(&mesh, plan))?;
-    report.filled = Some(began.elapsed());
+    report.fill_time = Some(started.elapsed());
     if parts.contains(&Part::Memory) {
-        report.mesh = Some(memory(&mesh.pids(), &mut progress)?);
+        report.mesh = Some(measure_memory(&mesh.pids(), &mut progress)?);
         if plan.etcd {
             progress("filling etcd".to_owned());
             let etcd = runtime.block_on(fill::etcd(&mesh, plan))?;
-            report.etcd = Some(memory(&etcd.pids(), &mut progress)?);
+            report.etcd = Some(measure_memory(&etcd.pids(), &mut progress)?);
         }
     }
     let follower = runtime.block_on(follower(&mesh))?;
@@ -118,31 +118,35 @@ pub fn run(
     }
     if parts.contains(&Part::Rebuild) {
         progress(format!("rebuilding node {follower} under load"));
-        report.rebuilt = Some(rebuild(&runtime, &mut mesh, follower, plan)?);
+        report.rebuilt = Some(measure_rebuild(&runtime, &mut mesh, follower, plan)?);
     }
     Ok(report)
 }
 
-fn memory(pids: &[u32], progress: &mut impl FnMut(String)) -> Result<Memory> {
+fn measure_memory(pids: &[u32], progress: &mut impl FnMut(String)) -> Result<Memory> {
     let loaded = Usage::of(pids)?.rss_bytes;
-    progress(format!("{} MiB now; resting for {} s", loaded >> 20, REST.as_secs()));
-    std::thread::sleep(REST);
+    progress(format!(
+        "{} MiB now; idling for {} s",
+        loaded >> 20,
+        IDLE_TIME.as_secs()
+    ));
+    std::thread::sleep(IDLE_TIME);
     let rested = Usage::of(pids)?.rss_bytes;
-    Ok(Memory { loaded, rested })
+    Ok(Memory { loaded, idle: rested })
 }
 
 /// Measures the restart of a node that never flushed its state store, and so must replay its whole log.
-fn replay(runtime: &Runtime, plan: Plan, environment: &[(String, String)]) -> Result<Duration> {
-    let never = [
+fn measure_replay(runtime: &Runtime, plan: Plan, environment: &[(String, String)]) -> Result<Duration> {
+    let no_flush = [
         ("MESHKIT_STORAGE__STATE_FLUSH_BYTES", "4294967296"),
         ("MESHKIT_STORAGE__STATE_FLUSH_INTERVAL_MS", "3600000"),
         // RocksDB would flush a full memtable by itself.
         ("MESHKIT_STORAGE__MEMTABLE_BYTES", "4294967296"),
         ("MESHKIT_RAFT__SNAPSHOT_ENTRIES", "100000000"),
     ];
-    let never = never.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let no_flush = no_flush.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut mesh = Mesh::start_with(Options {
-        environment: environment.iter().cloned().chain(never).collect(),
+        environment: environment.iter().cloned().chain(no_flush).collect(),
         ..Options::default()
     })?;
     runtime.block_on(fill::mesh(&mesh, plan))?;
@@ -154,50 +158,50 @@ fn replay(runtime: &Runtime, plan: Plan, environment: &[(String, String)]) -> Re
 pub(crate) fn restart_and_catch_up(runtime: &Runtime, mesh: &mut Mesh, node: u64, wipe: bool) -> Result<Duration> {
     let data = PathBuf::from(&mesh.processes().node(node)?.data);
     let leader = runtime.block_on(mesh.leader())?.1;
-    let there = runtime.block_on(mesh.revision(&leader, Duration::from_secs(5)))?;
+    let target = runtime.block_on(mesh.revision(&leader, Duration::from_secs(5)))?;
     mesh.processes_mut().kill(node)?;
     if wipe {
         fs::remove_dir_all(&data).map_err(|error| Error::File { path: data, error })?;
     }
-    let began = Instant::now();
+    let started = Instant::now();
     mesh.processes_mut().restart(node)?;
-    let own = mesh.endpoint(node)?;
+    let endpoint = mesh.endpoint(node)?;
     // The node does not respond at first, which is not an error. Polling must be cheap, because writes are being
     // measured.
-    while runtime.block_on(mesh.revision(&own, POLL_TIMEOUT)).ok().flatten() < there {
-        if began.elapsed() > RECOVERY_TIMEOUT {
-            return Err(Error::Late {
+    while runtime.block_on(mesh.revision(&endpoint, POLL_TIMEOUT)).ok().flatten() < target {
+        if started.elapsed() > RECOVERY_TIMEOUT {
+            return Err(Error::Timeout {
                 what: format!("node {node} to catch up"),
                 seconds: RECOVERY_TIMEOUT.as_secs(),
             });
         }
-        std::thread::sleep(POLL_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    Ok(began.elapsed())
+    Ok(started.elapsed())
 }
 
 /// Measures the rebuild of a wiped node, and the write rate before and during it.
-fn rebuild(runtime: &Runtime, mesh: &mut Mesh, node: u64, plan: Plan) -> Result<Rebuilt> {
+fn measure_rebuild(runtime: &Runtime, mesh: &mut Mesh, node: u64, plan: Plan) -> Result<RebuildResult> {
     let target = mesh.target()?;
     let leader = runtime.block_on(mesh.leader())?;
-    let writers = runtime.block_on(Background::start(&target, &leader, WRITERS, plan.peers))?;
+    let writers = runtime.block_on(BackgroundWriters::start(&target, &leader, WRITERS, plan.peers))?;
     std::thread::sleep(Duration::from_secs(1));
     let rate = |from: (u64, Instant), to: (u64, Instant)| {
-        let answered = u32::try_from(to.0 - from.0).unwrap_or(u32::MAX);
-        f64::from(answered) / to.1.duration_since(from.1).as_secs_f64().max(1e-3)
+        let writes = u32::try_from(to.0 - from.0).unwrap_or(u32::MAX);
+        f64::from(writes) / to.1.duration_since(from.1).as_secs_f64().max(1e-3)
     };
-    let now = || (writers.answered(), Instant::now());
+    let now = || (writers.acknowledged(), Instant::now());
     let first = now();
-    std::thread::sleep(BEFORE);
+    std::thread::sleep(BASELINE_WINDOW);
     let second = now();
     let took = restart_and_catch_up(runtime, mesh, node, true)?;
-    std::thread::sleep(MEANWHILE_MIN.saturating_sub(second.1.elapsed()));
+    std::thread::sleep(REBUILD_WINDOW_MIN.saturating_sub(second.1.elapsed()));
     let third = now();
     let errors = runtime.block_on(writers.stop());
-    Ok(Rebuilt {
-        took,
-        before: rate(first, second),
-        meanwhile: rate(second, third),
+    Ok(RebuildResult {
+        duration: took,
+        rate_before: rate(first, second),
+        rate_during: rate(second, third),
         errors,
     })
 }
@@ -214,5 +218,5 @@ pub(crate) async fn follower(mesh: &Mesh) -> Result<u64> {
     let found = nodes.find(|node| node.api.trim_end_matches('/') != leader.trim_end_matches('/'));
     found
         .map(|node| node.id)
-        .ok_or_else(|| Error::Invalid("there is no follower".to_owned()))
+        .ok_or_else(|| Error::Invalid("cannot pick a follower: the mesh has none".to_owned()))
 }

@@ -30,14 +30,14 @@ impl Report {
         self.missed += usize::from(!holds);
     }
 
-    /// Adds a time. `None` stands for an event that never happened.
-    pub(super) fn within(&mut self, figure: &str, time: Option<Duration>, limit_s: u64) {
+    /// Adds a duration and checks it against its limit. `None` means that the event never happened.
+    pub(super) fn check_duration(&mut self, figure: &str, time: Option<Duration>, limit_s: u64) {
         let measured = time.map_or("never".to_owned(), |time| format!("{:.2} s", time.as_secs_f64()));
         let holds = time.is_some_and(|time| time <= Duration::from_secs(limit_s));
         self.check(figure, measured, &format!("≤ {limit_s} s"), holds);
     }
 
-    pub(super) fn none(&mut self, figure: &str, count: usize) {
+    pub(super) fn check_zero(&mut self, figure: &str, count: usize) {
         self.check(figure, count, "0", count == 0);
     }
 }

@@ -29,7 +29,7 @@ use crate::{
     etcd::{self, messages::RangeRequest, messages::RangeResponse},
     link::Link,
     load::Target as _,
-    mesh::{self, Mesh, Patches},
+    mesh::{self, Mesh, MeshTarget},
 };
 
 /// The parameters of the measurement.
@@ -44,7 +44,7 @@ pub struct Plan {
     /// Number of concurrent clients.
     pub clients: usize,
     /// A client's pause between requests.
-    pub rest: Duration,
+    pub pause: Duration,
     /// Duration of each measurement.
     pub window: Duration,
     /// If true, etcd is measured too.
@@ -52,24 +52,24 @@ pub struct Plan {
 }
 
 /// The pause between requests in the measurements with paced clients.
-const REST: Duration = Duration::from_millis(100);
+const REQUEST_PAUSE: Duration = Duration::from_millis(100);
 /// Number of namespaces created concurrently.
-const MAKING: usize = 4;
+const CREATE_CONCURRENCY: usize = 4;
 /// Connections that the clients share.
 const LINKS: usize = 4;
 /// Size of one shard in JSON, and of an etcd value.
 const RECORD_BYTES: usize = 420;
 /// Timeout for creating one namespace.
-const MADE_WITHIN: Duration = Duration::from_secs(60);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shards of the map in which keys are looked up.
-const LOOKED_UP_IN: u32 = 65_536;
+const LOOKUP_SHARDS: u32 = 65_536;
 /// Number of timed rounds of lookups.
 const LOOKUP_ROUNDS: usize = 2_000;
 /// Lookups per round. Reading the clock for each lookup would cost too much.
 const LOOKUPS_IN_ROUND: u32 = 1_000;
 
 struct Row {
-    what: String,
+    label: String,
     /// Sorted.
     times: Vec<Duration>,
     window: Duration,
@@ -82,22 +82,28 @@ struct Row {
 pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
     let runtime = tokio::runtime::Runtime::new().map_err(Error::Runtime)?;
     progress("lookups in the SDK's map");
-    let lookups = lookups(plan.peers)?;
+    let lookups = measure_lookups(plan.peers)?;
     runtime.block_on(async {
         let mesh = Mesh::start_with(Options::default())?;
         let (tls, leader) = mesh.leader().await?;
         progress(&format!("{} peers", plan.peers));
         mesh.register(plan.peers).await?;
         let calls = AdminCalls {
-            target: mesh.admin()?,
+            target: mesh.admin_target()?,
             bearer: format!("Bearer {}", mesh.processes().info().tokens.admin),
         };
         progress(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
         create_namespaces(&mesh, plan.namespaces, plan.shards).await?;
         // Connect only now, because a node closes idle connections.
-        let links = open(&tls, &leader).await?;
+        let links = open_links(&tls, &leader).await?;
         let mut rows = Vec::new();
-        for plan in [plan, Plan { rest: REST, ..plan }] {
+        for plan in [
+            plan,
+            Plan {
+                pause: REQUEST_PAUSE,
+                ..plan
+            },
+        ] {
             progress("lists of one namespace, gRPC");
             let page = |link, number: usize| {
                 let request = ListShardsRequest {
@@ -105,9 +111,9 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
                     limit: plan.shards,
                     ..Default::default()
                 };
-                calls.clone().lists(link, request, Some(plan.shards as usize))
+                calls.clone().list_grpc(link, request, Some(plan.shards as usize))
             };
-            rows.push(timed(plan, &links, "mesh, a namespace's shards, gRPC", page).await?);
+            rows.push(run_clients(plan, &links, "mesh, a namespace's shards, gRPC", page).await?);
             progress("lists of one namespace, JSON");
             let page = |link, number: usize| {
                 let limit = plan.shards;
@@ -115,23 +121,23 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
                     "/meshkit/shards?namespace={}&limit={limit}",
                     namespace(number % plan.namespaces)
                 );
-                calls.clone().reads(link, path)
+                calls.clone().list_json(link, path)
             };
-            rows.push(timed(plan, &links, "mesh, the same, JSON", page).await?);
+            rows.push(run_clients(plan, &links, "mesh, a namespace's shards, JSON", page).await?);
         }
         progress("lists of one owner");
         rows.push(
-            timed(
+            run_clients(
                 plan,
                 &links,
                 "mesh, one owner's shards of all namespaces, gRPC",
                 |link, number| {
                     let request = ListShardsRequest {
-                        owner: mesh::id(number % plan.peers),
+                        owner: mesh::peer_id(number % plan.peers),
                         limit: 1_000,
                         ..Default::default()
                     };
-                    calls.clone().lists(link, request, None)
+                    calls.clone().list_grpc(link, request, None)
                 },
             )
             .await?,
@@ -141,18 +147,18 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
             rows.extend(measure_etcd(plan, &mesh).await?);
         }
         progress("simulations");
-        let (simulated, writes) = simulations(plan, &mesh, &calls).await?;
+        let (simulated, writes) = measure_simulations(plan, &mesh, &calls).await?;
         rows.push(simulated);
         Ok(table(plan, &rows, writes) + &lookups)
     })
 }
 
 /// Times key lookups in the SDK's map of one large namespace. Returns a table.
-fn lookups(peers: usize) -> Result<String> {
-    let shards = (0..LOOKED_UP_IN).map(|shard| Shard {
+fn measure_lookups(peers: usize) -> Result<String> {
+    let shards = (0..LOOKUP_SHARDS).map(|shard| Shard {
         namespace: namespace(0),
         shard,
-        owner: mesh::id(shard as usize % peers.max(1)),
+        owner: mesh::peer_id(shard as usize % peers.max(1)),
         token: Some(FencingToken {
             mesh_epoch: 1,
             shard_epoch: 1,
@@ -191,22 +197,25 @@ fn lookups(peers: usize) -> Result<String> {
 /// Calls with an admin's token.
 #[derive(Clone)]
 struct AdminCalls {
-    target: Patches,
+    target: MeshTarget,
     bearer: String,
 }
 
 impl AdminCalls {
-    async fn lists(self, link: Link, request: ListShardsRequest, count: Option<usize>) -> Result<()> {
+    async fn list_grpc(self, link: Link, request: ListShardsRequest, count: Option<usize>) -> Result<()> {
         let path = "/meshkit.v1.ShardService/ListShards";
-        let answer: ListShardsResponse = link.unary(path, self.target.request(request)).await.map_err(refused)?;
-        match count.is_none_or(|count| answer.items.len() == count) && !answer.items.is_empty() {
+        let response: ListShardsResponse = link
+            .unary(path, self.target.request(request))
+            .await
+            .map_err(call_error)?;
+        match count.is_none_or(|count| response.items.len() == count) && !response.items.is_empty() {
             true => Ok(()),
-            false => Err(Error::Invalid(format!("{} shards were listed", answer.items.len()))),
+            false => Err(Error::Invalid(format!("{} shards were listed", response.items.len()))),
         }
     }
 
-    async fn reads(self, link: Link, path: String) -> Result<()> {
-        let response = link.get(&path, &self.bearer).await.map_err(refused)?;
+    async fn list_json(self, link: Link, path: String) -> Result<()> {
+        let response = link.get(&path, &self.bearer).await.map_err(call_error)?;
         let status = response.status();
         let body = response.into_body().collect().await;
         let bytes = body.map_err(|error| Error::Invalid(format!("cannot read a response: {error}")))?;
@@ -216,14 +225,17 @@ impl AdminCalls {
         }
     }
 
-    async fn simulates(self, link: Link, peer: String) -> Result<()> {
+    async fn simulate(self, link: Link, peer: String) -> Result<()> {
         let request = SimulateShardsRequest {
             without: vec![peer],
             ..Default::default()
         };
         let path = "/meshkit.v1.ShardService/SimulateShards";
-        let answer: SimulateShardsResponse = link.unary(path, self.target.request(request)).await.map_err(refused)?;
-        match answer.moved > 0 && answer.unowned == 0 {
+        let response: SimulateShardsResponse = link
+            .unary(path, self.target.request(request))
+            .await
+            .map_err(call_error)?;
+        match response.moved > 0 && response.unowned == 0 {
             true => Ok(()),
             false => Err(Error::Invalid("a simulation moved nothing".to_owned())),
         }
@@ -234,7 +246,7 @@ fn namespace(number: usize) -> String {
     format!("space-{number:03}")
 }
 
-async fn open(tls: &Arc<api_client::TlsConnect>, endpoint: &api_client::Endpoint) -> Result<Vec<Link>> {
+async fn open_links(tls: &Arc<api_client::TlsConnect>, endpoint: &api_client::Endpoint) -> Result<Vec<Link>> {
     let mut links = Vec::new();
     for _ in 0..LINKS {
         links.push(Link::open(tls, endpoint).await?);
@@ -245,85 +257,85 @@ async fn open(tls: &Arc<api_client::TlsConnect>, endpoint: &api_client::Endpoint
 /// Creates the namespaces, and waits until each has all its shards.
 pub(crate) async fn create_namespaces(mesh: &Mesh, namespaces: usize, shards: u32) -> Result<()> {
     let (tls, leader) = mesh.leader().await?;
-    let (link, admin) = (&Link::open(&tls, &leader).await?, &mesh.admin()?);
-    let make = |number: usize| async move {
+    let (link, admin) = (&Link::open(&tls, &leader).await?, &mesh.admin_target()?);
+    let create = |number: usize| async move {
         let request = CreateNamespaceRequest {
             id: namespace(number),
             shards,
             ..Default::default()
         };
         let path = "/meshkit.v1.NamespaceService/CreateNamespace";
-        let made: Namespace = link.unary(path, admin.request(request)).await.map_err(refused)?;
+        let created: Namespace = link.unary(path, admin.request(request)).await.map_err(call_error)?;
         let (start, mut version) = (Instant::now(), 0);
         loop {
             let request = GetOperationRequest {
-                id: made.operation.clone(),
+                id: created.operation.clone(),
                 wait_version: Some(version),
                 timeout: Some(prost_types::Duration { seconds: 5, nanos: 0 }),
             };
             let path = "/meshkit.v1.OperationService/GetOperation";
-            let operation: Operation = link.unary(path, admin.request(request)).await.map_err(refused)?;
+            let operation: Operation = link.unary(path, admin.request(request)).await.map_err(call_error)?;
             if operation.finished_at.is_some() {
                 return Ok(());
             }
             version = operation.version;
-            if start.elapsed() > MADE_WITHIN {
-                let seconds = MADE_WITHIN.as_secs();
-                let what = format!("namespace {} to be made", made.id);
-                return Err(Error::Late { what, seconds });
+            if start.elapsed() > CREATE_TIMEOUT {
+                let seconds = CREATE_TIMEOUT.as_secs();
+                let what = format!("namespace {} to be created", created.id);
+                return Err(Error::Timeout { what, seconds });
             }
         }
     };
-    futures::stream::iter((0..namespaces).map(make))
-        .buffer_unordered(MAKING)
+    futures::stream::iter((0..namespaces).map(create))
+        .buffer_unordered(CREATE_CONCURRENCY)
         .try_for_each(|()| async { Ok(()) })
         .await
 }
 
 /// Runs closed-loop clients for one window, and records their latencies.
-async fn timed<F: Future<Output = Result<()>> + Send + 'static>(
+async fn run_clients<F: Future<Output = Result<()>> + Send + 'static>(
     plan: Plan,
     links: &[Link],
-    what: &str,
-    ask: impl Fn(Link, usize) -> F,
+    label: &str,
+    send: impl Fn(Link, usize) -> F,
 ) -> Result<Row> {
     let mut times = Vec::new();
-    let mut asking = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     let start = Instant::now();
     let mut number = 0;
-    let mut next = |asking: &mut JoinSet<Result<Duration>>| {
+    let mut next = |in_flight: &mut JoinSet<Result<Duration>>| {
         if let Some(link) = links.get(number % links.len().max(1)) {
-            let asked = ask(link.clone(), number);
+            let response = send(link.clone(), number);
             // Spread the clients' first requests over one pause, or they would stay synchronized.
-            let rest = match number < plan.clients {
+            let pause = match number < plan.clients {
                 true => {
-                    plan.rest * u32::try_from(number).unwrap_or_default() / u32::try_from(plan.clients).unwrap_or(1)
+                    plan.pause * u32::try_from(number).unwrap_or_default() / u32::try_from(plan.clients).unwrap_or(1)
                 }
-                false => plan.rest,
+                false => plan.pause,
             };
             number += 1;
-            asking.spawn(async move {
-                tokio::time::sleep(rest).await;
+            in_flight.spawn(async move {
+                tokio::time::sleep(pause).await;
                 let start = Instant::now();
-                asked.await.map(|()| start.elapsed())
+                response.await.map(|()| start.elapsed())
             });
         }
     };
-    (0..plan.clients).for_each(|_| next(&mut asking));
-    while let Some(done) = asking.join_next().await {
-        let took = done.map_err(|error| Error::Invalid(format!("a client died: {error}")))?;
-        times.push(took?);
+    (0..plan.clients).for_each(|_| next(&mut in_flight));
+    while let Some(done) = in_flight.join_next().await {
+        let latency = done.map_err(|error| Error::Invalid(format!("a client task failed: {error}")))?;
+        times.push(latency?);
         if start.elapsed() < plan.window {
-            next(&mut asking);
+            next(&mut in_flight);
         }
     }
     times.sort_unstable();
-    let what = match plan.rest.is_zero() {
-        true => what.to_owned(),
-        false => format!("{what}, {} ms of rest between", plan.rest.as_millis()),
+    let label = match plan.pause.is_zero() {
+        true => label.to_owned(),
+        false => format!("{label}, {} ms between requests", plan.pause.as_millis()),
     };
     Ok(Row {
-        what,
+        label,
         times,
         window: start.elapsed(),
     })
@@ -334,7 +346,7 @@ async fn measure_etcd(plan: Plan, mesh: &Mesh) -> Result<Vec<Row>> {
     let directory = mesh.processes().scratch().join("etcd");
     let cluster = etcd::Cluster::start(mesh.processes().programs(), &directory).await?;
     let (tls, leader) = cluster.leader().await?;
-    let links = open(&tls, &leader).await?;
+    let links = open_links(&tls, &leader).await?;
     let keys = plan.namespaces * plan.shards as usize;
     let put = |key: usize| {
         let link = links.get(key % links.len()).cloned();
@@ -342,7 +354,7 @@ async fn measure_etcd(plan: Plan, mesh: &Mesh) -> Result<Vec<Row>> {
             let link = link.ok_or_else(|| Error::Invalid("no connection".to_owned()))?;
             etcd::put_at(&link, key_of(key, plan).into(), "x".repeat(RECORD_BYTES))
                 .await
-                .map_err(refused)
+                .map_err(call_error)
         }
     };
     futures::stream::iter((0..keys).map(put))
@@ -358,16 +370,25 @@ async fn measure_etcd(plan: Plan, mesh: &Mesh) -> Result<Vec<Row>> {
                 range_end: format!("{space}0").into(),
             };
             let path = "/etcdserverpb.KV/Range";
-            let answer: RangeResponse = link.unary(path, tonic::Request::new(request)).await.map_err(refused)?;
-            match answer.kvs.len() == plan.shards as usize {
+            let response: RangeResponse = link
+                .unary(path, tonic::Request::new(request))
+                .await
+                .map_err(call_error)?;
+            match response.kvs.len() == plan.shards as usize {
                 true => Ok(()),
-                false => Err(Error::Invalid(format!("{} keys were found", answer.kvs.len()))),
+                false => Err(Error::Invalid(format!("{} keys were found", response.kvs.len()))),
             }
         }
     };
     let mut rows = Vec::new();
-    for plan in [plan, Plan { rest: REST, ..plan }] {
-        rows.push(timed(plan, &links, "etcd, a range of as many keys", range).await?);
+    for plan in [
+        plan,
+        Plan {
+            pause: REQUEST_PAUSE,
+            ..plan
+        },
+    ] {
+        rows.push(run_clients(plan, &links, "etcd, a range of as many keys", range).await?);
     }
     Ok(rows)
 }
@@ -378,10 +399,10 @@ fn key_of(key: usize, plan: Plan) -> String {
 }
 
 /// Runs simulations one after another on a follower. Also returns the write rate before and during them.
-async fn simulations(plan: Plan, mesh: &Mesh, calls: &AdminCalls) -> Result<(Row, (f64, f64))> {
+async fn measure_simulations(plan: Plan, mesh: &Mesh, calls: &AdminCalls) -> Result<(Row, (f64, f64))> {
     let (tls, leader) = mesh.leader().await?;
-    let follower = mesh.other_than(&leader)?;
-    let links = open(&tls, &leader).await?;
+    let follower = mesh.other_endpoint(&leader)?;
+    let links = open_links(&tls, &leader).await?;
     let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
     for (client, link) in (0..plan.clients).zip(links.iter().cycle()) {
@@ -405,26 +426,26 @@ async fn simulations(plan: Plan, mesh: &Mesh, calls: &AdminCalls) -> Result<(Row
     tokio::time::sleep(plan.window).await;
     let before = rate(0, start);
     // Connect only now, because a node closes idle connections.
-    let elsewhere = open(&tls, &follower).await?;
+    let follower_links = open_links(&tls, &follower).await?;
     let (from, start) = (written.load(Ordering::Relaxed), Instant::now());
     let one = Plan { clients: 1, ..plan };
-    let row = timed(
+    let row = run_clients(
         one,
-        &elsewhere,
+        &follower_links,
         "mesh, losing one peer simulated over all shards, while writing",
-        |link, number| calls.clone().simulates(link, mesh::id(number % plan.peers)),
+        |link, number| calls.clone().simulate(link, mesh::peer_id(number % plan.peers)),
     )
     .await?;
-    let meanwhile = rate(from, start);
+    let during = rate(from, start);
     stop.store(true, Ordering::Relaxed);
     while let Some(done) = writers.join_next().await {
-        done.map_err(|error| Error::Invalid(format!("a writer died: {error}")))?
-            .map_err(refused)?;
+        done.map_err(|error| Error::Invalid(format!("a writer task failed: {error}")))?
+            .map_err(call_error)?;
     }
-    Ok((row, (before, meanwhile)))
+    Ok((row, (before, during)))
 }
 
-fn refused(status: tonic::Status) -> Error {
+fn call_error(status: tonic::Status) -> Error {
     Error::Invalid(format!("a call failed: {status}"))
 }
 
@@ -446,13 +467,13 @@ fn table(plan: Plan, rows: &[Row], writes: (f64, f64)) -> String {
         let _ = writeln!(
             text,
             "| {} | {:.1} | {:.1} | {:.1} | {rate:.0} |",
-            row.what,
+            row.label,
             at(row, 50),
             at(row, 95),
             at(row, 99)
         );
     }
-    let etcd = rows.iter().find(|row| row.what.starts_with("etcd"));
+    let etcd = rows.iter().find(|row| row.label.starts_with("etcd"));
     if let (Some(etcd), Some(own)) = (etcd, rows.first()) {
         let _ = writeln!(
             text,
@@ -460,11 +481,11 @@ fn table(plan: Plan, rows: &[Row], writes: (f64, f64)) -> String {
             at(own, 95) / at(etcd, 95)
         );
     }
-    let (before, meanwhile) = writes;
+    let (before, during) = writes;
     let _ = writeln!(
         text,
-        "\nWrites while simulating: {meanwhile:.0} of {before:.0} per second, **{:.0} %**.",
-        meanwhile / before * 100.0
+        "\nWrites while simulating: {during:.0} of {before:.0} per second, **{:.0} %**.",
+        during / before * 100.0
     );
     text
 }

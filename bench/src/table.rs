@@ -165,16 +165,20 @@ impl Report {
             error,
         };
         let document = std::fs::read_to_string(path).map_err(failed)?;
-        let written = placed(&document, &self.markdown())
-            .ok_or_else(|| Error::Invalid(format!("{} has no lines\n{BEGIN}\n{END}", path.display())))?;
+        let written = replace_tables(&document, &self.markdown()).ok_or_else(|| {
+            Error::Invalid(format!(
+                "cannot update {}: add these two marker lines\n{BEGIN}\n{END}",
+                path.display()
+            ))
+        })?;
         std::fs::write(path, written).map_err(failed)
     }
 }
 
-fn placed(document: &str, tables: &str) -> Option<String> {
+fn replace_tables(document: &str, tables: &str) -> Option<String> {
     let (before, rest) = document.split_once(BEGIN)?;
-    let (_, behind) = rest.split_once(END)?;
-    Some(format!("{before}{BEGIN}\n{tables}{END}{behind}"))
+    let (_, after) = rest.split_once(END)?;
+    Some(format!("{before}{BEGIN}\n{tables}{END}{after}"))
 }
 
 impl Row {
@@ -202,7 +206,7 @@ impl Row {
     }
 
     fn markdown(&self) -> String {
-        let each: Vec<String> = self
+        let round_ratios: Vec<String> = self
             .etcd
             .iter()
             .zip(&self.mesh)
@@ -216,11 +220,11 @@ impl Row {
         let latency = |samples: &[Sample]| {
             let p50 = median(samples.iter().map(|sample| sample.p50_us as f64 / 1e3));
             let p99 = median(samples.iter().map(|sample| sample.p99_us as f64 / 1e3));
-            format!("{} / {}", shown(p50, 2), shown(p99, 2))
+            format!("{} / {}", format_value(p50, 2), format_value(p99, 2))
         };
-        let cpu = |samples: &[Sample]| shown(median(samples.iter().map(|sample| sample.cpu_us)), 0);
+        let cpu = |samples: &[Sample]| format_value(median(samples.iter().map(|sample| sample.cpu_us)), 0);
         let rss = |samples: &[Sample]| {
-            shown(
+            format_value(
                 median(
                     samples
                         .iter()
@@ -232,9 +236,9 @@ impl Row {
         format!(
             "| {} | {} | {} | {ratio} | {} | {} | {} | {} | {} | {} | {} |\n",
             self.clients,
-            shown(rate(&self.etcd), 0),
-            shown(rate(&self.mesh), 0),
-            each.join(", "),
+            format_value(rate(&self.etcd), 0),
+            format_value(rate(&self.mesh), 0),
+            round_ratios.join(", "),
             latency(&self.etcd),
             latency(&self.mesh),
             cpu(&self.etcd),
@@ -245,7 +249,7 @@ impl Row {
     }
 }
 
-fn shown(value: Option<f64>, digits: usize) -> String {
+fn format_value(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "–".to_owned(), |value| format!("{value:.digits$}"))
 }
 
@@ -335,9 +339,9 @@ mod tests {
     fn only_the_marked_part_of_a_document_changes() {
         let document = format!("before\n{BEGIN}\nold\n{END}\nbehind\n");
         assert_eq!(
-            placed(&document, "new\n"),
+            replace_tables(&document, "new\n"),
             Some(format!("before\n{BEGIN}\nnew\n{END}\nbehind\n"))
         );
-        assert_eq!(placed("nothing", "new"), None);
+        assert_eq!(replace_tables("nothing", "new"), None);
     }
 }

@@ -69,15 +69,15 @@ struct Server {
 /// The mesh does not start, or a request fails.
 pub fn run(plan: Plan, mut progress: impl FnMut(&str)) -> Result<String> {
     let mesh = Mesh::start()?;
-    let runtime = tokio::runtime::Runtime::new().map_err(|error| invalid("a runtime", &error))?;
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| invalid("cannot start the runtime", &error))?;
     runtime.block_on(async {
         mesh.register(1).await?;
-        let to = to(&mesh)?;
+        let to = first_server(&mesh)?;
         let mut samples = [Vec::new(), Vec::new()];
         for round in 1..=plan.rounds {
             for (over_h3, samples) in [false, true].into_iter().zip(&mut samples) {
                 let sample = measure(&to, over_h3, plan).await?;
-                let name = name(over_h3);
+                let name = transport_name(over_h3);
                 progress(&format!(
                     "round {round}: {name}: {:.0}/s, {:.1} µs",
                     sample.per_second, sample.cpu_us
@@ -89,7 +89,7 @@ pub fn run(plan: Plan, mut progress: impl FnMut(&str)) -> Result<String> {
     })
 }
 
-fn name(over_h3: bool) -> &'static str {
+fn transport_name(over_h3: bool) -> &'static str {
     if over_h3 { "HTTP/3" } else { "HTTP/2" }
 }
 
@@ -99,7 +99,7 @@ fn table(plan: Plan, samples: [Vec<Sample>; 2]) -> String {
         cpu_us: median(samples.iter().map(|sample| sample.cpu_us)),
     });
     let mut text = format!(
-        "One peer read as REST and JSON from the node that is asked, {} clients, medians of {} rounds of {} s each.\n\n\
+        "One peer read as REST and JSON from one node's local state, {} clients, medians of {} rounds of {} s each.\n\n\
          | | per second | server's CPU µs/request |\n|---|---|---|\n",
         plan.clients,
         plan.rounds,
@@ -110,7 +110,7 @@ fn table(plan: Plan, samples: [Vec<Sample>; 2]) -> String {
         let _ = writeln!(
             text,
             "| {} | {:.0} | {:.1} |",
-            name(over_h3),
+            transport_name(over_h3),
             sample.per_second,
             sample.cpu_us
         );
@@ -125,7 +125,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-fn to(mesh: &Mesh) -> Result<Server> {
+fn first_server(mesh: &Mesh) -> Result<Server> {
     let info = mesh.processes().info();
     let node = info.clusters.iter().flat_map(|cluster| &cluster.nodes).next();
     let node = node.ok_or_else(|| Error::Invalid("there is no node".to_owned()))?;
@@ -153,32 +153,32 @@ fn invalid(what: &str, why: &dyn std::fmt::Display) -> Error {
     Error::Invalid(format!("{what}: {why}"))
 }
 
-async fn measure(to: &Server, over_h3: bool, plan: Plan) -> Result<Sample> {
+async fn measure(server: &Server, over_h3: bool, plan: Plan) -> Result<Sample> {
     let mut links = Vec::new();
     for _ in 0..plan.clients.div_ceil(CLIENTS_PER_CONNECTION) {
-        links.push(open(to, over_h3).await?);
+        links.push(open(server, over_h3).await?);
     }
-    let answered = Arc::new(AtomicU64::new(0));
+    let completed = Arc::new(AtomicU64::new(0));
     // Dropping the set stops the clients.
     let mut clients = tokio::task::JoinSet::new();
     for (_, link) in (0..plan.clients).zip(links.iter().cycle()) {
-        let request = request(to)?;
-        clients.spawn(client(link.clone(), request, Arc::clone(&answered)));
+        let request = request(server)?;
+        clients.spawn(run_client(link.clone(), request, Arc::clone(&completed)));
     }
     tokio::time::sleep(WARMUP).await;
-    let look = || {
+    let sample = || {
         Ok::<_, Error>((
             Instant::now(),
-            Usage::of(&[to.pid])?.cpu,
-            answered.load(Ordering::Relaxed),
+            Usage::of(&[server.pid])?.cpu,
+            completed.load(Ordering::Relaxed),
         ))
     };
-    let before = look()?;
+    let before = sample()?;
     tokio::select! {
         () = tokio::time::sleep(plan.window) => {}
         Some(Ok(failed)) = clients.join_next() => return Err(failed),
     }
-    let after = look()?;
+    let after = sample()?;
     let requests = (after.2 - before.2) as f64;
     Ok(Sample {
         per_second: requests / (after.0 - before.0).as_secs_f64(),
@@ -186,28 +186,32 @@ async fn measure(to: &Server, over_h3: bool, plan: Plan) -> Result<Sample> {
     })
 }
 
-fn request(to: &Server) -> Result<Request<()>> {
-    let request = Request::get(format!("https://{}/meshkit/peers/{}", to.address, crate::mesh::id(0)));
+fn request(server: &Server) -> Result<Request<()>> {
+    let request = Request::get(format!(
+        "https://{}/meshkit/peers/{}",
+        server.address,
+        crate::mesh::peer_id(0)
+    ));
     let request = request
-        .header("authorization", format!("Bearer {}", to.token))
+        .header("authorization", format!("Bearer {}", server.token))
         .header("mesh-consistency", "local");
     request.body(()).map_err(|error| invalid("a request", &error))
 }
 
-async fn open(to: &Server, over_h3: bool) -> Result<Link> {
-    let host = to.address.ip().to_string();
+async fn open(server: &Server, over_h3: bool) -> Result<Link> {
+    let host = server.address.ip().to_string();
     if over_h3 {
         let failed = |error: api_quic::Error| invalid("QUIC", &error);
-        let config = config::client(&to.tls, &config::Transport::default()).map_err(failed)?;
-        let endpoint = config::client_endpoint(to.address).map_err(|error| invalid("a socket", &error))?;
-        let connecting = endpoint.connect_with(config, to.address, &host);
+        let config = config::client(&server.tls, &config::Transport::default()).map_err(failed)?;
+        let endpoint = config::client_endpoint(server.address).map_err(|error| invalid("a socket", &error))?;
+        let connecting = endpoint.connect_with(config, server.address, &host);
         let quic = connecting.map_err(|error| invalid("QUIC", &error))?.await;
         let quic = quic.map_err(|error| invalid("QUIC", &error))?;
         return Ok(Link::H3(api_quic::Client::new(quic).await.map_err(failed)?));
     }
-    let mut tls = ClientConfig::clone(&to.tls);
+    let mut tls = ClientConfig::clone(&server.tls);
     tls.alpn_protocols = vec![b"h2".to_vec()];
-    let stream = TcpStream::connect(to.address)
+    let stream = TcpStream::connect(server.address)
         .await
         .map_err(|error| invalid("TCP", &error))?;
     stream.set_nodelay(true).map_err(|error| invalid("TCP", &error))?;
@@ -222,14 +226,14 @@ async fn open(to: &Server, over_h3: bool) -> Result<Link> {
 }
 
 /// Sends requests without pause. Returns only if one fails.
-async fn client(mut link: Link, request: Request<()>, answered: Arc<AtomicU64>) -> Error {
+async fn run_client(mut link: Link, request: Request<()>, completed: Arc<AtomicU64>) -> Error {
     loop {
         let request = request.clone().map(|()| Empty::<Bytes>::new());
-        let answer = match &mut link {
+        let response = match &mut link {
             Link::H2(send) => match send.send_request(request).await {
-                Ok(answer) => {
-                    let status = answer.status();
-                    answer
+                Ok(response) => {
+                    let status = response.status();
+                    response
                         .into_body()
                         .collect()
                         .await
@@ -239,9 +243,9 @@ async fn client(mut link: Link, request: Request<()>, answered: Arc<AtomicU64>) 
                 Err(error) => Err(error.to_string()),
             },
             Link::H3(client) => match client.send(request).await {
-                Ok(answer) => {
-                    let status = answer.status();
-                    answer
+                Ok(response) => {
+                    let status = response.status();
+                    response
                         .into_body()
                         .collect()
                         .await
@@ -251,8 +255,8 @@ async fn client(mut link: Link, request: Request<()>, answered: Arc<AtomicU64>) 
                 Err(error) => Err(error.to_string()),
             },
         };
-        match answer {
-            Ok(status) if status.is_success() => answered.fetch_add(1, Ordering::Relaxed),
+        match response {
+            Ok(status) if status.is_success() => completed.fetch_add(1, Ordering::Relaxed),
             Ok(status) => return Error::Invalid(format!("a request returned {status}")),
             Err(why) => return Error::Invalid(format!("a request failed: {why}")),
         };

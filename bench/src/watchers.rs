@@ -30,9 +30,9 @@ use crate::{
 /// Timeout for a change to reach all watchers.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Settling time before memory is measured.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Number of streams opened concurrently.
-const OPENING: usize = 50;
+const OPEN_CONCURRENCY: usize = 50;
 
 /// The parameters of the measurement.
 #[derive(Debug, Clone, Copy)]
@@ -54,16 +54,16 @@ struct Row {
     name: String,
     watchers: usize,
     /// The delivery latency of every event at every watcher, sorted.
-    each: Vec<Duration>,
+    latencies: Vec<Duration>,
     /// For each event, the latency until the last watcher received it.
-    all: Vec<Duration>,
+    slowest: Vec<Duration>,
     bytes_per_watcher: u64,
 }
 
 /// The time at which each watcher last received an event.
 struct Deliveries {
-    began: Instant,
-    /// Microseconds since `began`, by watcher.
+    started: Instant,
+    /// Microseconds since `started`, by watcher.
     received: Vec<AtomicU64>,
     count: AtomicUsize,
 }
@@ -71,14 +71,14 @@ struct Deliveries {
 impl Deliveries {
     fn new(watchers: usize) -> Arc<Self> {
         Arc::new(Self {
-            began: Instant::now(),
+            started: Instant::now(),
             received: (0..watchers).map(|_| AtomicU64::new(0)).collect(),
             count: AtomicUsize::new(0),
         })
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     fn record(&self, watcher: usize) {
@@ -98,7 +98,7 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
         .worker_threads(1)
         .enable_all()
         .build()
-        .map_err(|error| Error::Invalid(format!("a runtime: {error}")))?;
+        .map_err(|error| Error::Invalid(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async {
         let mesh = Mesh::start_with(Options::default())?;
         let mut rows = measure_mesh(plan, &mesh, &progress).await?;
@@ -117,7 +117,10 @@ async fn measure_mesh(plan: Plan, mesh: &Mesh, progress: &impl Fn(&str)) -> Resu
     let bearer = format!("Bearer {}", mesh.processes().info().tokens.observe);
     let (target, write) = (mesh.target()?, Link::open(&tls, &leader).await?);
     let mut rows = Vec::new();
-    for (form, connections) in [(Form::Grpc, plan.connections), (Form::Events, plan.event_connections)] {
+    for (form, connections) in [
+        (WatchProtocol::Grpc, plan.connections),
+        (WatchProtocol::Events, plan.event_connections),
+    ] {
         let watchers = connections * plan.streams;
         if watchers == 0 {
             continue;
@@ -133,7 +136,7 @@ async fn measure_mesh(plan: Plan, mesh: &Mesh, progress: &impl Fn(&str)) -> Resu
             let (target, write) = (&target, &write);
             async move { target.put(write, 0, format!("{round}")).await }
         };
-        rows.push(timed(format!("mesh, {form:?}"), plan, &deliveries, before, pid, put).await?);
+        rows.push(measure_delivery(format!("mesh, {form:?}"), plan, &deliveries, before, pid, put).await?);
         tasks.into_iter().for_each(|task| task.abort());
     }
     Ok(rows)
@@ -171,7 +174,7 @@ async fn measure_etcd(plan: Plan, mesh: &Mesh, progress: &impl Fn(&str)) -> Resu
         let write = &write;
         async move { etcd::Etcd.put(write, 0, format!("{round}")).await }
     };
-    let row = timed("etcd, gRPC".to_owned(), plan, &deliveries, before, pid, put).await?;
+    let row = measure_delivery("etcd, gRPC".to_owned(), plan, &deliveries, before, pid, put).await?;
     tasks.into_iter().for_each(|task| task.abort());
     Ok(row)
 }
@@ -189,7 +192,10 @@ async fn open_all<F: Future<Output = Result<Task>>>(
     for connection in 0..connections {
         let link = Link::open(tls, endpoint).await?;
         let opening = (0..streams).map(|stream| open(link.clone(), connection * streams + stream));
-        let opened: Vec<Result<Task>> = futures::stream::iter(opening).buffer_unordered(OPENING).collect().await;
+        let opened: Vec<Result<Task>> = futures::stream::iter(opening)
+            .buffer_unordered(OPEN_CONCURRENCY)
+            .collect()
+            .await;
         for task in opened {
             tasks.push(task?);
         }
@@ -197,16 +203,16 @@ async fn open_all<F: Future<Output = Result<Task>>>(
     Ok(tasks)
 }
 
-async fn timed<F: Future<Output = std::result::Result<(), tonic::Status>>>(
+async fn measure_delivery<F: Future<Output = std::result::Result<(), tonic::Status>>>(
     name: String,
     plan: Plan,
     deliveries: &Deliveries,
-    before: u64,
+    rss_before: u64,
     pid: u32,
     put: impl Fn(usize) -> F,
 ) -> Result<Row> {
-    tokio::time::sleep(SETTLE).await;
-    let after = Usage::of(&[pid])?.rss_bytes;
+    tokio::time::sleep(SETTLE_TIME).await;
+    let rss_after = Usage::of(&[pid])?.rss_bytes;
     let watchers = deliveries.received.len();
     let (mut each, mut all) = (Vec::new(), Vec::new());
     for round in 0..=plan.events {
@@ -216,7 +222,7 @@ async fn timed<F: Future<Output = std::result::Result<(), tonic::Status>>>(
         let sent = deliveries.now();
         put(round)
             .await
-            .map_err(|status| Error::Invalid(format!("a change was refused: {status}")))?;
+            .map_err(|status| Error::Invalid(format!("cannot write a change: {status}")))?;
         let deadline = Instant::now() + DELIVERY_TIMEOUT;
         while deliveries.count.load(Ordering::Acquire) < watchers {
             if Instant::now() > deadline {
@@ -231,28 +237,28 @@ async fn timed<F: Future<Output = std::result::Result<(), tonic::Status>>>(
         if round == 0 {
             continue;
         }
-        let took: Vec<u64> = deliveries
+        let latencies_us: Vec<u64> = deliveries
             .received
             .iter()
             .map(|received| received.load(Ordering::Relaxed).saturating_sub(sent))
             .collect();
-        all.push(Duration::from_micros(took.iter().copied().max().unwrap_or(0)));
-        each.extend(took.into_iter().map(Duration::from_micros));
+        all.push(Duration::from_micros(latencies_us.iter().copied().max().unwrap_or(0)));
+        each.extend(latencies_us.into_iter().map(Duration::from_micros));
     }
     each.sort_unstable();
     all.sort_unstable();
     Ok(Row {
         name,
         watchers,
-        each,
-        all,
-        bytes_per_watcher: after.saturating_sub(before) / u64::try_from(watchers.max(1)).unwrap_or(1),
+        latencies: each,
+        slowest: all,
+        bytes_per_watcher: rss_after.saturating_sub(rss_before) / u64::try_from(watchers.max(1)).unwrap_or(1),
     })
 }
 
 /// The protocol of the watches on the mesh.
 #[derive(Debug, Clone, Copy)]
-enum Form {
+enum WatchProtocol {
     Grpc,
     Events,
 }
@@ -268,12 +274,12 @@ struct WatchEnvelope {
 
 proto::wire! { WatchEnvelope }
 
-impl Form {
+impl WatchProtocol {
     async fn open(self, link: Link, bearer: String, watcher: usize, deliveries: Arc<Deliveries>) -> Result<Task> {
         match self {
             Self::Grpc => {
                 let request = proto::v1::WatchPeersRequest {
-                    id: mesh::id(0),
+                    id: mesh::peer_id(0),
                     ..Default::default()
                 };
                 let mut request = Request::new(request);
@@ -284,9 +290,9 @@ impl Form {
                 let mut messages = link
                     .streaming::<_, WatchEnvelope>(path, request)
                     .await
-                    .map_err(refused)?;
+                    .map_err(watch_error)?;
                 // The watch is established once its `begun` message arrives.
-                messages.message().await.map_err(refused)?;
+                messages.message().await.map_err(watch_error)?;
                 Ok(tokio::spawn(async move {
                     while let Ok(Some(message)) = messages.message().await {
                         if message.unit.is_some() {
@@ -296,8 +302,8 @@ impl Form {
                 }))
             }
             Self::Events => {
-                let path = format!("/meshkit/peers:watch?id={}", mesh::id(0));
-                let response = link.get(&path, &bearer).await.map_err(refused)?;
+                let path = format!("/meshkit/peers:watch?id={}", mesh::peer_id(0));
+                let response = link.get(&path, &bearer).await.map_err(watch_error)?;
                 let mut body = response.into_body();
                 Ok(tokio::spawn(async move {
                     // An event is far smaller than a frame, so it arrives in one.
@@ -314,7 +320,7 @@ impl Form {
 
 async fn etcd_watch(link: Link, watcher: usize, deliveries: Arc<Deliveries>) -> Result<Task> {
     let create = etcd_messages::WatchCreateRequest {
-        key: etcd::name(0),
+        key: etcd::key_name(0),
         progress_notify: true,
     };
     let request = etcd_messages::WatchRequest {
@@ -324,8 +330,8 @@ async fn etcd_watch(link: Link, watcher: usize, deliveries: Arc<Deliveries>) -> 
     let requests = futures::stream::iter([request]).chain(futures::stream::pending());
     let path = "/etcdserverpb.Watch/Watch";
     let opening = link.bidirectional::<_, etcd_messages::WatchResponse>(path, Request::new(requests));
-    let mut messages = opening.await.map_err(refused)?;
-    messages.message().await.map_err(refused)?;
+    let mut messages = opening.await.map_err(watch_error)?;
+    messages.message().await.map_err(watch_error)?;
     Ok(tokio::spawn(async move {
         while let Ok(Some(message)) = messages.message().await {
             if !message.events.is_empty() {
@@ -335,8 +341,8 @@ async fn etcd_watch(link: Link, watcher: usize, deliveries: Arc<Deliveries>) -> 
     }))
 }
 
-fn refused(status: tonic::Status) -> Error {
-    Error::Invalid(format!("a watch could not be opened: {status}"))
+fn watch_error(status: tonic::Status) -> Error {
+    Error::Invalid(format!("cannot open a watch: {status}"))
 }
 
 fn table(rows: &[Row]) -> String {
@@ -353,10 +359,10 @@ fn table(rows: &[Row]) -> String {
             "| {} | {} | {} | {} | {} | {} | {:.1} |\n",
             row.watchers,
             row.name,
-            ms(at(&row.each, 50)),
-            ms(at(&row.each, 99)),
-            ms(row.each.last().copied().unwrap_or_default()),
-            ms(at(&row.all, 50)),
+            ms(at(&row.latencies, 50)),
+            ms(at(&row.latencies, 99)),
+            ms(row.latencies.last().copied().unwrap_or_default()),
+            ms(at(&row.slowest, 50)),
             row.bytes_per_watcher as f64 / 1024.0,
         ));
     }

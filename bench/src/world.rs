@@ -1,4 +1,4 @@
-//! A mesh's state in this process, for timing the pure parts.
+//! A mesh's state in this process, for timing the I/O-free code.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use statemachine::{
 
 use crate::{Error, Result};
 
-/// The most shards of one command, as in the controllers.
+/// Maximum number of shards per command, as in the controllers.
 pub const BATCH: usize = 200;
 /// The mesh time of every command.
 pub const START_MS: u64 = 1_700_000_000_000;
@@ -25,16 +25,16 @@ impl World {
     /// Returns a new mesh with registered peers in three zones.
     pub fn with_peers(peers: usize) -> Result<Self> {
         let mut world = Self::default();
-        world.run(init()?)?;
+        world.apply(init()?)?;
         for number in 0..peers {
-            world.run(register(number)?)?;
+            world.apply(register(number)?)?;
         }
         Ok(world)
     }
 
     /// Creates a namespace, and returns it with the operation that has to place its shards.
     pub fn create_namespace(&mut self, number: usize, shards: u32, replicas: u32) -> Result<(Namespace, OperationId)> {
-        let id = NamespaceId::new(&format!("space-{number:03}")).map_err(refused)?;
+        let id = NamespaceId::new(&format!("space-{number:03}")).map_err(state_error)?;
         let spec = NamespaceSpec {
             strategy: StrategyKind::Rendezvous,
             region: String::new(),
@@ -44,18 +44,20 @@ impl World {
             policy: NamespacePolicy::default(),
         };
         let create = CreateNamespace { id: id.clone(), spec };
-        self.run(create.into())?;
+        self.apply(create.into())?;
         let mesh = &self.state.mesh;
-        let made = mesh.namespace(&id).ok_or_else(|| refused("no namespace was made"))?;
-        let operation = made
+        let namespace = mesh
+            .namespace(&id)
+            .ok_or_else(|| state_error("the namespace was not created"))?;
+        let operation = namespace
             .operation
             .clone()
-            .ok_or_else(|| refused("nothing makes the namespace"))?;
-        Ok((made.clone(), operation))
+            .ok_or_else(|| state_error("the namespace has no operation"))?;
+        Ok((namespace.clone(), operation))
     }
 
     /// Applies a command, and returns the time that this took.
-    pub fn run(&mut self, command: Command) -> Result<Duration> {
+    pub fn apply(&mut self, command: Command) -> Result<Duration> {
         let proposal = Proposal {
             stamp: Stamp {
                 mesh_time_ms: START_MS,
@@ -72,22 +74,22 @@ impl World {
         let entry = Entry::Command(Box::new(proposal));
         let start = Instant::now();
         let applied = sm::apply(&mut self.state, &entry);
-        let took = start.elapsed();
+        let elapsed = start.elapsed();
         match applied.outcome {
-            ApplyOutcome::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Applied { .. }) => Ok(took),
-            other => Err(refused(format!("{other:?}"))),
+            ApplyOutcome::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Applied { .. }) => Ok(elapsed),
+            other => Err(state_error(format!("{other:?}"))),
         }
     }
 }
 
-fn refused(why: impl ToString) -> Error {
-    Error::Invalid(format!("the state refused: {}", why.to_string()))
+fn state_error(why: impl ToString) -> Error {
+    Error::Invalid(format!("cannot build the state: {}", why.to_string()))
 }
 
 fn init() -> Result<Command> {
     let init = InitMesh {
-        mesh: MeshId::new("bench").map_err(refused)?,
-        cluster: ClusterId::new("c1").map_err(refused)?,
+        mesh: MeshId::new("bench").map_err(state_error)?,
+        cluster: ClusterId::new("c1").map_err(state_error)?,
         timeline: TimelineId(1),
         settings: Overrides::new(),
         feature_level: sm::FEATURE_LEVEL,
@@ -96,12 +98,12 @@ fn init() -> Result<Command> {
 }
 
 pub fn peer(number: usize) -> Result<PeerId> {
-    PeerId::new(&format!("peer-{number:05}")).map_err(refused)
+    PeerId::new(&format!("peer-{number:05}")).map_err(state_error)
 }
 
 fn register(number: usize) -> Result<Command> {
     let spec = PeerSpec {
-        cluster: ClusterId::new("c1").map_err(refused)?,
+        cluster: ClusterId::new("c1").map_err(state_error)?,
         role: "worker".into(),
         region: "eu".into(),
         zone: format!("zone-{}", number % 3),

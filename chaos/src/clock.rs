@@ -19,7 +19,7 @@ thread_local! {
 }
 
 /// Sets the time of a simulation that steps its hosts without turmoil.
-pub(crate) fn set_stepped(now: Duration) {
+pub(crate) fn set_stepped_time(now: Duration) {
     STEPPED.set(now);
 }
 

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Minimum number of operations acknowledged outside faults.
-pub const CALM_MIN: usize = 100;
+pub const OUTSIDE_FAULTS_MIN: usize = 100;
 /// Minimum total number of acknowledged operations.
 pub const ACKNOWLEDGED_MIN: usize = 300;
 
@@ -35,7 +35,7 @@ pub struct InjectedFault {
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
     /// Acknowledged operations that overlapped no fault.
-    pub calm: usize,
+    pub outside_faults: usize,
     /// Acknowledged operations.
     pub acknowledged: usize,
     /// All operations.
@@ -54,13 +54,13 @@ impl Coverage {
     pub fn of(record: &Record, faults: &[InjectedFault], findings: &[(&'static str, Findings)]) -> Self {
         let operations = &record.operations;
         let acknowledged = |operation: &&Operation| operation.outcome.is_acknowledged();
-        let calm = |operation: &&Operation| {
+        let outside_faults = |operation: &&Operation| {
             !faults
                 .iter()
                 .any(|fault| operation.began < fault.to && operation.ended > fault.from)
         };
         let mut coverage = Self {
-            calm: operations.iter().filter(acknowledged).filter(calm).count(),
+            outside_faults: operations.iter().filter(acknowledged).filter(outside_faults).count(),
             acknowledged: operations.iter().filter(acknowledged).count(),
             operations: operations.len(),
             terms: record.leaders.len(),
@@ -74,9 +74,9 @@ impl Coverage {
         }
         for fault in faults {
             if fault.fired {
-                *coverage.fired.entry(fault.kind.word()).or_default() += 1;
-                if let Some(amid) = fault.kind.amid() {
-                    *coverage.fired.entry(amid.word()).or_default() += 1;
+                *coverage.fired.entry(fault.kind.name()).or_default() += 1;
+                if let Some(concurrent) = fault.kind.concurrent_fault() {
+                    *coverage.fired.entry(concurrent.name()).or_default() += 1;
                 }
             } else {
                 coverage
@@ -84,10 +84,10 @@ impl Coverage {
                     .push(format!("a fault did not fire: {} ({})", fault.kind, fault.effect));
             }
         }
-        if coverage.calm < CALM_MIN {
+        if coverage.outside_faults < OUTSIDE_FAULTS_MIN {
             let gap = format!(
-                "{} operations were acknowledged outside faults, {CALM_MIN} are needed",
-                coverage.calm
+                "{} operations were acknowledged outside faults, {OUTSIDE_FAULTS_MIN} are needed",
+                coverage.outside_faults
             );
             coverage.gaps.push(gap);
         }
@@ -108,10 +108,10 @@ impl Coverage {
         coverage
     }
     /// Counts a background fault, which is not on the schedule.
-    pub fn background(&mut self, word: &'static str, fired: u64) {
-        self.fired.insert(word, fired);
+    pub fn count_background(&mut self, name: &'static str, fired: u64) {
+        self.fired.insert(name, fired);
         if fired == 0 {
-            self.gaps.push(format!("a fault did not fire: {word}"));
+            self.gaps.push(format!("a fault did not fire: {name}"));
         }
     }
 }

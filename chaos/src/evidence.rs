@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, collections::BTreeSet, sync::Arc, time::Duratio
 use raft::{Error, Handle};
 use statemachine::{Hash, NodeId, Position, Recorded, Revision};
 
-use crate::{history::Record, majority::Interval, restored::Restored, single::Survivor};
+use crate::{history::Record, majority::Interval, restored::RestoreResult, single::RecoveryResult};
 
 /// Units read at once.
 const PAGE: usize = 512;
@@ -94,13 +94,13 @@ impl Node {
 
 /// A node whose disks were replaced by empty ones, so that the others had to rebuild it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rebuilt {
+pub struct RebuildResult {
     /// The node.
     pub node: NodeId,
     /// The time from which a rebuild was possible: the node was running, and blocking faults had ended.
     pub from: Duration,
     /// The duration of the rebuild from then, or `None` if it timed out.
-    pub took: Option<Duration>,
+    pub duration: Option<Duration>,
 }
 
 /// All data that the invariants check.
@@ -111,7 +111,7 @@ pub struct Evidence {
     /// The nodes, in order of id.
     pub nodes: Vec<Node>,
     /// Errors about nodes that were unreadable at the end, or did not converge.
-    pub missing: Vec<String>,
+    pub errors: Vec<String>,
     /// Maximum latency between two nodes.
     pub latency_max: Duration,
     /// The expected final voters.
@@ -119,20 +119,20 @@ pub struct Evidence {
     /// The removed nodes, each with the time at which its removal was acknowledged.
     pub removed: Vec<(NodeId, Duration)>,
     /// The result of restoring each backup.
-    pub backups: Vec<Restored>,
+    pub backups: Vec<RestoreResult>,
     /// The intervals in which clients wrote and a majority of the voters was healthy and connected.
     pub majorities: Vec<Interval>,
     /// The nodes that were rebuilt.
-    pub rebuilt: Vec<Rebuilt>,
+    pub rebuilt: Vec<RebuildResult>,
     /// Copies that were recovered alone, with the outcome.
-    pub survivors: Vec<Survivor>,
+    pub survivors: Vec<RecoveryResult>,
 }
 
 impl Evidence {
     /// Returns the node with the longest history, which serves as the reference. Other invariants check that the rest
     /// agree with it.
     #[must_use]
-    pub fn longest(&self) -> Option<&Node> {
+    pub fn reference_node(&self) -> Option<&Node> {
         self.nodes.iter().max_by_key(|node| node.units.len())
     }
 }

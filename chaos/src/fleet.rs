@@ -6,7 +6,8 @@
 //! does not increase, and a shard that stays unserved too long.
 //!
 //! [`peer`] can make a peer slow, mute, partitioned or dead. It can also plant a peer that keeps serving after it
-//! acknowledged a stop, which the watchman must detect. [`load`] gives each shard a cost, which its owner reports.
+//! acknowledged a stop, which the ownership checker must detect. [`load`] gives each shard a cost, which its owner
+//! reports.
 //!
 //! Start reading at [`play`]. [`orders`] lists the commands for a running fleet.
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use statemachine::{Hash, NodeId, Recorded, Revision, audit};
 
-use crate::{clock, port::PeerSeen};
+use crate::{clock, port::PeerSnapshot};
 
 /// A client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub enum Outcome {
     /// It was rejected with this code. Includes the revision, if the response had one.
     Rejected(Option<Revision>, String),
     /// The result of a read: the revision, the audit chain after it if known, and the peer.
-    Seen(Revision, Option<Hash>, Option<PeerSeen>),
+    Seen(Revision, Option<Hash>, Option<PeerSnapshot>),
     /// It certainly did not and will not take effect.
     Failed(String),
     /// It may have taken effect, or may yet.
@@ -137,7 +137,7 @@ pub struct Operation {
 impl Operation {
     /// Key, call and outcome in one line.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn describe(&self) -> String {
         let node = self.node.map_or_else(|| "-".to_owned(), |node| format!("n{node}"));
         let Self {
             key,
@@ -152,11 +152,11 @@ impl Operation {
 
 /// A revision as one process of a node published it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Published {
+pub struct Publication {
     /// The node.
     pub node: NodeId,
-    /// The number of the node's process start.
-    pub life: u64,
+    /// The number of the process, counted from the node's first start.
+    pub process: u64,
     /// The revision.
     pub revision: Revision,
     /// The audit chain after it.
@@ -165,7 +165,7 @@ pub struct Published {
 
 /// A node that stopped by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stopped {
+pub struct NodeStop {
     /// The node.
     pub node: NodeId,
     /// The reason.
@@ -174,7 +174,7 @@ pub struct Stopped {
     pub removed: bool,
 }
 
-impl Stopped {
+impl NodeStop {
     /// Returns true if this is `node`, and it stopped because it was removed.
     #[must_use]
     pub fn is_removal_of(&self, node: NodeId) -> bool {
@@ -183,7 +183,7 @@ impl Stopped {
 
     /// Describes the stop in one line.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn describe(&self) -> String {
         format!("n{} stopped by itself: {}", self.node, self.why)
     }
 }
@@ -212,11 +212,11 @@ pub struct Line {
 struct Inner {
     next: u64,
     operations: Vec<Operation>,
-    published: Vec<Published>,
+    published: Vec<Publication>,
     archive: BTreeMap<Revision, Arc<Recorded>>,
     leaders: BTreeMap<u64, Vec<NodeId>>,
-    led: Vec<LeaderChange>,
-    stopped: Vec<Stopped>,
+    leader_changes: Vec<LeaderChange>,
+    stopped: Vec<NodeStop>,
     lines: Vec<Line>,
 }
 
@@ -230,15 +230,15 @@ pub struct Record {
     /// Every operation, in order of invocation.
     pub operations: Vec<Operation>,
     /// The revisions that nodes published, in order.
-    pub published: Vec<Published>,
+    pub published: Vec<Publication>,
     /// The observed leaders of each term.
     pub leaders: BTreeMap<u64, Vec<NodeId>>,
     /// The observed leaders in order of time.
-    pub led: Vec<LeaderChange>,
+    pub leader_changes: Vec<LeaderChange>,
     /// Each revision as first published by any node. It includes revisions that the nodes have since compacted.
     pub archive: BTreeMap<Revision, Arc<Recorded>>,
     /// Nodes that stopped by themselves, and why.
-    pub stopped: Vec<Stopped>,
+    pub stopped: Vec<NodeStop>,
     /// The human-readable log.
     pub lines: Vec<Line>,
 }
@@ -273,7 +273,7 @@ impl History {
             ended: clock::now(),
             node: None,
             attempts: 0,
-            outcome: Outcome::Unknown("it did not end".to_owned()),
+            outcome: Outcome::Unknown("the operation did not complete".to_owned()),
         });
         inner.operations.len() - 1
     }
@@ -291,17 +291,17 @@ impl History {
         operation.node = node;
         operation.attempts = attempts;
         operation.outcome = outcome;
-        let text = operation.line();
+        let text = operation.describe();
         inner.lines.push(Line { at: clock::now(), text });
     }
 
     /// Records a revision that one process of a node published.
-    pub fn published(&self, node: NodeId, life: u64, recorded: Arc<Recorded>) {
+    pub fn record_publication(&self, node: NodeId, process: u64, recorded: Arc<Recorded>) {
         let mut inner = self.0.lock();
         let revision = recorded.unit.position.revision;
-        inner.published.push(Published {
+        inner.published.push(Publication {
             node,
-            life,
+            process,
             revision,
             chain: recorded.chain,
         });
@@ -309,23 +309,23 @@ impl History {
     }
 
     /// Records that a node is the leader.
-    pub fn leads(&self, node: NodeId, term: u64) {
+    pub fn record_leader(&self, node: NodeId, term: u64) {
         let mut inner = self.0.lock();
         let leaders = inner.leaders.entry(term).or_default();
         if !leaders.contains(&node) {
             leaders.push(node);
             let at = clock::now();
-            inner.led.push(LeaderChange { at, term, node });
+            inner.leader_changes.push(LeaderChange { at, term, node });
             let text = format!("n{node} leads in term {term}");
             inner.lines.push(Line { at: clock::now(), text });
         }
     }
 
     /// Records that a node stopped by itself, and whether it was removed.
-    pub fn stopped(&self, node: NodeId, why: &str, removed: bool) {
+    pub fn record_stop(&self, node: NodeId, why: &str, removed: bool) {
         let why = why.to_owned();
-        let stopped = Stopped { node, why, removed };
-        self.line(clock::now(), stopped.line());
+        let stopped = NodeStop { node, why, removed };
+        self.add_line(clock::now(), stopped.describe());
         self.0.lock().stopped.push(stopped);
     }
 
@@ -336,7 +336,7 @@ impl History {
     }
 
     /// Adds a line to the log.
-    pub fn line(&self, at: Duration, text: String) {
+    pub fn add_line(&self, at: Duration, text: String) {
         self.0.lock().lines.push(Line { at, text });
     }
 
@@ -360,7 +360,7 @@ impl History {
             published,
             archive,
             leaders,
-            led,
+            leader_changes: led,
             stopped,
             lines,
         } = std::mem::take(&mut *self.0.lock());
@@ -369,7 +369,7 @@ impl History {
             published,
             archive,
             leaders,
-            led,
+            leader_changes: led,
             stopped,
             lines,
         }

@@ -19,7 +19,7 @@ mod survivors;
 
 use crate::evidence::Evidence;
 
-pub use liveness::{Silence, rebuilt_within, silences, write_within};
+pub use liveness::{WriteGap, rebuild_timeout, write_gaps, write_timeout};
 
 /// Maximum number of violations that one invariant reports.
 const REPORTED_MAX: usize = 10;
@@ -37,13 +37,13 @@ pub struct Findings {
 
 impl Findings {
     /// Counts one check, and records a violation unless `holds`.
-    pub(crate) fn check(&mut self, holds: bool, wrong: impl FnOnce() -> String) {
+    pub(crate) fn check(&mut self, holds: bool, describe: impl FnOnce() -> String) {
         self.checked += 1;
         if holds {
             return;
         }
         if self.violations.len() < REPORTED_MAX {
-            self.violations.push(wrong());
+            self.violations.push(describe());
         } else {
             self.suppressed += 1;
         }

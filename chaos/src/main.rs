@@ -126,13 +126,13 @@ fn main() -> ExitCode {
             trace,
             plant,
             log,
-        } => one(run::Options { seed, plant }, trace, log.as_deref()),
+        } => run_seed(run::Options { seed, plant }, trace, log.as_deref()),
         Mode::Seeds {
             from,
             count,
             jobs,
             plant,
-        } => many(from, count, jobs, &format!("run{}", report::plant_flag(plant))),
+        } => run_seeds(from, count, jobs, &format!("run{}", report::plant_flag(plant))),
         Mode::Rebalance(arguments) => run_rebalance(&arguments),
         Mode::Regions(arguments) => run_regions(&arguments),
     };
@@ -148,7 +148,7 @@ fn start_log(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(filter) = log {
         tracing_subscriber::fmt()
             .with_env_filter(EnvFilter::try_new(filter)?)
-            .with_timer(Simulated)
+            .with_timer(SimulatedTime)
             .with_ansi(false)
             .with_writer(io::stderr)
             .init();
@@ -156,11 +156,11 @@ fn start_log(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn one(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
+fn run_seed(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
     start_log(log)?;
     let result = run::run(options)?;
     report::write(&mut io::stdout().lock(), &result, trace)?;
-    Ok(exit_code(result.held(), &result.coverage.gaps))
+    Ok(exit_code(result.passed(), &result.coverage.gaps))
 }
 
 fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
@@ -169,12 +169,12 @@ fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
     } = *arguments;
     if let Some(count) = arguments.count {
         let command = format!("rebalance --shards {shards}{}", report::plant_flag(plant));
-        return many(seed, count, arguments.jobs, &command);
+        return run_seeds(seed, count, arguments.jobs, &command);
     }
     start_log(arguments.log.as_deref())?;
     let outcome = rebalance::run(rebalance::Options { seed, shards, plant })?;
     outcome.write(&mut io::stdout().lock(), arguments.trace)?;
-    Ok(exit_code(outcome.held(), &outcome.gaps()))
+    Ok(exit_code(outcome.passed(), &outcome.gaps()))
 }
 
 fn run_regions(arguments: &RegionsArguments) -> Outcome {
@@ -185,35 +185,35 @@ fn run_regions(arguments: &RegionsArguments) -> Outcome {
         start_log(arguments.log.as_deref())?;
         let outcome = regions::run(regions::Options { seed, scenario, plant })?;
         outcome.write(&mut io::stdout().lock(), arguments.trace)?;
-        return Ok(exit_code(outcome.held(), &outcome.gaps()));
+        return Ok(exit_code(outcome.passed(), &outcome.gaps()));
     };
     let scripts = regions::Scenario::value_variants().iter().filter(|_| arguments.all);
     let mut passed = true;
     for scenario in scripts.copied().map(Some).chain([scenario]) {
         let command = regions::Options { seed, scenario, plant }.command();
         writeln!(io::stdout(), "{command}")?;
-        passed &= many(seed, count, arguments.jobs, &command)? == ExitCode::SUCCESS;
+        passed &= run_seeds(seed, count, arguments.jobs, &command)? == ExitCode::SUCCESS;
     }
     Ok(exit_code(passed, &[]))
 }
 
-fn exit_code(held: bool, gaps: &[String]) -> ExitCode {
-    ExitCode::from(match (held, gaps.is_empty()) {
+fn exit_code(passed: bool, gaps: &[String]) -> ExitCode {
+    ExitCode::from(match (passed, gaps.is_empty()) {
         (false, _) => 1,
         (true, false) => 3,
         (true, true) => 0,
     })
 }
 
-fn many(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
-    let began = Instant::now();
+fn run_seeds(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
+    let started = Instant::now();
     let arguments: Vec<_> = command.split(' ').collect();
     let mut failed = Vec::new();
     seeds::run(from, count, jobs, &arguments, |seed, output| {
         let out = &mut io::stdout().lock();
         let verdict = match output.status.code() {
             Some(0) => "held",
-            Some(3) => "too little covered",
+            Some(3) => "insufficient coverage",
             Some(1) => "VIOLATED",
             _ => "DIED",
         };
@@ -232,15 +232,15 @@ fn many(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
         out,
         "{passed} passed, {} failed {failed:?}, in {:.1} s",
         failed.len(),
-        began.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     )?;
     Ok(ExitCode::from(u8::from(!failed.is_empty())))
 }
 
 /// Stamps log lines with simulated time.
-struct Simulated;
+struct SimulatedTime;
 
-impl FormatTime for Simulated {
+impl FormatTime for SimulatedTime {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
         write!(w, "{:9.3}s", clock::now().as_secs_f64())
     }

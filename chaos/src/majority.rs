@@ -15,18 +15,18 @@ pub struct Interval {
 
 /// Records the intervals with such a majority.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct Tracker {
     since: Option<Duration>,
-    spells: Vec<Interval>,
+    intervals: Vec<Interval>,
 }
 
-impl Watch {
+impl Tracker {
     /// Records whether a majority exists now.
-    pub fn note(&mut self, now: Duration, there: bool) {
-        match (self.since, there) {
+    pub fn record(&mut self, now: Duration, has_majority: bool) {
+        match (self.since, has_majority) {
             (None, true) => self.since = Some(now),
             (Some(from), false) => {
-                self.spells.push(Interval { from, to: now });
+                self.intervals.push(Interval { from, to: now });
                 self.since = None;
             }
             (None, false) | (Some(_), true) => {}
@@ -35,22 +35,22 @@ impl Watch {
 
     /// Returns all intervals. An open one ends now.
     pub fn end(&mut self, now: Duration) -> Vec<Interval> {
-        self.note(now, false);
-        std::mem::take(&mut self.spells)
+        self.record(now, false);
+        std::mem::take(&mut self.intervals)
     }
 }
 
 /// Returns true if some healthy nodes are all connected to one another, and form a majority of each set of voters.
 #[must_use]
-pub fn exists(voters: &[BTreeSet<NodeId>], fit: &[NodeId], connected: impl Fn(NodeId, NodeId) -> bool) -> bool {
+pub fn exists(voters: &[BTreeSet<NodeId>], healthy: &[NodeId], connected: impl Fn(NodeId, NodeId) -> bool) -> bool {
     let majority = |group: &[NodeId]| {
         voters
             .iter()
             .all(|set| group.iter().filter(|node| set.contains(node)).count() > set.len() / 2)
     };
     // There are few nodes, so try every subset.
-    (0..1_u32 << fit.len()).any(|chosen| {
-        let group: Vec<_> = fit
+    (0..1_u32 << healthy.len()).any(|chosen| {
+        let group: Vec<_> = healthy
             .iter()
             .enumerate()
             .filter(|(at, _)| chosen >> at & 1 == 1)

@@ -72,7 +72,7 @@ fn identity(host: &str) -> PeerIdentity {
         Some(node) => format!("spiffe://{MESH}/cluster/{CLUSTER}/node/{node}"),
         None => client_uri(host),
     };
-    PeerIdentity::stated(uri)
+    PeerIdentity::without_certificate(uri)
 }
 
 /// The SPIFFE id of a client.
@@ -91,7 +91,7 @@ pub type Direction = (NodeId, NodeId);
 pub struct Links {
     cut: Mutex<BTreeMap<Direction, u64>>,
     /// The bandwidth limit for large messages on each connection to a node, in bytes per second.
-    thin: Mutex<BTreeMap<NodeId, u64>>,
+    bandwidth: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Links {
@@ -119,15 +119,15 @@ impl Links {
 
     /// Limits the bandwidth for large messages on each connection to a node, in bytes per second. `None` lifts the
     /// limit. Heartbeats and votes are small, so they are not delayed.
-    pub fn set_thin(&self, to: NodeId, bytes_per_s: Option<u64>) {
-        let mut thin = self.thin.lock();
+    pub fn limit_bandwidth(&self, to: NodeId, bytes_per_s: Option<u64>) {
+        let mut thin = self.bandwidth.lock();
         match bytes_per_s {
             Some(limit) => drop(thin.insert(to, limit.max(1))),
             None => drop(thin.remove(&to)),
         }
     }
 
-    fn sent(&self, from: NodeId, to: NodeId) {
+    fn record_send(&self, from: NodeId, to: NodeId) {
         if let Some(lost) = self.cut.lock().get_mut(&(from, to)) {
             *lost += 1;
         }
@@ -151,19 +151,19 @@ impl Dial for SimDial {
                 .rsplit_once(':')
                 .and_then(|(name, port)| Some((name, port.parse::<u16>().ok()?)))
                 .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("`{}`", to.address)))?;
-            let there = node_of(name).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))?;
-            if to.node.is_some_and(|expected| expected != there) {
-                let text = format!("node {there} is at {}", to.address);
+            let remote = node_of(name).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))?;
+            if to.node.is_some_and(|expected| expected != remote) {
+                let text = format!("node {remote} is at {}", to.address);
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
             }
-            self.links.sent(self.from, there);
+            self.links.record_send(self.from, remote);
             let stream = TcpStream::connect((name, port)).await?;
             let transport = match to.purpose {
                 Purpose::Raft => Transport::Raft,
                 Purpose::Api | Purpose::Link => Transport::H2,
             };
             let info = info(stream.peer_addr()?, name, transport);
-            Ok((self.links.wrap(stream, self.from, there), info))
+            Ok((self.links.wrap(stream, self.from, remote), info))
         }
         .boxed()
     }
@@ -189,7 +189,7 @@ impl Listen for SimListen {
                 .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, format!("{peer} has no name")))?;
             let info = info(peer, &name, self.transport);
             let stream: BoxStream = match node_of(&name) {
-                Some(there) => self.links.wrap(stream, self.node, there),
+                Some(remote) => self.links.wrap(stream, self.node, remote),
                 None => Box::new(stream),
             };
             Ok((stream, info))
@@ -211,7 +211,7 @@ impl Listen for ApiListen {
             let (accepted, index, _) = select_all(self.0.iter_mut().map(Listen::accept)).await;
             let (stream, mut info) = accepted?;
             if let Ok(number @ 1..) = u16::try_from(index) {
-                info.identity = Some(PeerIdentity::stated(peer_uri(&peer_id(number))));
+                info.identity = Some(PeerIdentity::without_certificate(peer_uri(&peer_id(number))));
             }
             Ok((stream, info))
         }
@@ -269,8 +269,8 @@ impl AsyncWrite for Link {
             ready!(busy.as_mut().poll(cx));
             self.busy = None;
         }
-        self.links.sent(self.from, self.to);
-        let limit = self.links.thin.lock().get(&self.to).copied();
+        self.links.record_send(self.from, self.to);
+        let limit = self.links.bandwidth.lock().get(&self.to).copied();
         let limit = limit.filter(|_| buf.len() > PIECE_BYTES);
         let Some(bytes_per_s) = limit else {
             return Pin::new(&mut self.stream).poll_write(cx, buf);

@@ -66,7 +66,7 @@ pub struct Machine {
     topology: Topology,
     seed: u64,
     plant: Option<Plant>,
-    lives: AtomicU64,
+    process_starts: AtomicU64,
     /// The number of disk replacements, and the number of process starts before the last one.
     replaced: Mutex<(u64, u64)>,
     links: Arc<Links>,
@@ -88,7 +88,7 @@ impl Machine {
         // Every synced log write is delayed. The run changes the delay over time.
         log.inject(Fault::Slow, u64::MAX);
         if let Some(plant) = plant {
-            plant.put_onto(&log, &state);
+            plant.inject_into_disks(&log, &state);
         }
         Self {
             id,
@@ -102,7 +102,7 @@ impl Machine {
             topology,
             seed,
             plant,
-            lives: AtomicU64::new(0),
+            process_starts: AtomicU64::new(0),
             replaced: Mutex::default(),
             links,
             history,
@@ -120,10 +120,10 @@ impl Machine {
         self.log.replace();
         self.state.replace();
         if let Some(plant) = self.plant {
-            plant.put_onto(&self.log, &self.state);
+            plant.inject_into_disks(&self.log, &self.state);
         }
         let mut replaced = self.replaced.lock();
-        *replaced = (replaced.0 + 1, self.lives.load(Ordering::Relaxed));
+        *replaced = (replaced.0 + 1, self.process_starts.load(Ordering::Relaxed));
     }
 
     /// Runs a process on the machine, until the simulation kills it or it stops by itself.
@@ -131,27 +131,27 @@ impl Machine {
     /// # Errors
     /// The simulation itself has a bug.
     pub async fn run(self: Arc<Self>) -> Result<(), Box<dyn Error>> {
-        let life = self.lives.fetch_add(1, Ordering::Relaxed) + 1;
+        let process = self.process_starts.fetch_add(1, Ordering::Relaxed) + 1;
         self.history
-            .line(clock::now(), format!("n{} starts, life {life}", self.id));
+            .add_line(clock::now(), format!("n{} starts process {process}", self.id));
         let clients = TcpListener::bind(("0.0.0.0", CLIENT_PORT)).await?;
-        let started = Node::start(config(self.id, self.topology), self.environment(life).await?).await;
+        let started = Node::start(config(self.id, self.topology), self.environment(process).await?).await;
         let node = match started {
             Ok(node) => node,
             Err(failure) => {
                 let why = format!("it did not start: {}", failure.message);
-                self.history.stopped(self.id, &why, failure.exit == Exit::Removed);
+                self.history.record_stop(self.id, &why, failure.exit == Exit::Removed);
                 return Ok(());
             }
         };
         let handle = node.handle().clone();
         self.orders.clear();
         if let Some(plant) = self.plant {
-            plant.put_into(&handle);
+            plant.inject_into_node(&handle);
         }
         *self.handle.lock() = Some(handle.clone());
-        tokio::spawn(publish(handle.clone(), life, self.history.clone()));
-        tokio::spawn(lead(handle.clone(), self.history.clone()));
+        tokio::spawn(record_publications(handle.clone(), process, self.history.clone()));
+        tokio::spawn(record_leadership(handle.clone(), self.history.clone()));
         tokio::spawn(port::serve(clients, handle.clone()));
         tokio::spawn(orders::serve(
             self.orders.clone(),
@@ -161,14 +161,14 @@ impl Machine {
         ));
         let fatal = handle.fatal().await;
         let removed = fatal.kind == FatalKind::Removed;
-        self.history.stopped(self.id, &fatal.to_string(), removed);
+        self.history.record_stop(self.id, &fatal.to_string(), removed);
         self.orders.clear();
         *self.handle.lock() = None;
         Ok(())
     }
 
-    async fn environment(&self, life: u64) -> Result<Env, Box<dyn Error>> {
-        let (replaced, lives_before) = *self.replaced.lock();
+    async fn environment(&self, process: u64) -> Result<Env, Box<dyn Error>> {
+        let (replaced, starts_before) = *self.replaced.lock();
         let listen = async |port: u16, transport: Transport| -> Result<SimListen, io::Error> {
             Ok(SimListen {
                 node: self.id,
@@ -196,7 +196,7 @@ impl Machine {
                 links: self.links.clone(),
             }),
             clock: Arc::new(SimClock::ahead_by(self.clock_ahead_ms.clone())),
-            rng: Box::new(rng(self.seed, (life << 16) ^ self.id.0)),
+            rng: Box::new(rng(self.seed, (process << 16) ^ self.id.0)),
             threads: Threads::Inline,
             scorers: Scorers::default(),
             signer: keys.clone(),
@@ -210,8 +210,8 @@ impl Machine {
             pinned: None,
             incarnation: Incarnation {
                 directory: u128::from(self.id.0) + (u128::from(replaced) << 64),
-                boots: life - lives_before,
-                life,
+                boots: process - starts_before,
+                life: process,
             },
             founder: self.id == NodeId(1) && replaced == 0,
             link: Default::default(),
@@ -230,12 +230,12 @@ pub struct Space {
 }
 
 /// The default free space of a simulated disk.
-const PLENTY: u64 = 1 << 40;
+const DISK_BYTES: u64 = 1 << 40;
 
 impl Default for Space {
     fn default() -> Self {
         Self {
-            free_bytes: AtomicU64::new(PLENTY),
+            free_bytes: AtomicU64::new(DISK_BYTES),
             reserved_bytes: AtomicU64::new(0),
         }
     }
@@ -243,15 +243,15 @@ impl Default for Space {
 
 impl Space {
     /// Makes the disk nearly full, or restores its free space.
-    pub fn set_short(&self, short: bool) {
+    pub fn set_nearly_full(&self, short: bool) {
         self.free_bytes
-            .store(if short { 1 << 20 } else { PLENTY }, Ordering::Relaxed);
+            .store(if short { 1 << 20 } else { DISK_BYTES }, Ordering::Relaxed);
     }
 
     /// Returns true if the disk is nearly full.
     #[must_use]
-    pub fn is_short(&self) -> bool {
-        self.free_bytes.load(Ordering::Relaxed) < PLENTY
+    pub fn is_nearly_full(&self) -> bool {
+        self.free_bytes.load(Ordering::Relaxed) < DISK_BYTES
     }
 }
 
@@ -259,7 +259,7 @@ impl disk::Disk for Space {
     fn space(&self) -> io::Result<disk::Space> {
         Ok(disk::Space {
             free_bytes: self.free_bytes.load(Ordering::Relaxed),
-            total_bytes: PLENTY,
+            total_bytes: DISK_BYTES,
         })
     }
 
@@ -330,11 +330,11 @@ pub(crate) fn authenticator(cluster: &str) -> Result<Authenticator, Box<dyn Erro
 }
 
 /// Records the revisions that the node publishes.
-async fn publish(handle: Handle, life: u64, history: History) {
-    let mut units = handle.units();
+async fn record_publications(handle: Handle, process: u64, history: History) {
+    let mut units = handle.subscribe_units();
     loop {
         match units.recv().await {
-            Ok(recorded) => history.published(handle.node(), life, recorded),
+            Ok(recorded) => history.record_publication(handle.node(), process, recorded),
             Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => break,
         }
@@ -342,7 +342,7 @@ async fn publish(handle: Handle, life: u64, history: History) {
 }
 
 /// Records the terms in which the node leads.
-async fn lead(handle: Handle, history: History) {
+async fn record_leadership(handle: Handle, history: History) {
     let mut status = handle.watch_status();
     loop {
         let (leads, term) = {
@@ -350,7 +350,7 @@ async fn lead(handle: Handle, history: History) {
             (status.is_leader(), status.term)
         };
         if leads {
-            history.leads(handle.node(), term);
+            history.record_leader(handle.node(), term);
         }
         if status.changed().await.is_err() {
             break;

@@ -23,11 +23,11 @@ use crate::{
 };
 
 /// Timeout for one order.
-pub const WITHIN: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a node polls for orders.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// History younger than this is not compacted. No client retries an older request.
-const KEPT_MS: u64 = 8_000;
+const RETENTION_MS: u64 = 8_000;
 /// Maximum lag, in entries, at which a learner is promoted.
 const LAG_MAX: u64 = 200;
 /// The age of a backup under the `stale-backup` bug.
@@ -56,7 +56,7 @@ pub enum Order {
 
 /// The result of a successful order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Done {
+pub enum OrderOutput {
     /// The change was made.
     Changed,
     /// The new floor of history.
@@ -77,13 +77,13 @@ pub struct TakenBackup {
 }
 
 /// The result of an order.
-pub type Ended = Result<Done, String>;
+pub type OrderResult = Result<OrderOutput, String>;
 
 #[derive(Debug, Default)]
 struct Queue {
-    given: u64,
+    last_number: u64,
     waiting: VecDeque<(u64, Order)>,
-    under_way: BTreeMap<u64, Option<Ended>>,
+    results: BTreeMap<u64, Option<OrderResult>>,
 }
 
 /// The order queue of one machine. Clones share it.
@@ -92,41 +92,41 @@ pub struct Orders(Arc<Mutex<Queue>>);
 
 impl Orders {
     /// Queues an order for the running process. Returns its number.
-    pub fn give(&self, order: Order) -> u64 {
+    pub fn submit(&self, order: Order) -> u64 {
         let mut queue = self.0.lock();
-        queue.given += 1;
-        let number = queue.given;
+        queue.last_number += 1;
+        let number = queue.last_number;
         queue.waiting.push_back((number, order));
-        queue.under_way.insert(number, None);
+        queue.results.insert(number, None);
         number
     }
 
     /// Returns true if the order has finished or its process has died.
     #[must_use]
-    pub fn is_over(&self, number: u64) -> bool {
-        self.0.lock().under_way.get(&number).is_none_or(Option::is_some)
+    pub fn is_finished(&self, number: u64) -> bool {
+        self.0.lock().results.get(&number).is_none_or(Option::is_some)
     }
 
     /// Takes the order's result. Returns `None` if there is none, in which case the order is forgotten.
     #[must_use]
-    pub fn take(&self, number: u64) -> Option<Ended> {
-        self.0.lock().under_way.remove(&number).flatten()
+    pub fn take(&self, number: u64) -> Option<OrderResult> {
+        self.0.lock().results.remove(&number).flatten()
     }
 
     /// Drops all orders, because their process has died.
     pub fn clear(&self) {
         let mut queue = self.0.lock();
         queue.waiting.clear();
-        queue.under_way.clear();
+        queue.results.clear();
     }
 
     fn next(&self) -> Option<(u64, Order)> {
         self.0.lock().waiting.pop_front()
     }
 
-    fn end(&self, number: u64, ended: Ended) {
-        if let Some(place) = self.0.lock().under_way.get_mut(&number) {
-            *place = Some(ended);
+    fn finish(&self, number: u64, result: OrderResult) {
+        if let Some(slot) = self.0.lock().results.get_mut(&number) {
+            *slot = Some(result);
         }
     }
 }
@@ -137,11 +137,11 @@ pub async fn serve(orders: Orders, handle: Handle, topology: Topology, plant: Op
         while let Some((number, order)) = orders.next() {
             let (orders, handle) = (orders.clone(), handle.clone());
             tokio::spawn(async move {
-                let ended = perform(&handle, order, topology, plant).await;
-                orders.end(number, ended);
+                let result = perform(&handle, order, topology, plant).await;
+                orders.finish(number, result);
             });
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -154,8 +154,8 @@ pub fn endpoint(node: NodeId) -> Endpoint {
     }
 }
 
-async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Option<Plant>) -> Ended {
-    let deadline = Instant::now() + WITHIN;
+async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Option<Plant>) -> OrderResult {
+    let deadline = Instant::now() + TIMEOUT;
     let describe = |error: Error| error.to_string();
     match order {
         Order::Invite(node) => invite(handle, node, deadline).await,
@@ -166,7 +166,7 @@ async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Optio
                 own: endpoint(handle.node()),
             };
             let joined = handle.join(&request, deadline).await;
-            joined.map(|()| Done::Changed).map_err(|error| error.to_string())
+            joined.map(|()| OrderOutput::Changed).map_err(|error| error.to_string())
         }
         Order::Promote(node) => {
             let status = handle.status();
@@ -176,23 +176,23 @@ async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Optio
                 return Err(format!("n{node} is behind by {lag:?}"));
             }
             let promoted = handle.add_voter(node, deadline).await;
-            promoted.map(|()| Done::Changed).map_err(describe)
+            promoted.map(|()| OrderOutput::Changed).map_err(describe)
         }
         Order::Remove(node) => {
             let (actor, reason) = ("operator".to_owned(), "simulation".to_owned());
             let removed = handle.remove_node(node, actor, reason, false, deadline).await;
-            removed.map(|()| Done::Changed).map_err(describe)
+            removed.map(|()| OrderOutput::Changed).map_err(describe)
         }
         Order::Transfer => {
             let handed = handle.transfer_leadership(None, deadline).await;
-            handed.map(|()| Done::Changed).map_err(describe)
+            handed.map(|()| OrderOutput::Changed).map_err(describe)
         }
         Order::Compact => compact(handle, deadline).await,
         Order::Backup => back_up(handle, plant, deadline).await.map_err(describe),
     }
 }
 
-async fn invite(handle: &Handle, node: NodeId, deadline: Instant) -> Ended {
+async fn invite(handle: &Handle, node: NodeId, deadline: Instant) -> OrderResult {
     let command = cluster::Command::InviteNode {
         stamp: Stamp::default(),
         node,
@@ -203,18 +203,18 @@ async fn invite(handle: &Handle, node: NodeId, deadline: Instant) -> Ended {
     };
     let committed = handle.propose_cluster(command, deadline).await;
     match committed.map_err(|error| error.to_string())?.outcome {
-        ApplyOutcome::Cluster(cluster::Outcome::Applied | cluster::Outcome::Unchanged) => Ok(Done::Changed),
+        ApplyOutcome::Cluster(cluster::Outcome::Applied | cluster::Outcome::Unchanged) => Ok(OrderOutput::Changed),
         other => Err(format!("{other:?}")),
     }
 }
 
-async fn compact(handle: &Handle, deadline: Instant) -> Ended {
+async fn compact(handle: &Handle, deadline: Instant) -> OrderResult {
     let view = handle.view();
     let mesh = &view.state().mesh;
     let Some(record) = mesh.mesh() else {
         return Err("there is no mesh yet".to_owned());
     };
-    let kept = view.first_since(mesh.stamp().mesh_time_ms.saturating_sub(KEPT_MS));
+    let kept = view.first_since(mesh.stamp().mesh_time_ms.saturating_sub(RETENTION_MS));
     let command = CompactHistory {
         mesh: record.id.clone(),
         to: kept.map_err(|error| error.to_string())?,
@@ -239,13 +239,13 @@ async fn compact(handle: &Handle, deadline: Instant) -> Ended {
     }
     let floor = handle.view().state().mesh.floor();
     if floor > record.floor {
-        Ok(Done::Floor(floor))
+        Ok(OrderOutput::Floor(floor))
     } else {
-        Err(format!("history still begins at {floor}"))
+        Err(format!("compaction did not raise the history floor from {floor}"))
     }
 }
 
-async fn back_up(handle: &Handle, plant: Option<Plant>, deadline: Instant) -> Result<Done, Error> {
+async fn back_up(handle: &Handle, plant: Option<Plant>, deadline: Instant) -> Result<OrderOutput, Error> {
     let stale = match plant {
         Some(Plant::StaleBackup) => Some(handle.backup().await?),
         _ => None,
@@ -264,7 +264,7 @@ async fn back_up(handle: &Handle, plant: Option<Plant>, deadline: Instant) -> Re
     while let Some(piece) = backup.next().await? {
         bytes.extend_from_slice(&piece);
     }
-    Ok(Done::Backup(TakenBackup {
+    Ok(OrderOutput::Backup(TakenBackup {
         node: handle.node(),
         seen,
         bytes,

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use raft::{
     Handle, Safeguard,
     engine::memory::{Disk, Fault},
-    testing::{ignore_rebuilds, take_out, tamper},
+    testing::{disable_safeguard, ignore_rebuilds, tamper},
 };
 use statemachine::{Command, Entry, NodeId, Revision, cluster};
 
@@ -37,13 +37,13 @@ pub enum Plant {
 }
 
 /// The node whose compactions are wrong.
-const UNEVEN: NodeId = NodeId(2);
+const UNEVEN_NODE: NodeId = NodeId(2);
 /// A node that does not exist.
 const UNKNOWN_NODE: NodeId = NodeId(99);
 
 impl Plant {
     /// Plants the bug in a machine's disks.
-    pub fn put_onto(self, log: &Disk, state: &Disk) {
+    pub fn inject_into_disks(self, log: &Disk, state: &Disk) {
         match self {
             Self::LyingSync => {
                 log.inject(Fault::LyingSync, u64::MAX);
@@ -63,9 +63,9 @@ impl Plant {
     }
 
     /// Plants the bug in a node that has just started.
-    pub fn put_into(self, handle: &Handle) {
+    pub fn inject_into_node(self, handle: &Handle) {
         match self {
-            Self::UnevenFloor if handle.node() == UNEVEN => tamper(handle, |entry| {
+            Self::UnevenFloor if handle.node() == UNEVEN_NODE => tamper(handle, |entry| {
                 if let Entry::Command(proposal) = entry
                     && let Command::CompactHistory(compact) = &mut proposal.command
                 {
@@ -79,11 +79,11 @@ impl Plant {
             }),
             Self::HastyPurge => ignore_rebuilds(handle, true),
             Self::FixedTimeouts => {
-                take_out(handle, Safeguard::LatencyTolerance);
-                take_out(handle, Safeguard::StepDown);
+                disable_safeguard(handle, Safeguard::LatencyTolerance);
+                disable_safeguard(handle, Safeguard::StepDown);
             }
-            Self::StubbornLeader => take_out(handle, Safeguard::StepDown),
-            Self::BlindHandover => take_out(handle, Safeguard::ReadySuccessor),
+            Self::StubbornLeader => disable_safeguard(handle, Safeguard::StepDown),
+            Self::BlindHandover => disable_safeguard(handle, Safeguard::ReadySuccessor),
             Self::LyingSync
             | Self::LyingLogSync
             | Self::UnevenFloor

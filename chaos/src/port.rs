@@ -50,7 +50,7 @@ pub enum ClientRequest {
 
 /// A peer as a read saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerSeen {
+pub struct PeerSnapshot {
     /// Version of the record.
     pub version: u64,
     /// ETag of the record.
@@ -61,7 +61,7 @@ pub struct PeerSeen {
     pub status: String,
 }
 
-impl From<&Peer> for PeerSeen {
+impl From<&Peer> for PeerSnapshot {
     fn from(peer: &Peer) -> Self {
         Self {
             version: peer.meta.version,
@@ -89,7 +89,7 @@ pub enum Reply {
     /// The command was recorded.
     Recorded(Revision, Hash, CommandOutcome),
     /// The result of a read.
-    Read(Revision, Hash, Option<PeerSeen>),
+    Read(Revision, Hash, Option<PeerSnapshot>),
     /// The node is not the leader. Includes the leader, if known.
     NotLeader(Option<NodeId>),
     /// The request failed.
@@ -139,16 +139,16 @@ pub async fn serve(listener: TcpListener, handle: Handle) {
 }
 
 async fn serve_connection(mut stream: TcpStream, handle: Handle) {
-    while let Ok(ask) = receive(&mut stream).await {
-        let reply = answer(&handle, ask).await;
+    while let Ok(request) = receive(&mut stream).await {
+        let reply = handle_request(&handle, request).await;
         if send(&mut stream, &reply).await.is_err() {
             break;
         }
     }
 }
 
-async fn answer(handle: &Handle, ask: ClientRequest) -> Reply {
-    match ask {
+async fn handle_request(handle: &Handle, client_request: ClientRequest) -> Reply {
+    match client_request {
         ClientRequest::Propose {
             origin,
             conditions,
@@ -164,8 +164,8 @@ async fn answer(handle: &Handle, ask: ClientRequest) -> Reply {
                 .propose(request, Instant::now() + Duration::from_millis(within_ms))
                 .await
             {
-                Ok(committed) => proposed(committed.outcome),
-                Err(error) => failed(&error),
+                Ok(committed) => outcome_reply(committed.outcome),
+                Err(error) => error_reply(&error),
             }
         }
         ClientRequest::Read {
@@ -184,26 +184,26 @@ async fn answer(handle: &Handle, ask: ClientRequest) -> Reply {
             {
                 Ok(view) => {
                     let mesh = &view.state().mesh;
-                    let seen = mesh.peer(&peer).map(PeerSeen::from);
+                    let seen = mesh.peer(&peer).map(PeerSnapshot::from);
                     Reply::Read(mesh.position().revision, mesh.chain(), seen)
                 }
-                Err(error) => failed(&error),
+                Err(error) => error_reply(&error),
             }
         }
     }
 }
 
-fn proposed(answer: ApplyOutcome) -> Reply {
-    match answer {
+fn outcome_reply(applied: ApplyOutcome) -> Reply {
+    match applied {
         ApplyOutcome::Recorded(recorded) => {
-            let became = match &recorded.unit.outcome {
+            let outcome = match &recorded.unit.outcome {
                 Outcome::Applied { .. } => CommandOutcome::Applied,
                 Outcome::Rejected(rejection) => CommandOutcome::Rejected(rejection.code().to_owned()),
                 Outcome::Replayed { of } => CommandOutcome::Replayed(*of),
                 // The simulation has no approval policy. To the client, a staged command is not done.
                 Outcome::Staged { .. } => CommandOutcome::Rejected("pending_approval".to_owned()),
             };
-            Reply::Recorded(recorded.unit.position.revision, recorded.chain, became)
+            Reply::Recorded(recorded.unit.position.revision, recorded.chain, outcome)
         }
         ApplyOutcome::Refused(rejection) => Reply::Failed {
             why: rejection.code().to_owned(),
@@ -220,7 +220,7 @@ fn proposed(answer: ApplyOutcome) -> Reply {
     }
 }
 
-fn failed(error: &Error) -> Reply {
+fn error_reply(error: &Error) -> Reply {
     match error {
         Error::NotLeader { leader } => Reply::NotLeader(leader.as_ref().map(|leader| leader.node)),
         _ => Reply::Failed {
@@ -231,12 +231,12 @@ fn failed(error: &Error) -> Reply {
 }
 
 /// Returns the id and new state of each peer that a unit changes. The state is `None` for a removed peer.
-pub fn peers_after(recorded: &Arc<Recorded>) -> impl Iterator<Item = (String, Option<PeerSeen>)> {
+pub fn peers_after(recorded: &Arc<Recorded>) -> impl Iterator<Item = (String, Option<PeerSnapshot>)> {
     recorded.unit.changes().iter().filter_map(|change| {
         let (kind, id) = change.key()?;
         (kind == Kind::Peer).then(|| {
             let after = match &change.after {
-                Some(Record::Peer(peer)) => Some(PeerSeen::from(&**peer)),
+                Some(Record::Peer(peer)) => Some(PeerSnapshot::from(&**peer)),
                 _ => None,
             };
             (id, after)

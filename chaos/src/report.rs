@@ -6,12 +6,12 @@ use clap::ValueEnum;
 
 use crate::{
     history::Line,
-    invariants::{Findings, Silence, silences},
+    invariants::{Findings, WriteGap, write_gaps},
     run::RunResult,
 };
 
 /// Number of final log lines shown for a failed run.
-const TAIL: usize = 40;
+const TAIL_LINES: usize = 40;
 
 /// Writes the results of a run. With `trace`, also writes its whole log.
 ///
@@ -19,8 +19,8 @@ const TAIL: usize = 40;
 /// The output could not be written.
 pub fn write(out: &mut impl Write, result: &RunResult, trace: bool) -> io::Result<()> {
     let lines = &result.evidence.record.lines;
-    let wrong = !result.held() || !result.coverage.gaps.is_empty();
-    write_log(out, lines, trace, wrong)?;
+    let failed = !result.passed() || !result.coverage.gaps.is_empty();
+    write_log(out, lines, trace, failed)?;
     let seed = result.options.seed;
     writeln!(
         out,
@@ -41,7 +41,7 @@ pub fn write(out: &mut impl Write, result: &RunResult, trace: bool) -> io::Resul
     writeln!(
         out,
         "  {} operations, {} acknowledged, {} of them outside faults",
-        coverage.operations, coverage.acknowledged, coverage.calm
+        coverage.operations, coverage.acknowledged, coverage.outside_faults
     )?;
     let fired: Vec<_> = coverage
         .fired
@@ -54,7 +54,7 @@ pub fn write(out: &mut impl Write, result: &RunResult, trace: bool) -> io::Resul
         coverage.terms,
         fired.join(", ")
     )?;
-    if let Some(Silence { lasts, from }) = silences(&result.evidence).into_iter().max() {
+    if let Some(WriteGap { duration: lasts, from }) = write_gaps(&result.evidence).into_iter().max() {
         let (lasts, from) = (lasts.as_secs_f64(), from.as_secs_f64());
         writeln!(
             out,
@@ -62,7 +62,7 @@ pub fn write(out: &mut impl Write, result: &RunResult, trace: bool) -> io::Resul
         )?;
     }
     write_findings(out, &result.findings, &coverage.gaps)?;
-    if wrong {
+    if failed {
         writeln!(
             out,
             "replay: cargo run --release --bin meshkit-chaos -- run --seed {seed}{} --trace",
@@ -75,13 +75,13 @@ pub fn write(out: &mut impl Write, result: &RunResult, trace: bool) -> io::Resul
 /// Writes the whole log if `trace` is set, and otherwise its end if the run failed.
 pub(crate) fn write_log(out: &mut impl Write, lines: &[Line], trace: bool, failed: bool) -> io::Result<()> {
     if trace {
-        lines.iter().try_for_each(|each| line(out, each))?;
+        lines.iter().try_for_each(|each| write_line(out, each))?;
     } else if failed {
         writeln!(out, "the last lines:")?;
         lines
             .iter()
-            .skip(lines.len().saturating_sub(TAIL))
-            .try_for_each(|each| line(out, each))?;
+            .skip(lines.len().saturating_sub(TAIL_LINES))
+            .try_for_each(|each| write_line(out, each))?;
     }
     Ok(())
 }
@@ -115,6 +115,6 @@ pub(crate) fn flag(name: &str, value: Option<impl ValueEnum>) -> String {
     value.map_or_else(String::new, |value| format!(" --{name} {}", value.get_name()))
 }
 
-fn line(out: &mut impl Write, line: &Line) -> io::Result<()> {
+fn write_line(out: &mut impl Write, line: &Line) -> io::Result<()> {
     writeln!(out, "{:9.3}s {}", line.at.as_secs_f64(), line.text)
 }

@@ -7,7 +7,7 @@ use raft::{
 };
 use statemachine::{
     ClusterId, Conditions, Hash, MeshId, NodeId, Origin, Position, Proposal, RestoreMesh, Revision, Stamp, TimelineId,
-    backup::{Check, Decoder, Part},
+    backup::{BackupVerifier, Decoder, Part},
 };
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 
 /// The result of restoring one backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoreResult {
     /// The node that it was taken from.
     pub node: NodeId,
     /// The revision and audit chain that it must contain, acknowledged before it began.
@@ -48,8 +48,8 @@ pub struct BackupSummary {
 
 /// Checks a backup and restores it.
 #[must_use]
-pub fn restored(taken: &TakenBackup) -> Restored {
-    Restored {
+pub fn check_restore(taken: &TakenBackup) -> RestoreResult {
+    RestoreResult {
         node: taken.node,
         seen: taken.seen,
         outcome: restore(&taken.bytes),
@@ -57,24 +57,24 @@ pub fn restored(taken: &TakenBackup) -> Restored {
 }
 
 fn restore(bytes: &[u8]) -> Result<BackupSummary, String> {
-    let (mut decoder, mut check) = (Decoder::new(), Check::new());
+    let (mut decoder, mut check) = (Decoder::new(), BackupVerifier::new());
     let (mut all, mut end) = (Vec::new(), None);
     decoder.push(bytes);
-    while let Some(part) = decoder.part().map_err(|damage| damage.to_string())? {
-        check.part(&part).map_err(|wrong| wrong.to_string())?;
+    while let Some(part) = decoder.next_part().map_err(|error| error.to_string())? {
+        check.verify_part(&part).map_err(|error| error.to_string())?;
         match part {
             Part::Rows(rows) => all.push(rows),
             Part::End(found) => end = Some(found),
             Part::Header(_) => {}
         }
     }
-    decoder.finish().map_err(|damage| damage.to_string())?;
-    let end = end.ok_or("it has no end")?;
-    let checked = check.finish(end).map_err(|wrong| wrong.to_string())?;
+    decoder.finish().map_err(|error| error.to_string())?;
+    let end = end.ok_or("the backup has no end marker")?;
+    let checked = check.finish(end).map_err(|error| error.to_string())?;
     let (contents, mesh) = (&checked.contents, &checked.state.mesh);
 
     let id = |error: statemachine::InvalidId| error.to_string();
-    let own = Identity {
+    let identity = Identity {
         mesh: MeshId::new(MESH).map_err(id)?,
         cluster: ClusterId::new(&format!("{CLUSTER}-restored")).map_err(id)?,
         node: NodeId(1),
@@ -87,19 +87,19 @@ fn restore(bytes: &[u8]) -> Result<BackupSummary, String> {
         origin: Origin::default(),
         conditions: Conditions::default(),
         command: RestoreMesh {
-            mesh: own.mesh.clone(),
-            cluster: own.cluster.clone(),
+            mesh: identity.mesh.clone(),
+            cluster: identity.cluster.clone(),
             timeline: TimelineId(2),
         }
         .into(),
     };
     let disks = [Store::Log, Store::State].map(Disk::new);
     let [log, state] = [&disks[0], &disks[1]].map(Disk::open);
-    let mut restore = Restore::begin(log, state, &own).map_err(|error| error.to_string())?;
+    let mut restore = Restore::begin(log, state, &identity).map_err(|error| error.to_string())?;
     for rows in all {
-        restore.rows(rows).map_err(|error| error.to_string())?;
+        restore.write_rows(rows).map_err(|error| error.to_string())?;
     }
-    let members = [(own.node, endpoint(own.node))];
+    let members = [(identity.node, endpoint(identity.node))];
     let done = restore.finish(&contents.header, &members, proposal);
     let done = done.map_err(|error| error.to_string())?;
     Ok(BackupSummary {

@@ -18,14 +18,14 @@ use crate::{
     invariants::{self, Findings},
     majority::Interval,
     plant::Plant,
-    restored::restored,
+    restored::check_restore,
     schedule::{Fault, Kind, Schedule},
 };
 
 /// Timeout for each phase of a run, in simulated time.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which the nodes must stay in agreement to count as converged.
-const AGREED: Duration = Duration::from_millis(500);
+const STABLE_PERIOD: Duration = Duration::from_millis(500);
 
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +57,7 @@ pub struct RunResult {
 impl RunResult {
     /// Returns true if every invariant held.
     #[must_use]
-    pub fn held(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.findings.iter().all(|(_, findings)| findings.violations.is_empty())
     }
 }
@@ -69,26 +69,26 @@ impl RunResult {
 pub fn run(options: Options) -> Result<RunResult, Box<dyn Error>> {
     let mut world = World::new(options);
     let mut faults = Vec::new();
-    let begun = world.until(PHASE_TIMEOUT, |world| world.signals.ready.load(Ordering::Relaxed))?;
+    let begun = world.run_until(PHASE_TIMEOUT, |world| world.signals.ready.load(Ordering::Relaxed))?;
     if begun {
         let schedule = Schedule::of(options.seed);
         for fault in &schedule.faults {
             faults.push(world.inject(fault)?);
         }
-        world.pass(schedule.calm_after)?;
+        world.advance(schedule.quiet_period)?;
     }
     let majorities = world.majority.end(world.sim.elapsed());
     world.signals.stop.store(true, Ordering::Relaxed);
-    let ended = world.until(PHASE_TIMEOUT, |world| world.clients_ended)?;
-    let agreed = world.agree()?;
+    let ended = world.run_until(PHASE_TIMEOUT, |world| world.clients_ended)?;
+    let agreed = world.wait_converged()?;
     let mut evidence = world.evidence(majorities);
-    for (holds, what) in [
+    for (holds, problem) in [
         (begun, "the cluster did not start"),
         (ended, "the clients did not end"),
         (agreed, "the nodes did not converge"),
     ] {
         if !holds {
-            evidence.missing.push(format!("{what} within {PHASE_TIMEOUT:?}"));
+            evidence.errors.push(format!("{problem} within {PHASE_TIMEOUT:?}"));
         }
     }
     let findings: Vec<_> = invariants::ALL
@@ -101,11 +101,11 @@ pub fn run(options: Options) -> Result<RunResult, Box<dyn Error>> {
         .iter()
         .map(|machine| machine.log.fired(DiskFault::Slow))
         .sum();
-    coverage.background("slow-disk", slow);
+    coverage.count_background("slow-disk", slow);
     if world.topology.is_far() {
-        coverage.background("far", world.far_round_trips());
+        coverage.count_background("far", world.far_round_trips());
     }
-    coverage.background("torn-page", world.pages_lost);
+    coverage.count_background("torn-page", world.pages_lost);
     Ok(RunResult {
         options,
         faults,
@@ -120,28 +120,32 @@ pub fn run(options: Options) -> Result<RunResult, Box<dyn Error>> {
 impl World {
     /// Injects one fault: waits for its start, applies it, and heals it.
     fn inject(&mut self, fault: &Fault) -> Result<InjectedFault, Box<dyn Error>> {
-        let Fault { after, kind, lasts } = *fault;
-        self.pass(after)?;
-        let hit = match kind {
+        let Fault {
+            delay: after,
+            kind,
+            duration,
+        } = *fault;
+        self.advance(after)?;
+        let target_node = match kind {
             Kind::Kill(target) | Kind::PowerLoss(target) | Kind::Partition(target) | Kind::OneWay(target, _) => {
                 self.resolve(target)?
             }
             Kind::PowerLossOfAll | Kind::Partial | Kind::Change(..) => None,
         };
         let from = self.sim.elapsed();
-        let name = hit.map_or_else(String::new, |node| format!(" (n{node})"));
-        self.note(format!("fault begins: {kind}{name}"));
-        let (fired, effect) = match (kind, hit) {
-            (Kind::PowerLossOfAll, _) => self.power_loss(self.members(), lasts)?,
-            (Kind::Partial, _) => self.partition_partly(lasts)?,
-            (Kind::Change(change, amid), _) => self.change(change, amid, lasts)?,
-            (Kind::PowerLoss(_), Some(node)) => self.power_loss(vec![node], lasts)?,
-            (Kind::Kill(_), Some(node)) => self.kill(node, lasts)?,
-            (Kind::Partition(_), Some(node)) => self.partition(node, lasts)?,
-            (Kind::OneWay(_, way), Some(node)) => self.partition_one_way(node, way, lasts)?,
-            (_, None) => (false, "there was no leader to hit".to_owned()),
+        let name = target_node.map_or_else(String::new, |node| format!(" (n{node})"));
+        self.log_line(format!("fault begins: {kind}{name}"));
+        let (fired, effect) = match (kind, target_node) {
+            (Kind::PowerLossOfAll, _) => self.power_loss(self.members(), duration)?,
+            (Kind::Partial, _) => self.partition_partly(duration)?,
+            (Kind::Change(change, concurrent), _) => self.make_change(change, concurrent, duration)?,
+            (Kind::PowerLoss(_), Some(node)) => self.power_loss(vec![node], duration)?,
+            (Kind::Kill(_), Some(node)) => self.kill(node, duration)?,
+            (Kind::Partition(_), Some(node)) => self.partition(node, duration)?,
+            (Kind::OneWay(_, direction), Some(node)) => self.partition_one_way(node, direction, duration)?,
+            (_, None) => (false, "there was no leader to target".to_owned()),
         };
-        self.note(format!("fault ends: {kind}{name}: {effect}"));
+        self.log_line(format!("fault ends: {kind}{name}: {effect}"));
         Ok(InjectedFault {
             kind,
             from,
@@ -151,8 +155,8 @@ impl World {
         })
     }
 
-    /// Waits until all nodes have had the same applied index for [`AGREED`].
-    fn agree(&mut self) -> Result<bool, Box<dyn Error>> {
+    /// Waits until all nodes have had the same applied index for [`STABLE_PERIOD`].
+    fn wait_converged(&mut self) -> Result<bool, Box<dyn Error>> {
         let applied = |world: &Self| {
             let members = world.members();
             let machines = world.machines.iter().filter(|machine| members.contains(&machine.id));
@@ -168,7 +172,7 @@ impl World {
             let now = applied(self);
             if now != since.0 || now.is_none() {
                 since = (now, self.sim.elapsed());
-            } else if self.sim.elapsed().saturating_sub(since.1) >= AGREED {
+            } else if self.sim.elapsed().saturating_sub(since.1) >= STABLE_PERIOD {
                 return Ok(true);
             }
             self.step()?;
@@ -182,7 +186,7 @@ impl World {
             latency_max: self.topology.latency_max,
             voters: self.voters.clone(),
             removed: self.removed.clone(),
-            backups: self.backups.iter().map(restored).collect(),
+            backups: self.backups.iter().map(check_restore).collect(),
             majorities,
             rebuilt: self.rebuilt.clone(),
             survivors: self.survivors.clone(),
@@ -193,8 +197,8 @@ impl World {
             let handle = machine.handle.lock().clone();
             match handle.map(|handle| Node::read(&handle, &evidence.record.archive)) {
                 Some(Ok(node)) => evidence.nodes.push(node),
-                Some(Err(error)) => evidence.missing.push(format!("n{}: {error}", machine.id)),
-                None => evidence.missing.push(format!("n{} does not run", machine.id)),
+                Some(Err(error)) => evidence.errors.push(format!("n{}: {error}", machine.id)),
+                None => evidence.errors.push(format!("n{} is not running", machine.id)),
             }
         }
         evidence

@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use statemachine::NodeId;
 
-use crate::{invariants::write_within, topology::Topology};
+use crate::{invariants::write_timeout, topology::Topology};
 
 /// The node that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub enum Change {
 
 /// A fault that is injected during a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Amid {
+pub enum ConcurrentFault {
     /// The leader's process dies.
     KillLeader,
     /// The leader is cut off.
@@ -57,10 +57,10 @@ pub enum Amid {
     ShortLeader,
 }
 
-impl Amid {
+impl ConcurrentFault {
     /// Its name in reports.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::KillLeader => "amid-kill-leader",
             Self::CutLeader => "amid-partition-leader",
@@ -97,13 +97,13 @@ pub enum Kind {
     /// A majority of the voters stay connected; other links are cut at random, in one direction or both.
     Partial,
     /// An operator makes a change, possibly with a concurrent fault.
-    Change(Change, Option<Amid>),
+    Change(Change, Option<ConcurrentFault>),
 }
 
 impl Kind {
     /// Its name in reports.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Kill(Target::Node(_)) => "kill",
             Self::Kill(Target::Leader) => "kill-leader",
@@ -127,7 +127,7 @@ impl Kind {
 
     /// Returns the concurrent fault of a change.
     #[must_use]
-    pub fn amid(self) -> Option<Amid> {
+    pub fn concurrent_fault(self) -> Option<ConcurrentFault> {
         match self {
             Self::Change(_, amid) => amid,
             Self::Kill(_)
@@ -140,7 +140,7 @@ impl Kind {
     }
 
     /// Returns the range of its duration, in ms.
-    fn lasts(self, topology: Topology) -> std::ops::Range<u64> {
+    fn duration_range(self, topology: Topology) -> std::ops::Range<u64> {
         // Short enough for the leader to come back as one, or long enough for another to be elected.
         let longest = |hits_leader| if hits_leader { 6_000 } else { 2_500 };
         match self {
@@ -148,12 +148,17 @@ impl Kind {
                 300..longest(target == Target::Leader)
             }
             // Long enough for the leader to look for a successor.
-            Self::Change(_, Some(Amid::ShortLeader)) => 3_000..6_000,
-            Self::Change(_, amid) => 300..longest(matches!(amid, Some(Amid::KillLeader | Amid::CutLeader))),
+            Self::Change(_, Some(ConcurrentFault::ShortLeader)) => 3_000..6_000,
+            Self::Change(_, amid) => {
+                300..longest(matches!(
+                    amid,
+                    Some(ConcurrentFault::KillLeader | ConcurrentFault::CutLeader)
+                ))
+            }
             Self::PowerLossOfAll => 300..longest(false),
             // Long enough to check that the majority makes progress.
             Self::OneWay(..) | Self::Partial => {
-                let within = write_within(topology.latency_max).as_millis();
+                let within = write_timeout(topology.latency_max).as_millis();
                 let within = u64::try_from(within).unwrap_or(u64::MAX);
                 within + 500..within + 1_500
             }
@@ -163,7 +168,7 @@ impl Kind {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())?;
+        f.write_str(self.name())?;
         match self {
             Self::Kill(Target::Node(node))
             | Self::PowerLoss(Target::Node(node))
@@ -187,7 +192,8 @@ impl fmt::Display for Kind {
             | Self::Partial
             | Self::Change(Change::Join | Change::Promote | Change::Transfer | Change::Compact, _) => Ok(()),
         }?;
-        self.amid().map_or(Ok(()), |amid| write!(f, ", {}", amid.word()))
+        self.concurrent_fault()
+            .map_or(Ok(()), |amid| write!(f, ", {}", amid.name()))
     }
 }
 
@@ -195,11 +201,11 @@ impl fmt::Display for Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fault {
     /// The quiet period before it.
-    pub after: Duration,
+    pub delay: Duration,
     /// The kind of fault.
     pub kind: Kind,
     /// The time until it is healed.
-    pub lasts: Duration,
+    pub duration: Duration,
 }
 
 /// All faults of a run. They do not overlap.
@@ -208,7 +214,7 @@ pub struct Schedule {
     /// In order.
     pub faults: Vec<Fault>,
     /// The quiet period after the last fault.
-    pub calm_after: Duration,
+    pub quiet_period: Duration,
 }
 
 /// Returns a separate random stream for one purpose, so that purposes do not affect each other.
@@ -224,16 +230,16 @@ impl Schedule {
         let mut rng = rng(seed, u64::from_be_bytes(*b"schedule"));
         let topology = Topology::of(seed);
         let voters = topology.voters;
-        let one = |rng: &mut StdRng| Target::Node(NodeId(rng.random_range(1..=voters)));
+        let random_node = |rng: &mut StdRng| Target::Node(NodeId(rng.random_range(1..=voters)));
         let mut kinds = vec![
-            Kind::Kill(one(&mut rng)),
+            Kind::Kill(random_node(&mut rng)),
             Kind::Kill(Target::Leader),
             Kind::PowerLossOfAll,
-            Kind::Partition(one(&mut rng)),
+            Kind::Partition(random_node(&mut rng)),
             Kind::Partition(Target::Leader),
             match rng.random_range(0..if voters == 3 { 8 } else { 16 }) {
-                0 => Kind::OneWay(one(&mut rng), CutDirection::Out),
-                1 => Kind::OneWay(one(&mut rng), CutDirection::In),
+                0 => Kind::OneWay(random_node(&mut rng), CutDirection::Out),
+                1 => Kind::OneWay(random_node(&mut rng), CutDirection::In),
                 2 => Kind::OneWay(Target::Leader, CutDirection::Out),
                 3 => Kind::OneWay(Target::Leader, CutDirection::In),
                 _ => Kind::Partial,
@@ -241,16 +247,16 @@ impl Schedule {
         ];
         for _ in 0..rng.random_range(1..=3) {
             let more = match rng.random_range(0..5) {
-                0 => Kind::PowerLoss(one(&mut rng)),
+                0 => Kind::PowerLoss(random_node(&mut rng)),
                 1 => Kind::PowerLoss(Target::Leader),
                 2 => Kind::PowerLossOfAll,
-                3 => Kind::Partition(one(&mut rng)),
-                _ => Kind::Kill(one(&mut rng)),
+                3 => Kind::Partition(random_node(&mut rng)),
+                _ => Kind::Kill(random_node(&mut rng)),
             };
             kinds.push(more);
         }
         kinds.shuffle(&mut rng);
-        mix(&mut kinds, changes(seed, voters), &mut rng);
+        interleave(&mut kinds, changes(seed, voters), &mut rng);
         let faults = kinds.into_iter().map(|kind| {
             let calm = match kind {
                 Kind::Change(..) => 200..1_000,
@@ -262,14 +268,14 @@ impl Schedule {
                 | Kind::Partial => 1_000..2_500,
             };
             Fault {
-                after: Duration::from_millis(rng.random_range(calm)),
+                delay: Duration::from_millis(rng.random_range(calm)),
                 kind,
-                lasts: Duration::from_millis(rng.random_range(kind.lasts(topology))),
+                duration: Duration::from_millis(rng.random_range(kind.duration_range(topology))),
             }
         });
         Self {
             faults: faults.collect(),
-            calm_after: Duration::from_secs(2) + topology.latency_max * 20,
+            quiet_period: Duration::from_secs(2) + topology.latency_max * 20,
         }
     }
 }
@@ -280,12 +286,12 @@ impl Schedule {
 /// second change has a concurrent fault.
 fn changes(seed: u64, voters: u64) -> Vec<Kind> {
     let mut rng = rng(seed, u64::from_be_bytes(*b"changes."));
-    let one = |rng: &mut StdRng| NodeId(rng.random_range(1..=voters));
-    let mut changes = vec![Change::Join, Change::Promote, Change::Remove(one(&mut rng))];
-    let mut others = vec![Change::Transfer, Change::Backup(one(&mut rng)), Change::Compact];
+    let random_node = |rng: &mut StdRng| NodeId(rng.random_range(1..=voters));
+    let mut changes = vec![Change::Join, Change::Promote, Change::Remove(random_node(&mut rng))];
+    let mut others = vec![Change::Transfer, Change::Backup(random_node(&mut rng)), Change::Compact];
     match rng.random_range(0..3) {
         0 => others.push(Change::Transfer),
-        1 => others.push(Change::Backup(one(&mut rng))),
+        1 => others.push(Change::Backup(random_node(&mut rng))),
         _ => others.push(Change::Compact),
     }
     for other in others {
@@ -294,44 +300,44 @@ fn changes(seed: u64, voters: u64) -> Vec<Kind> {
     }
     // Schedule the rebuild late, so that there is data to transfer.
     let rebuild = Change::Rebuild {
-        node: one(&mut rng),
+        node: random_node(&mut rng),
         others_down: rng.random(),
     };
     changes.insert(rng.random_range(changes.len() / 2..=changes.len()), rebuild);
-    let hurt = rng.random_range(0..2);
+    let faulty_parity = rng.random_range(0..2);
     changes
         .into_iter()
         .enumerate()
         .map(|(number, change)| {
             let amid = if let Change::Rebuild { others_down: true, .. } = change {
                 // Any other fault would cost the quorum.
-                rng.random_ratio(3, 4).then_some(Amid::ShortLeader)
+                rng.random_ratio(3, 4).then_some(ConcurrentFault::ShortLeader)
             } else {
-                (number % 2 == hurt).then(|| amid(change, &mut rng))
+                (number % 2 == faulty_parity).then(|| choose_fault(change, &mut rng))
             };
             Kind::Change(change, amid)
         })
         .collect()
 }
 
-fn amid(change: Change, rng: &mut StdRng) -> Amid {
+fn choose_fault(change: Change, rng: &mut StdRng) -> ConcurrentFault {
     let has_subject = match change {
         Change::Join | Change::Promote | Change::Remove(_) | Change::Rebuild { .. } => true,
         // A node that dies during a backup produces none.
         Change::Backup(_) | Change::Transfer | Change::Compact => false,
     };
     match rng.random_range(0..if has_subject { 6 } else { 4 }) {
-        0 => Amid::KillLeader,
-        1 => Amid::CutLeader,
-        2 => Amid::PowerLossOfAll,
-        3 => Amid::ShortLeader,
-        4 => Amid::KillSubject,
-        _ => Amid::CutSubject,
+        0 => ConcurrentFault::KillLeader,
+        1 => ConcurrentFault::CutLeader,
+        2 => ConcurrentFault::PowerLossOfAll,
+        3 => ConcurrentFault::ShortLeader,
+        4 => ConcurrentFault::KillSubject,
+        _ => ConcurrentFault::CutSubject,
     }
 }
 
 /// Interleaves changes with faults, preserving the order of both.
-fn mix(kinds: &mut Vec<Kind>, changes: Vec<Kind>, rng: &mut StdRng) {
+fn interleave(kinds: &mut Vec<Kind>, changes: Vec<Kind>, rng: &mut StdRng) {
     let mut place = 0;
     let mut left = changes.len();
     for change in changes {
@@ -359,14 +365,14 @@ mod tests {
         let mut amid = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let kinds: Vec<_> = Schedule::of(seed).faults.iter().map(|fault| fault.kind).collect();
-            let at = |word: &str| kinds.iter().position(|kind| kind.word() == word);
+            let at = |word: &str| kinds.iter().position(|kind| kind.name() == word);
             for required in ["join", "promote", "remove", "transfer", "compact", "backup", "rebuild"] {
                 assert!(at(required).is_some(), "seed {seed} lacks {required}: {kinds:?}");
             }
             assert!(at("join") < at("promote") && at("promote") < at("remove"), "{kinds:?}");
-            let hurt: Vec<_> = kinds.iter().filter_map(|kind| kind.amid()).collect();
+            let hurt: Vec<_> = kinds.iter().filter_map(|kind| kind.concurrent_fault()).collect();
             assert!(hurt.len() >= 3, "seed {seed}: {kinds:?}");
-            amid.extend(hurt.iter().map(|amid| amid.word()));
+            amid.extend(hurt.iter().map(|amid| amid.name()));
         }
         assert_eq!(amid.len(), 6, "{amid:?}");
     }
@@ -377,7 +383,7 @@ mod tests {
             let words: Vec<_> = Schedule::of(seed)
                 .faults
                 .iter()
-                .map(|fault| fault.kind.word())
+                .map(|fault| fault.kind.name())
                 .collect();
             for required in ["kill", "kill-leader", "power-loss-all", "partition", "partition-leader"] {
                 assert!(words.contains(&required), "seed {seed} lacks {required}: {words:?}");

@@ -17,15 +17,15 @@ use crate::{
     clock::SimClock,
     history::{Call, Outcome},
     network::{API_PORT, CLUSTER, host, node_of},
-    port::PeerSeen,
-    session::Ended,
+    port::PeerSnapshot,
+    session::CallResult,
     workload::VALUE,
 };
 
 /// Timeout for a command, over all its attempts.
-const COMMAND: Duration = Duration::from_secs(4);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for a read from one node.
-const READ: Duration = Duration::from_millis(1_500);
+const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// One client's SDK session.
 pub struct Session {
@@ -42,14 +42,14 @@ impl Session {
     pub fn new(mut rng: StdRng, nodes: impl Iterator<Item = NodeId>) -> Result<Self, api_client::Error> {
         let nodes: Vec<_> = nodes.collect();
         let client = builder(&mut rng, &nodes, API_PORT)
-            .timeout(COMMAND)
-            .attempt_timeout(READ)
+            .timeout(COMMAND_TIMEOUT)
+            .attempt_timeout(READ_TIMEOUT)
             .build()?;
         Ok(Self { client, rng, nodes })
     }
 
     /// Performs an operation.
-    pub async fn perform(&mut self, call: &Call, key: &str) -> Ended {
+    pub async fn perform(&mut self, call: &Call, key: &str) -> CallResult {
         match call {
             Call::Read(peer) => self.read(peer, Consistency::Linearizable).await,
             Call::ReadLocal(peer) => self.read(peer, Consistency::Local).await,
@@ -131,15 +131,15 @@ impl Session {
     }
 
     /// Reads from one random node, without failing over.
-    async fn read(&mut self, peer: &str, consistency: Consistency) -> Ended {
+    async fn read(&mut self, peer: &str, consistency: Consistency) -> CallResult {
         let node = self.nodes[self.rng.random_range(0..self.nodes.len())];
         self.read_at(node, peer, consistency).await
     }
 
     /// Reads from this node, without failing over.
-    pub async fn read_at(&mut self, node: NodeId, peer: &str, consistency: Consistency) -> Ended {
+    pub async fn read_at(&mut self, node: NodeId, peer: &str, consistency: Consistency) -> CallResult {
         let options = CallOptions {
-            timeout: Some(READ),
+            timeout: Some(READ_TIMEOUT),
             consistency: Some(consistency),
             only: endpoint(node),
             ..CallOptions::default()
@@ -147,7 +147,7 @@ impl Session {
         let request = v1::GetPeerRequest { id: peer.to_owned() };
         match self.client.call::<api_client::methods::GetPeer>(request, options).await {
             Ok(Answer { message, meta }) => {
-                let seen = PeerSeen {
+                let seen = PeerSnapshot {
                     version: message.version,
                     etag: message.etag.clone(),
                     value: message.labels.get(VALUE).cloned(),
@@ -157,13 +157,13 @@ impl Session {
                     Some(revision) => Outcome::Seen(Revision(revision), None, Some(seen)),
                     None => Outcome::Failed("the response has no revision".to_owned()),
                 };
-                Ended {
+                CallResult {
                     outcome,
                     node: node_at(&meta.endpoint),
                     attempts: meta.attempts,
                 }
             }
-            Err(error) => Ended {
+            Err(error) => CallResult {
                 outcome: Outcome::Failed(describe(&error)),
                 node: Some(node),
                 attempts: 1,
@@ -186,7 +186,7 @@ pub(crate) fn entropy(rng: &mut StdRng) -> Arc<dyn Entropy> {
     })
 }
 
-fn command_result(result: api_client::Result<Answer<v1::Peer>>) -> Ended {
+fn command_result(result: api_client::Result<Answer<v1::Peer>>) -> CallResult {
     match result {
         // A retry returns the revision of the first attempt, so the command took effect there in both cases.
         Ok(Answer { message: _, meta }) => {
@@ -194,7 +194,7 @@ fn command_result(result: api_client::Result<Answer<v1::Peer>>) -> Ended {
                 Some(revision) => Outcome::Applied(Revision(revision), None),
                 None => Outcome::Unknown("the response has no revision".to_owned()),
             };
-            Ended {
+            CallResult {
                 outcome,
                 node: node_at(&meta.endpoint),
                 attempts: meta.attempts,
@@ -208,7 +208,7 @@ fn command_result(result: api_client::Result<Answer<v1::Peer>>) -> Ended {
             } else {
                 Outcome::Failed(describe(&error))
             };
-            Ended {
+            CallResult {
                 outcome,
                 node: None,
                 attempts: 1,

@@ -15,9 +15,9 @@ use crate::{
 };
 
 /// Timeout for one attempt.
-const ATTEMPT: Duration = Duration::from_millis(1_500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Timeout for an operation, over all its attempts.
-const OPERATION: Duration = Duration::from_secs(4);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(4);
 /// Minimum backoff between attempts.
 const BACKOFF_MS: u64 = 20;
 
@@ -30,7 +30,7 @@ pub struct Session {
 }
 
 /// The result of an operation.
-pub struct Ended {
+pub struct CallResult {
     /// The outcome.
     pub outcome: Outcome,
     /// The node that sent the last response.
@@ -52,32 +52,32 @@ impl Session {
     }
 
     /// Commits a command, retrying until the operation's timeout.
-    pub async fn propose(&mut self, origin: &Origin, conditions: &Conditions, command: &Command) -> Ended {
-        let ask = ClientRequest::Propose {
+    pub async fn propose(&mut self, origin: &Origin, conditions: &Conditions, command: &Command) -> CallResult {
+        let request = ClientRequest::Propose {
             origin: Box::new(origin.clone()),
             conditions: conditions.clone(),
             command: Box::new(command.clone()),
-            within_ms: ms(ATTEMPT),
+            within_ms: ms(ATTEMPT_TIMEOUT),
         };
-        self.run(&ask, |session| session.leader).await
+        self.run(&request, |session| session.leader).await
     }
 
     /// Reads a peer from a random node.
-    pub async fn read(&mut self, peer: &PeerId, linearizable: bool) -> Ended {
-        let ask = ClientRequest::Read {
+    pub async fn read(&mut self, peer: &PeerId, linearizable: bool) -> CallResult {
+        let request = ClientRequest::Read {
             peer: peer.clone(),
             linearizable,
-            within_ms: ms(ATTEMPT),
+            within_ms: ms(ATTEMPT_TIMEOUT),
         };
-        self.run(&ask, Self::any).await
+        self.run(&request, Self::random_node).await
     }
 
-    fn any(&mut self) -> NodeId {
-        self.topology.any(&mut self.rng)
+    fn random_node(&mut self) -> NodeId {
+        self.topology.random_node(&mut self.rng)
     }
 
-    async fn run(&mut self, ask: &ClientRequest, mut choose_node: impl FnMut(&mut Self) -> NodeId) -> Ended {
-        let deadline = Instant::now() + OPERATION;
+    async fn run(&mut self, request: &ClientRequest, mut choose_node: impl FnMut(&mut Self) -> NodeId) -> CallResult {
+        let deadline = Instant::now() + OPERATION_TIMEOUT;
         let mut attempts = 0;
         let mut maybe_applied = false;
         let mut last;
@@ -85,8 +85,8 @@ impl Session {
             attempts += 1;
             let node = choose_node(self);
             let attempt = timeout_at(
-                deadline.min(Instant::now() + ATTEMPT + ATTEMPT / 4),
-                self.attempt(node, ask),
+                deadline.min(Instant::now() + ATTEMPT_TIMEOUT + ATTEMPT_TIMEOUT / 4),
+                self.attempt(node, request),
             )
             .await;
             let outcome = match attempt {
@@ -102,7 +102,7 @@ impl Session {
             };
             match outcome {
                 Ok(outcome) => {
-                    return Ended {
+                    return CallResult {
                         outcome,
                         node: Some(node),
                         attempts,
@@ -124,7 +124,7 @@ impl Session {
         } else {
             Outcome::Failed(why)
         };
-        Ended {
+        CallResult {
             outcome,
             node: Some(node),
             attempts,
@@ -135,12 +135,12 @@ impl Session {
     fn forget(&mut self, node: NodeId) {
         self.streams.remove(&node);
         if self.leader == node {
-            self.leader = self.any();
+            self.leader = self.random_node();
         }
     }
 
     /// Sends one request. An error includes true if the request may have reached the node.
-    async fn attempt(&mut self, node: NodeId, ask: &ClientRequest) -> Result<Reply, (io::Error, bool)> {
+    async fn attempt(&mut self, node: NodeId, request: &ClientRequest) -> Result<Reply, (io::Error, bool)> {
         // Take the stream out while it is in use, so that a cancelled attempt leaves no partial response behind.
         let mut stream = match self.streams.remove(&node) {
             Some(stream) => stream,
@@ -153,7 +153,7 @@ impl Session {
                     .map_err(|error| (error, false))?
             }
         };
-        port::send(&mut stream, ask).await.map_err(|error| (error, true))?;
+        port::send(&mut stream, request).await.map_err(|error| (error, true))?;
         let reply = port::receive(&mut stream).await.map_err(|error| (error, true))?;
         self.streams.insert(node, stream);
         Ok(reply)
@@ -168,11 +168,13 @@ impl Session {
             Reply::Recorded(revision, _, CommandOutcome::Rejected(code)) => Ok(Outcome::Rejected(Some(revision), code)),
             Reply::Read(revision, chain, peer) => Ok(Outcome::Seen(revision, Some(chain), peer)),
             Reply::NotLeader(leader) => {
-                self.leader = leader.filter(|leader| *leader != node).unwrap_or_else(|| self.any());
+                self.leader = leader
+                    .filter(|leader| *leader != node)
+                    .unwrap_or_else(|| self.random_node());
                 Err(("not the leader".to_owned(), false))
             }
             Reply::Failed { why, maybe_applied } => {
-                self.leader = self.any();
+                self.leader = self.random_node();
                 Err((why, maybe_applied))
             }
         }

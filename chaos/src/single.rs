@@ -19,18 +19,18 @@ use crate::{
 
 /// The result of recovering one copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survivor {
+pub struct RecoveryResult {
     /// The node whose disks were copied.
     pub node: NodeId,
     /// The time of the copy.
     pub at: Duration,
     /// The error, if the node does not start afterwards.
-    pub failed: Option<String>,
+    pub error: Option<String>,
 }
 
 /// Returns copies of the disks as a power cut would leave them now.
 #[must_use]
-pub fn copies(log: &Disk, state: &Disk) -> [Disk; 2] {
+pub fn copy_disks(log: &Disk, state: &Disk) -> [Disk; 2] {
     let copies = [log.fork(), state.fork()];
     for copy in &copies {
         copy.power_loss(|_| 0);
@@ -41,41 +41,41 @@ pub fn copies(log: &Disk, state: &Disk) -> [Disk; 2] {
 /// Recovers a node alone, and reads its disks as its next start would. Returns `None` if the node knows no other member
 /// yet.
 #[must_use]
-pub fn recovered(node: NodeId, at: Duration, copies: &[Disk; 2], plant: Option<Plant>) -> Option<Survivor> {
+pub fn check_recovery(node: NodeId, at: Duration, copies: &[Disk; 2], plant: Option<Plant>) -> Option<RecoveryResult> {
     let outcome = recover(node, copies, plant).transpose()?;
-    Some(Survivor {
+    Some(RecoveryResult {
         node,
         at,
-        failed: outcome.err(),
+        error: outcome.err(),
     })
 }
 
 fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Result<Option<()>, String> {
-    let own = Identity {
+    let identity = Identity {
         mesh: MeshId::new(MESH).map_err(|error| error.to_string())?,
         cluster: ClusterId::new(CLUSTER).map_err(|error| error.to_string())?,
         node,
     };
     let context = |doing: &'static str| move |error: EngineError| format!("{doing}: {error}");
     let (log, state) = (log.open(), state.open());
-    let mut standing = OfflineNode::read(&*log, &*state, &own).map_err(context("before recovery"))?;
-    if standing.members.len() < 2 || !standing.members.contains_key(&node) {
+    let mut offline = OfflineNode::read(&*log, &*state, &identity).map_err(context("before recovery"))?;
+    if offline.members.len() < 2 || !offline.members.contains_key(&node) {
         return Ok(None);
     }
     if plant == Some(Plant::GapInLog) {
-        standing.leave_gap();
+        offline.leave_gap();
     }
-    let recovered = RecoveryRequest {
+    let request = RecoveryRequest {
         origin: Origin::default(),
         timeline: TimelineId(3),
         wall_ms: clock::EPOCH_MS,
     };
-    standing
-        .force_single(&*log, &own, recovered)
+    offline
+        .force_single(&*log, &identity, request)
         .map_err(context("recovering"))?;
-    let after = OfflineNode::read(&*log, &*state, &own).map_err(context("at the next start"))?;
+    let after = OfflineNode::read(&*log, &*state, &identity).map_err(context("at the next start"))?;
     let alone = after.members.keys().eq([&node]);
-    let grew = after.last > standing.last;
+    let grew = after.last > offline.last;
     (alone && grew).then_some(Some(())).ok_or_else(|| {
         format!(
             "afterwards its members are {:?}, its log ends at {}",

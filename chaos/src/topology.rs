@@ -82,7 +82,7 @@ impl Topology {
     }
 
     /// Returns a random node.
-    pub fn any(self, rng: &mut StdRng) -> NodeId {
+    pub fn random_node(self, rng: &mut StdRng) -> NodeId {
         NodeId(rng.random_range(1..=self.voters + 1))
     }
 }

@@ -126,19 +126,19 @@ impl Client {
             sleep(Duration::from_millis(self.rng.random_range(1..40))).await;
         }
         let last = Call::Write {
-            peer: self.register(),
+            peer: self.random_register(),
             if_match: None,
         };
         self.perform(last).await?;
         Ok(())
     }
 
-    fn register(&mut self) -> String {
+    fn random_register(&mut self) -> String {
         REGISTERS[self.rng.random_range(0..REGISTERS.len())].to_owned()
     }
 
     fn choose(&mut self) -> Call {
-        let register = self.register();
+        let register = self.random_register();
         match self.rng.random_range(0..100) {
             0..30 => Call::Write {
                 peer: register,
@@ -189,7 +189,7 @@ impl Client {
                 session.propose(&origin, &conditions, &command).await
             }
         };
-        self.learn(&call, &ended.outcome);
+        self.update_cache(&call, &ended.outcome);
         self.history
             .complete(number, ended.node, ended.attempts, ended.outcome.clone());
         Ok(ended.outcome)
@@ -211,7 +211,7 @@ impl Client {
         }
     }
 
-    fn learn(&mut self, call: &Call, outcome: &Outcome) {
+    fn update_cache(&mut self, call: &Call, outcome: &Outcome) {
         match (call, outcome) {
             (Call::Read(peer), Outcome::Seen(_, _, Some(seen))) => {
                 self.etags.insert(peer.clone(), seen.etag.clone());

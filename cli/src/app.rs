@@ -12,8 +12,8 @@ use api_client::{
 use tokio::sync::Notify;
 
 use crate::{
-    failure::{Detach, DetachNote, Failure},
-    output::{DisplayOptions, Format, clean, replication::seconds, shell_word},
+    failure::{Failure, InterruptMessage, SharedInterruptMessage},
+    output::{DisplayOptions, Format, replication::format_seconds, sanitize, shell_quote},
     streams::{Streams, stdout_closed},
     values::Freshness,
 };
@@ -25,8 +25,8 @@ pub struct App<'a> {
     format: Sourced<Format>,
     flags: Flags,
     environment: Environment,
-    detach: DetachNote,
-    /// Notified by [`Self::end_with_reader`].
+    detach: SharedInterruptMessage,
+    /// Notified by [`Self::exit_on_closed_stdout`].
     watch_began: Arc<Notify>,
     /// Created on first use.
     client: Mutex<Option<Client>>,
@@ -68,12 +68,12 @@ impl<'a> App<'a> {
     }
 
     /// Returns the output format and its origin.
-    pub fn format_sourced(&self) -> &Sourced<Format> {
+    pub fn format_with_origin(&self) -> &Sourced<Format> {
         &self.format
     }
 
     /// Returns the display options for tables.
-    pub fn look(&self) -> DisplayOptions {
+    pub fn display_options(&self) -> DisplayOptions {
         DisplayOptions {
             wide: self.format() == Format::Wide,
             colour: self.streams.colour,
@@ -89,8 +89,8 @@ impl<'a> App<'a> {
 
     /// Returns the client. The whole command shares one client and its connections.
     pub fn client(&self) -> Result<Client, Failure> {
-        let mut made = self.client.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = &*made {
+        let mut cached = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = &*cached {
             return Ok(client.clone());
         }
         let builder = api_client::Builder::from_context(&self.context()?)?;
@@ -107,7 +107,7 @@ impl<'a> App<'a> {
             Some(cluster) => builder.build()?.in_cluster(cluster),
             None => builder.build()?,
         };
-        Ok(made.insert(client).clone())
+        Ok(cached.insert(client).clone())
     }
 
     /// Returns the client's warnings about the files of its context, if the command made a client.
@@ -117,12 +117,12 @@ impl<'a> App<'a> {
     }
 
     /// Returns a note on the age of the data, if a local read was served by a cluster that is not active.
-    pub fn staleness(&mut self) -> Option<String> {
+    pub fn staleness_note(&mut self) -> Option<String> {
         let client = self.client.get_mut().unwrap_or_else(PoisonError::into_inner).as_ref()?;
         let (cluster, age) = client
             .last_stale_read()
             .filter(|_| self.consistency == Some(Freshness::Local))?;
-        let age = seconds(age.as_secs_f64());
+        let age = format_seconds(age.as_secs_f64());
         Some(format!(
             "note: read from {cluster}, which is not active; the data may be {age} old"
         ))
@@ -139,28 +139,28 @@ impl<'a> App<'a> {
             ("--cert", path(&self.flags.cert)),
             ("--key", path(&self.flags.key)),
         ];
-        let mut line = clean(command).into_owned();
+        let mut line = sanitize(command).into_owned();
         for (flag, value) in flags {
             if let Some(value) = value.filter(|_| command.starts_with("mesh ")) {
-                line.push_str(&format!(" {flag} {}", shell_word(&value)));
+                line.push_str(&format!(" {flag} {}", shell_quote(&value)));
             }
         }
         line
     }
 
     /// Prints the command to run next, if there is one and the format is for people.
-    pub fn suggest(&mut self, command: &str) -> io::Result<()> {
+    pub fn suggest_next(&mut self, command: &str) -> io::Result<()> {
         if command.is_empty() || !self.format().is_table() {
             return Ok(());
         }
-        self.line(&format!("Next: {}", self.with_connection_flags(command)))
+        self.print_line(&format!("Next: {}", self.with_connection_flags(command)))
     }
 
     /// Returns a note that lists the nodes for which the client fell back from HTTP/3 to HTTP/2, unless it was already
     /// shown.
-    pub fn downgrades(&mut self) -> Option<String> {
-        let made = self.client.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let nodes: Vec<String> = made
+    pub fn take_downgrade_note(&mut self) -> Option<String> {
+        let cached = self.client.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let nodes: Vec<String> = cached
             .iter()
             .flat_map(Client::downgrades)
             .map(|(endpoint, why)| format!("{endpoint} ({})", why.describe()))
@@ -176,31 +176,34 @@ impl<'a> App<'a> {
     }
 
     /// Prints the downgrade note if standard error is a terminal.
-    pub fn tell_downgrades(&mut self) {
-        if let Some(note) = self.downgrades() {
-            self.note_if_terminal(&note);
+    pub fn print_downgrade_note(&mut self) {
+        if let Some(note) = self.take_downgrade_note() {
+            self.eprint_if_terminal(&note);
         }
     }
 
     /// Returns the note that the Ctrl-C handler prints.
-    pub fn detach_note(&self) -> DetachNote {
+    pub fn detach_note(&self) -> SharedInterruptMessage {
         Arc::clone(&self.detach)
     }
 
-    /// Sets the message for Ctrl-C: `left` names what keeps running, and `resume` is the hint.
-    pub fn on_interrupt(&self, left: &'static str, resume: String) {
-        *self.detach.lock().unwrap_or_else(PoisonError::into_inner) = Some(Detach { left, resume });
+    /// Sets the message for Ctrl-C: `message` names the work that keeps running, and `resume_hint` shows how to resume.
+    pub fn set_interrupt_message(&self, message: &'static str, resume_hint: String) {
+        *self.detach.lock().unwrap_or_else(PoisonError::into_inner) = Some(InterruptMessage {
+            detail: message,
+            hint: resume_hint,
+        });
     }
 
     /// Ends the command as soon as the reader of its output is gone. Only for watches: a mutation must report its result.
-    pub fn end_with_reader(&self) {
+    pub fn exit_on_closed_stdout(&self) {
         if self.streams.out_is_process {
             self.watch_began.notify_one();
         }
     }
 
-    /// Returns a future that completes once [`Self::end_with_reader`] was called and standard output is closed.
-    pub fn reader_gone(&self) -> impl Future<Output = ()> + use<> {
+    /// Returns a future that completes once [`Self::exit_on_closed_stdout`] was called and standard output is closed.
+    pub fn wait_for_closed_stdout(&self) -> impl Future<Output = ()> + use<> {
         let watch_began = Arc::clone(&self.watch_began);
         async move {
             watch_began.notified().await;
@@ -211,33 +214,33 @@ impl<'a> App<'a> {
     }
 
     /// Writes a note to standard error in every format, after the output so far.
-    pub fn note(&mut self, text: &str) -> io::Result<()> {
+    pub fn print_note(&mut self, text: &str) -> io::Result<()> {
         self.streams.flush()?;
-        self.streams.note(&format!("note: {}", clean(text)));
+        self.streams.eprint(&format!("note: {}", sanitize(text)));
         Ok(())
     }
 
     /// Writes one line of output.
-    pub fn line(&mut self, text: &str) -> io::Result<()> {
-        writeln!(self.streams.answers(), "{text}")
+    pub fn print_line(&mut self, text: &str) -> io::Result<()> {
+        writeln!(self.streams.result_stream(), "{text}")
     }
 
     /// Writes output that already ends with a newline.
-    pub fn text(&mut self, text: &str) -> io::Result<()> {
-        self.streams.answers().write_all(text.as_bytes())
+    pub fn print(&mut self, text: &str) -> io::Result<()> {
+        self.streams.result_stream().write_all(text.as_bytes())
     }
 
     /// Writes a line to standard error, unless the format is JSON.
-    pub fn remark(&mut self, text: &str) {
-        if !self.format().is_machine() {
-            self.streams.note(&clean(text));
+    pub fn eprint_unless_json(&mut self, text: &str) {
+        if !self.format().is_json() {
+            self.streams.eprint(&sanitize(text));
         }
     }
 
     /// Writes a line to standard error if it is a terminal.
-    pub fn note_if_terminal(&mut self, text: &str) {
+    pub fn eprint_if_terminal(&mut self, text: &str) {
         if self.streams.err_is_terminal {
-            self.streams.note(&clean(text));
+            self.streams.eprint(&sanitize(text));
         }
     }
 }

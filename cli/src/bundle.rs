@@ -23,7 +23,7 @@ pub struct Bundle {
     /// The top-level folder of the archive.
     folder: String,
     /// Creation time, in seconds since the Unix epoch.
-    made_s: u64,
+    created_s: u64,
     texts: Vec<(String, String)>,
     contents: Contents,
     bytes: usize,
@@ -72,13 +72,13 @@ struct Missing {
 
 impl Bundle {
     /// Creates an empty bundle.
-    pub fn new(folder: String, made: jiff::Timestamp) -> Self {
+    pub fn new(folder: String, created_at: jiff::Timestamp) -> Self {
         Self {
             folder,
-            made_s: u64::try_from(made.as_second()).unwrap_or(0),
+            created_s: u64::try_from(created_at.as_second()).unwrap_or(0),
             texts: Vec::new(),
             contents: Contents {
-                made: made.to_string(),
+                made: created_at.to_string(),
                 by: concat!("mesh ", env!("CARGO_PKG_VERSION")).to_owned(),
                 ..Contents::default()
             },
@@ -102,7 +102,7 @@ impl Bundle {
     }
 
     /// Records a file that could not be collected, and the error.
-    pub fn missing(&mut self, name: &str, error: &str) {
+    pub fn add_missing(&mut self, name: &str, error: &str) {
         self.contents.missing.push(Missing {
             name: name.to_owned(),
             error: scrub::scrub(error).0.into_owned(),
@@ -110,12 +110,12 @@ impl Bundle {
     }
 
     /// Records a node that was queried.
-    pub fn visited(&mut self, visited: QueriedNode) {
-        self.contents.nodes.push(visited);
+    pub fn add_node(&mut self, node: QueriedNode) {
+        self.contents.nodes.push(node);
     }
 
     /// Returns the number of nodes queried, and the number that responded.
-    pub fn answered(&self) -> (usize, usize) {
+    pub fn node_counts(&self) -> (usize, usize) {
         let nodes = &self.contents.nodes;
         (nodes.len(), nodes.iter().filter(|node| node.error.is_none()).count())
     }
@@ -132,7 +132,7 @@ impl Bundle {
             let mut header = Header::new_gnu();
             header.set_entry_type(EntryType::Regular);
             header.set_mode(0o600);
-            header.set_mtime(self.made_s);
+            header.set_mtime(self.created_s);
             header.set_size(text.len() as u64);
             archive.append_data(&mut header, format!("{}/{name}", self.folder), text.as_bytes())?;
         }
@@ -155,7 +155,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Turns an untrusted name into a safe path component.
-pub fn file_name(name: &str) -> String {
+pub fn safe_file_name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let name: String = name
         .chars()
@@ -180,8 +180,8 @@ mod tests {
         bundle.add("one.txt", "hello", false);
         bundle.add("long.txt", &"x".repeat(TEXT_BYTES_MAX + 1), false);
         bundle.add("key.txt", "-----BEGIN PRIVATE KEY-----\nMHcC", true);
-        bundle.missing("two.txt", "unknown error");
-        bundle.visited(QueriedNode {
+        bundle.add_missing("two.txt", "unknown error");
+        bundle.add_node(QueriedNode {
             node: 1,
             api: "https://a:1".into(),
             error: Some("cannot connect".into()),
@@ -217,7 +217,7 @@ mod tests {
             ("", "unnamed"),
             ("a b\n", "a_b_"),
         ] {
-            assert_eq!(file_name(name), kept);
+            assert_eq!(safe_file_name(name), kept);
         }
     }
 }

@@ -35,8 +35,8 @@ impl ChangeArgs {
     }
 
     /// Describes the result: `done`, or `would` for a dry run. Notes if the response was replayed.
-    pub fn said<T>(&self, answer: &Answer<T>, done: &str, would: &str) -> String {
-        match (self.dry_run, answer.meta.replayed) {
+    pub fn describe_result<T>(&self, response: &Answer<T>, done: &str, would: &str) -> String {
+        match (self.dry_run, response.meta.replayed) {
             (true, _) => format!("{would} (dry run, nothing was changed)"),
             (false, true) => format!("{done} (already applied by an earlier attempt with this key)"),
             (false, false) => done.to_owned(),

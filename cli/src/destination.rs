@@ -8,7 +8,7 @@ use std::{
 
 use api_input::standard::is_output;
 
-use crate::{app::App, failure::Failure, part::Part};
+use crate::{app::App, failure::Failure, part::PartialFile};
 
 /// Kind of an output file's content.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,15 +20,18 @@ pub enum Content {
 
 /// An open destination. The output is complete only after `finish`.
 pub enum Destination {
-    File(Part),
+    File(PartialFile),
     /// A named pipe, a process substitution such as `>(gzip > FILE)`, or a device such as `/dev/null`.
     Pipe(File),
-    Standard,
+    Stdout,
 }
 
 /// Returns true if output to this path is streamed instead of written to a new file.
 pub fn is_pipe(path: &Path) -> bool {
-    is_output(path) || path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
+    is_output(path)
+        || path
+            .metadata()
+            .is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }
 
 impl Destination {
@@ -36,7 +39,7 @@ impl Destination {
     /// messages go to standard error.
     pub async fn open(app: &mut App<'_>, path: &Path, force: bool, content: Content) -> Result<Self, Failure> {
         if !is_pipe(path) {
-            return Part::create(path, force).map(Self::File);
+            return PartialFile::create(path, force).map(Self::File);
         }
         if !is_output(path) {
             let path = path.to_owned();
@@ -52,14 +55,14 @@ impl Destination {
         }
         app.streams.out_is_data = true;
         app.streams.colour = app.streams.err_colour;
-        Ok(Self::Standard)
+        Ok(Self::Stdout)
     }
 
     pub fn write(&mut self, app: &mut App<'_>, bytes: &[u8]) -> Result<(), Failure> {
         match self {
             Self::File(part) => part.write(bytes),
-            Self::Pipe(file) => file.write_all(bytes).map_err(broken),
-            Self::Standard => app.streams.out.write_all(bytes).map_err(broken),
+            Self::Pipe(file) => file.write_all(bytes).map_err(write_failure),
+            Self::Stdout => app.streams.out.write_all(bytes).map_err(write_failure),
         }
     }
 
@@ -68,21 +71,21 @@ impl Destination {
         match self {
             Self::File(part) => part.finish(),
             Self::Pipe(_) => Ok(()),
-            Self::Standard => app.streams.flush().map_err(broken),
+            Self::Stdout => app.streams.flush().map_err(write_failure),
         }
     }
 
     /// Returns a suffix for an error message that describes the partial output.
-    pub fn unfinished(&self) -> &'static str {
+    pub fn partial_output_note(&self) -> &'static str {
         match self {
             Self::File(_) => "; the partial file was removed",
-            Self::Pipe(_) | Self::Standard => "; the output is incomplete",
+            Self::Pipe(_) | Self::Stdout => "; the output is incomplete",
         }
     }
 }
 
 /// Maps a write error. A closed pipe is fine for a listing, but a failure for a file, which is then incomplete.
-fn broken(error: io::Error) -> Failure {
+fn write_failure(error: io::Error) -> Failure {
     match error.kind() {
         ErrorKind::BrokenPipe => Failure::ReaderEnded,
         _ => Failure::Output(error),

@@ -15,15 +15,15 @@ use crate::{
 };
 
 /// The message to print on Ctrl-C, shared with the signal handler.
-pub type DetachNote = Arc<Mutex<Option<Detach>>>;
+pub type SharedInterruptMessage = Arc<Mutex<Option<InterruptMessage>>>;
 
 /// The message for an interrupted command.
 #[derive(Debug, Clone)]
-pub struct Detach {
+pub struct InterruptMessage {
     /// The work that keeps running: `detached; the operation continues`.
-    pub left: &'static str,
+    pub detail: &'static str,
     /// The hint for resuming.
-    pub resume: String,
+    pub hint: String,
 }
 
 /// The exit code by which shells report a program that was ended by SIGPIPE.
@@ -42,7 +42,7 @@ pub enum Failure {
 
 impl Failure {
     /// Creates a failure that the command itself detected; see [`Error::local`].
-    pub fn found(code: &str, detail: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub fn new(code: &str, detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Problem(Error::local(code, Code::Unknown, detail, hint))
     }
 
@@ -52,11 +52,14 @@ impl Failure {
     }
 
     /// Creates the failure for Ctrl-C.
-    pub fn interrupted(note: &DetachNote) -> Self {
+    pub fn interrupted(note: &SharedInterruptMessage) -> Self {
         let note = note.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match note {
-            Some(Detach { left, resume }) => Self::found("interrupted", left, resume),
-            None => Self::found("interrupted", "interrupted", ""),
+            Some(InterruptMessage {
+                detail: left,
+                hint: resume,
+            }) => Self::new("interrupted", left, resume),
+            None => Self::new("interrupted", "interrupted", ""),
         }
     }
 
@@ -101,11 +104,11 @@ pub fn report(streams: &mut Streams, failure: &Failure, json: bool) -> u8 {
 
 fn print_error(streams: &mut Streams, error: &Error, json: bool) {
     if json {
-        streams.note(&output::json::problem(error.problem()));
+        streams.eprint(&output::json::problem(error.problem()));
         return;
     }
     let colour = streams.err_colour;
-    let clean = output::clean;
+    let clean = output::sanitize;
     let mut text = format!(
         "{} {}",
         style::paint(colour, style::RED, "error:"),
@@ -125,11 +128,11 @@ fn print_error(streams: &mut Streams, error: &Error, json: bool) {
             clean(error.hint())
         ));
     }
-    streams.note(&text);
+    streams.eprint(&text);
 }
 
 /// Help and version go to standard output with exit 0, usage errors to standard error with exit 2.
-pub fn usage(streams: &mut Streams, error: &clap::Error, json: bool) -> u8 {
+pub fn report_usage(streams: &mut Streams, error: &clap::Error, json: bool) -> u8 {
     use std::io::Write as _;
     let rendered = error.render();
     let to_stdout = !error.use_stderr();
@@ -143,8 +146,8 @@ pub fn usage(streams: &mut Streams, error: &clap::Error, json: bool) -> u8 {
         plain
             .split_inclusive('\n')
             .map(|line| match line.strip_suffix('\n') {
-                Some(line) => format!("{}\n", output::clean(line)),
-                None => output::clean(line).into_owned(),
+                Some(line) => format!("{}\n", output::sanitize(line)),
+                None => output::sanitize(line).into_owned(),
             })
             .collect()
     } else if colour {
@@ -158,12 +161,12 @@ pub fn usage(streams: &mut Streams, error: &clap::Error, json: bool) -> u8 {
     }
     if json {
         // Join the lines before the first blank one.
-        let said: Vec<&str> = text
+        let lines: Vec<&str> = text
             .lines()
             .map(str::trim)
             .take_while(|line| !line.is_empty())
             .collect();
-        let detail = said.join(" ");
+        let detail = lines.join(" ");
         let detail = detail.strip_prefix("error: ").unwrap_or(&detail);
         print_error(streams, &Error::invalid(detail, "see `mesh --help`"), true);
     } else {

@@ -9,14 +9,14 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::MutationArgs,
-    output::{Format, clean, config::in_words, count, time::rfc3339},
+    output::{Format, config::format_with_unit, format_count, sanitize, time::rfc3339},
     prompt,
 };
 
 /// Describes the history that is deleted: `412 revisions of history and audit (1 to 412, made from … to …)`.
-pub fn described(loss: &HistoryLoss) -> String {
+pub fn describe(loss: &HistoryLoss) -> String {
     let (first, last) = (loss.first_revision, loss.last_revision);
-    let revisions = count(loss.revisions, "revision");
+    let revisions = format_count(loss.revisions, "revision");
     let when = match (&loss.first_at, &loss.last_at) {
         (Some(_), Some(_)) => {
             let (from, to) = (rfc3339(loss.first_at.as_ref()), rfc3339(loss.last_at.as_ref()));
@@ -37,7 +37,7 @@ pub async fn confirm(
         return Ok(());
     }
     let config = match preview.await {
-        Ok(answer) => answer.message,
+        Ok(response) => response.message,
         // The real request is rejected for the same reason, and is then audited and reported.
         Err(error) if error.is_remote() && !error.retryable() => return Ok(()),
         Err(error) => return Err(error.into()),
@@ -45,16 +45,20 @@ pub async fn confirm(
     let Some(loss) = &config.history_loss else {
         return Ok(());
     };
-    let question = format!("{} permanently deletes {}. Continue?", kept(&config), described(loss));
+    let question = format!(
+        "{} permanently deletes {}. Continue?",
+        describe_retention(&config),
+        describe(loss)
+    );
     prompt::confirm(app, false, &question).await
 }
 
 /// Lists the history retention settings with their units, which exposes a number given in the wrong unit.
-fn kept(config: &Config) -> String {
+fn describe_retention(config: &Config) -> String {
     let settings = config.items.iter().filter(|setting| setting.value > 0);
     let settings = settings.filter(|setting| setting.name.starts_with("retention.history"));
     let settings: Vec<String> = settings
-        .map(|setting| format!("{} = {}", clean(&setting.name), in_words(setting)))
+        .map(|setting| format!("{} = {}", sanitize(&setting.name), format_with_unit(setting)))
         .collect();
     match settings.is_empty() {
         true => "This".to_owned(),
@@ -63,12 +67,12 @@ fn kept(config: &Config) -> String {
 }
 
 /// Prints the deleted history in table formats.
-pub fn tell(app: &mut App<'_>, args: &MutationArgs, loss: Option<&HistoryLoss>) -> Result<(), Failure> {
+pub fn print(app: &mut App<'_>, args: &MutationArgs, loss: Option<&HistoryLoss>) -> Result<(), Failure> {
     if let Some(loss) = loss
         && matches!(app.format(), Format::Table | Format::Wide)
     {
         let deletes = if args.dry_run { "would delete" } else { "deletes" };
-        app.line(&format!("it {deletes} {} permanently", described(loss)))?;
+        app.print_line(&format!("it {deletes} {} permanently", describe(loss)))?;
     }
     Ok(())
 }
@@ -88,7 +92,7 @@ mod tests {
             last_at: at(3_600),
         };
         assert_eq!(
-            described(&loss),
+            describe(&loss),
             "12 revisions of history and audit (3 to 14, made from 1970-01-01T00:00:00Z to 1970-01-01T01:00:00Z)"
         );
         let unread = HistoryLoss {
@@ -97,6 +101,6 @@ mod tests {
             first_at: None,
             ..loss
         };
-        assert_eq!(described(&unread), "1 revision of history and audit (3 to 3)");
+        assert_eq!(describe(&unread), "1 revision of history and audit (3 to 3)");
     }
 }

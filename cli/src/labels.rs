@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_client::selector::quote;
 
-use crate::{app::App, failure::Failure, output::shell_word};
+use crate::{app::App, failure::Failure, output::shell_quote};
 
 /// Sets or removes one label or metadata entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,12 +35,12 @@ pub fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 /// Prints how to select each label whose value contains selector syntax: `team=web,db` is one value.
-pub fn tell_selectors(app: &mut App<'_>, labels: &BTreeMap<String, String>) {
+pub fn print_selector_hints(app: &mut App<'_>, labels: &BTreeMap<String, String>) {
     for (key, value) in labels {
         let quoted = quote(value);
         if quoted != *value {
-            let selector = shell_word(&format!("{key}={quoted}"));
-            app.note_if_terminal(&format!(
+            let selector = shell_quote(&format!("{key}={quoted}"));
+            app.eprint_if_terminal(&format!(
                 "the value of label {key} is {quoted}; select it with -l {selector}"
             ));
         }
@@ -48,12 +48,12 @@ pub fn tell_selectors(app: &mut App<'_>, labels: &BTreeMap<String, String>) {
 }
 
 /// Collects pairs into a map. Rejects a duplicate key.
-pub fn map(pairs: Vec<(String, String)>, what: &str) -> Result<BTreeMap<String, String>, Failure> {
+pub fn to_map(pairs: Vec<(String, String)>, kind: &str) -> Result<BTreeMap<String, String>, Failure> {
     let mut map = BTreeMap::new();
     for (key, value) in pairs {
         if map.insert(key.clone(), value).is_some() {
             return Err(Failure::usage(
-                format!("{what} `{key}` is given twice"),
+                format!("{kind} `{key}` is given twice"),
                 "give each key once",
             ));
         }
@@ -62,7 +62,7 @@ pub fn map(pairs: Vec<(String, String)>, what: &str) -> Result<BTreeMap<String, 
 }
 
 /// Splits changes into entries to set and keys to remove.
-pub fn split(changes: Vec<Change>, what: &str) -> Result<(BTreeMap<String, String>, Vec<String>), Failure> {
+pub fn split(changes: Vec<Change>, kind: &str) -> Result<(BTreeMap<String, String>, Vec<String>), Failure> {
     let mut set = Vec::new();
     let mut remove = BTreeSet::new();
     for change in changes {
@@ -71,10 +71,10 @@ pub fn split(changes: Vec<Change>, what: &str) -> Result<(BTreeMap<String, Strin
             Change::Remove(key) => drop(remove.insert(key)),
         }
     }
-    let set = map(set, what)?;
+    let set = to_map(set, kind)?;
     if let Some(key) = remove.iter().find(|key| set.contains_key(*key)) {
         return Err(Failure::usage(
-            format!("{what} `{key}` is both set and removed"),
+            format!("{kind} `{key}` is both set and removed"),
             "give each key once",
         ));
     }
@@ -101,6 +101,6 @@ mod tests {
             )
             .is_err()
         );
-        assert!(map(vec![("a".into(), "1".into()), ("a".into(), "2".into())], "label").is_err());
+        assert!(to_map(vec![("a".into(), "1".into()), ("a".into(), "2".into())], "label").is_err());
     }
 }

@@ -71,12 +71,12 @@ pub fn main() -> u8 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let mut streams = Streams::process();
+            let mut streams = Streams::from_process();
             return failure::report(&mut streams, &Failure::from(error), false);
         }
     };
     let exit = runtime.block_on(async {
-        let mut streams = Streams::process();
+        let mut streams = Streams::from_process();
         let exit = run(std::env::args_os().collect(), Environment::from_process(), &mut streams).await;
         // Let QUIC connections send their close frame. Otherwise the nodes keep them until they time out.
         for _ in 0..SHUTDOWN_YIELDS {
@@ -92,22 +92,22 @@ pub fn main() -> u8 {
 /// Runs `mesh` with these arguments (the program's name first), environment and streams. Returns the exit code.
 pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &mut Streams) -> u8 {
     let json = failure::wants_json(&arguments, &environment);
-    let mut words = String::new();
+    let mut name = String::new();
     let parsed = command().try_get_matches_from(arguments).and_then(|matches| {
-        words = command_name(&matches);
+        name = command_name(&matches);
         Cli::from_arg_matches(&matches)
     });
     let cli = match parsed {
         Ok(cli) => cli,
-        Err(error) => return failure::usage(streams, &error, json),
+        Err(error) => return failure::report_usage(streams, &error, json),
     };
     // If an argument `-` was given, standard input is no longer the terminal and cannot answer a prompt.
-    streams.can_ask &= std::io::stdin().is_terminal();
+    streams.can_prompt &= std::io::stdin().is_terminal();
     let collector = match environment.read(traces::ENDPOINT) {
         Ok(collector) => collector,
         Err(error) => return failure::report(streams, &Failure::Problem(error), json),
     };
-    let trace = match collector.map(|at| traces::Trace::begin(at, words)) {
+    let trace = match collector.map(|at| traces::Trace::begin(at, name)) {
         None => None,
         Some(Ok(trace)) => Some(trace),
         Some(Err(why)) => {
@@ -121,7 +121,7 @@ pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &m
         && !trace.end(exit).await
         && streams.err_is_terminal
     {
-        streams.note("cannot send this command's trace to the collector");
+        streams.eprint("cannot send this command's trace to the collector");
     }
     exit
 }
@@ -131,14 +131,14 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
         Ok(format) => format,
         Err(error) => return failure::report(streams, &Failure::Problem(error), false),
     };
-    let json = format.value.is_machine();
+    let json = format.value.is_json();
     let consistency = cli.global.consistency;
     let mut app = app::App::new(streams, format, cli.global.flags(), environment);
     app.traceparent = traceparent;
     app.consistency = consistency;
     app.in_cluster = cli.global.in_cluster;
     let detach = app.detach_note();
-    let reader_gone = app.reader_gone();
+    let reader_gone = app.wait_for_closed_stdout();
     let result = tokio::select! {
         // Poll Ctrl-C first to install its handler before the command prompts or sends anything. Without it, SIGINT
         // kills the process.
@@ -153,28 +153,28 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
     };
     let result = match result {
         // A rejected dry run prints its checks first, and then the usual error.
-        Err(Failure::Problem(error)) => preview::refused(&mut app, &error).and(Err(Failure::Problem(error))),
+        Err(Failure::Problem(error)) => preview::print_rejection(&mut app, &error).and(Err(Failure::Problem(error))),
         other => other,
     };
-    let (note, staleness, warnings) = (app.downgrades(), app.staleness(), app.warnings());
+    let (note, staleness, warnings) = (app.take_downgrade_note(), app.staleness_note(), app.warnings());
     let result = result.and_then(|()| Ok(streams.flush()?));
     // With JSON output, a program may parse standard error.
     let shows_warnings = !json || streams.err_is_terminal;
     for warning in warnings.iter().filter(|_| shows_warnings) {
-        streams.note(&format!("warning: {}", output::clean(warning)));
+        streams.eprint(&format!("warning: {}", output::sanitize(warning)));
     }
     if let Some(staleness) = staleness.filter(|_| !json) {
-        streams.note(&output::clean(&staleness));
+        streams.eprint(&output::sanitize(&staleness));
     }
     if let Some(note) = note.filter(|_| streams.err_is_terminal) {
-        streams.note(&output::clean(&note));
+        streams.eprint(&output::sanitize(&note));
     }
     match result {
         Ok(()) => 0,
         Err(failure) => {
             if failure.exit_code() == INTERRUPTED && streams.err_is_terminal {
                 // The terminal has echoed `^C`, so start a new line.
-                streams.note("");
+                streams.eprint("");
             }
             failure::report(streams, &failure, json)
         }
@@ -194,12 +194,12 @@ fn command_name(matches: &clap::ArgMatches) -> String {
 
 /// Returns the command tree, for help, completions and tests.
 pub fn command() -> clap::Command {
-    numbers(Cli::command())
+    allow_negative_numbers(Cli::command())
 }
 
 /// Lets options take negative numbers, so that their own parsers report the valid range instead of "unexpected
 /// argument".
-fn numbers(command: clap::Command) -> clap::Command {
+fn allow_negative_numbers(command: clap::Command) -> clap::Command {
     command
         .mut_args(|argument| {
             let takes_value = argument.get_long().is_some() && argument.get_action().takes_values();
@@ -208,5 +208,5 @@ fn numbers(command: clap::Command) -> clap::Command {
                 false => argument,
             }
         })
-        .mut_subcommands(numbers)
+        .mut_subcommands(allow_negative_numbers)
 }

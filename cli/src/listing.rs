@@ -17,7 +17,7 @@ use crate::{
     app::App,
     failure::Failure,
     output::{
-        DisplayOptions, Format, Show, clean, count, json,
+        DisplayOptions, Format, Show, format_count, json, sanitize,
         table::{self, Text},
     },
 };
@@ -27,7 +27,7 @@ pub const PAGE_MAX: u32 = 1_000;
 
 /// Paging flags.
 #[derive(Debug, Clone, Args)]
-pub struct Page {
+pub struct PageArgs {
     /// Maximum number of items [default: all; with -o json and yaml, one page of 1000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
@@ -36,9 +36,9 @@ pub struct Page {
     pub cursor: String,
 }
 
-impl Page {
+impl PageArgs {
     /// Rejects paging flags, which cannot be combined with `--watch`.
-    pub fn unwatched(&self) -> Result<(), Failure> {
+    pub fn reject_for_watch(&self) -> Result<(), Failure> {
         if self.limit.is_none() && self.cursor.is_empty() {
             return Ok(());
         }
@@ -102,7 +102,7 @@ impl VisitedCursors {
             return Ok(None);
         }
         if !self.0.insert(cursor.to_owned()) {
-            return Err(Failure::found(
+            return Err(Failure::new(
                 "internal",
                 "cannot continue the listing: the node repeated a cursor",
                 "try another node with --endpoints",
@@ -113,16 +113,16 @@ impl VisitedCursors {
 }
 
 /// Fetches every page with `fetch(limit, cursor)` and passes it to `each`.
-pub async fn pages<L, F>(fetch: impl Fn(u32, String) -> F, mut each: impl FnMut(L)) -> Result<(), Failure>
+pub async fn for_each_page<L, F>(fetch: impl Fn(u32, String) -> F, mut each: impl FnMut(L)) -> Result<(), Failure>
 where
     L: Listing,
     F: Future<Output = api_client::Result<Answer<L>>>,
 {
-    let mut followed = VisitedCursors::default();
+    let mut visited = VisitedCursors::default();
     let mut cursor = Some(String::new());
     while let Some(at) = cursor {
         let page = fetch(PAGE_MAX, at).await?.message;
-        cursor = followed.next(&page)?;
+        cursor = visited.next(&page)?;
         each(page);
     }
     Ok(())
@@ -130,7 +130,7 @@ where
 
 /// Lists with `fetch(limit, cursor)`. JSON and YAML show one response unchanged; the other formats follow the pages
 /// up to the limit, and hold one page at a time.
-pub async fn list<L, F>(app: &mut App<'_>, page: &Page, fetch: impl Fn(u32, String) -> F) -> Result<(), Failure>
+pub async fn list<L, F>(app: &mut App<'_>, page: &PageArgs, fetch: impl Fn(u32, String) -> F) -> Result<(), Failure>
 where
     L: Listing,
     F: Future<Output = api_client::Result<Answer<L>>>,
@@ -150,7 +150,7 @@ pub enum Coverage {
 }
 
 /// Notes that a list was truncated, if it has a next page.
-fn conclude(app: &mut App<'_>, shown: usize, next_cursor: &str) -> Result<Coverage, Failure> {
+fn note_truncation(app: &mut App<'_>, shown: usize, next_cursor: &str) -> Result<Coverage, Failure> {
     if next_cursor.is_empty() {
         return Ok(if shown == 0 {
             Coverage::Empty
@@ -158,8 +158,8 @@ fn conclude(app: &mut App<'_>, shown: usize, next_cursor: &str) -> Result<Covera
             Coverage::Complete
         });
     }
-    let shown = count(shown as u64, "item");
-    app.note(&format!(
+    let shown = format_count(shown as u64, "item");
+    app.print_note(&format!(
         "{shown} shown, there are more: continue with --cursor {next_cursor}"
     ))?;
     Ok(Coverage::Truncated)
@@ -171,7 +171,7 @@ pub type ExtraColumn<'a, T> = (&'static str, &'a dyn Fn(&T) -> Text);
 /// Lists as [`list`] does, with `extra` columns at the end of the table. Returns the part that was shown.
 pub async fn list_with<L, F>(
     app: &mut App<'_>,
-    page: &Page,
+    page: &PageArgs,
     extra: &[ExtraColumn<'_, L::Item>],
     fetch: impl Fn(u32, String) -> F,
 ) -> Result<Coverage, Failure>
@@ -189,14 +189,14 @@ where
         } else {
             json::yaml(&response)?
         };
-        app.text(&text)?;
-        return conclude(app, response.items().len(), response.next_cursor());
+        app.print(&text)?;
+        return note_truncation(app, response.items().len(), response.next_cursor());
     }
     let mut shown = 0;
     let mut left = page.limit.unwrap_or(u32::MAX);
     let mut cursor = page.cursor.clone();
     let mut columns = Columns::default();
-    let mut followed = VisitedCursors(BTreeSet::from([cursor.clone()]));
+    let mut visited = VisitedCursors(BTreeSet::from([cursor.clone()]));
     loop {
         let response = fetch(left.min(PAGE_MAX), cursor.clone()).await?.message;
         let items = response.items();
@@ -206,9 +206,9 @@ where
         }
         left = left.saturating_sub(u32::try_from(items.len()).unwrap_or(u32::MAX));
         shown += items.len();
-        cursor = followed.next(&response)?.unwrap_or_default();
+        cursor = visited.next(&response)?.unwrap_or_default();
         if cursor.is_empty() || left == 0 {
-            return conclude(app, shown, &cursor);
+            return note_truncation(app, shown, &cursor);
         }
         // Flush each page, so that it can be read at once and a closed pipe ends the listing.
         app.streams.flush()?;
@@ -218,11 +218,11 @@ where
 /// The state of a table that is written page by page.
 #[derive(Debug, Default)]
 struct Columns {
-    pages: table::Pages,
+    pages: table::PagedTable,
     begun: bool,
 }
 
-/// Writes items that are not a response of their own.
+/// Prints a list of items without a surrounding response.
 pub fn write<T: Show>(app: &mut App<'_>, items: &[T]) -> Result<(), Failure> {
     write_page(app, items, &[], &mut Columns::default())
 }
@@ -234,46 +234,48 @@ fn write_page<T: Show>(
     extra: &[ExtraColumn<'_, T>],
     columns: &mut Columns,
 ) -> Result<(), Failure> {
-    let look = app.look();
+    let display = app.display_options();
     let first = !std::mem::replace(&mut columns.begun, true);
     match app.format() {
         Format::Name => {
             for item in items {
-                app.line(&clean(&item.name()))?;
+                app.print_line(&sanitize(&item.name()))?;
             }
         }
         Format::Jsonl => {
             for item in items {
-                app.text(&json::line(item)?)?;
+                app.print(&json::line(item)?)?;
             }
         }
         Format::Table | Format::Wide | Format::Json | Format::Yaml => {
             if items.is_empty() {
                 if first {
-                    app.remark("nothing found");
+                    app.eprint_unless_json("nothing found");
                 }
                 return Ok(());
             }
-            let mut header = T::header(look.wide);
+            let mut header = T::header(display.wide);
             header.extend(extra.iter().map(|(name, _)| name));
             let rows = items.iter().map(|item| {
-                let mut row = item.row(look);
+                let mut row = item.row(display);
                 row.extend(extra.iter().map(|(_, cell)| cell(item)));
                 row
             });
-            app.text(&columns.pages.next(&header, rows, look))?;
+            app.print(&columns.pages.next(&header, rows, display))?;
         }
     }
     Ok(())
 }
 
 /// Shows one record: its details, or the response unchanged.
-pub fn one<T: Show>(app: &mut App<'_>, item: &T) -> Result<(), Failure> {
-    response(app, item, &item.name(), |look| table::record(item.details(look), look))
+pub fn show_record<T: Show>(app: &mut App<'_>, item: &T) -> Result<(), Failure> {
+    show_response(app, item, &item.name(), |display| {
+        table::record(item.details(display), display)
+    })
 }
 
-/// Shows a response: unchanged for programs, and as `layout` returns it for people.
-pub fn response<M: Message + Name>(
+/// Prints a response. Table formats use `layout`; JSON and YAML print it unchanged.
+pub fn show_response<M: Message + Name>(
     app: &mut App<'_>,
     message: &M,
     name: &str,
@@ -283,8 +285,8 @@ pub fn response<M: Message + Name>(
         Format::Json => json::pretty(message)?,
         Format::Jsonl => json::line(message)?,
         Format::Yaml => json::yaml(message)?,
-        Format::Name => format!("{}\n", clean(name)),
-        Format::Table | Format::Wide => layout(app.look()),
+        Format::Name => format!("{}\n", sanitize(name)),
+        Format::Table | Format::Wide => layout(app.display_options()),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }

@@ -11,9 +11,9 @@ use crate::{
     failure::Failure,
     listing,
     output::{
-        Format, Show, clean,
+        Format, Show,
         diff::{self, Difference},
-        peers, word,
+        enum_label, peers, sanitize,
     },
     preview,
 };
@@ -74,7 +74,7 @@ impl fmt::Display for Effect<'_> {
 }
 
 /// A record that commands change.
-pub trait Subject: Show + Sized {
+pub trait MutableRecord: Show + Sized {
     /// Returns the record's status as one word, such as "active". Empty if it has none.
     fn standing(&self) -> String;
     fn version(&self) -> u64;
@@ -85,9 +85,9 @@ pub trait Subject: Show + Sized {
     }
 }
 
-impl Subject for Peer {
+impl MutableRecord for Peer {
     fn standing(&self) -> String {
-        word(self.status().as_str_name())
+        enum_label(self.status().as_str_name())
     }
     fn version(&self) -> u64 {
         self.version
@@ -98,74 +98,74 @@ impl Subject for Peer {
 }
 
 /// Runs a mutation of a peer and prints the response.
-pub async fn peer<F>(
+pub async fn run_on_peer<F>(
     app: &mut App<'_>,
     client: &Client,
     id: &str,
     args: &MutationArgs,
-    done: Effect<'_>,
+    effect: Effect<'_>,
     call: impl Fn() -> F,
 ) -> Result<Answer<Peer>, Failure>
 where
     F: Future<Output = api_client::Result<Answer<Peer>>>,
 {
-    let now = || client.get_peer(GetPeerRequest { id: id.to_owned() });
-    record(app, args, done, now, call).await
+    let read_current = || client.get_peer(GetPeerRequest { id: id.to_owned() });
+    run(app, args, effect, read_current, call).await
 }
 
-/// Runs a mutation of a record and prints the response. `now` reads the current record, for the diff of a dry run.
-pub async fn record<T, N, F>(
+/// Runs a mutation of a record and prints the response. `read_current` fetches the record, for the diff of a dry run.
+pub async fn run<T, N, F>(
     app: &mut App<'_>,
     args: &MutationArgs,
-    done: Effect<'_>,
-    now: impl Fn() -> N,
+    effect: Effect<'_>,
+    read_current: impl Fn() -> N,
     call: impl Fn() -> F,
 ) -> Result<Answer<T>, Failure>
 where
-    T: Subject,
+    T: MutableRecord,
     N: Future<Output = api_client::Result<Answer<T>>>,
     F: Future<Output = api_client::Result<Answer<T>>>,
 {
     if !args.dry_run {
-        let answer = call().await?;
-        return show(app, &answer, done).map(|()| answer);
+        let response = call().await?;
+        return show(app, &response, effect).map(|()| response);
     }
     if app.format() != Format::Table && app.format() != Format::Wide {
-        let answer = call().await?;
-        if !preview::document(app, &answer.message, &answer.meta)? {
-            listing::one(app, &answer.message)?;
+        let response = call().await?;
+        if !preview::try_print_document(app, &response.message, &response.meta)? {
+            listing::show_record(app, &response.message)?;
         }
-        return Ok(answer);
+        return Ok(response);
     }
-    let (before, answer) = before_and_after(now, call).await?;
-    let name = clean(&answer.message.name()).into_owned();
-    let removed = matches!(done, Effect::Removed(_));
-    let after = (!removed).then_some(&answer.message);
+    let (before, response) = read_and_dry_run(read_current, call).await?;
+    let name = sanitize(&response.message.name()).into_owned();
+    let removed = matches!(effect, Effect::Removed(_));
+    let after = (!removed).then_some(&response.message);
     let differences = T::differences(before.as_ref(), after)?;
     let colour = app.streams.colour;
-    let revision = answer.meta.revision;
+    let revision = response.meta.revision;
     let at = revision.map_or_else(String::new, |revision| format!(" at revision {revision}"));
     if differences.is_empty() {
-        app.line(&format!("{name} would not change{at} (dry run)"))?;
+        app.print_line(&format!("{name} would not change{at} (dry run)"))?;
     } else {
-        app.line(&format!("{name} would be {done}{at} (dry run, nothing was changed):"))?;
-        app.text(&diff::render(&differences, colour))?;
+        app.print_line(&format!("{name} would be {effect}{at} (dry run, nothing was changed):"))?;
+        app.print(&diff::render(&differences, colour))?;
     }
-    after_preview(app, &answer.meta)?;
-    Ok(answer)
+    finish_dry_run(app, &response.meta)?;
+    Ok(response)
 }
 
 /// Prints the end of a dry run: the checks, the required approvers, and how to commit it.
-pub fn after_preview(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
-    preview::checks(app, meta)?;
-    if let Some(who) = &meta.approval_needed {
-        app.line(&format!(
+pub fn finish_dry_run(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
+    preview::print_checks(app, meta)?;
+    if let Some(approvers) = &meta.approval_needed {
+        app.print_line(&format!(
             "it would wait for approval: {}",
-            clean(&who.replace('_', " "))
+            sanitize(&approvers.replace('_', " "))
         ))?;
     }
     if let Some(revision) = meta.revision {
-        app.note_if_terminal(&format!(
+        app.eprint_if_terminal(&format!(
             "to commit exactly this, repeat without --dry-run and with --if-revision {revision}"
         ));
     }
@@ -174,58 +174,61 @@ pub fn after_preview(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
 
 /// Returns the current record and the dry run's response, at the same revision. Concurrent writes may make the
 /// revisions differ.
-async fn before_and_after<T, N, F>(now: impl Fn() -> N, call: impl Fn() -> F) -> Result<(Option<T>, Answer<T>), Failure>
+async fn read_and_dry_run<T, N, F>(
+    read_current: impl Fn() -> N,
+    call: impl Fn() -> F,
+) -> Result<(Option<T>, Answer<T>), Failure>
 where
     N: Future<Output = api_client::Result<Answer<T>>>,
     F: Future<Output = api_client::Result<Answer<T>>>,
 {
     let mut tries = 0;
     loop {
-        let before = match now().await {
-            Ok(answer) => Some(answer),
+        let before = match read_current().await {
+            Ok(response) => Some(response),
             Err(error) if error.code() == "not_found" => None,
             Err(error) => return Err(error.into()),
         };
-        let answer = call().await?;
-        let seen = before.as_ref().and_then(|before| before.meta.revision);
+        let response = call().await?;
+        let read_revision = before.as_ref().and_then(|before| before.meta.revision);
         tries += 1;
-        if before.is_none() || seen == answer.meta.revision || tries == 3 {
-            return Ok((before.map(|before| before.message), answer));
+        if before.is_none() || read_revision == response.meta.revision || tries == 3 {
+            return Ok((before.map(|before| before.message), response));
         }
     }
 }
 
 /// Prints the result of a mutation.
-pub fn show<T: Subject>(app: &mut App<'_>, answer: &Answer<T>, done: Effect<'_>) -> Result<(), Failure> {
-    let record = &answer.message;
+pub fn show<T: MutableRecord>(app: &mut App<'_>, response: &Answer<T>, effect: Effect<'_>) -> Result<(), Failure> {
+    let record = &response.message;
     match app.format() {
         Format::Table => {
             let line = format!(
                 "{} {}",
-                clean(&record.name()),
-                describe_result(record, &answer.meta, done)
+                sanitize(&record.name()),
+                describe_result(record, &response.meta, effect)
             );
-            Ok(app.line(&line)?)
+            Ok(app.print_line(&line)?)
         }
         Format::Wide => {
             let line = format!(
                 "{} {}",
-                clean(&record.name()),
-                describe_result(record, &answer.meta, done)
+                sanitize(&record.name()),
+                describe_result(record, &response.meta, effect)
             );
-            app.line(&line)?;
-            listing::one(app, record)
+            app.print_line(&line)?;
+            listing::show_record(app, record)
         }
-        Format::Json | Format::Yaml | Format::Jsonl | Format::Name => listing::one(app, record),
+        Format::Json | Format::Yaml | Format::Jsonl | Format::Name => listing::show_record(app, record),
     }
 }
 
 /// Describes the result: "cordoned (version 3, revision 41)". Notes if nothing changed or the response was replayed.
-fn describe_result<T: Subject>(record: &T, meta: &Meta, done: Effect<'_>) -> String {
+fn describe_result<T: MutableRecord>(record: &T, meta: &Meta, effect: Effect<'_>) -> String {
     let (version, changed) = (record.version(), record.changed_revision());
-    let removed = matches!(done, Effect::Removed(_));
+    let removed = matches!(effect, Effect::Removed(_));
     if meta.replayed {
-        return format!("{done} (version {version}; already applied by an earlier attempt with this key)");
+        return format!("{effect} (version {version}; already applied by an earlier attempt with this key)");
     }
     match meta.revision {
         Some(revision) if revision > changed && !removed => {
@@ -237,54 +240,54 @@ fn describe_result<T: Subject>(record: &T, meta: &Meta, done: Effect<'_>) -> Str
             };
             format!("unchanged{standing} (version {version}, since revision {changed})")
         }
-        Some(revision) if removed => format!("{done} (revision {revision})"),
-        _ if removed => done.to_string(),
-        _ => format!("{done} (version {version}, revision {changed})"),
+        Some(revision) if removed => format!("{effect} (revision {revision})"),
+        _ if removed => effect.to_string(),
+        _ => format!("{effect} (version {version}, revision {changed})"),
     }
 }
 
 /// Prints an operation that a mutation returned.
 pub fn show_operation(app: &mut App<'_>, operation: &Operation, dry_run: bool) -> Result<(), Failure> {
     if app.format() != Format::Table {
-        return listing::one(app, operation);
+        return listing::show_record(app, operation);
     }
-    let state = word(operation.state().as_str_name());
+    let state = enum_label(operation.state().as_str_name());
     let would = if dry_run { "would be " } else { "" };
     let detail = if operation.detail.is_empty() {
         String::new()
     } else {
-        format!(": {}", clean(&operation.detail))
+        format!(": {}", sanitize(&operation.detail))
     };
     let line = format!(
         "{} ({}) {would}{state}{detail}",
-        clean(&operation.name()),
-        clean(&operation.target)
+        sanitize(&operation.name()),
+        sanitize(&operation.target)
     );
-    Ok(app.line(&line)?)
+    Ok(app.print_line(&line)?)
 }
 
 /// Prints the peer's current state, at the end of a command that waited.
-pub async fn show_now(app: &mut App<'_>, client: &Client, id: &str) -> Result<(), Failure> {
-    let answer = match client.get_peer(GetPeerRequest { id: id.to_owned() }).await {
-        Ok(answer) => answer,
+pub async fn show_current_peer(app: &mut App<'_>, client: &Client, id: &str) -> Result<(), Failure> {
+    let response = match client.get_peer(GetPeerRequest { id: id.to_owned() }).await {
+        Ok(response) => response,
         Err(error) if error.code() == "not_found" => {
             let detail = format!("peer {id} is gone: it was deregistered meanwhile");
             return Err(Error::local("not_found", tonic::Code::NotFound, detail, "see `mesh audit list`").into());
         }
         Err(error) => return Err(error.into()),
     };
-    let peer = &answer.message;
+    let peer = &response.message;
     match app.format() {
         Format::Table => {
             let status = peers::status(peer.status()).paint(app.streams.colour);
             let line = format!(
                 "{} {status} (version {}, revision {})",
-                clean(&peer.name()),
+                sanitize(&peer.name()),
                 peer.version,
                 peer.changed_revision
             );
-            Ok(app.line(&line)?)
+            Ok(app.print_line(&line)?)
         }
-        Format::Wide | Format::Json | Format::Yaml | Format::Jsonl | Format::Name => listing::one(app, peer),
+        Format::Wide | Format::Json | Format::Yaml | Format::Jsonl | Format::Name => listing::show_record(app, peer),
     }
 }

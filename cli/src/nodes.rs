@@ -6,7 +6,7 @@ use api_client::{CallOptions, Client, Consistency, Endpoint, Error, Method, meth
 use proto::v1::{ListMembersRequest, Node};
 use tokio::task::JoinSet;
 
-use crate::{failure::Failure, output::clean};
+use crate::{failure::Failure, output::sanitize};
 
 /// A node and its response or error.
 pub type NodeResult<T> = (Node, Result<T, Error>);
@@ -17,10 +17,10 @@ pub async fn members(client: &Client) -> Result<Vec<Node>, Failure> {
         consistency: Some(Consistency::Local),
         ..CallOptions::default()
     };
-    let answer = client
+    let response = client
         .call::<methods::ListMembers>(ListMembersRequest {}, options)
         .await?;
-    Ok(answer.message.items)
+    Ok(response.message.items)
 }
 
 /// Returns the member with this id.
@@ -28,7 +28,7 @@ pub async fn member(client: &Client, id: u64) -> Result<Node, Failure> {
     let members = members(client).await?;
     let ids: Vec<String> = members.iter().map(|node| node.id.to_string()).collect();
     members.into_iter().find(|node| node.id == id).ok_or_else(|| {
-        Failure::found(
+        Failure::new(
             "not_found",
             format!("node {id} is not a member of the cluster"),
             format!("its nodes are {}", ids.join(", ")),
@@ -40,52 +40,55 @@ pub async fn member(client: &Client, id: u64) -> Result<Node, Failure> {
 ///
 /// # Errors
 /// The node's error; `unavailable` if it does not respond; `invalid_argument` if its address is invalid.
-pub async fn ask<M: Method>(
+pub async fn query<M: Method>(
     client: &Client,
     node: &Node,
     request: M::Request,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<M::Response, Error> {
     let endpoint: Endpoint = node.api.parse().map_err(|_| {
         Error::invalid(
-            format!("node {} has the invalid address `{}`", node.id, clean(&node.api)),
+            format!("node {} has the invalid address `{}`", node.id, sanitize(&node.api)),
             "",
         )
     })?;
     let options = CallOptions {
         only: Some(endpoint),
-        timeout: Some(within),
-        attempt_timeout: Some(within),
+        timeout: Some(timeout),
+        attempt_timeout: Some(timeout),
         stay: true,
         once: true,
         consistency: Some(Consistency::Local),
         ..CallOptions::default()
     };
-    client.call::<M>(request, options).await.map(|answer| answer.message)
+    client
+        .call::<M>(request, options)
+        .await
+        .map(|response| response.message)
 }
 
 /// Queries all `nodes` concurrently. Returns the results in the same order.
-pub async fn ask_all<M>(
+pub async fn query_all<M>(
     client: &Client,
     nodes: Vec<Node>,
     request: M::Request,
-    within: Duration,
+    timeout: Duration,
 ) -> Vec<NodeResult<M::Response>>
 where
     M: Method + 'static,
 {
-    let mut asking = JoinSet::new();
+    let mut requests = JoinSet::new();
     for (at, node) in nodes.iter().cloned().enumerate() {
         let (client, request) = (client.clone(), request.clone());
-        asking.spawn(async move { (at, ask::<M>(&client, &node, request, within).await) });
+        requests.spawn(async move { (at, query::<M>(&client, &node, request, timeout).await) });
     }
-    let mut answers: Vec<(usize, Result<M::Response, Error>)> = Vec::with_capacity(nodes.len());
-    while let Some(answer) = asking.join_next().await {
-        answers.extend(answer.ok());
+    let mut responses: Vec<(usize, Result<M::Response, Error>)> = Vec::with_capacity(nodes.len());
+    while let Some(response) = requests.join_next().await {
+        responses.extend(response.ok());
     }
-    answers.sort_by_key(|(at, _)| *at);
-    let answers = answers.into_iter();
-    answers
-        .filter_map(|(at, answer)| Some((nodes.get(at)?.clone(), answer)))
+    responses.sort_by_key(|(at, _)| *at);
+    let responses = responses.into_iter();
+    responses
+        .filter_map(|(at, response)| Some((nodes.get(at)?.clone(), response)))
         .collect()
 }

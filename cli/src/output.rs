@@ -68,7 +68,7 @@ impl Format {
     }
 
     /// Returns true for the JSON formats, in which errors are JSON too.
-    pub fn is_machine(self) -> bool {
+    pub fn is_json(self) -> bool {
         matches!(self, Self::Json | Self::Jsonl)
     }
 }
@@ -93,9 +93,9 @@ pub trait Show: prost::Message + prost::Name {
     /// Returns the column names.
     fn header(wide: bool) -> Vec<&'static str>;
     /// Returns the table row, with one cell per column.
-    fn row(&self, look: DisplayOptions) -> Vec<table::Text>;
+    fn row(&self, display: DisplayOptions) -> Vec<table::Text>;
     /// Returns all fields as labelled lines. Empty ones are hidden unless the format is `wide`.
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, table::Text)>;
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, table::Text)>;
 }
 
 /// Returns true for characters that a terminal interprets. Control characters can move the cursor or change colours,
@@ -109,7 +109,7 @@ pub fn is_unsafe(character: char) -> bool {
 }
 
 /// Makes text safe for a terminal by escaping every character that [`is_unsafe`].
-pub fn clean(text: &str) -> Cow<'_, str> {
+pub fn sanitize(text: &str) -> Cow<'_, str> {
     if !text.chars().any(is_unsafe) {
         return Cow::Borrowed(text);
     }
@@ -125,13 +125,13 @@ pub fn clean(text: &str) -> Cow<'_, str> {
 }
 
 /// Formats a map as `k=v,k=v`, quoted so that it is a valid selector.
-pub fn pairs(map: &BTreeMap<String, String>) -> String {
+pub fn format_pairs(map: &BTreeMap<String, String>) -> String {
     let pairs = map.iter().map(|(key, value)| format!("{key}={}", quote(value)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
 /// Joins texts, and quotes those that contain a comma.
-pub fn list(texts: &[String], separator: &str) -> String {
+pub fn join_quoted(texts: &[String], separator: &str) -> String {
     let texts = texts.iter().map(|text| match text.contains(',') {
         true => quote(text),
         false => text.into(),
@@ -140,8 +140,8 @@ pub fn list(texts: &[String], separator: &str) -> String {
 }
 
 /// Quotes a text as one shell word.
-pub fn shell_word(text: &str) -> String {
-    format!("'{}'", clean(text).replace('\'', "'\\''"))
+pub fn shell_quote(text: &str) -> String {
+    format!("'{}'", sanitize(text).replace('\'', "'\\''"))
 }
 
 /// Formats tenths of a percent as the mesh does: `12.5 %`.
@@ -150,7 +150,7 @@ pub fn percent(permille: u32) -> String {
 }
 
 /// Formats a count with its noun: `1 shard`, `2 shards`.
-pub fn count(number: u64, one: &str) -> String {
+pub fn format_count(number: u64, one: &str) -> String {
     match number {
         1 => format!("1 {one}"),
         more => format!("{more} {one}s"),
@@ -158,7 +158,7 @@ pub fn count(number: u64, one: &str) -> String {
 }
 
 /// Formats an enum value for tables, in lower case. An unknown value from a newer server becomes `-`.
-pub fn word(name: &str) -> String {
+pub fn enum_label(name: &str) -> String {
     if name.ends_with("_UNSPECIFIED") {
         "-".to_owned()
     } else {
@@ -174,9 +174,12 @@ mod tests {
     fn joined_values_are_quoted() {
         let labels = [("team", "web,db"), ("gpu", ""), ("zone", "a")];
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        assert_eq!(pairs(&labels), "gpu=,team=\"web,db\",zone=a");
-        assert_eq!(list(&["sre".into(), "ops, nights".into()], ","), "sre,\"ops, nights\"");
-        assert_eq!(shell_word("team=it's"), "'team=it'\\''s'");
+        assert_eq!(format_pairs(&labels), "gpu=,team=\"web,db\",zone=a");
+        assert_eq!(
+            join_quoted(&["sre".into(), "ops, nights".into()], ","),
+            "sre,\"ops, nights\""
+        );
+        assert_eq!(shell_quote("team=it's"), "'team=it'\\''s'");
     }
 
     #[test]
@@ -190,8 +193,8 @@ mod tests {
                 "\\u{202e}drawkcab\\u{2066}\\u{200f}\\u{61c}",
             ),
         ] {
-            assert_eq!(clean(text), shown);
-            assert_eq!(clean(&clean(text)), shown, "clean stays clean");
+            assert_eq!(sanitize(text), shown);
+            assert_eq!(sanitize(&sanitize(text)), shown, "clean stays clean");
         }
         let turning = [
             '\u{200e}', '\u{202a}', '\u{202b}', '\u{202c}', '\u{202d}', '\u{2067}', '\u{2068}', '\u{2069}',

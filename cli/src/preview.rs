@@ -1,7 +1,7 @@
 //! The preview of a dry run: its checks, and the requirements to commit it.
 
 use api_client::{Error, Meta};
-use api_input::milliseconds::respell;
+use api_input::milliseconds::humanize_durations;
 use prost::{Message, Name};
 use proto::{
     json::{Json, dynamic},
@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, clean, json, style},
+    output::{Format, json, sanitize, style},
 };
 
 /// The RPC's response with the member `preview`, as REST returns it for a dry run.
@@ -25,20 +25,20 @@ struct Document<'a> {
 
 /// Writes a dry run's response with its preview, as JSON or YAML. Returns false for other formats, or if there is no
 /// preview.
-pub fn document<M: Message + Name>(app: &mut App<'_>, message: &M, meta: &Meta) -> Result<bool, Failure> {
+pub fn try_print_document<M: Message + Name>(app: &mut App<'_>, message: &M, meta: &Meta) -> Result<bool, Failure> {
     let Some(preview) = &meta.preview else {
         return Ok(false);
     };
-    let message = dynamic(message).map_err(unshowable)?;
+    let message = dynamic(message).map_err(format_failure)?;
     let is_written = write(app, Some(Json(&message)), preview)?;
     if is_written && preview.truncated {
-        app.note("the preview's changes are truncated; the same dry run over REST returns all of them")?;
+        app.print_note("the preview's changes are truncated; the same dry run over REST returns all of them")?;
     }
     Ok(is_written)
 }
 
 fn write(app: &mut App<'_>, record: Option<Json<'_>>, preview: &Preview) -> Result<bool, Failure> {
-    let preview = dynamic(preview).map_err(unshowable)?;
+    let preview = dynamic(preview).map_err(format_failure)?;
     let preview = Json(&preview);
     let document = Document { record, preview };
     let text = match app.format() {
@@ -47,34 +47,34 @@ fn write(app: &mut App<'_>, record: Option<Json<'_>>, preview: &Preview) -> Resu
         Format::Yaml => json::document_yaml(&document)?,
         Format::Name | Format::Table | Format::Wide => return Ok(false),
     };
-    app.text(&text)?;
+    app.print(&text)?;
     Ok(true)
 }
 
-fn unshowable(error: impl std::fmt::Display) -> Failure {
-    Failure::found("internal", format!("cannot show the preview: {error}"), "")
+fn format_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::new("internal", format!("cannot show the preview: {error}"), "")
 }
 
 /// Prints the checks of a successful dry run, in table formats.
-pub fn checks(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
+pub fn print_checks(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
     match &meta.preview {
         Some(preview) if matches!(app.format(), Format::Table | Format::Wide) => {
             let text = table(preview, app.streams.colour);
-            Ok(app.text(&text)?)
+            Ok(app.print(&text)?)
         }
         Some(_) | None => Ok(()),
     }
 }
 
 /// Prints the checks of a rejected dry run, before the error.
-pub fn refused(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
+pub fn print_rejection(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
     let Some(preview) = &error.problem().preview else {
         return Ok(());
     };
     if matches!(app.format(), Format::Table | Format::Wide) {
-        app.line("it would be refused (dry run, nothing was changed)")?;
+        app.print_line("it would be refused (dry run, nothing was changed)")?;
         let text = table(preview, app.streams.colour);
-        return Ok(app.text(&text)?);
+        return Ok(app.print(&text)?);
     }
     write(app, None, preview).map(drop)
 }
@@ -94,21 +94,21 @@ fn table(preview: &Preview, colour: bool) -> String {
         let word = style::paint(colour, paint, &format!("{word:<8}"));
         let values = match (check.measured.as_str(), check.limit.as_str(), check.detail.as_str()) {
             ("", "", "") => String::new(),
-            ("", "", why) => format!(": {}", clean(why)),
-            (measured, limit, _) => respell(&format!(": {}, limit {}", clean(measured), clean(limit))),
+            ("", "", why) => format!(": {}", sanitize(why)),
+            (measured, limit, _) => humanize_durations(&format!(": {}, limit {}", sanitize(measured), sanitize(limit))),
         };
-        text.push_str(&format!("  {word} {}{values}\n", clean(&check.rule)));
+        text.push_str(&format!("  {word} {}{values}\n", sanitize(&check.rule)));
     }
     for (at, step) in preview.steps.iter().enumerate() {
         if at == 0 {
             text.push_str("steps:\n");
         }
-        text.push_str(&format!("  {} {}\n", at + 1, clean(&step.name)));
+        text.push_str(&format!("  {} {}\n", at + 1, sanitize(&step.name)));
     }
     if !preview.confirm.is_empty() {
         text.push_str(&format!(
             "it has to be confirmed: --confirm {}\n",
-            clean(&preview.confirm)
+            sanitize(&preview.confirm)
         ));
     }
     text

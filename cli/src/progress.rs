@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use crate::{app::App, output::clean};
+use crate::{app::App, output::sanitize};
 
 /// Returns a progress line. It is hidden unless standard error is a terminal.
-pub fn line(app: &App<'_>) -> ProgressBar {
+pub fn start_bar(app: &App<'_>) -> ProgressBar {
     with_template(app, "{spinner} {msg} ({elapsed})")
 }
 
@@ -34,7 +34,7 @@ impl Spinner {
 
     /// Replaces the message.
     pub fn show(&self, message: &str) {
-        self.0.set_message(clean(message).into_owned());
+        self.0.set_message(sanitize(message).into_owned());
     }
 
     /// Hides the line while `write` prints other output.

@@ -10,8 +10,8 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
     if yes {
         return Ok(());
     }
-    if !app.streams.can_ask {
-        return Err(Failure::found(
+    if !app.streams.can_prompt {
+        return Err(Failure::new(
             "confirmation_required",
             format!("{question} This needs confirmation, but there is no terminal"),
             "add --yes to confirm, or --dry-run to see what would happen",
@@ -19,7 +19,7 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
     }
     match ask(app, question).await? {
         true => Ok(()),
-        false => Err(Failure::found("declined", "not confirmed; nothing was changed", "")),
+        false => Err(Failure::new("declined", "not confirmed; nothing was changed", "")),
     }
 }
 

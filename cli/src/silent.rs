@@ -6,14 +6,14 @@ use proto::v1::{Peer, peer::Health};
 
 /// Peers grouped by their heartbeat health.
 #[derive(Debug, Default)]
-pub struct Silence {
+pub struct SilentPeers {
     silent: BTreeSet<String>,
     never_heard: BTreeSet<String>,
     /// True if any peer has ever sent a heartbeat.
     uses_heartbeats: bool,
 }
 
-impl Silence {
+impl SilentPeers {
     /// Records one peer.
     pub fn add(&mut self, peer: &Peer) {
         match peer.health() {
@@ -30,7 +30,7 @@ impl Silence {
     }
 
     /// Returns the peers that are suspect or dead, or that never sent a heartbeat while others did.
-    pub fn peers(mut self) -> BTreeSet<String> {
+    pub fn into_ids(mut self) -> BTreeSet<String> {
         // If no peer sends heartbeats, the mesh does not use them and silence is normal.
         if self.uses_heartbeats {
             self.silent.append(&mut self.never_heard);

@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, Show as _, clean, time::rfc3339},
+    output::{Format, Show as _, sanitize, time::rfc3339},
 };
 
 /// Prints the approval request and who can approve it.
@@ -15,7 +15,7 @@ pub fn show(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
         return Ok(());
     };
     if app.format() != Format::Table {
-        return listing::one(app, approval);
+        return listing::show_record(app, approval);
     }
     let earlier = if error.replayed() {
         " (requested by an earlier attempt with this key)"
@@ -29,9 +29,9 @@ pub fn show(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
         approval.name(),
         rfc3339(approval.expires_at.as_ref())
     );
-    app.line(&clean(&line))?;
+    app.print_line(&sanitize(&line))?;
     if approval.hint.is_empty() {
         return Ok(());
     }
-    Ok(app.line(&clean(&approval.hint))?)
+    Ok(app.print_line(&sanitize(&approval.hint))?)
 }

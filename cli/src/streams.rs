@@ -15,7 +15,7 @@ pub struct Streams {
     /// Prompts, progress, notes and errors.
     pub err: Box<dyn Write + Send>,
     /// True if prompts are possible: standard input and standard error are terminals.
-    pub can_ask: bool,
+    pub can_prompt: bool,
     /// True if standard output is a terminal.
     pub out_is_terminal: bool,
     /// True if `out` is the process's standard output.
@@ -60,7 +60,7 @@ pub async fn stdout_closed() -> io::Result<()> {
 impl Streams {
     /// Returns the process's streams. Colour is used only on a terminal, and never if `NO_COLOR` is set or `TERM` is
     /// `dumb`.
-    pub fn process() -> Self {
+    pub fn from_process() -> Self {
         let (stdin, stdout, stderr) = (
             io::stdin().is_terminal(),
             io::stdout().is_terminal(),
@@ -71,7 +71,7 @@ impl Streams {
         Self {
             out: Box::new(io::BufWriter::new(io::stdout())),
             err: Box::new(io::stderr()),
-            can_ask: stdin && stderr,
+            can_prompt: stdin && stderr,
             out_is_terminal: stdout,
             out_is_process: true,
             terminal_width: terminal_width(),
@@ -88,7 +88,7 @@ impl Streams {
         Self {
             out,
             err,
-            can_ask: false,
+            can_prompt: false,
             out_is_terminal: false,
             out_is_process: false,
             terminal_width: None,
@@ -101,7 +101,7 @@ impl Streams {
     }
 
     /// Returns the stream for a command's result.
-    pub fn answers(&mut self) -> &mut (dyn Write + Send) {
+    pub fn result_stream(&mut self) -> &mut (dyn Write + Send) {
         match self.out_is_data {
             true => &mut *self.err,
             false => &mut *self.out,
@@ -114,7 +114,7 @@ impl Streams {
     }
 
     /// Writes a line to standard error. Write errors are ignored, because there is nowhere to report them.
-    pub fn note(&mut self, text: &str) {
+    pub fn eprint(&mut self, text: &str) {
         drop(writeln!(self.err, "{text}"));
     }
 }

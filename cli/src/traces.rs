@@ -16,7 +16,7 @@ use opentelemetry_sdk::{
 /// The variable that names the collector, such as `http://127.0.0.1:4317`.
 pub const ENDPOINT: &str = "MESH_OTLP_ENDPOINT";
 /// Timeout for exporting the span after the command ends.
-const SEND_WITHIN: Duration = Duration::from_secs(2);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The trace of one command.
 pub struct Trace {
@@ -33,7 +33,7 @@ impl Trace {
         let exporter = SpanExporter::builder()
             .with_tonic()
             .with_endpoint(endpoint)
-            .with_timeout(SEND_WITHIN)
+            .with_timeout(EXPORT_TIMEOUT)
             .build()
             .map_err(|error| format!("{ENDPOINT}: {error}"))?;
         let resource = Resource::builder_empty()
@@ -45,15 +45,20 @@ impl Trace {
             .with_resource(resource)
             .build();
         let tracer = provider.tracer("mesh");
-        let begun = tracer.span_builder(command).with_kind(SpanKind::Client);
-        let span = tracer.build(begun.with_start_time(SystemTime::now()));
+        let builder = tracer.span_builder(command).with_kind(SpanKind::Client);
+        let span = tracer.build(builder.with_start_time(SystemTime::now()));
         Ok(Self { provider, span })
     }
 
     /// Returns the W3C Trace Context header `traceparent` for requests.
     pub fn traceparent(&self) -> String {
-        let of: &SpanContext = self.span.span_context();
-        format!("00-{}-{}-{:02x}", of.trace_id(), of.span_id(), of.trace_flags().to_u8())
+        let context: &SpanContext = self.span.span_context();
+        format!(
+            "00-{}-{}-{:02x}",
+            context.trace_id(),
+            context.span_id(),
+            context.trace_flags().to_u8()
+        )
     }
 
     /// Ends the span with the command's exit code and exports it on a blocking thread. Returns false if the export
@@ -65,7 +70,7 @@ impl Trace {
         }
         self.span.end();
         let provider = self.provider;
-        let sent = tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(SEND_WITHIN).is_ok());
+        let sent = tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(EXPORT_TIMEOUT).is_ok());
         sent.await.unwrap_or(false)
     }
 }

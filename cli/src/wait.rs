@@ -10,14 +10,14 @@ use tokio::time::Instant;
 use crate::{
     app::App,
     failure::Failure,
-    output::{operations, word},
+    output::{enum_label, operations},
     progress::Spinner,
 };
 
 /// Duration of one long poll: short enough to notice a dead node, long enough to stay idle between changes.
-const POLL: Duration = Duration::from_secs(20);
+const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Backoff after a retryable error. An election takes about this long.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Flags of commands that start or end an operation.
 #[derive(Debug, Clone, Args)]
@@ -31,7 +31,7 @@ pub struct WaitArgs {
     pub timeout: Duration,
 }
 
-/// Follows operation `id` until it ends, for at most `limit`. Calls `changed` for every version.
+/// Follows operation `id` until it ends, for at most `limit`. Calls `on_change` for every version.
 ///
 /// Shows progress if standard error is a terminal. From now on, Ctrl-C prints how to resume.
 pub async fn until_ended(
@@ -39,10 +39,10 @@ pub async fn until_ended(
     client: &Client,
     id: &str,
     limit: Duration,
-    mut changed: impl FnMut(&mut App<'_>, &Operation) -> Result<(), Failure>,
+    mut on_change: impl FnMut(&mut App<'_>, &Operation) -> Result<(), Failure>,
 ) -> Result<Operation, Failure> {
     let deadline = Instant::now() + limit;
-    app.on_interrupt(
+    app.set_interrupt_message(
         "detached; the operation continues",
         format!("resume with `mesh operations watch {id}`"),
     );
@@ -54,7 +54,7 @@ pub async fn until_ended(
         if left.is_zero() {
             return Err(timed_out(id, limit, operation.as_ref()));
         }
-        let answer = match &operation {
+        let response = match &operation {
             None => {
                 client
                     .get_operation(GetOperationRequest {
@@ -63,27 +63,27 @@ pub async fn until_ended(
                     })
                     .await
             }
-            Some(known) => client.wait_operation(id, known.version, POLL.min(left)).await,
+            Some(known) => client.wait_operation(id, known.version, POLL_TIMEOUT.min(left)).await,
         };
-        match answer {
-            Ok(answer) => {
-                let now = answer.message;
-                let news = operation.as_ref().is_none_or(|known| known.version != now.version);
-                if news {
-                    spinner.show(&progress_line(&now));
-                    spinner.suspend(|| changed(app, &now))?;
+        match response {
+            Ok(response) => {
+                let latest = response.message;
+                let is_new = operation.as_ref().is_none_or(|known| known.version != latest.version);
+                if is_new {
+                    spinner.show(&progress_line(&latest));
+                    spinner.suspend(|| on_change(app, &latest))?;
                 }
-                let ended = now.state() != State::Running;
-                operation = Some(now.clone());
+                let ended = latest.state() != State::Running;
+                operation = Some(latest.clone());
                 if ended {
-                    return Ok(now);
+                    return Ok(latest);
                 }
-                if !news && left > PAUSE {
+                if !is_new && left > RETRY_BACKOFF {
                     // Avoid a busy loop if the server responds at once without a change.
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
-            Err(error) if error.retryable() && operation.is_some() => tokio::time::sleep(PAUSE.min(left)).await,
+            Err(error) if error.retryable() && operation.is_some() => tokio::time::sleep(RETRY_BACKOFF.min(left)).await,
             Err(error) => return Err(error.into()),
         }
     }
@@ -96,7 +96,7 @@ pub fn timed_out(id: &str, limit: Duration, operation: Option<&Operation>) -> Fa
         Some(operation) if !operation.detail.is_empty() => format!(": {}", operation.detail),
         _ => String::new(),
     };
-    Failure::found(
+    Failure::new(
         "deadline_exceeded",
         format!("operation {id} is still running after {waited}{detail}"),
         format!("the operation continues; resume with `mesh operations watch {id}`"),
@@ -104,19 +104,19 @@ pub fn timed_out(id: &str, limit: Duration, operation: Option<&Operation>) -> Fa
 }
 
 /// Fails with exit code 1 if the operation failed or was cancelled.
-pub fn goal(operation: &Operation) -> Result<(), Failure> {
+pub fn require_success(operation: &Operation) -> Result<(), Failure> {
     let (code, hint) = match operation.state() {
         State::Succeeded | State::Running | State::Unspecified => return Ok(()),
         State::Cancelled => ("operation_cancelled", "see who cancelled it: `mesh audit list`"),
         State::Failed => ("operation_failed", "see `mesh operations get`, then try again"),
     };
-    let state = word(operation.state().as_str_name());
+    let state = enum_label(operation.state().as_str_name());
     let detail = if operation.detail.is_empty() {
         String::new()
     } else {
         format!(": {}", operation.detail)
     };
-    Err(Failure::found(
+    Err(Failure::new(
         code,
         format!("operation {} on {} {state}{detail}", operation.id, operation.target),
         hint,

@@ -60,16 +60,16 @@ impl ListWatch {
 /// A watch message that can be printed.
 pub trait Printable: Message + Name {
     /// Returns the table lines.
-    fn lines(&self, lines: &mut watch::Lines, app: &App<'_>) -> Result<String, Failure>;
+    fn lines(&self, lines: &mut watch::EventTable, app: &App<'_>) -> Result<String, Failure>;
     /// Returns the names of the records in the message.
     fn names(&self) -> Vec<String>;
     /// Returns the initial table layout.
-    fn columns() -> watch::Lines;
+    fn columns() -> watch::EventTable;
 }
 
 impl Printable for WatchMessage {
-    fn lines(&self, lines: &mut watch::Lines, app: &App<'_>) -> Result<String, Failure> {
-        lines.records(self, app.look())
+    fn lines(&self, lines: &mut watch::EventTable, app: &App<'_>) -> Result<String, Failure> {
+        lines.render_changes(self, app.display_options())
     }
 
     fn names(&self) -> Vec<String> {
@@ -89,15 +89,17 @@ impl Printable for WatchMessage {
         }
     }
 
-    fn columns() -> watch::Lines {
-        watch::Lines::of_records()
+    fn columns() -> watch::EventTable {
+        watch::EventTable::for_records()
     }
 }
 
 impl Printable for WatchAuditMessage {
-    fn lines(&self, lines: &mut watch::Lines, app: &App<'_>) -> Result<String, Failure> {
+    fn lines(&self, lines: &mut watch::EventTable, app: &App<'_>) -> Result<String, Failure> {
         Ok(match &self.message {
-            Some(watch_audit_message::Message::Record(record)) => lines.trail(record, app.look()),
+            Some(watch_audit_message::Message::Record(record)) => {
+                lines.render_audit_record(record, app.display_options())
+            }
             Some(watch_audit_message::Message::Begun(_) | watch_audit_message::Message::Progress(_)) | None => {
                 String::new()
             }
@@ -113,8 +115,8 @@ impl Printable for WatchAuditMessage {
         }
     }
 
-    fn columns() -> watch::Lines {
-        watch::Lines::of_trail()
+    fn columns() -> watch::EventTable {
+        watch::EventTable::for_audit()
     }
 }
 
@@ -143,8 +145,8 @@ where
     }
     let mut watch: Watch<M> = app.client()?.watch(request);
     let until = args.limit.map(|limit| Instant::now() + limit);
-    app.end_with_reader();
-    app.on_interrupt("no longer watching", String::new());
+    app.exit_on_closed_stdout();
+    app.set_interrupt_message("no longer watching", String::new());
     loop {
         let event = match until {
             None => watch.next().await?,
@@ -156,17 +158,17 @@ where
         match event {
             Event::Message { part, message } => {
                 if part == Part::Begun {
-                    app.tell_downgrades();
+                    app.print_downgrade_note();
                 }
                 show(app, part, &message, &mut layout)?;
             }
             Event::Interrupted { why, anew } => {
                 let how = if anew { "; restarting from a snapshot" } else { "" };
-                app.note_if_terminal(&format!("watch interrupted, reconnecting{how}: {why}"));
+                app.eprint_if_terminal(&format!("watch interrupted, reconnecting{how}: {why}"));
             }
         }
         if !watch.token().is_empty() {
-            app.on_interrupt(
+            app.set_interrupt_message(
                 "no longer watching",
                 format!("continue with --resume {}", watch.token()),
             );
@@ -187,13 +189,13 @@ fn show<T: Printable>(
         Format::Name => message
             .names()
             .iter()
-            .map(|name| format!("{}\n", crate::output::clean(name)))
+            .map(|name| format!("{}\n", crate::output::sanitize(name)))
             .collect(),
         Format::Table | Format::Wide => match part {
             Part::Begun | Part::Progress => return Ok(()),
             Part::Snapshot { .. } | Part::Revision => layout(message, app)?,
         },
     };
-    app.text(&text)?;
+    app.print(&text)?;
     Ok(app.streams.flush()?)
 }

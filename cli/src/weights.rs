@@ -19,7 +19,7 @@ impl Weights {
 
     /// Overrides the weights with those of simulated peers.
     #[must_use]
-    pub fn with(mut self, nodes: &[Node]) -> Self {
+    pub fn with_overrides(mut self, nodes: &[Node]) -> Self {
         for node in nodes {
             if let Some(weight) = node.weight {
                 self.0.insert(node.id.clone(), weight);
@@ -29,7 +29,7 @@ impl Weights {
     }
 
     /// Returns a peer's weight, which is above 0.
-    pub fn of(&self, peer: &str) -> u64 {
+    pub fn get(&self, peer: &str) -> u64 {
         let weight = self.0.get(peer).copied().filter(|weight| *weight > 0);
         weight.unwrap_or(DEFAULT_WEIGHT).into()
     }

@@ -41,7 +41,7 @@ impl Controller for Approvals {
         self.not_before = Instant::now() + CHECK_INTERVAL;
         let view = node.handle.view();
         let mesh = &view.state().mesh;
-        if mesh.approvals_pending() == 0 || mesh.approvals_over(node.handle.mesh_time_ms()?).next().is_none() {
+        if mesh.pending_approval_count() == 0 || mesh.approvals_to_end(node.handle.mesh_time_ms()?).next().is_none() {
             return Ok(Pass::Idle);
         }
         let request = Request {

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Backoff after a rejected checkpoint. An immediate retry would only add load.
-const AFTER_REJECTION: Duration = Duration::from_secs(5);
+const REJECTION_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The schedule for signing the audit chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Controller for Checkpoint {
         self.last = Instant::now();
         if let Some(Outcome::Rejected(rejection)) = committed.unit().map(|recorded| &recorded.unit.outcome) {
             tracing::warn!(reason = %rejection.detail(), "audit checkpoint rejected; retrying later");
-            self.not_before = Instant::now() + AFTER_REJECTION;
+            self.not_before = Instant::now() + REJECTION_BACKOFF;
         }
         Ok(Pass::Idle)
     }

@@ -5,25 +5,25 @@ mod verdict;
 
 use std::{sync::Arc, time::Duration};
 
-use api_input::duration::spell_ms;
+use api_input::duration::humanize_ms;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use raft::{Checkup as CheckupResult, Error, unfit_to_lead};
+use raft::{Checkup as CheckupResult, Error, disqualifying_alarm};
 use statemachine::{
     Hash, NodeId, Stamp,
     cluster::{AlarmKind, Command},
 };
 use tokio::time::Instant;
 
-use self::verdict::{Digests, MemberReport, Offset};
+use self::verdict::{ClockOffset, DigestVerdict, MemberReport};
 use crate::controller::{Controller, Node, Pass};
 
 /// Timeout of a member's checkup.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const CHECKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a leadership transfer.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry interval after a failed leadership transfer.
-const OFFER_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const TRANSFER_RETRY: Duration = Duration::from_millis(500);
 
 /// A member's measurements from the leader's last checkup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(crate) struct Checkup {
     next: Instant,
     last_checkup: LastCheckup,
     /// The last logged reason why this node still leads although it is unfit.
-    kept: Option<String>,
+    logged_reason: Option<String>,
 }
 
 impl Checkup {
@@ -57,71 +57,71 @@ impl Checkup {
             interval,
             next: Instant::now(),
             last_checkup,
-            kept: None,
+            logged_reason: None,
         }
     }
 
     /// Collects all members' vitals, and updates the alarms.
-    async fn examine(&self, node: &Node) -> Result<(), Error> {
+    async fn check_members(&self, node: &Node) -> Result<(), Error> {
         let status = node.handle.status();
         let revision = node.handle.view().position().revision;
-        let deadline = Instant::now() + ANSWER_WITHIN;
-        let asked = status.members.iter().map(async |member| {
-            let asked = node.handle.checkup(member.node, revision, deadline).await.ok()?;
-            Some((member.node, member.voter, asked))
+        let deadline = Instant::now() + CHECKUP_TIMEOUT;
+        let checkups = status.members.iter().map(async |member| {
+            let checkup = node.handle.checkup(member.node, revision, deadline).await.ok()?;
+            Some((member.node, member.voter, checkup))
         });
-        let answered: Vec<(NodeId, bool, CheckupResult)> = join_all(asked).await.into_iter().flatten().collect();
+        let responses: Vec<(NodeId, bool, CheckupResult)> = join_all(checkups).await.into_iter().flatten().collect();
         // Digests of nodes known to be corrupt do not count towards the majority.
         let view = node.handle.view();
-        let sound = |node| !view.state().cluster.has_alarm(node, AlarmKind::Corrupt);
-        let answers: Vec<MemberReport> = answered
+        let is_intact = |node| !view.state().cluster.has_alarm(node, AlarmKind::Corrupt);
+        let reports: Vec<MemberReport> = responses
             .iter()
-            .map(|(node, voter, asked)| MemberReport {
+            .map(|(node, voter, checkup)| MemberReport {
                 node: *node,
                 voter: *voter,
-                digest: asked.vitals.digest.filter(|_| sound(*node)),
-                offset_ms: asked.offset_ms,
-                uncertainty_ms: asked.uncertainty_ms,
+                digest: checkup.vitals.digest.filter(|_| is_intact(*node)),
+                offset_ms: checkup.offset_ms,
+                uncertainty_ms: checkup.uncertainty_ms,
             })
             .collect();
-        let clocks = verdict::clocks(&answers);
-        *self.last_checkup.0.lock() = answered
+        let clocks = verdict::clock_offsets(&reports);
+        *self.last_checkup.0.lock() = responses
             .iter()
             .zip(&clocks)
-            .map(|((node, _, asked), clock)| MemberMeasurement {
+            .map(|((node, _, checkup), clock)| MemberMeasurement {
                 node: *node,
                 offset_ms: clock.offset_ms,
                 uncertainty_ms: clock.uncertainty_ms,
-                free_bytes: asked.vitals.free_bytes,
+                free_bytes: checkup.vitals.free_bytes,
             })
             .collect();
         let voters = status.members.iter().filter(|member| member.voter).count();
-        self.judge_digests(node, revision.0, verdict::digests(&answers, voters))
+        self.handle_digests(node, revision.0, verdict::compare_digests(&reports, voters))
             .await?;
         for clock in clocks {
-            self.judge_clock(node, clock).await?;
+            self.update_clock_alarm(node, clock).await?;
         }
         Ok(())
     }
 
-    async fn judge_digests(&self, node: &Node, revision: u64, digests: Digests) -> Result<(), Error> {
+    async fn handle_digests(&self, node: &Node, revision: u64, digests: DigestVerdict) -> Result<(), Error> {
         let divided = match digests {
-            Digests::Same => None,
-            Digests::Odd { nodes, majority } => {
-                for (odd, digest) in nodes {
+            DigestVerdict::Same => None,
+            DigestVerdict::Outliers { nodes, majority } => {
+                for (outlier, digest) in nodes {
                     let detail = format!(
                         "its digest at revision {revision} is {}, that of the majority {}",
-                        short(digest),
-                        short(majority)
+                        short_digest(digest),
+                        short_digest(majority)
                     );
-                    raise(node, odd, AlarmKind::Corrupt, detail).await?;
+                    raise_alarm(node, outlier, AlarmKind::Corrupt, detail).await?;
                 }
                 None
             }
-            Digests::Divided(all) => {
+            DigestVerdict::NoMajority(all) => {
                 let all: Vec<_> = all
                     .iter()
-                    .map(|(node, digest)| format!("node {node} has {}", short(*digest)))
+                    .map(|(node, digest)| format!("node {node} has {}", short_digest(*digest)))
                     .collect();
                 Some(format!(
                     "no majority has the same digest at revision {revision}: {}",
@@ -129,30 +129,30 @@ impl Checkup {
                 ))
             }
         };
-        node.handle.health().set_divided(divided);
+        node.handle.health().set_divergence(divided);
         Ok(())
     }
 
-    async fn judge_clock(&self, node: &Node, clock: Offset) -> Result<(), Error> {
+    async fn update_clock_alarm(&self, node: &Node, clock: ClockOffset) -> Result<(), Error> {
         let limit = node.handle.view().state().mesh.settings().clock_offset_max_ms;
-        let up = node
+        let is_raised = node
             .handle
             .view()
             .state()
             .cluster
             .has_alarm(clock.node, AlarmKind::Clock);
-        if !up && clock.is_over(limit) {
+        if !is_raised && clock.exceeds(limit) {
             let detail = format!(
                 "its clock is {} {} the others' (± {} ms), over the limit of {}",
-                spell_ms(clock.offset_ms.unsigned_abs()),
+                humanize_ms(clock.offset_ms.unsigned_abs()),
                 if clock.offset_ms < 0 { "behind" } else { "ahead of" },
                 clock.uncertainty_ms,
-                spell_ms(limit)
+                humanize_ms(limit)
             );
-            raise(node, clock.node, AlarmKind::Clock, detail).await?;
-        } else if up && clock.is_back(limit) {
-            let reason = format!("its clock is within {} of the others' again", spell_ms(limit));
-            clear(node, clock.node, AlarmKind::Clock, reason).await?;
+            raise_alarm(node, clock.node, AlarmKind::Clock, detail).await?;
+        } else if is_raised && clock.has_recovered(limit) {
+            let reason = format!("its clock is within {} of the others' again", humanize_ms(limit));
+            clear_alarm(node, clock.node, AlarmKind::Clock, reason).await?;
         }
         Ok(())
     }
@@ -181,69 +181,69 @@ impl Controller for Checkup {
         let wait = self.next.saturating_duration_since(Instant::now());
         let examined = if wait.is_zero() {
             self.next = Instant::now() + self.interval;
-            self.examine(node).await
+            self.check_members(node).await
         } else {
             Ok(())
         };
         // Runs even if the examination failed: a leader that cannot commit has even more reason to hand over.
-        let stays = hand_over(node, &mut self.kept).await;
+        let may_lead = transfer_if_unfit(node, &mut self.logged_reason).await;
         examined?;
         let wait = self.next.saturating_duration_since(Instant::now());
-        Ok(Pass::Again(if stays { wait } else { wait.min(OFFER_AGAIN_AFTER) }))
+        Ok(Pass::Again(if may_lead { wait } else { wait.min(TRANSFER_RETRY) }))
     }
 }
 
-/// Transfers leadership if this node is unfit to lead. Returns true if it may remain leader. `kept` holds the last
-/// reason why no other node could take over.
-async fn hand_over(node: &Node, kept: &mut Option<String>) -> bool {
+/// Transfers leadership if this node is unfit to lead. Returns true if it may remain leader. `logged_reason` holds the
+/// last reason why no other node could take over.
+async fn transfer_if_unfit(node: &Node, logged_reason: &mut Option<String>) -> bool {
     let own = node.handle.node();
     let view = node.handle.view();
     let cluster = &view.state().cluster;
-    let alarm = if node.handle.corrupt().is_some() {
+    let alarm = if node.handle.corruption().is_some() {
         Some(AlarmKind::Corrupt)
-    } else if node.handle.health().is_short() {
+    } else if node.handle.health().is_disk_low() {
         Some(AlarmKind::NoSpace)
     } else {
-        unfit_to_lead(cluster, own)
+        disqualifying_alarm(cluster, own)
     };
     let Some(alarm) = alarm else {
-        *kept = None;
+        *logged_reason = None;
         return true;
     };
-    let deadline = Instant::now() + HAND_OVER_WITHIN;
-    let fit = match node.handle.fit_successor(deadline).await {
-        Ok(fit) => Some(fit),
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    let successor = match node.handle.find_fit_successor(deadline).await {
+        Ok(successor) => Some(successor),
         // If no other node can lead, this one remains leader unless it is corrupt: reads, purging and recovery need a
         // leader.
         Err(reasons) if alarm != AlarmKind::Corrupt => {
-            if kept.as_ref() != Some(&reasons) {
+            if logged_reason.as_ref() != Some(&reasons) {
                 tracing::warn!(
                     alarm = alarm.word(),
                     reasons,
                     "unfit to lead, but no other node can take over"
                 );
-                *kept = Some(reasons);
+                *logged_reason = Some(reasons);
             }
             return true;
         }
         Err(_) => None,
     };
-    tracing::warn!(alarm = alarm.word(), to = ?fit, "unfit to lead: transferring leadership");
-    if let Err(error) = node.handle.transfer_leadership(fit, deadline).await {
+    tracing::warn!(alarm = alarm.word(), to = ?successor, "unfit to lead: transferring leadership");
+    if let Err(error) = node.handle.transfer_leadership(successor, deadline).await {
         tracing::warn!(%error, "leadership transfer failed");
     }
     false
 }
 
 /// Raises an alarm, unless it is already raised.
-pub(crate) async fn raise(node: &Node, about: NodeId, kind: AlarmKind, detail: String) -> Result<(), Error> {
-    if node.handle.view().state().cluster.has_alarm(about, kind) {
+pub(crate) async fn raise_alarm(node: &Node, subject: NodeId, kind: AlarmKind, detail: String) -> Result<(), Error> {
+    if node.handle.view().state().cluster.has_alarm(subject, kind) {
         return Ok(());
     }
-    tracing::warn!(node = %about, alarm = kind.word(), detail, "alarm raised");
+    tracing::warn!(node = %subject, alarm = kind.word(), detail, "alarm raised");
     let command = Command::RaiseAlarm {
         stamp: Stamp::default(),
-        node: about,
+        node: subject,
         kind,
         detail,
     };
@@ -254,14 +254,14 @@ pub(crate) async fn raise(node: &Node, about: NodeId, kind: AlarmKind, detail: S
 }
 
 /// Clears an alarm, if it is raised.
-pub(crate) async fn clear(node: &Node, about: NodeId, kind: AlarmKind, reason: String) -> Result<(), Error> {
-    if !node.handle.view().state().cluster.has_alarm(about, kind) {
+pub(crate) async fn clear_alarm(node: &Node, subject: NodeId, kind: AlarmKind, reason: String) -> Result<(), Error> {
+    if !node.handle.view().state().cluster.has_alarm(subject, kind) {
         return Ok(());
     }
-    tracing::info!(node = %about, alarm = kind.word(), reason, "alarm cleared");
+    tracing::info!(node = %subject, alarm = kind.word(), reason, "alarm cleared");
     let command = Command::ClearAlarm {
         stamp: Stamp::default(),
-        node: about,
+        node: subject,
         kind,
         actor: "system:checkup".to_owned(),
         reason,
@@ -273,6 +273,6 @@ pub(crate) async fn clear(node: &Node, about: NodeId, kind: AlarmKind, reason: S
 }
 
 /// Shortens a digest for messages.
-fn short(digest: Hash) -> String {
+fn short_digest(digest: Hash) -> String {
     digest.to_string().chars().take(16).collect()
 }

@@ -71,7 +71,7 @@ impl Node {
     ) -> Result<T, Error> {
         match threads {
             Threads::Inline => Ok(work()),
-            Threads::Own => {
+            Threads::Dedicated => {
                 let done = tokio::task::spawn_blocking(work).await;
                 done.map_err(|error| Error::unavailable(format!("planning did not finish: {error}")))
             }
@@ -94,9 +94,9 @@ impl Node {
             self.handle.propose(request, deadline)
         });
         let mut changed = 0;
-        for answer in join_all(proposals).await {
-            let answer = answer?;
-            changed += usize::from(answer.unit().is_some_and(|unit| !unit.unit.changes().is_empty()));
+        for result in join_all(proposals).await {
+            let result = result?;
+            changed += usize::from(result.unit().is_some_and(|unit| !unit.unit.changes().is_empty()));
         }
         Ok(changed)
     }
@@ -115,14 +115,14 @@ impl Pace {
     }
 
     /// Returns the remaining pause, if any.
-    pub fn wait(&self) -> Option<Duration> {
+    pub fn remaining(&self) -> Option<Duration> {
         let wait = self.not_before.saturating_duration_since(Instant::now());
         (!wait.is_zero()).then_some(wait)
     }
 
     /// Records the duration of a pass, and pauses for three times as long.
-    pub fn took(&mut self, took: Duration) {
-        self.pause(took.saturating_mul(3));
+    pub fn record_pass(&mut self, duration: Duration) {
+        self.pause(duration.saturating_mul(3));
     }
 
     /// Pauses for at least this long.

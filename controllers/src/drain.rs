@@ -15,7 +15,7 @@ use crate::controller::{Controller, Node, Pace, Pass};
 /// Maximum number of operations advanced per pass.
 const ADVANCED_PER_PASS_MAX: usize = 64;
 /// Minimum interval between updates of a drain's waiting reason. Each update takes a revision.
-const NOTED_AFTER: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Backoff after a pass that changed nothing.
 const IDLE_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -25,7 +25,7 @@ pub(crate) struct Drain {
     settle_time: Duration,
     pace: Pace,
     /// The last observation of each operation. Lost on a leader change, which only makes the new leader wait again.
-    seen: BTreeMap<OperationId, Observation>,
+    observations: BTreeMap<OperationId, Observation>,
 }
 
 /// An operation's observed state, and the time at which it was first observed.
@@ -41,22 +41,22 @@ impl Drain {
         Self {
             settle_time,
             pace: Pace::new(),
-            seen: BTreeMap::new(),
+            observations: BTreeMap::new(),
         }
     }
 
     /// Returns the time since which the operation has been unchanged.
-    fn since(&mut self, operation: &Operation, is_ready: bool, now: Instant) -> &mut Instant {
+    fn unchanged_since(&mut self, operation: &Operation, is_ready: bool, now: Instant) -> &mut Instant {
         let first = Observation {
             version: operation.meta.version,
             is_ready,
             at: now,
         };
-        let seen = self.seen.entry(operation.id.clone()).or_insert(first);
-        if (seen.version, seen.is_ready) != (first.version, is_ready) {
-            *seen = first;
+        let observed = self.observations.entry(operation.id.clone()).or_insert(first);
+        if (observed.version, observed.is_ready) != (first.version, is_ready) {
+            *observed = first;
         }
-        &mut seen.at
+        &mut observed.at
     }
 }
 
@@ -70,62 +70,62 @@ impl Controller for Drain {
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
-        if let Some(wait) = self.pace.wait() {
+        if let Some(wait) = self.pace.remaining() {
             return Ok(Pass::Again(wait));
         }
         let view = node.handle.view();
         let mesh = &view.state().mesh;
-        if mesh.operations_running() == 0 {
-            self.seen.clear();
+        if mesh.running_operation_count() == 0 {
+            self.observations.clear();
             return Ok(Pass::Idle);
         }
-        let mut due = PassPlan {
+        let mut plan = PassPlan {
             now: Instant::now(),
             mesh_ms: node.handle.mesh_time_ms()?,
             steps: Vec::new(),
             soonest: None,
         };
-        for operation in mesh.running() {
+        for operation in mesh.running_operations() {
             // The failover controller enforces that deadline itself.
             let is_failover = matches!(operation.kind, OperationKind::Failover { .. });
-            if !is_failover && !due.expires(operation) {
+            if !is_failover && !plan.schedule_expiry(operation) {
                 match &operation.kind {
-                    OperationKind::DrainPeer(peer) => self.plan_single_drain(mesh, operation, peer, &mut due),
-                    OperationKind::DrainPeers(selection) => plan_mass_drain(mesh, operation, selection, &mut due),
+                    OperationKind::DrainPeer(peer) => self.plan_single_drain(mesh, operation, peer, &mut plan),
+                    OperationKind::DrainPeers(selection) => plan_mass_drain(mesh, operation, selection, &mut plan),
                     // Other controllers handle these.
                     OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => {}
                 }
             }
         }
-        self.seen.retain(|id, _| {
+        self.observations.retain(|id, _| {
             mesh.operation(id)
                 .is_some_and(|operation| operation.active_step().is_some())
         });
         // Apply rejects a step that was finished or cancelled meanwhile, which is harmless. But a rejection takes a
         // revision and wakes this loop, so back off to avoid a busy loop.
-        if !due.steps.is_empty() && node.propose_all("drain", due.steps).await? == 0 {
+        if !plan.steps.is_empty() && node.propose_all("drain", plan.steps).await? == 0 {
             self.pace.pause(IDLE_BACKOFF);
             return Ok(Pass::Again(IDLE_BACKOFF));
         }
-        Ok(due.soonest.map_or(Pass::Idle, Pass::Again))
+        Ok(plan.soonest.map_or(Pass::Idle, Pass::Again))
     }
 }
 
 impl Drain {
     /// Plans the next step of one peer's drain. Like apply, it waits while the peer holds or is about to receive shards
     /// or copies. A forced drain waits neither for shards nor for the settle time.
-    fn plan_single_drain(&mut self, mesh: &MeshState, operation: &Operation, peer: &PeerId, due: &mut PassPlan) {
+    fn plan_single_drain(&mut self, mesh: &MeshState, operation: &Operation, peer: &PeerId, plan: &mut PassPlan) {
         let Some(step) = operation.active_step().and_then(|step| u32::try_from(step).ok()) else {
             return;
         };
         let forced = operation.terms.forced;
-        let is_ready = forced || mesh.shards_assigned(peer) == 0;
-        let (settle_time, now) = (self.settle_time, due.now);
-        let since = self.since(operation, is_ready, now);
+        let is_ready = forced || mesh.assigned_count(peer) == 0;
+        let (settle_time, now) = (self.settle_time, plan.now);
+        let since = self.unchanged_since(operation, is_ready, now);
         let wait = match (forced, is_ready) {
             (true, _) => Duration::ZERO,
             (false, true) => (*since + settle_time).saturating_duration_since(now),
-            (false, false) if now.saturating_duration_since(*since) < NOTED_AFTER => return,
+            (false, false) if now.saturating_duration_since(*since) < PROGRESS_INTERVAL => return,
             (false, false) => {
                 *since = now;
                 if drain::progress_update(mesh, operation).is_none() {
@@ -138,12 +138,12 @@ impl Drain {
             operation: operation.id.clone(),
             step,
         };
-        due.add(wait, step.into());
+        plan.add(wait, step.into());
     }
 }
 
 /// Plans the next step of a mass drain, if the planner finds one.
-fn plan_mass_drain(mesh: &MeshState, operation: &Operation, selection: &Selection, due: &mut PassPlan) {
+fn plan_mass_drain(mesh: &MeshState, operation: &Operation, selection: &Selection, plan: &mut PassPlan) {
     if drain_peers::round(mesh, operation, selection).is_idle(operation, selection) {
         return;
     }
@@ -151,7 +151,7 @@ fn plan_mass_drain(mesh: &MeshState, operation: &Operation, selection: &Selectio
         operation: operation.id.clone(),
         round: selection.round,
     };
-    due.add(Duration::ZERO, step.into());
+    plan.add(Duration::ZERO, step.into());
 }
 
 /// The commands of a pass, and the time until the next one is due.
@@ -164,7 +164,7 @@ struct PassPlan {
 
 impl PassPlan {
     /// Schedules the operation's expiry. Returns true if its deadline has passed.
-    fn expires(&mut self, operation: &Operation) -> bool {
+    fn schedule_expiry(&mut self, operation: &Operation) -> bool {
         let Some(deadline) = operation.terms.deadline else {
             return false;
         };
@@ -189,7 +189,7 @@ impl PassPlan {
 #[cfg(test)]
 mod tests {
     use statemachine::{
-        BeginMoves, DrainPeer, Hold, HoldShard, PlaceCopies,
+        BeginMoves, DrainPeer, HoldAction, HoldShard, PlaceCopies,
         load::Loads,
         plan::{avoid::MoveBackoff, reconcile},
         record::ShardId,
@@ -197,7 +197,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        namespaces::work_off,
+        namespaces::run_until_idle,
         world::{World, peer},
     };
 
@@ -205,18 +205,18 @@ mod tests {
 
     /// Returns the commands that a pass at `now` would propose.
     fn steps(drain: &mut Drain, world: &World, now: Instant) -> Vec<Command> {
-        let mut due = PassPlan {
+        let mut plan = PassPlan {
             now,
             mesh_ms: 0,
             steps: Vec::new(),
             soonest: None,
         };
-        for operation in world.mesh().running() {
+        for operation in world.mesh().running_operations() {
             if let OperationKind::DrainPeer(id) = &operation.kind {
-                drain.plan_single_drain(world.mesh(), operation, id, &mut due);
+                drain.plan_single_drain(world.mesh(), operation, id, &mut plan);
             }
         }
-        due.steps
+        plan.steps
     }
 
     fn pass(drain: &mut Drain, world: &mut World, now: Instant) -> usize {
@@ -238,16 +238,16 @@ mod tests {
     }
 
     fn copied(world: &World) -> Vec<ShardId> {
-        world.mesh().copied_by(&peer(1)).cloned().collect()
+        world.mesh().replicas_on(&peer(1)).cloned().collect()
     }
 
     #[test]
     fn drain_step_waits_until_peer_holds_no_copies() {
-        let mut world = World::of(3);
+        let mut world = World::with_peers(3);
         world.create(0, 12, 1);
-        work_off(&mut world);
+        run_until_idle(&mut world);
         assert!(world.run(DrainPeer { id: peer(1) }.into()));
-        while world.mesh().shards_owned(&peer(1)) > 0 {
+        while world.mesh().owned_count(&peer(1)) > 0 {
             begin_moves(&mut world);
         }
         let copies = copied(&world);
@@ -266,7 +266,7 @@ mod tests {
         });
         let copies = elsewhere.collect();
         assert!(world.run(PlaceCopies { copies }.into()));
-        assert_eq!(world.mesh().shards_assigned(&peer(1)), 0);
+        assert_eq!(world.mesh().assigned_count(&peer(1)), 0);
         let now = began + Duration::from_secs(60);
         assert_eq!(pass(&mut drain, &mut world, now), 0, "the settle time must pass first");
         assert_eq!(pass(&mut drain, &mut world, now + SETTLE), 1);
@@ -274,9 +274,9 @@ mod tests {
 
     #[test]
     fn drain_waiting_reason_is_updated_on_change_with_rate_limit() {
-        let mut world = World::of(3);
+        let mut world = World::with_peers(3);
         world.create(0, 12, 0);
-        work_off(&mut world);
+        run_until_idle(&mut world);
         assert!(world.run(DrainPeer { id: peer(1) }.into()));
         let held: Vec<ShardId> = world.mesh().owned_by(&peer(1)).cloned().collect();
         let mut drain = Drain::new(SETTLE);
@@ -284,16 +284,20 @@ mod tests {
         let mut proposed = 0;
         for pass_ms in (0..60_000_u64).step_by(20) {
             let now = began + Duration::from_millis(pass_ms);
-            let hold = if pass_ms % 40 == 0 { Hold::Pause } else { Hold::Resume };
+            let hold = if pass_ms % 40 == 0 {
+                HoldAction::Pause
+            } else {
+                HoldAction::Resume
+            };
             let (id, is_early) = (held[0].clone(), pass_ms < 30_000);
             if is_early {
                 assert!(world.run(HoldShard { id, hold }.into()));
             }
             proposed += pass(&mut drain, &mut world, now);
         }
-        let most = 60_000 / NOTED_AFTER.as_millis();
-        assert!(proposed > 1 && (proposed as u128) <= most, "{proposed}");
-        let operation = world.mesh().running().next().unwrap();
+        let max = 60_000 / PROGRESS_INTERVAL.as_millis();
+        assert!(proposed > 1 && (proposed as u128) <= max, "{proposed}");
+        let operation = world.mesh().running_operations().next().unwrap();
         assert_eq!(operation.detail, format!("waits for {} shards to move", held.len()));
     }
 }

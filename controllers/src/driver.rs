@@ -101,7 +101,7 @@ impl Running {
 
     /// Returns a shared handle to the last checkup's measurements. Empty unless this node leads.
     #[must_use]
-    pub fn seen(&self) -> Arc<Mutex<Vec<MemberMeasurement>>> {
+    pub fn measurements(&self) -> Arc<Mutex<Vec<MemberMeasurement>>> {
         self.shared.last_checkup.0.clone()
     }
 
@@ -293,35 +293,35 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, s
                 controller.pass(&node).await
             }
         };
-        let passed = {
+        let result = {
             let mut pass = pin!(pass);
             // A pass that never waits has proposed nothing.
             match poll!(&mut pass) {
-                Poll::Ready(passed) => {
+                Poll::Ready(result) => {
                     gap = (gap * 2).min(PASS_GAP_MAX);
-                    passed
+                    result
                 }
                 Poll::Pending => {
                     gap = PASS_GAP;
                     tokio::select! {
                         () = stop.cancelled() => break,
-                        passed = pass => passed,
+                        result = pass => result,
                     }
                 }
             }
         };
-        let sleep = match &passed {
+        let sleep = match &result {
             Ok(Pass::Idle) => controller.period(),
             Ok(Pass::Again(after)) => (*after).min(controller.period()),
             Err(_) => RETRY_AFTER,
         };
-        if let Err(error) = &passed {
+        if let Err(error) = &result {
             tracing::debug!(controller = name, %error, "a pass failed; it will be repeated");
         }
-        let failed = passed.is_err();
+        let failed = result.is_err();
         board.update(name, |status| {
             status.passes += 1;
-            status.error = passed.err().map(|error| error.to_string());
+            status.error = result.err().map(|error| error.to_string());
         });
         let signalled = async {
             signal.notified().await;

@@ -33,7 +33,7 @@ impl Controller for Joins {
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
-        if let Some(wait) = self.pace.wait() {
+        if let Some(wait) = self.pace.remaining() {
             return Ok(Pass::Again(wait));
         }
         let view = node.handle.view();

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The first feature level at which the cluster records keys.
-const LEVEL: u32 = 3;
+const FEATURE_LEVEL_MIN: u32 = 3;
 /// Time for which connections made with the previous certificate may still carry requests.
 const SETTLE: Duration = Duration::from_secs(5);
 
@@ -74,17 +74,17 @@ impl Controller for Keys {
         let left = self.settles_in(key, node);
         let view = node.handle.view();
         let state = view.state();
-        if state.mesh.feature_level() < LEVEL || state.cluster.is_removed(own) {
+        if state.mesh.feature_level() < FEATURE_LEVEL_MIN || state.cluster.is_removed(own) {
             return Ok(Pass::Idle);
         }
         if let Some(known) = state.cluster.key(own) {
-            if !known.admits(&key) && self.reported.replace(key) != Some(key) {
+            if !known.accepts(&key) && self.reported.replace(key) != Some(key) {
                 tracing::error!(
                     "the other nodes refuse this node's certificate: a later one has replaced its key. Issue this node a new \
                      certificate (`meshkit-node certs node`)"
                 );
             }
-            if known.followed_by(&key).is_none() {
+            if known.rotate_to(&key).is_none() {
                 return Ok(Pass::Idle);
             }
         }

@@ -87,7 +87,7 @@ impl LoadTracker {
         };
         match self.threads {
             Threads::Inline => Ok(observe()),
-            Threads::Own => {
+            Threads::Dedicated => {
                 let done = tokio::task::spawn_blocking(observe).await;
                 done.map_err(|error| Error::unavailable(format!("cannot estimate load: {error}")))
             }

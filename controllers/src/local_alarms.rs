@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use api_input::duration::spell_ms;
+use api_input::duration::humanize_ms;
 use raft::Error;
 use statemachine::cluster::AlarmKind;
 
 use crate::{
-    checkup::{clear, raise},
+    checkup::{clear_alarm, raise_alarm},
     controller::{Controller, Node, Pass},
 };
 
@@ -33,13 +33,13 @@ impl LocalAlarms {
         let jump_ms = ahead_ms.saturating_sub(*self.ahead_ms.get_or_insert(ahead_ms));
         let view = node.handle.view();
         if jumped_away(jump_ms, wall_ms, view.state().mesh.stamp().mesh_time_ms) {
-            let way = if jump_ms < 0 { "back" } else { "ahead" };
+            let direction = if jump_ms < 0 { "back" } else { "ahead" };
             let detail = format!(
-                "its clock has jumped {} {way}, by its own monotonic clock",
-                spell_ms(jump_ms.unsigned_abs())
+                "its clock has jumped {} {direction}, by its own monotonic clock",
+                humanize_ms(jump_ms.unsigned_abs())
             );
             // On failure the offset is not updated, so the next pass retries.
-            raise(node, own, AlarmKind::Clock, detail).await?;
+            raise_alarm(node, own, AlarmKind::Clock, detail).await?;
         }
         self.ahead_ms = Some(ahead_ms);
         Ok(())
@@ -72,17 +72,17 @@ impl Controller for LocalAlarms {
         }
         self.check_clock(node).await?;
         let health = node.handle.health();
-        if let Some(detail) = health.corrupt() {
-            raise(node, own, AlarmKind::Corrupt, detail).await?;
+        if let Some(detail) = health.corruption() {
+            raise_alarm(node, own, AlarmKind::Corrupt, detail).await?;
         }
         if let Some(disk) = health.disk() {
-            let (free, mark) = (disk.free_bytes, disk.mark_bytes);
-            if disk.short {
-                let detail = format!("{free} bytes are free on its disk, the mark is {mark}");
-                raise(node, own, AlarmKind::NoSpace, detail).await?;
+            let (free, mark) = (disk.free_bytes, disk.min_free_bytes);
+            if disk.is_low {
+                let detail = format!("{free} bytes are free on its disk, the threshold is {mark}");
+                raise_alarm(node, own, AlarmKind::NoSpace, detail).await?;
             } else {
-                let reason = format!("{free} bytes are free again, the mark is {mark}");
-                clear(node, own, AlarmKind::NoSpace, reason).await?;
+                let reason = format!("{free} bytes are free again, the threshold is {mark}");
+                clear_alarm(node, own, AlarmKind::NoSpace, reason).await?;
             }
         }
         Ok(Pass::Idle)

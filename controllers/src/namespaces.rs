@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use raft::Error;
 use statemachine::{
     AdvanceReshape, BeginMoves, Command, MeshState, NamespaceId, OperationId, PlaceCopies, Placement, ShapeNamespace,
-    is_quiet,
+    have_leases_expired,
     load::Loads,
     plan::{
         avoid::MoveBackoff,
         by_load::first_layout,
         reshape,
-        room::{Begin, RunningMoves},
+        room::{MoveStart, RunningMoves},
         shards::Layout,
         targets::Readiness,
     },
@@ -39,7 +39,7 @@ pub(crate) struct Namespaces {
     tracker: LoadTracker,
     pace: Pace,
     /// Cached layout of the namespace being created. It is valid for all its batches unless peers change.
-    placed: Placed,
+    layout: CachedLayout,
     /// The operation at which the previous pass stopped, and the next one starts.
     next: Option<OperationId>,
     /// Tracks the outcomes of earlier moves.
@@ -52,7 +52,7 @@ impl Namespaces {
             threads,
             tracker,
             pace: Pace::new(),
-            placed: None,
+            layout: None,
             next: None,
             avoid: MoveBackoff::default(),
         }
@@ -69,11 +69,11 @@ impl Controller for Namespaces {
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
-        if let Some(wait) = self.pace.wait() {
+        if let Some(wait) = self.pace.remaining() {
             return Ok(Pass::Again(wait));
         }
         let view = node.handle.view();
-        let placed = self.placed.take();
+        let cache = self.layout.take();
         let mut running = running(&view.state().mesh);
         let now_ms = node.handle.mesh_time_ms()?;
         // Runs even when idle, so that the outcome of an old move does not count against its target later.
@@ -87,7 +87,7 @@ impl Controller for Namespaces {
         }
         let began = Instant::now();
         // These steps read only the peers' conditions and overload, so the loads need not match the view.
-        let laid_out = |id: &OperationId| placed.as_ref().is_some_and(|(of, _)| of == id);
+        let is_cached = |id: &OperationId| cache.as_ref().is_some_and(|(cached, _)| cached == id);
         let is_deleted = |id| {
             view.state()
                 .mesh
@@ -96,29 +96,29 @@ impl Controller for Namespaces {
         };
         let loads = match running
             .iter()
-            .all(|(operation, namespace)| laid_out(operation) || is_deleted(namespace))
+            .all(|(operation, namespace)| is_cached(operation) || is_deleted(namespace))
         {
             true => Arc::default(),
             false => self.tracker.for_placement().await.1,
         };
-        let (of, avoid) = (view.clone(), self.avoid.clone());
+        let (snapshot, avoid) = (view.clone(), self.avoid.clone());
         let steps = node
             .compute(self.threads, move || {
-                Steps::of(&of.state().mesh, &loads, &running, placed, (&avoid, now_ms))
+                PassPlan::new(&snapshot.state().mesh, &loads, &running, cache, (&avoid, now_ms))
             })
             .await?;
-        self.pace.took(began.elapsed());
+        self.pace.record_pass(began.elapsed());
         self.next = steps.next;
         if steps.commands.is_empty() {
             return Ok(Pass::Idle);
         }
-        self.avoid.expect(&view.state().mesh, &steps.begin);
+        self.avoid.track_planned(&view.state().mesh, &steps.begin);
         if node.propose_all("namespaces", steps.commands).await? == 0 {
             // Peers changed after planning, or all remaining work is waiting.
             self.pace.pause(IDLE_BACKOFF);
             return Ok(Pass::Again(IDLE_BACKOFF));
         }
-        self.placed = steps.placed;
+        self.layout = steps.layout;
         Ok(match &self.next {
             Some(_) => Pass::Again(Duration::ZERO),
             None => Pass::Idle,
@@ -126,11 +126,11 @@ impl Controller for Namespaces {
     }
 }
 
-type Placed = Option<(OperationId, Layout)>;
+type CachedLayout = Option<(OperationId, Layout)>;
 
 /// Returns the running namespace operations, oldest first.
 fn running(mesh: &MeshState) -> Vec<(OperationId, NamespaceId)> {
-    let all = mesh.running();
+    let all = mesh.running_operations();
     all.filter_map(|operation| match &operation.kind {
         OperationKind::ShapeNamespace(id) => Some((operation.id.clone(), id.clone())),
         OperationKind::DrainPeer(_) | OperationKind::DrainPeers(_) | OperationKind::Failover { .. } => None,
@@ -139,31 +139,31 @@ fn running(mesh: &MeshState) -> Vec<(OperationId, NamespaceId)> {
 }
 
 /// The plan of one pass.
-struct Steps {
+struct PassPlan {
     commands: Vec<Command>,
     /// The moves that the commands begin.
-    begin: Vec<Begin>,
+    begin: Vec<MoveStart>,
     /// The layout of the first namespace that is being created.
-    placed: Placed,
+    layout: CachedLayout,
     /// The first operation that was left for the next pass.
     next: Option<OperationId>,
 }
 
-impl Steps {
-    /// Plans the next commands of these operations in order, up to [`OPERATIONS_MAX`]. `placed` is the previous pass's
-    /// cached layout. `avoid` holds the peers that get no moves at the given mesh time.
-    fn of(
+impl PassPlan {
+    /// Plans the next commands of these operations in order, up to [`OPERATIONS_MAX`]. `cache` is the previous pass's
+    /// layout. `avoid` holds the peers that get no moves at the given mesh time.
+    fn new(
         mesh: &MeshState,
         loads: &Loads,
         running: &[(OperationId, NamespaceId)],
-        placed: Placed,
+        cache: CachedLayout,
         avoid: (&MoveBackoff, u64),
     ) -> Self {
-        let mut known = placed;
+        let mut previous = cache;
         let mut steps = Self {
             commands: Vec::new(),
             begin: Vec::new(),
-            placed: None,
+            layout: None,
             next: None,
         };
         let mut advanced = 0;
@@ -177,13 +177,13 @@ impl Steps {
             };
             let commands = match namespace.phase {
                 NamespacePhase::Creating => {
-                    let mut placed = known.take().filter(|(of, _)| *of == operation.id);
-                    let commands = make(mesh, loads, namespace, operation, &mut placed);
-                    steps.placed = steps.placed.or(placed);
+                    let mut cache = previous.take().filter(|(cached, _)| *cached == operation.id);
+                    let commands = create_batch(mesh, loads, namespace, operation, &mut cache);
+                    steps.layout = steps.layout.or(cache);
                     commands
                 }
                 NamespacePhase::Deleting => delete_batch(mesh, namespace, operation, avoid.1),
-                NamespacePhase::Reshaping => reshaped(mesh, loads, namespace, operation, avoid, &mut steps.begin),
+                NamespacePhase::Reshaping => reshape_batch(mesh, loads, namespace, operation, avoid, &mut steps.begin),
                 NamespacePhase::Active => Vec::new(),
             };
             advanced += usize::from(!commands.is_empty());
@@ -193,7 +193,7 @@ impl Steps {
     }
 }
 
-fn shape(operation: &Operation, placements: Vec<Placement>) -> Vec<Command> {
+fn shape_command(operation: &Operation, placements: Vec<Placement>) -> Vec<Command> {
     let shape = ShapeNamespace {
         operation: operation.id.clone(),
         done: operation.done,
@@ -204,40 +204,40 @@ fn shape(operation: &Operation, placements: Vec<Placement>) -> Vec<Command> {
 
 /// Returns the command that deletes the next shards, or the namespace itself once no peer can still serve its shards.
 fn delete_batch(mesh: &MeshState, namespace: &Namespace, operation: &Operation, now_ms: u64) -> Vec<Command> {
-    let waits = mesh.shards_of(&namespace.id).next().is_none() && !is_quiet(operation, now_ms);
+    let waits = mesh.shards_of(&namespace.id).next().is_none() && !have_leases_expired(operation, now_ms);
     if waits {
         Vec::new()
     } else {
-        shape(operation, Vec::new())
+        shape_command(operation, Vec::new())
     }
 }
 
 /// Returns the command that creates and places a namespace's next shards.
-fn make(
+fn create_batch(
     mesh: &MeshState,
     loads: &Loads,
     namespace: &Namespace,
     operation: &Operation,
-    placed: &mut Placed,
+    cache: &mut CachedLayout,
 ) -> Vec<Command> {
-    let (_, layout) = placed.get_or_insert_with(|| (operation.id.clone(), first_layout(mesh, namespace, loads)));
+    let (_, layout) = cache.get_or_insert_with(|| (operation.id.clone(), first_layout(mesh, namespace, loads)));
     let (first, shards) = (operation.done as usize, namespace.spec.shards as usize);
     let batch = first..first.saturating_add(BATCH_MAX).min(shards);
     let placements = batch.map(|shard| Placement {
         owner: layout.owner(shard).cloned(),
         replicas: layout.replicas(shard).cloned().collect(),
     });
-    shape(operation, placements.collect())
+    shape_command(operation, placements.collect())
 }
 
 /// Returns the next commands of a reshape: first owners, then copies.
-fn reshaped(
+fn reshape_batch(
     mesh: &MeshState,
     loads: &Loads,
     namespace: &Namespace,
     operation: &Operation,
     avoid: (&MoveBackoff, u64),
-    begin: &mut Vec<Begin>,
+    begin: &mut Vec<MoveStart>,
 ) -> Vec<Command> {
     let Some((step, target)) = operation.active_step().zip(namespace.target.as_ref()) else {
         return Vec::new();
@@ -251,7 +251,7 @@ fn reshaped(
     };
     let mut commands = Vec::new();
     if step > 0 {
-        let copies = reshape::copies(mesh, namespace, loads);
+        let copies = reshape::replica_changes(mesh, namespace, loads);
         let batches = copies.chunks(BATCH_MAX).take(COMMANDS_MAX);
         commands.extend(batches.map(|copies| {
             let copies = copies.to_vec();
@@ -263,15 +263,17 @@ fn reshaped(
         }
         return commands;
     }
-    let mut rest = reshape::rest(mesh, namespace, target);
-    let (left, over) = (rest.len(), rest.is_empty());
+    let mut remaining = reshape::remaining_work(mesh, namespace, target);
+    let (left, over) = (remaining.len(), remaining.is_empty());
     let done = operation.total.saturating_sub(left);
     if over || done != operation.done {
         commands.push(advance(done, over).into());
     }
     // Moves to a busy, unfit or stopping peer wait until it is ready or dead.
-    rest.begin.retain(|(_, _, to, _)| Readiness::of(loads, to).takes());
-    let moves = admitted(mesh, rest.begin, avoid);
+    remaining
+        .begin
+        .retain(|(_, _, to, _)| Readiness::of(loads, to).accepts_shards());
+    let moves = admit_moves(mesh, remaining.begin, avoid);
     if !moves.is_empty() {
         begin.extend(moves.iter().cloned());
         let operation = Some(operation.id.clone());
@@ -282,7 +284,7 @@ fn reshaped(
 
 /// Returns the wanted moves that can begin together now, in order, up to one batch. Targets are fixed in the plan, so
 /// moves to an avoided peer wait until its backoff ends. It then gets one trial move: the first that fits the limits.
-fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&MoveBackoff, u64)) -> Vec<Begin> {
+fn admit_moves(mesh: &MeshState, wanted: Vec<MoveStart>, (avoid, now_ms): (&MoveBackoff, u64)) -> Vec<MoveStart> {
     let avoided = avoid.avoided(mesh, now_ms);
     let mut tried = BTreeSet::new();
     let mut running = RunningMoves::now(mesh);
@@ -297,7 +299,7 @@ fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&MoveBackoff
         let shard = mesh.shard(&id).filter(|shard| running.admits(mesh, shard, &to));
         let Some(shard) = shard else { continue };
         running.add(shard, &to);
-        if avoid.tries(&to) {
+        if avoid.needs_trial(&to) {
             tried.insert(to.clone());
         }
         begin.push((id, epoch, to, cause));
@@ -307,10 +309,10 @@ fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&MoveBackoff
 
 /// Runs passes until no namespace operation makes progress.
 #[cfg(test)]
-pub(crate) fn work_off(world: &mut crate::world::World) {
+pub(crate) fn run_until_idle(world: &mut crate::world::World) {
     loop {
         let running = running(world.mesh());
-        let steps = Steps::of(
+        let steps = PassPlan::new(
             world.mesh(),
             &Loads::default(),
             &running,
@@ -328,7 +330,7 @@ pub(crate) fn work_off(world: &mut crate::world::World) {
 mod tests {
     use statemachine::{
         EndMoveStep, ObservePeers, ReshapeNamespace, StepEnd,
-        record::{Cause, Health, MoveStep, OperationState},
+        record::{Health, MoveCause, MoveStep, OperationState},
     };
 
     use super::*;
@@ -356,8 +358,8 @@ mod tests {
         assert!(world.run(reshape.into()));
     }
 
-    fn steps(world: &World) -> Steps {
-        Steps::of(
+    fn steps(world: &World) -> PassPlan {
+        PassPlan::new(
             world.mesh(),
             &Loads::default(),
             &running(world.mesh()),
@@ -368,11 +370,11 @@ mod tests {
 
     #[test]
     fn waiting_operations_do_not_block_others() {
-        let mut world = World::of(1);
+        let mut world = World::with_peers(1);
         for n in 0..MANY {
             world.create(n, 4, 0);
         }
-        work_off(&mut world);
+        run_until_idle(&mut world);
         for n in 1..4 {
             world.register(n);
         }
@@ -382,7 +384,7 @@ mod tests {
             spread(&mut world, n, 0);
         }
         // Runs until all operations wait for peers to report ready, or for move capacity.
-        work_off(&mut world);
+        run_until_idle(&mut world);
         assert_eq!(running(world.mesh()).len(), usize::from(MANY));
         assert!(steps(&world).commands.is_empty());
         world.create(MANY, 4, 0);
@@ -393,7 +395,7 @@ mod tests {
 
     #[test]
     fn pass_stops_at_operation_limit_and_returns_next_operation() {
-        let mut world = World::of(1);
+        let mut world = World::with_peers(1);
         for n in 0..MANY {
             world.create(n, 4, 0);
         }
@@ -406,33 +408,33 @@ mod tests {
     }
 
     /// Returns a move for each of a namespace's shards that a peer owns.
-    fn moves(world: &World, n: u8, from: u8, to: u8) -> Vec<Begin> {
+    fn moves(world: &World, n: u8, from: u8, to: u8) -> Vec<MoveStart> {
         let (id, owner) = (namespace(n), peer(from));
         let shards = world.mesh().shards_of(&id);
         let owned = shards.filter(|shard| shard.owner.as_ref() == Some(&owner));
-        let begin = owned.map(|shard| (shard.id.clone(), shard.epoch, peer(to), Cause::Placed));
+        let begin = owned.map(|shard| (shard.id.clone(), shard.epoch, peer(to), MoveCause::Placed));
         begin.collect()
     }
 
-    fn begin(world: &mut World, moves: Vec<Begin>) {
+    fn begin(world: &mut World, moves: Vec<MoveStart>) {
         let operation = None;
         assert!(world.run(BeginMoves { moves, operation }.into()));
     }
 
     #[test]
     fn avoided_peer_is_retried_with_one_admissible_move() {
-        let mut world = World::of(2);
+        let mut world = World::with_peers(2);
         for n in 0..2 {
             world.create(n, 64, 0);
         }
-        work_off(&mut world);
+        run_until_idle(&mut world);
         for n in 2..4 {
             world.register(n);
         }
         let seen = (0..4).map(|n| (peer(n), Health::Unknown, Health::Alive)).collect();
         assert!(world.run(ObservePeers { seen }.into()));
         // A move from peer 1 to peer 2 is cancelled.
-        let refused: Vec<Begin> = moves(&world, 0, 1, 2).into_iter().take(1).collect();
+        let refused: Vec<MoveStart> = moves(&world, 0, 1, 2).into_iter().take(1).collect();
         let id = refused[0].0.clone();
         begin(&mut world, refused);
         let mut avoid = MoveBackoff::default();
@@ -451,25 +453,25 @@ mod tests {
         assert!(avoid.avoided(world.mesh(), 0).contains(&peer(2)));
         // Meanwhile peer 0 reaches its limit of concurrent moves.
         let most = usize::try_from(world.mesh().settings().moves_per_peer_max).unwrap();
-        let others: Vec<Begin> = moves(&world, 1, 0, 3).into_iter().take(most).collect();
+        let others: Vec<MoveStart> = moves(&world, 1, 0, 3).into_iter().take(most).collect();
         assert_eq!(others.len(), most);
         begin(&mut world, others);
-        let now_ms = avoid.next_ms(0).unwrap();
+        let now_ms = avoid.next_expiry_ms(0).unwrap();
         let mut wanted = moves(&world, 0, 0, 2);
         assert!(!wanted.is_empty());
-        assert!(admitted(world.mesh(), wanted.clone(), (&avoid, now_ms)).is_empty());
+        assert!(admit_moves(world.mesh(), wanted.clone(), (&avoid, now_ms)).is_empty());
         let possible = moves(&world, 0, 1, 2);
         wanted.extend(possible.iter().cloned());
-        assert!(admitted(world.mesh(), wanted.clone(), (&avoid, 0)).is_empty());
-        let tried = admitted(world.mesh(), wanted, (&avoid, now_ms));
+        assert!(admit_moves(world.mesh(), wanted.clone(), (&avoid, 0)).is_empty());
+        let tried = admit_moves(world.mesh(), wanted, (&avoid, now_ms));
         assert_eq!(tried.as_slice(), &possible[..1]);
     }
 
     #[test]
     fn reshape_ends_only_after_all_copies_are_placed() {
-        let mut world = World::of(1);
+        let mut world = World::with_peers(1);
         world.create(0, 4, 1);
-        work_off(&mut world);
+        run_until_idle(&mut world);
         for n in 1..4 {
             world.register(n);
         }
@@ -486,7 +488,7 @@ mod tests {
             .iter()
             .all(|command| matches!(command, Command::PlaceCopies(_)));
         assert!(!commands.is_empty() && are_copies, "{commands:?}");
-        work_off(&mut world);
+        run_until_idle(&mut world);
         let ended = world.mesh().operation(&id).unwrap();
         assert_eq!(ended.state, OperationState::Succeeded);
         let of = namespace(0);

@@ -22,7 +22,7 @@ use statemachine::{
 use tokio::{sync::Notify, time::Instant};
 
 use self::{
-    batches::{RejectionBackoff, Transition, batch, record_bytes},
+    batches::{RejectionBackoff, Transition, batch_len, record_bytes},
     leases::{ForkTime, Leases},
 };
 use crate::controller::{Controller, Node, Pass};
@@ -57,25 +57,25 @@ pub struct HeartbeatResponse {
 
 impl HeartbeatTracker {
     /// Records a heartbeat received at mesh time `received_ms`. The caller must have confirmed leadership since, and
-    /// read `known` from the confirmed state. Returns `None` if this node is not tracking heartbeats.
+    /// read `stored` from the confirmed state. Returns `None` if this node is not tracking heartbeats.
     #[must_use]
-    pub fn beat(
+    pub fn record_heartbeat(
         &self,
         peer: &PeerId,
-        known: ReplicatedHealth,
+        stored: ReplicatedHealth,
         received_ms: u64,
         report: Report,
     ) -> Option<HeartbeatResponse> {
         let mut inner = self.0.lock();
         let table = inner.table.as_mut()?;
-        let previous = table.heard(peer).map(|heard| heard.report.condition);
+        let previous = table.state_of(peer).map(|state| state.report.condition);
         let changed = previous.unwrap_or_default() != report.condition;
-        let lease_ms = table.beat(peer, known, received_ms, report);
-        let every_ms = table.terms().beat_every_ms();
+        let lease_ms = table.record_heartbeat(peer, stored, received_ms, report);
+        let every_ms = table.terms().heartbeat_interval_ms();
         // A peer that is not alive yet gets the shortest interval, so that it gets its lease soon.
-        let next_ms = match known.health {
+        let next_ms = match stored.health {
             Health::Alive => every_ms,
-            Health::Unknown | Health::Suspect | Health::Dead => table.terms().beat_soonest_ms(),
+            Health::Unknown | Health::Suspect | Health::Dead => table.terms().fast_interval_ms(),
         };
         if changed {
             inner.condition_changed.notify_one();
@@ -85,12 +85,12 @@ impl HeartbeatTracker {
 
     /// Returns true if a suspect peer's last lease has expired. False if this node is not tracking heartbeats.
     #[must_use]
-    pub fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
+    pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         let inner = self.0.lock();
         inner
             .table
             .as_ref()
-            .is_some_and(|table| table.lease_expired(peer, known, now_ms))
+            .is_some_and(|table| table.lease_expired(peer, stored, now_ms))
     }
 
     /// Returns the latest heartbeat of every peer, or `None` if this node is not tracking heartbeats.
@@ -101,11 +101,11 @@ impl HeartbeatTracker {
 
     /// Counts the live peers that report a cluster as reachable, as unreachable, and not at all.
     #[must_use]
-    pub fn reach(&self, mesh: &MeshState, cluster: &ClusterId) -> (u64, u64, u64) {
+    pub fn count_reachability(&self, mesh: &MeshState, cluster: &ClusterId) -> (u64, u64, u64) {
         let reports = self.reports().unwrap_or_default();
         let (mut reachable, mut unreachable, mut unknown) = (0, 0, 0);
         for peer in mesh.peers_after(None).filter(|peer| peer.health == Health::Alive) {
-            match reports.get(&peer.id).map(|heard| &heard.report) {
+            match reports.get(&peer.id).map(|state| &state.report) {
                 Some(report) if report.unreachable_clusters.contains(cluster) => unreachable += 1,
                 Some(report) if report.reachable_clusters.contains(cluster) => reachable += 1,
                 Some(_) | None => unknown += 1,
@@ -125,8 +125,8 @@ impl HeartbeatTracker {
     pub(crate) fn has_stopping_owner(&self, mesh: &MeshState) -> bool {
         let inner = self.0.lock();
         let mut reports = inner.table.iter().flat_map(Table::reports);
-        reports.any(|(peer, heard)| {
-            heard.report.condition.is_stopping() && mesh.shards_owned(peer) + mesh.shards_coming(peer) > 0
+        reports.any(|(peer, state)| {
+            state.report.condition.is_stopping() && mesh.owned_count(peer) + mesh.incoming_count(peer) > 0
         })
     }
 
@@ -137,10 +137,10 @@ impl HeartbeatTracker {
 
     /// Returns the latest heartbeat of each of these peers. All are `None` if this node is not tracking heartbeats.
     #[must_use]
-    pub fn of(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
+    pub fn states_of(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
         let inner = self.0.lock();
-        let heard = |peer| inner.table.as_ref().and_then(|table| table.heard(peer)).cloned();
-        peers.iter().map(heard).collect()
+        let state = |peer| inner.table.as_ref().and_then(|table| table.state_of(peer)).cloned();
+        peers.iter().map(state).collect()
     }
 
     /// Returns the current mass silence, if any. During one, peers that are not leaving are not declared dead.
@@ -160,7 +160,7 @@ impl HeartbeatTracker {
     fn record_applied(&self, proposed: &[Transition], changes: &[Change]) {
         let mut inner = self.0.lock();
         if let Some(table) = inner.table.as_mut() {
-            table.settled(proposed.iter().map(|(peer, ..)| peer));
+            table.clear_pending(proposed.iter().map(|(peer, ..)| peer));
         }
         for change in changes {
             if let Some(Record::Peer(peer)) = &change.after {
@@ -175,10 +175,10 @@ pub(crate) struct Presence {
     heartbeats: HeartbeatTracker,
     next: Instant,
     /// True if the local state includes all commits of earlier leaders and all proposals of this one.
-    settled: bool,
+    is_current: bool,
     leases: Leases,
-    forked: ForkTime,
-    refused: RejectionBackoff,
+    fork_time: ForkTime,
+    backoff: RejectionBackoff,
 }
 
 impl Presence {
@@ -186,18 +186,18 @@ impl Presence {
         Self {
             heartbeats,
             next: Instant::now(),
-            settled: false,
+            is_current: false,
             leases: Leases::default(),
-            forked: ForkTime::default(),
-            refused: RejectionBackoff::default(),
+            fork_time: ForkTime::default(),
+            backoff: RejectionBackoff::default(),
         }
     }
 
     /// Derives health transitions from the heartbeats received so far.
-    fn evaluate(&self, mesh: &MeshState, terms: Terms, out: OutstandingLeases, now_ms: u64) -> Findings {
+    fn evaluate(&self, mesh: &MeshState, terms: Terms, outstanding: OutstandingLeases, now_ms: u64) -> Findings {
         let mut inner = self.heartbeats.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
-        table.set_terms(terms, out);
+        table.set_terms(terms, outstanding);
         // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
         if mesh.is_frozen() {
             return Findings::default();
@@ -206,7 +206,7 @@ impl Presence {
         let findings = table.evaluate(now_ms, ReplicatedHealth::all(mesh));
         let before = std::mem::replace(&mut inner.mass_silence, findings.mass_silence);
         match (before, findings.mass_silence) {
-            (None, Some(MassSilence { silent, of })) => tracing::warn!(
+            (None, Some(MassSilence { silent, total: of })) => tracing::warn!(
                 silent,
                 of,
                 "too many peers are silent at once: suspecting the network or this node, so only leaving peers are declared dead"
@@ -218,16 +218,19 @@ impl Presence {
     }
 
     /// Proposes health transitions. Returns false if the command was rejected, in which case none was recorded.
-    async fn propose(&self, node: &Node, seen: &[Transition]) -> Result<bool, Error> {
+    async fn propose(&self, node: &Node, transitions: &[Transition]) -> Result<bool, Error> {
         let request = Request {
             origin: node.origin("presence"),
             conditions: Conditions::default(),
-            command: ObservePeers { seen: seen.to_vec() }.into(),
+            command: ObservePeers {
+                seen: transitions.to_vec(),
+            }
+            .into(),
         };
         let committed = node.handle.propose(request, node.deadline()).await?;
         let why = match committed.unit().map(|recorded| &recorded.unit.outcome) {
             Some(Outcome::Applied { changes, events: _ }) => {
-                self.heartbeats.record_applied(seen, changes);
+                self.heartbeats.record_applied(transitions, changes);
                 return Ok(true);
             }
             Some(Outcome::Rejected(rejection)) => rejection.detail(),
@@ -239,7 +242,7 @@ impl Presence {
                 ));
             }
         };
-        let (peers, first) = (seen.len(), seen.first().map(|(peer, ..)| peer.as_str()));
+        let (peers, first) = (transitions.len(), transitions.first().map(|(peer, ..)| peer.as_str()));
         tracing::warn!(peers, first, reason = %why, "cannot record peer health; retrying later");
         Ok(false)
     }
@@ -272,7 +275,7 @@ impl Controller for Presence {
         }
         self.next = Instant::now() + CHECK_INTERVAL;
         // The state must be current, because it determines if a peer has been suspect long enough to be dead.
-        let view = match self.settled {
+        let view = match self.is_current {
             true => node.handle.view(),
             false => node.handle.confirm_leadership(node.deadline()).await?,
         };
@@ -280,32 +283,34 @@ impl Controller for Presence {
         if mesh.feature_level() < 2 {
             return Ok(Pass::Idle);
         }
-        self.settled = false;
+        self.is_current = false;
         let now_ms = node.handle.mesh_time_ms()?;
         let terms = Terms::of(mesh.settings());
-        let out = OutstandingLeases {
+        let outstanding = OutstandingLeases {
             longest_ms: self.leases.longest_ms(&view, now_ms)?,
-            forked_ms: self.forked.at_ms(&view)?,
+            forked_ms: self.fork_time.at_ms(&view)?,
         };
-        let mut seen = self.evaluate(mesh, terms, out, now_ms).seen;
-        self.refused.leave_out(&mut seen, Instant::now());
-        let (mut rest, mut refused) = (seen.as_slice(), false);
+        let mut transitions = self.evaluate(mesh, terms, outstanding, now_ms).transitions;
+        self.backoff.filter_transitions(&mut transitions, Instant::now());
+        let (mut remaining, mut refused) = (transitions.as_slice(), false);
         for _ in 0..BATCHES_MAX {
-            let most = self.refused.most;
-            let (now, _) = rest.split_at(batch(rest, most, |peer| record_bytes(mesh, peer)));
-            if now.is_empty() {
+            let max = self.backoff.batch_max;
+            let (chunk, _) = remaining.split_at(batch_len(remaining, max, |peer| record_bytes(mesh, peer)));
+            if chunk.is_empty() {
                 break;
             }
-            for (peer, from, to) in now {
+            for (peer, from, to) in chunk {
                 tracing::info!(%peer, from = from.word(), to = to.word(), "peer health changed");
             }
-            let recorded = self.propose(node, now).await?;
+            let recorded = self.propose(node, chunk).await?;
             refused |= !recorded;
-            rest = rest.split_at(self.refused.note(now, recorded, Instant::now())).1;
+            remaining = remaining
+                .split_at(self.backoff.record_outcome(chunk, recorded, Instant::now()))
+                .1;
         }
-        self.settled = true;
+        self.is_current = true;
         // A rejected command is not retried immediately, because the rejection may apply to any peer.
-        if !rest.is_empty() && !refused {
+        if !remaining.is_empty() && !refused {
             self.next = Instant::now();
         }
         let wait = self.next.saturating_duration_since(Instant::now());
@@ -356,7 +361,7 @@ mod tests {
     #[test]
     fn reachability_counts_only_live_peers() {
         use crate::world::{World, peer};
-        let mut world = World::of(5);
+        let mut world = World::with_peers(5);
         let seen = (0..4).map(|n| (peer(n), Health::Unknown, Health::Alive)).collect();
         assert!(world.run(ObservePeers { seen }.into()));
         let (heartbeats, west) = (HeartbeatTracker::default(), ClusterId::new("west").unwrap());
@@ -368,10 +373,13 @@ mod tests {
                 false => report.unreachable_clusters.push(west.clone()),
             }
             let known = ReplicatedHealth::of(world.mesh().peer(&peer(n)).unwrap());
-            heartbeats.beat(&peer(n), known, 1, report).unwrap();
+            heartbeats.record_heartbeat(&peer(n), known, 1, report).unwrap();
         }
-        assert_eq!(heartbeats.reach(world.mesh(), &west), (2, 1, 1));
-        assert_eq!(heartbeats.reach(world.mesh(), &"east".parse().unwrap()), (0, 0, 4));
+        assert_eq!(heartbeats.count_reachability(world.mesh(), &west), (2, 1, 1));
+        assert_eq!(
+            heartbeats.count_reachability(world.mesh(), &"east".parse().unwrap()),
+            (0, 0, 4)
+        );
     }
 
     #[test]
@@ -381,7 +389,7 @@ mod tests {
         let known = ReplicatedHealth {
             health: Health::Alive,
             since_ms: 0,
-            going: false,
+            departing: false,
             joined: None,
             may_serve: true,
         };
@@ -389,12 +397,12 @@ mod tests {
         let ids = [id(0), id(1)];
         let proposed = table
             .evaluate(terms.suspect_after_ms, ids.iter().map(|id| (id, known)))
-            .seen;
+            .transitions;
         assert_eq!(proposed.len(), 2);
         heartbeats.0.lock().table = Some(table);
         let lease_ms = || {
             let now_ms = terms.suspect_after_ms + 1;
-            let answer = heartbeats.beat(&id(0), known, now_ms, Report::default());
+            let answer = heartbeats.record_heartbeat(&id(0), known, now_ms, Report::default());
             answer.unwrap().lease_ms
         };
         assert_eq!(lease_ms(), 0, "no lease while the transition is pending");

@@ -21,8 +21,8 @@ const NAME: &str = "rebalancer";
 /// The time between two steps while no plan makes progress.
 const STEP_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time that a manual plan waits for a new leader to hear from all peers.
-const HEARD_WITHIN: Duration = Duration::from_secs(3);
-const HEARD_POLL: Duration = Duration::from_millis(200);
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
+const REPORTS_POLL: Duration = Duration::from_millis(200);
 
 /// The soft state of one leadership.
 #[derive(Default)]
@@ -42,7 +42,7 @@ pub struct RebalancerHandle {
     threads: Threads,
     tracker: LoadTracker,
     term: Arc<Mutex<Arc<TermState>>>,
-    /// Plans and explanations queue apart, so that readers cannot delay an operator.
+    /// Plans and explanations have separate queues, so that read requests cannot delay an operator's plan.
     drafts: PlannerQueue,
     explanations: PlannerQueue,
 }
@@ -63,18 +63,18 @@ impl RebalancerHandle {
     /// Makes a plan from the latest reports, without storing it.
     ///
     /// # Errors
-    /// This node does not lead, has not heard all peers yet, or cannot plan before the deadline.
+    /// This node is not the leader, lacks a report from some peer, or cannot plan before the deadline.
     pub async fn draft(
         &self,
         namespace: Option<NamespaceId>,
         deadline: Instant,
     ) -> Result<Result<PlanBody, Rejection>, Error> {
         let draft = async {
-            self.wait_until_heard(namespace.as_ref()).await?;
-            self.queued(&self.drafts, move |seen| control::draft(seen, namespace))
+            self.wait_for_reports(namespace.as_ref()).await?;
+            self.run_queued(&self.drafts, move |input| control::draft(input, namespace))
                 .await
         };
-        before(deadline, draft).await
+        with_deadline(deadline, draft).await
     }
 
     /// Explains why the shards of one peer, or of all peers, move or stay.
@@ -83,16 +83,16 @@ impl RebalancerHandle {
     /// This node does not lead, or cannot plan before the deadline.
     pub async fn explain(&self, peer: Option<PeerId>, deadline: Instant) -> Result<Explanation, Error> {
         let term = self.term();
-        let explain = self.queued(&self.explanations, move |seen| {
+        let explain = self.run_queued(&self.explanations, move |input| {
             let control = term.control.lock().clone();
             control
-                .unwrap_or_else(|| Control::resume(seen))
-                .explain(seen, peer.as_ref())
+                .unwrap_or_else(|| Control::resume(input))
+                .explain(input, peer.as_ref())
         });
-        before(deadline, explain).await
+        with_deadline(deadline, explain).await
     }
 
-    /// Returns the figures of the last step; zeros on a follower.
+    /// Returns the imbalance metrics of the last step; zeros on a follower.
     #[must_use]
     pub fn imbalance(&self) -> Imbalance {
         *self.term().imbalance.lock()
@@ -108,40 +108,40 @@ impl RebalancerHandle {
         Arc::clone(&self.term.lock())
     }
 
-    async fn wait_until_heard(&self, namespace: Option<&NamespaceId>) -> Result<(), Error> {
+    async fn wait_for_reports(&self, namespace: Option<&NamespaceId>) -> Result<(), Error> {
         let began = Instant::now();
         loop {
             let loads = self.tracker.current().await?.recent;
             let pools = loads.pools().iter().enumerate();
             let pools = pools.filter(|(index, _)| namespace.is_none_or(|id| loads.namespace_pool(id) == Some(*index)));
-            let unheard: u32 = pools.map(|(_, pool)| pool.unheard).sum();
+            let unheard: u32 = pools.map(|(_, pool)| pool.unreported).sum();
             if unheard == 0 {
                 return Ok(());
             }
-            if began.elapsed() >= HEARD_WITHIN {
+            if began.elapsed() >= REPORTS_TIMEOUT {
                 let why = format!(
                     "cannot plan yet: the new leader has no report from {unheard} of the peers; retry after their next heartbeat"
                 );
                 return Err(Error::unavailable(why));
             }
-            tokio::time::sleep(HEARD_POLL).await;
+            tokio::time::sleep(REPORTS_POLL).await;
         }
     }
 
-    async fn queued<T: Send + 'static>(
+    async fn run_queued<T: Send + 'static>(
         &self,
         queue: &PlannerQueue,
         work: impl FnOnce(&Observation<'_>) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let mut pace = Arc::clone(queue).lock_owned().await;
-        if let Some(wait) = pace.wait() {
+        if let Some(wait) = pace.remaining() {
             tokio::time::sleep(wait).await;
         }
-        // The work holds the lock, because it goes on if its request is cancelled.
-        self.observe(move |seen| {
+        // The closure owns the lock, because it keeps running if its request is cancelled.
+        self.observe(move |input| {
             let began = Instant::now();
-            let result = work(seen);
-            pace.took(began.elapsed());
+            let result = work(input);
+            pace.record_pass(began.elapsed());
             result
         })
         .await
@@ -178,7 +178,7 @@ impl RebalancerHandle {
     }
 }
 
-async fn before<T>(deadline: Instant, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+async fn with_deadline<T>(deadline: Instant, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let finished = tokio::time::timeout_at(deadline, work).await;
     finished.map_err(|_| Error::unavailable("cannot plan before the deadline; retry with a longer timeout"))?
 }
@@ -219,7 +219,7 @@ impl Controller for Rebalancer {
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
-        if let Some(wait) = self.pace.wait() {
+        if let Some(wait) = self.pace.remaining() {
             return Ok(Pass::Again(wait));
         }
         let view = node.handle.view();
@@ -227,10 +227,10 @@ impl Controller for Rebalancer {
         if is_dormant(mesh) {
             return Ok(Pass::Idle);
         }
-        // Every write wakes this loop. Only the rebalancer's own records bring a step forward.
+        // Every write wakes this loop. Only changes to the rebalancer's own records trigger an early step.
         let wait = self.next_step.saturating_duration_since(Instant::now());
         match self.versions {
-            Some(seen) if seen == versions(mesh) && !wait.is_zero() => return Ok(Pass::Again(wait)),
+            Some(last) if last == versions(mesh) && !wait.is_zero() => return Ok(Pass::Again(wait)),
             Some(_) => {}
             // The controller resumes from the state, so the state has to hold all writes of earlier leaders.
             None => drop(node.handle.confirm_leadership(node.deadline()).await?),
@@ -238,15 +238,15 @@ impl Controller for Rebalancer {
         let began = Instant::now();
         (self.versions, self.next_step) = (Some(versions(mesh)), began + STEP_EVERY);
         let term = self.shared.term();
-        let step = self.shared.observe(move |seen| {
+        let step = self.shared.observe(move |input| {
             let mut control = term.control.lock();
-            let control = control.get_or_insert_with(|| Control::resume(seen));
-            let commands = control.step(seen);
-            *term.imbalance.lock() = control.imbalance(seen);
+            let control = control.get_or_insert_with(|| Control::resume(input));
+            let commands = control.step(input);
+            *term.imbalance.lock() = control.imbalance(input);
             commands
         });
         let commands = step.await?;
-        self.pace.took(began.elapsed());
+        self.pace.record_pass(began.elapsed());
         for command in commands {
             propose(node, command).await?;
         }

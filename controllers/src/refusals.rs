@@ -34,14 +34,14 @@ struct Pending {
 
 impl RefusalLog {
     /// Buffers one refusal. Never blocks. Refusals beyond one batch are only counted.
-    pub fn note(&self, refusal: Refusal) {
+    pub fn record(&self, refusal: Refusal) {
         let mut pending = self.pending.lock();
-        let noted = pending.per_principal.get(&refusal.actor).copied().unwrap_or(0);
-        if pending.refusals.len() >= REFUSALS_MAX || noted >= PER_PRINCIPAL_MAX {
+        let count = pending.per_principal.get(&refusal.actor).copied().unwrap_or(0);
+        if pending.refusals.len() >= REFUSALS_MAX || count >= PER_PRINCIPAL_MAX {
             pending.suppressed += 1;
             return;
         }
-        pending.per_principal.insert(refusal.actor.clone(), noted + 1);
+        pending.per_principal.insert(refusal.actor.clone(), count + 1);
         pending.refusals.push(refusal);
     }
 
@@ -57,7 +57,7 @@ impl RefusalLog {
     /// Returns a batch to the buffer after a failed commit.
     fn put_back(&self, batch: RecordRefusals) {
         self.pending.lock().suppressed += batch.suppressed;
-        batch.refusals.into_iter().for_each(|refusal| self.note(refusal));
+        batch.refusals.into_iter().for_each(|refusal| self.record(refusal));
     }
 
     pub(crate) fn controller(self: Arc<Self>) -> Committer {
@@ -135,9 +135,12 @@ impl Controller for Committer {
 /// Summarises a batch for the cluster's own trail. The total comes first, because a long note is cut.
 fn summary(origin: Origin, batch: &RecordRefusals) -> Note {
     let mut counts = BTreeMap::<String, u64>::new();
-    for one in &batch.refusals {
+    for refusal in &batch.refusals {
         *counts
-            .entry(format!("{} {} {}: {}", one.actor, one.action, one.target, one.code))
+            .entry(format!(
+                "{} {} {}: {}",
+                refusal.actor, refusal.action, refusal.target, refusal.code
+            ))
             .or_default() += 1;
     }
     let lines: Vec<String> = counts.iter().map(|(line, count)| format!("{line} ({count})")).collect();
@@ -171,8 +174,8 @@ mod tests {
     #[test]
     fn summary_counts_all_refusals_and_is_bounded() {
         let log = RefusalLog::default();
-        (0..20).for_each(|_| log.note(refusal("alice")));
-        (0..300).for_each(|n| log.note(refusal(&format!("user{n}"))));
+        (0..20).for_each(|_| log.record(refusal("alice")));
+        (0..300).for_each(|n| log.record(refusal(&format!("user{n}"))));
         let reason = summary(Origin::default(), &log.take().unwrap()).reason;
         assert!(reason.starts_with("320 refused: alice peers.drain peer/p1: scope_missing (16); user0"));
         assert_eq!(reason.len(), Note::TEXT_BYTES_MAX);
@@ -181,8 +184,8 @@ mod tests {
     #[test]
     fn one_principal_cannot_crowd_out_another() {
         let log = RefusalLog::default();
-        (0..1000).for_each(|_| log.note(refusal("noisy")));
-        log.note(refusal("quiet"));
+        (0..1000).for_each(|_| log.record(refusal("noisy")));
+        log.record(refusal("quiet"));
         let batch = log.take().unwrap();
         assert_eq!(batch.refusals.len(), PER_PRINCIPAL_MAX as usize + 1);
         assert_eq!(batch.suppressed, 1000 - u64::from(PER_PRINCIPAL_MAX));

@@ -13,12 +13,12 @@ use crate::controller::{Controller, Node, Pass};
 /// Minimum interval between checks. Every commit wakes this loop, and retention needs no millisecond precision.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff after a rejection.
-const AFTER_REJECTION: Duration = Duration::from_secs(10);
+const REJECTION_BACKOFF: Duration = Duration::from_secs(10);
 /// Maximum number of checkpoints per step. Each is a deleted record, and a command's number of changes is limited.
 const CHECKPOINTS_PER_STEP_MAX: usize = 500;
 
-/// Moves the floor up, one bounded step at a time, while history goes back further than `retention.history` and
-/// `retention.history_revisions` allow.
+/// Raises the history floor in bounded steps while history exceeds `retention.history` or
+/// `retention.history_revisions`.
 pub(crate) struct Retention {
     not_before: Instant,
 }
@@ -46,7 +46,7 @@ impl Controller for Retention {
             return Ok(Pass::Again(wait));
         }
         self.not_before = Instant::now() + CHECK_INTERVAL;
-        let Some(command) = next(&node.handle.view())? else {
+        let Some(command) = next_compaction(&node.handle.view())? else {
             return Ok(Pass::Idle);
         };
         let to = command.to;
@@ -59,7 +59,7 @@ impl Controller for Retention {
         match committed.unit().map(|recorded| &recorded.unit.outcome) {
             Some(Outcome::Rejected(rejection)) => {
                 tracing::warn!(%to, reason = %rejection.detail(), "cannot compact history; retrying later");
-                self.not_before = Instant::now() + AFTER_REJECTION;
+                self.not_before = Instant::now() + REJECTION_BACKOFF;
             }
             Some(Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. }) | None => {}
         }
@@ -68,21 +68,21 @@ impl Controller for Retention {
 }
 
 /// Returns the next step, if one is due. Reads at most a few dozen history rows.
-fn next(view: &View) -> Result<Option<CompactHistory>, Error> {
+fn next_compaction(view: &View) -> Result<Option<CompactHistory>, Error> {
     let mesh = &view.state().mesh;
     let Some(record) = mesh.mesh().filter(|record| record.feature_level >= 2) else {
         return Ok(None);
     };
     let floor = record.floor;
     // An earlier command may have hit its limit and left checkpoints below the floor.
-    let is_left = mesh
+    let has_leftovers = mesh
         .checkpoints_below(Revision(floor.0.saturating_sub(1)))
         .next()
         .is_some();
-    let to = if is_left {
+    let to = if has_leftovers {
         floor
     } else {
-        let target = target(view, mesh.settings())?;
+        let target = oldest_needed(view, mesh.settings())?;
         let passed = mesh
             .checkpoints_below(target)
             .skip_while(|checkpoint| checkpoint.revision < floor);
@@ -100,7 +100,7 @@ fn next(view: &View) -> Result<Option<CompactHistory>, Error> {
 }
 
 /// The oldest revision that has to be kept: by the settings, for passive clusters, and for retries.
-fn target(view: &View, settings: &Settings) -> Result<Revision, Error> {
+fn oldest_needed(view: &View, settings: &Settings) -> Result<Revision, Error> {
     let mesh = &view.state().mesh;
     let target = oldest_kept(mesh, settings, |since_ms| view.first_since(since_ms))?;
     let now_ms = mesh.stamp().mesh_time_ms;

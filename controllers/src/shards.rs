@@ -66,7 +66,7 @@ impl Controller for Shards {
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
-        if let Some(wait) = self.pace.wait() {
+        if let Some(wait) = self.pace.remaining() {
             return Ok(Pass::Again(wait));
         }
         let view = node.handle.view();
@@ -75,9 +75,11 @@ impl Controller for Shards {
         }
         let began = Instant::now();
         // Every commit wakes this loop, and most passes have nothing to place.
-        let (of, heartbeats) = (view.clone(), self.tracker.heartbeats().clone());
-        let needs_loads =
-            move || heartbeats.has_stopping_owner(&of.state().mesh) || reconcile::has_shards_to_place(&of.state().mesh);
+        let (snapshot, heartbeats) = (view.clone(), self.tracker.heartbeats().clone());
+        let needs_loads = move || {
+            heartbeats.has_stopping_owner(&snapshot.state().mesh)
+                || reconcile::has_shards_to_place(&snapshot.state().mesh)
+        };
         let (view, loads) = match node.compute(self.threads, needs_loads).await? {
             true => self.tracker.for_placement().await,
             false => (view, Arc::default()),
@@ -85,14 +87,14 @@ impl Controller for Shards {
         let now_ms = node.handle.mesh_time_ms()?;
         let mesh = &view.state().mesh;
         self.avoid.update_backoffs(mesh, now_ms);
-        let (of, avoid) = (view.clone(), self.avoid.clone());
+        let (snapshot, avoid) = (view.clone(), self.avoid.clone());
         let round = node
             .compute(self.threads, move || {
-                reconcile::round(&of.state().mesh, now_ms, &avoid, &loads)
+                reconcile::round(&snapshot.state().mesh, now_ms, &avoid, &loads)
             })
             .await?;
-        self.pace.took(began.elapsed());
-        let again = self.avoid.next_ms(now_ms).filter(|_| round.waiting > 0);
+        self.pace.record_pass(began.elapsed());
+        let again = self.avoid.next_expiry_ms(now_ms).filter(|_| round.waiting > 0);
         let again = again.map(Duration::from_millis).into_iter();
         let next = again.chain(next_deadline(mesh, now_ms)).min();
         let next = next.map_or(Pass::Idle, Pass::Again);
@@ -100,7 +102,7 @@ impl Controller for Shards {
             return Ok(next);
         }
         self.avoid
-            .expect(mesh, round.begin.get(..MOVES_MAX).unwrap_or(&round.begin));
+            .track_planned(mesh, round.begin.get(..MOVES_MAX).unwrap_or(&round.begin));
         let commands = commands(mesh, round);
         if commands.is_empty() {
             return Ok(next);
@@ -116,7 +118,7 @@ impl Controller for Shards {
 /// Returns a round's commands, within the limits of one pass.
 fn commands(mesh: &MeshState, round: Round) -> Vec<Command> {
     let mut commands = Vec::new();
-    let moves = round.moves(mesh, MOVES_MAX);
+    let moves = round.move_commands(mesh, MOVES_MAX);
     let ends = round.end.into_iter().take(ENDS_MAX);
     commands.extend(ends.map(Command::from));
     commands.extend(moves.into_iter().map(Command::from));
@@ -129,7 +131,7 @@ fn commands(mesh: &MeshState, round: Round) -> Vec<Command> {
 
 /// Returns the time until the earliest deadline of a move step.
 fn next_deadline(mesh: &MeshState, now_ms: u64) -> Option<Duration> {
-    let moving = mesh.moving().filter_map(|shard| shard.moving.as_ref());
+    let moving = mesh.moving_shards().filter_map(|shard| shard.moving.as_ref());
     let soonest = moving.map(|moving| moving.deadline_ms).min()?;
     Some(Duration::from_millis(soonest.saturating_sub(now_ms)))
 }

@@ -36,7 +36,7 @@ pub(crate) fn spec(shards: u32, replicas: u32) -> NamespaceSpec {
 
 impl World {
     /// Creates a mesh with this many peers.
-    pub fn of(peers: u8) -> Self {
+    pub fn with_peers(peers: u8) -> Self {
         let mut world = Self(State::default());
         let init = InitMesh {
             mesh: MeshId::new("m1").expect("an id"),

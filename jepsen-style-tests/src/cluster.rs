@@ -16,7 +16,7 @@ use proto::v1::{GetStatusRequest, Status};
 use crate::{Error, Result, error::Doing as _};
 
 /// Poll interval while waiting for a condition.
-const POLL_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The nodes of a running mesh, with their endpoints.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ impl Cluster {
         // Ignore the environment of the user who runs the test.
         let environment: Environment = std::iter::empty().collect();
         let context = Context::load(&flags, &environment).doing("reading the context")?;
-        Client::new(&context).doing("making a client")
+        Client::new(&context).doing("creating a client")
     }
 
     /// Requests the status of all nodes concurrently, with a timeout of one second.
@@ -116,7 +116,7 @@ impl Cluster {
             if let Some(leader) = self.leader(client, above).await {
                 return Ok(leader);
             }
-            self.pause(start, within, &format!("a leader in a term above {above}"))
+            self.sleep_or_time_out(start, within, &format!("a leader in a term above {above}"))
                 .await?;
         }
     }
@@ -134,22 +134,22 @@ impl Cluster {
                 .into_iter()
                 .filter_map(|(id, status)| Some((id, status.ok()?)))
                 .collect();
-            if responding.len() == self.nodes.len() && agree(&responding) {
+            if responding.len() == self.nodes.len() && all_agree(&responding) {
                 return Ok(responding);
             }
-            self.pause(start, within, &format!("all nodes to agree; last: {}", last.join("; ")))
+            self.sleep_or_time_out(start, within, &format!("all nodes to agree; last: {}", last.join("; ")))
                 .await?;
         }
     }
 
-    async fn pause(&self, start: Instant, within: Duration, what: &str) -> Result<()> {
+    async fn sleep_or_time_out(&self, start: Instant, within: Duration, what: &str) -> Result<()> {
         if start.elapsed() >= within {
-            return Err(Error::Late {
+            return Err(Error::Timeout {
                 what: what.to_owned(),
                 seconds: within.as_secs(),
             });
         }
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }
@@ -166,10 +166,10 @@ pub async fn status(client: &Client, endpoint: Endpoint) -> api_client::Result<S
     client
         .call::<GetStatus>(GetStatusRequest {}, options)
         .await
-        .map(|answer| answer.message)
+        .map(|response| response.message)
 }
 
-fn agree(statuses: &[(u64, Status)]) -> bool {
+fn all_agree(statuses: &[(u64, Status)]) -> bool {
     let Some((_, first)) = statuses.first() else {
         return false;
     };

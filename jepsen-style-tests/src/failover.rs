@@ -32,10 +32,10 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval at which survivors are polled for the leader.
-const ASK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Interval between probe writes after the kill, and the maximum number in flight.
-const PROBE_EVERY: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 const PROBES_MAX: usize = 64;
 
 /// Number of writers that each write continuously, one request at a time.
@@ -144,7 +144,7 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(u32, &Trial)) -> Result<Report>
     let load = runtime.block_on(async { Load::start(&cluster) })?;
     let mut trials = Vec::new();
     for number in 1..=plan.kills {
-        let trial = trial(&mut mesh, &runtime, &cluster, &client, &load)?;
+        let trial = run_trial(&mut mesh, &runtime, &cluster, &client, &load)?;
         progress(number, &trial);
         trials.push(trial);
     }
@@ -152,10 +152,10 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(u32, &Trial)) -> Result<Report>
     Ok(Report { trials })
 }
 
-fn trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client, load: &Load) -> Result<Trial> {
+fn run_trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client, load: &Load) -> Result<Trial> {
     // Wait until the followers have caught up and the writers have found the leader.
     let before = runtime.block_on(cluster.wait_leader(client, 0, TIMEOUT))?;
-    runtime.block_on(all_follow(cluster, client, before))?;
+    runtime.block_on(wait_all_follow(cluster, client, before))?;
     std::thread::sleep(Duration::from_millis(500));
     let survivors: Vec<_> = cluster
         .nodes()
@@ -164,7 +164,7 @@ fn trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client,
         .cloned()
         .collect();
     load.longest_us.store(0, Ordering::Relaxed);
-    let watching = runtime.spawn(watch(client.clone(), survivors.clone(), before));
+    let watching = runtime.spawn(wait_for_election(client.clone(), survivors.clone(), before));
     // Give the pollers time to start.
     std::thread::sleep(Duration::from_millis(50));
     let killed_at = Instant::now();
@@ -173,8 +173,8 @@ fn trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client,
     let (detected, elected, after) = match runtime.block_on(watching) {
         Ok(watched) => watched?,
         Err(_) => {
-            return Err(Error::Late {
-                what: "the watch over the survivors".into(),
+            return Err(Error::Timeout {
+                what: "the task that polls the survivors, which failed".into(),
                 seconds: 0,
             });
         }
@@ -220,7 +220,7 @@ fn patch(id: &str, value: u64) -> PatchPeerRequest {
 }
 
 /// Waits until every node follows `leader` with little lag.
-async fn all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> Result<()> {
+async fn wait_all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> Result<()> {
     let start = Instant::now();
     loop {
         let statuses = cluster.statuses(client).await;
@@ -242,7 +242,7 @@ async fn all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> Resul
             return Ok(());
         }
         if start.elapsed() > TIMEOUT {
-            return Err(Error::Late {
+            return Err(Error::Timeout {
                 what: "all nodes to follow the leader".into(),
                 seconds: TIMEOUT.as_secs(),
             });
@@ -252,7 +252,11 @@ async fn all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> Resul
 }
 
 /// Polls the survivors until one leads. Returns the times of detection and election, and the new leader.
-async fn watch(client: Client, survivors: Vec<(u64, Endpoint)>, before: Leader) -> Result<(Instant, Instant, Leader)> {
+async fn wait_for_election(
+    client: Client,
+    survivors: Vec<(u64, Endpoint)>,
+    before: Leader,
+) -> Result<(Instant, Instant, Leader)> {
     let mut watches = JoinSet::new();
     let detected = Arc::new(parking_lot::Mutex::new(None::<Instant>));
     for (id, endpoint) in survivors {
@@ -274,12 +278,12 @@ async fn watch(client: Client, survivors: Vec<(u64, Endpoint)>, before: Leader) 
                         );
                     }
                 }
-                tokio::time::sleep(ASK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
     let first = tokio::time::timeout(TIMEOUT, watches.join_next()).await;
-    let late = || Error::Late {
+    let late = || Error::Timeout {
         what: "a survivor to lead".into(),
         seconds: TIMEOUT.as_secs(),
     };
@@ -298,12 +302,12 @@ async fn probe(cluster: &Cluster, survivors: &[(u64, Endpoint)]) -> Result<Insta
     let permits = Arc::new(Semaphore::new(PROBES_MAX));
     let mut probes = JoinSet::new();
     let mut turn = 0_u64;
-    let mut tick = tokio::time::interval(PROBE_EVERY);
+    let mut tick = tokio::time::interval(PROBE_INTERVAL);
     loop {
         tokio::select! {
             _ = tick.tick() => {
                 if start.elapsed() > TIMEOUT {
-                    return Err(Error::Late { what: "a write to be acknowledged".into(), seconds: TIMEOUT.as_secs() });
+                    return Err(Error::Timeout { what: "a write to be acknowledged".into(), seconds: TIMEOUT.as_secs() });
                 }
                 let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
                 turn += 1;

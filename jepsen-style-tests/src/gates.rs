@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use crate::{
     history::{Call, Operation},
-    nemesis::{Fault, Fired},
+    nemesis::{Fault, InjectedFault},
 };
 
 /// Errors that no client of this workload may ever get.
-const NEVER: [&str; 8] = [
+const FORBIDDEN_CODES: [&str; 8] = [
     "internal",
     "invalid_argument",
     "unauthenticated",
@@ -48,12 +48,12 @@ pub struct Counts {
     /// Errors, by code. A `?` suffix marks an unknown outcome.
     pub errors: BTreeMap<String, usize>,
     /// Writes that took more than one request.
-    pub repeated: usize,
+    pub retried: usize,
     /// Operations that were in flight at a fault.
-    pub under_way: usize,
+    pub in_flight: usize,
     /// Successful operations by the interval in which they began: before the first fault, between two, and after the
     /// last.
-    pub gaps: Vec<usize>,
+    pub per_interval: Vec<usize>,
 }
 
 fn kind(call: Call) -> &'static str {
@@ -64,105 +64,105 @@ fn kind(call: Call) -> &'static str {
     }
 }
 
-/// Counts the operations. `struck_us` has the times at which nodes were killed.
-pub fn count(operations: &[Operation], struck_us: &[u64]) -> Counts {
+/// Counts the operations. `kill_times_us` has the times at which nodes were killed.
+pub fn count(operations: &[Operation], kill_times_us: &[u64]) -> Counts {
     use crate::history::End;
-    let mut done = Counts {
-        gaps: vec![0; struck_us.len() + 1],
+    let mut counts = Counts {
+        per_interval: vec![0; kill_times_us.len() + 1],
         ..Counts::default()
     };
     for operation in operations {
         let until = operation.ended_us.unwrap_or(u64::MAX);
-        if struck_us
+        if kill_times_us
             .iter()
-            .any(|struck| operation.began_us < *struck && *struck < until)
+            .any(|killed_us| operation.began_us < *killed_us && *killed_us < until)
         {
-            done.under_way += 1;
+            counts.in_flight += 1;
         }
         match &operation.ended {
             Some((_, End::Ok { attempts, .. })) => {
-                *done.ok.entry(kind(operation.call)).or_default() += 1;
+                *counts.ok.entry(kind(operation.call)).or_default() += 1;
                 if operation.call == Call::Read {
-                    *done.reads.entry(operation.node).or_default() += 1;
+                    *counts.reads.entry(operation.node).or_default() += 1;
                 } else if *attempts > 1 {
-                    done.repeated += 1;
+                    counts.retried += 1;
                 }
-                let gap = struck_us.partition_point(|struck| *struck <= operation.began_us);
-                done.gaps[gap] += 1;
+                let gap = kill_times_us.partition_point(|killed_us| *killed_us <= operation.began_us);
+                counts.per_interval[gap] += 1;
             }
-            Some((_, End::Fail { code, .. })) => *done.errors.entry(code.clone()).or_default() += 1,
-            Some((_, End::Info { code, .. })) => *done.errors.entry(format!("{code}?")).or_default() += 1,
-            None => *done.errors.entry("never ended?".to_owned()).or_default() += 1,
+            Some((_, End::Fail { code, .. })) => *counts.errors.entry(code.clone()).or_default() += 1,
+            Some((_, End::Info { code, .. })) => *counts.errors.entry(format!("{code}?")).or_default() += 1,
+            None => *counts.errors.entry("never ended?".to_owned()).or_default() += 1,
         }
     }
-    done
+    counts
 }
 
 /// Returns one message for each unmet requirement. The run counts if there is none.
-pub fn check(done: &Counts, nodes: &[u64], fired: &[Fired], least: &Minimums) -> Vec<String> {
+pub fn check(counts: &Counts, nodes: &[u64], fired: &[InjectedFault], min: &Minimums) -> Vec<String> {
     let mut missing = Vec::new();
-    let mut want = |what: String, got: usize, least: usize| {
-        if got < least {
-            missing.push(format!("{what}: {got}, at least {least} are needed"));
+    let mut require = |label: String, got: usize, min: usize| {
+        if got < min {
+            missing.push(format!("{label}: {got}, at least {min} are needed"));
         }
     };
     for kind in ["read", "write", "cas"] {
-        want(
+        require(
             format!("successful operations of kind {kind}"),
-            done.ok.get(kind).copied().unwrap_or(0),
-            least.of_each_kind,
+            counts.ok.get(kind).copied().unwrap_or(0),
+            min.of_each_kind,
         );
     }
     for node in nodes {
-        want(
+        require(
             format!("reads at node {node}"),
-            done.reads.get(node).copied().unwrap_or(0),
-            least.reads_per_node,
+            counts.reads.get(node).copied().unwrap_or(0),
+            min.reads_per_node,
         );
     }
-    for (number, gap) in done.gaps.iter().enumerate() {
-        want(
+    for (number, gap) in counts.per_interval.iter().enumerate() {
+        require(
             format!("successful operations after {number} faults"),
             *gap,
-            least.between_faults,
+            min.between_faults,
         );
     }
-    let of = |fault: Fault| {
+    let times_fired = |fault: Fault| {
         fired
             .iter()
             .filter(|fired| fired.fault == fault)
             .filter(|fired| fault == Fault::JoinAndLeave || fired.after.term > fired.before.term)
             .count()
     };
-    want(
+    require(
         "leaders killed and replaced".to_owned(),
-        of(Fault::KillLeader),
-        least.leaders_killed,
+        times_fired(Fault::KillLeader),
+        min.leaders_killed,
     );
-    want(
+    require(
         "kills of all nodes survived".to_owned(),
-        of(Fault::KillAll),
-        least.all_killed,
+        times_fired(Fault::KillAll),
+        min.all_killed,
     );
-    want(
-        "leaders that handed over".to_owned(),
-        of(Fault::HandOver),
-        least.handed_over,
+    require(
+        "leadership transfers".to_owned(),
+        times_fired(Fault::HandOver),
+        min.handed_over,
     );
-    want(
+    require(
         "nodes that joined, voted and left".to_owned(),
-        of(Fault::JoinAndLeave),
-        least.joined,
+        times_fired(Fault::JoinAndLeave),
+        min.joined,
     );
-    want("writes that were redirected or repeated".to_owned(), done.repeated, 1);
-    want(
-        "operations under way when a fault struck".to_owned(),
-        done.under_way,
+    require("writes that were redirected or repeated".to_owned(), counts.retried, 1);
+    require(
+        "operations in flight during a fault".to_owned(),
+        counts.in_flight,
         usize::from(!fired.is_empty()),
     );
-    for code in NEVER {
+    for code in FORBIDDEN_CODES {
         for code in [code.to_owned(), format!("{code}?")] {
-            if let Some(times) = done.errors.get(&code) {
+            if let Some(times) = counts.errors.get(&code) {
                 missing.push(format!(
                     "a client received `{code}` {times} times, which must not happen"
                 ));
@@ -210,9 +210,9 @@ mod tests {
         }
     }
 
-    fn fired() -> Fired {
+    fn fired() -> InjectedFault {
         let leader = |term| Leader { node: 1, term };
-        Fired {
+        InjectedFault {
             fault: Fault::KillLeader,
             before: leader(1),
             after: leader(2),
@@ -226,21 +226,24 @@ mod tests {
             operation(15, Call::Write { to: 1 }, 2),
             operation(30, Call::Cas { from: 1, to: 2 }, 1),
         ];
-        let done = count(&operations, &[20]);
-        assert_eq!((done.under_way, done.repeated, done.gaps.clone()), (1, 1, vec![2, 1]));
-        assert_eq!(check(&done, &[1], &[fired()], &MINIMUMS), Vec::<String>::new());
+        let counts = count(&operations, &[20]);
         assert_eq!(
-            check(&done, &[1, 2], &[fired()], &MINIMUMS).len(),
+            (counts.in_flight, counts.retried, counts.per_interval.clone()),
+            (1, 1, vec![2, 1])
+        );
+        assert_eq!(check(&counts, &[1], &[fired()], &MINIMUMS), Vec::<String>::new());
+        assert_eq!(
+            check(&counts, &[1, 2], &[fired()], &MINIMUMS).len(),
             1,
             "no reads at node 2"
         );
-        assert_eq!(check(&done, &[1], &[], &MINIMUMS).len(), 1, "no fault fired");
+        assert_eq!(check(&counts, &[1], &[], &MINIMUMS).len(), 1, "no fault fired");
         assert_eq!(
             check(&count(&operations[..2], &[20]), &[1], &[fired()], &MINIMUMS).len(),
             2,
             "no cas, none after"
         );
-        let mut wrong = done;
+        let mut wrong = counts;
         wrong.errors.insert("internal?".into(), 1);
         assert_eq!(check(&wrong, &[1], &[fired()], &MINIMUMS).len(), 1);
     }

@@ -41,7 +41,7 @@ pub enum Call {
 
 impl Call {
     /// Returns the value that it writes, if any.
-    pub fn writes(&self) -> Option<u64> {
+    pub fn written_value(&self) -> Option<u64> {
         match self {
             Self::Read => None,
             Self::Write { to } | Self::Cas { to, .. } => Some(*to),
@@ -307,7 +307,7 @@ impl Recorder {
     }
 
     /// Records an action of the nemesis.
-    pub fn fault(&self, fault: String) {
+    pub fn record_fault(&self, fault: String) {
         let mut inner = self.inner.lock();
         let event = Event::Fault {
             at_us: self.at_us(),
@@ -362,7 +362,7 @@ mod tests {
         let recorder = Recorder::create(&path).unwrap();
         let read = recorder.invoke(1, 2, "r-0", Call::Read);
         let cas = recorder.invoke(2, 3, "r-0", Call::Cas { from: 0, to: 7 });
-        recorder.fault("kill leader 2".into());
+        recorder.record_fault("kill leader 2".into());
         recorder.end(
             read,
             End::Ok {

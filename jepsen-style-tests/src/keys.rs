@@ -19,14 +19,14 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use crate::{history::INITIAL, register};
 
 /// Number of operations per register. It is below the search's limit.
-const OPERATIONS: u32 = 150;
-const _: () = assert!((OPERATIONS as usize) < register::OPERATIONS_MAX);
+const OPERATIONS_PER_KEY: u32 = 150;
+const _: () = assert!((OPERATIONS_PER_KEY as usize) < register::OPERATIONS_MAX);
 
 /// Number of registers created in advance.
-const AHEAD: usize = 8;
+const SPARE_KEYS: usize = 8;
 
 /// Timeout for a new register. It allows for the cluster's recovery from a fault.
-const FRESH_WITHIN: Duration = Duration::from_secs(30);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The label that holds a register's value.
 pub const LABEL: &str = "v";
@@ -36,12 +36,12 @@ pub const LABEL: &str = "v";
 pub struct Key {
     /// The peer's id.
     pub id: String,
-    left: AtomicU32,
+    remaining: AtomicU32,
 }
 
 impl Key {
     fn take(&self) -> bool {
-        self.left
+        self.remaining
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
             .is_ok()
     }
@@ -60,11 +60,11 @@ impl Keys {
     ///
     /// Returns `None` if the first registers cannot be created in time.
     pub async fn start(client: Client, width: usize) -> Option<Self> {
-        let (send, mut fresh) = mpsc::channel(AHEAD);
-        tokio::spawn(make(client, send));
+        let (send, mut fresh) = mpsc::channel(SPARE_KEYS);
+        tokio::spawn(create_registers(client, send));
         let mut active = Vec::new();
         for _ in 0..width {
-            active.push(tokio::time::timeout(FRESH_WITHIN, fresh.recv()).await.ok()??);
+            active.push(tokio::time::timeout(CREATE_TIMEOUT, fresh.recv()).await.ok()??);
         }
         Some(Self {
             active: Mutex::new(active),
@@ -73,13 +73,13 @@ impl Keys {
         })
     }
 
-    /// Returns a register for one operation; `any` selects among those in use. Returns `None` if no replacement arrives
-    /// in time.
-    pub async fn take(&self, any: usize) -> Option<Arc<Key>> {
+    /// Returns a register for one operation; `choice` selects among those in use. Returns `None` if no replacement
+    /// arrives in time.
+    pub async fn take(&self, choice: usize) -> Option<Arc<Key>> {
         loop {
             let (slot, key) = {
                 let active = self.active.lock();
-                let slot = any % active.len();
+                let slot = choice % active.len();
                 (slot, Arc::clone(&active[slot]))
             };
             if key.take() {
@@ -88,20 +88,20 @@ impl Keys {
             let mut fresh = self.fresh.lock().await;
             // Another client may have replaced it meanwhile.
             if Arc::ptr_eq(&self.active.lock()[slot], &key) {
-                let key = tokio::time::timeout(FRESH_WITHIN, fresh.recv()).await.ok()??;
+                let key = tokio::time::timeout(CREATE_TIMEOUT, fresh.recv()).await.ok()??;
                 self.active.lock()[slot] = key;
             }
         }
     }
 
     /// Returns a value that has never been written.
-    pub fn value(&self) -> u64 {
+    pub fn next_value(&self) -> u64 {
         self.values.fetch_add(1, Ordering::Relaxed)
     }
 }
 
 /// Registers peers until the receiver is dropped.
-async fn make(client: Client, send: mpsc::Sender<Arc<Key>>) {
+async fn create_registers(client: Client, send: mpsc::Sender<Arc<Key>>) {
     for number in 0_u64.. {
         let id = format!("r-{number}");
         let request = RegisterPeerRequest {
@@ -123,7 +123,7 @@ async fn make(client: Client, send: mpsc::Sender<Arc<Key>>) {
         if send
             .send(Arc::new(Key {
                 id,
-                left: AtomicU32::new(OPERATIONS),
+                remaining: AtomicU32::new(OPERATIONS_PER_KEY),
             }))
             .await
             .is_err()

@@ -43,7 +43,7 @@ enum Command {
         #[arg(long, default_value = "./jepsen-run")]
         out: PathBuf,
         /// A setting of the nodes, such as MESHKIT_LOG__LEVEL=debug. Repeat for more.
-        #[arg(long = "env", value_parser = setting)]
+        #[arg(long = "env", value_parser = parse_setting)]
         environment: Vec<(String, String)>,
     },
     /// Check a recorded history again.
@@ -63,7 +63,7 @@ enum Command {
         #[arg(long, default_value_t = 5_000)]
         limit_ms: u64,
         /// A setting of the nodes, such as MESHKIT_RAFT__ELECTION_TIMEOUT_MIN_MS=500. Repeat for more.
-        #[arg(long = "env", value_parser = setting)]
+        #[arg(long = "env", value_parser = parse_setting)]
         environment: Vec<(String, String)>,
     },
     /// Let many operators change, request, approve and watch concurrently. Check the results, and measure the rate.
@@ -101,7 +101,7 @@ struct Operators {
     #[arg(long)]
     seed: Option<u64>,
     /// A setting of the nodes, such as MESHKIT_LOG__LEVEL=debug. Repeat for more.
-    #[arg(long = "env", value_parser = setting)]
+    #[arg(long = "env", value_parser = parse_setting)]
     environment: Vec<(String, String)>,
 }
 
@@ -114,7 +114,7 @@ impl Operators {
             clusters: self.clusters.into(),
             length: Duration::from_secs(self.seconds),
             rounds: self.rounds.into(),
-            at_each: self.watch_all,
+            watch_all: self.watch_all,
             kill: !self.no_kill,
             seed: self.seed.unwrap_or_else(rand::random),
             environment: self.environment,
@@ -122,17 +122,17 @@ impl Operators {
         let verdict = operators::run(&plan, false, |line| eprintln!("{line}"))?;
         print!("{}", verdict.summary());
         let enough = f64::from(self.share) / 100.0;
-        Ok(verdict.is_good() && verdict.ratio().is_none_or(|ratio| ratio >= enough))
+        Ok(verdict.passed() && verdict.ratio().is_none_or(|ratio| ratio >= enough))
     }
 }
 
-fn setting(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+fn parse_setting(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 fn main() -> ExitCode {
-    match act(Arguments::parse().command) {
+    match run_command(Arguments::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
@@ -143,7 +143,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs a command. Returns true if it passed.
-fn act(command: Command) -> Result<bool, Error> {
+fn run_command(command: Command) -> Result<bool, Error> {
     match command {
         Command::Run {
             seconds,
@@ -168,11 +168,11 @@ fn act(command: Command) -> Result<bool, Error> {
                 environment,
             })?;
             print!("{}", verdict.summary());
-            Ok(verdict.is_good())
+            Ok(verdict.passed())
         }
         Command::Check { history } => {
             let history = History::read(&history)?;
-            let violations = run::judge(&history);
+            let violations = run::check_history(&history);
             for violation in &violations {
                 println!("VIOLATION   {violation}");
             }
@@ -183,7 +183,7 @@ fn act(command: Command) -> Result<bool, Error> {
             );
             Ok(violations.is_empty())
         }
-        Command::Operators(shape) => shape.run(),
+        Command::Operators(arguments) => arguments.run(),
         Command::Failover {
             kills,
             nodes,

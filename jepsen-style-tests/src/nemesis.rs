@@ -17,13 +17,13 @@ use crate::{
 
 /// Timeout for a new leader. It is far above the promised time, so that a slow election is measured instead of aborting
 /// the run.
-const LEADER_WITHIN: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout for a restarted node to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(45);
+const READY_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Delay between attempts at a command that the cluster rejects temporarily.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// One kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum Fault {
 
 /// A fault that fired.
 #[derive(Debug, Clone, Copy)]
-pub struct Fired {
+pub struct InjectedFault {
     /// The kind of fault.
     pub fault: Fault,
     /// The leader before the fault.
@@ -70,19 +70,19 @@ impl Nemesis<'_> {
     ///
     /// # Errors
     /// A process cannot be killed or started, or the cluster does not recover.
-    pub fn strike(&mut self, fault: Fault, rng: &mut StdRng) -> Result<Fired> {
-        let before = self.leader(0)?;
+    pub fn inject(&mut self, fault: Fault, rng: &mut StdRng) -> Result<InjectedFault> {
+        let before = self.wait_leader(0)?;
         let after = match fault {
             Fault::KillLeader => self.kill(vec![before.node], before, rng)?,
             Fault::KillAll => self.kill(self.mesh.ids(), before, rng)?,
             Fault::HandOver => self.hand_over(before)?,
             Fault::JoinAndLeave => self.join_and_leave()?,
         };
-        Ok(Fired { fault, before, after })
+        Ok(InjectedFault { fault, before, after })
     }
 
     fn kill(&mut self, killed: Vec<u64>, before: Leader, rng: &mut StdRng) -> Result<Leader> {
-        self.recorder.fault(format!(
+        self.recorder.record_fault(format!(
             "kill -9 of {killed:?}; node {} leads term {}",
             before.node, before.term
         ));
@@ -94,23 +94,23 @@ impl Nemesis<'_> {
                 self.mesh.kill(*node)?;
             }
         }
-        self.recorder.fault(format!("{killed:?} are gone"));
+        self.recorder.record_fault(format!("{killed:?} are gone"));
         if !all {
             // Restart the node only after the others have elected a new leader, plus a random delay.
-            let next = self.leader(before.term)?;
+            let next = self.wait_leader(before.term)?;
             self.recorder
-                .fault(format!("node {} leads term {}", next.node, next.term));
+                .record_fault(format!("node {} leads term {}", next.node, next.term));
         }
         std::thread::sleep(Duration::from_millis(rng.random_range(0..1_500)));
         for node in &killed {
             self.mesh.restart(*node)?;
         }
-        self.recorder.fault(format!("started {killed:?}"));
+        self.recorder.record_fault(format!("started {killed:?}"));
         for node in &killed {
-            self.mesh.wait_ready(*node, READY_WITHIN)?;
+            self.mesh.wait_ready(*node, READY_TIMEOUT)?;
         }
-        let after = self.leader(before.term)?;
-        self.recorder.fault(format!(
+        let after = self.wait_leader(before.term)?;
+        self.recorder.record_fault(format!(
             "{killed:?} are ready; node {} leads term {}",
             after.node, after.term
         ));
@@ -119,16 +119,16 @@ impl Nemesis<'_> {
 
     fn hand_over(&mut self, before: Leader) -> Result<Leader> {
         self.recorder
-            .fault(format!("node {} of term {} hands over", before.node, before.term));
+            .record_fault(format!("node {} of term {} hands over", before.node, before.term));
         let request = TransferLeadershipRequest {
             reason: "a test".to_owned(),
             ..Default::default()
         };
         let handed = self.runtime.block_on(self.client.transfer_leadership(request));
         handed.doing("handing leadership over")?;
-        let after = self.leader(before.term)?;
+        let after = self.wait_leader(before.term)?;
         self.recorder
-            .fault(format!("node {} leads term {}", after.node, after.term));
+            .record_fault(format!("node {} leads term {}", after.node, after.term));
         Ok(after)
     }
 
@@ -140,35 +140,35 @@ impl Nemesis<'_> {
         self.mesh.new_node(node)?;
         let token = self.mesh.scratch().join(format!("token-{node}"));
         let file = token.display().to_string();
-        self.recorder.fault(format!("node {node} is invited"));
+        self.recorder.record_fault(format!("node {node} is invited"));
         self.mesh.mesh(["members", "invite", &number, "--out", &file]).ok()?;
         self.mesh.join(node, &token)?;
         self.retry(&["members", "promote", &number])?;
-        self.recorder.fault(format!("node {node} votes"));
+        self.recorder.record_fault(format!("node {node} votes"));
         self.retry(&["members", "remove", &number, "--yes"])?;
-        self.mesh.wait_ended(node, READY_WITHIN)?;
-        self.mesh.forget(node)?;
-        self.recorder.fault(format!("node {node} is removed, and gone"));
-        self.leader(0)
+        self.mesh.wait_for_exit(node, READY_TIMEOUT)?;
+        self.mesh.remove_node(node)?;
+        self.recorder.record_fault(format!("node {node} is removed, and gone"));
+        self.wait_leader(0)
     }
 
     /// Retries a command until it succeeds. It may be rejected while the new node catches up, or during an election.
     fn retry(&self, arguments: &[&str]) -> Result<()> {
         let start = Instant::now();
         loop {
-            let ran = self.mesh.mesh(arguments);
-            if ran.success() {
+            let output = self.mesh.mesh(arguments);
+            if output.success() {
                 return Ok(());
             }
-            if start.elapsed() >= READY_WITHIN {
-                ran.ok()?;
+            if start.elapsed() >= READY_TIMEOUT {
+                output.ok()?;
             }
-            std::thread::sleep(AGAIN_AFTER);
+            std::thread::sleep(RETRY_DELAY);
         }
     }
 
-    fn leader(&self, above: u64) -> Result<Leader> {
+    fn wait_leader(&self, above: u64) -> Result<Leader> {
         self.runtime
-            .block_on(self.cluster.wait_leader(self.client, above, LEADER_WITHIN))
+            .block_on(self.cluster.wait_leader(self.client, above, LEADER_TIMEOUT))
     }
 }

@@ -43,7 +43,7 @@ pub use phase::Phase;
 use stage::SharedState;
 
 /// Timeout for the nodes to agree at the end.
-const SETTLE_WITHIN: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of concurrent mass drains.
 const MASS_DRAINS: usize = 2;
@@ -63,7 +63,7 @@ pub struct Plan {
     pub rounds: usize,
     /// If true, every node is watched in every form in the measured phases too, as in the kill phase. Otherwise one
     /// node is watched over gRPC, one over server-sent events, and one for the audit trail.
-    pub at_each: bool,
+    pub watch_all: bool,
     /// If true, a final full phase kills the leader.
     pub kill: bool,
     /// Seed for the operators' choices. Runs are not repeatable, because they depend on timing.
@@ -88,7 +88,7 @@ pub struct Verdict {
 
 impl Verdict {
     /// Returns true if the run counts and found no violation.
-    pub fn is_good(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.violations.is_empty() && self.missing.is_empty()
     }
 
@@ -111,7 +111,7 @@ impl Verdict {
     /// It includes nodes, operators and watchers. It equals the ratio of the rates on an otherwise idle, CPU-bound
     /// machine.
     pub fn cpu_ratio(&self) -> Option<f64> {
-        let of = |name: &str| {
+        let median_cpu = |name: &str| {
             let phases = self.phases.iter().filter(|phase| phase.name == name);
             let each = phases.map(|phase| {
                 let (nodes, own) = phase.cpu_us();
@@ -119,7 +119,7 @@ impl Verdict {
             });
             median(each.collect())
         };
-        Some(of(phase::PLAIN)? / of(phase::FULL)?)
+        Some(median_cpu(phase::PLAIN)? / median_cpu(phase::FULL)?)
     }
 
     /// Returns the verdict as text.
@@ -128,7 +128,7 @@ impl Verdict {
             "| phase | s | acknowledged/s | all revisions/s | CPU us each: nodes | operators and watchers |\n|---|---|---|---|---|---|\n",
         );
         for phase in &self.phases {
-            let (seconds, name) = (phase.counted.as_secs_f64(), phase.name);
+            let (seconds, name) = (phase.duration.as_secs_f64(), phase.name);
             let all = phase.revisions as f64 / seconds.max(f64::EPSILON);
             let (rate, (nodes, own)) = (phase.rate(), phase.cpu_us());
             let _ = writeln!(
@@ -153,7 +153,7 @@ impl Verdict {
         for violation in self.violations.iter().take(30) {
             let _ = writeln!(text, "VIOLATION   {violation}");
         }
-        let word = if self.is_good() { "good" } else { "BAD" };
+        let word = if self.passed() { "good" } else { "BAD" };
         let _ = writeln!(text, "{} violations: {word}", self.violations.len());
         text
     }
@@ -172,25 +172,25 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 fn counts(evidence: &Evidence) -> BTreeMap<String, usize> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for entry in &evidence.journal {
-        let what = match &entry.end {
-            journal::End::Done { replayed: true, .. }
-            | journal::End::Staged { replayed: true, .. }
-            | journal::End::Rejected { replayed: true, .. } => "replayed from the first attempt".to_owned(),
-            journal::End::Done { .. } => format!("done: {}", entry.action),
-            journal::End::Staged { .. } => format!("staged: {}", entry.action),
-            journal::End::Rejected { code, .. } => format!("rejected: {code}"),
-            journal::End::Refused => "refused: scope_missing".to_owned(),
-            journal::End::Failed { code } => format!("failed: {code}"),
-            journal::End::Unknown { code } => format!("unknown: {code}"),
+        let label = match &entry.outcome {
+            journal::CallOutcome::Done { replayed: true, .. }
+            | journal::CallOutcome::Staged { replayed: true, .. }
+            | journal::CallOutcome::Rejected { replayed: true, .. } => "replayed from the first attempt".to_owned(),
+            journal::CallOutcome::Done { .. } => format!("done: {}", entry.action),
+            journal::CallOutcome::Staged { .. } => format!("staged: {}", entry.action),
+            journal::CallOutcome::Rejected { code, .. } => format!("rejected: {code}"),
+            journal::CallOutcome::Refused => "refused: scope_missing".to_owned(),
+            journal::CallOutcome::Failed { code } => format!("failed: {code}"),
+            journal::CallOutcome::Unknown { code } => format!("unknown: {code}"),
         };
-        *counts.entry(what).or_default() += 1;
+        *counts.entry(label).or_default() += 1;
     }
-    for states in evidence.book.approvals.values() {
+    for states in evidence.audit.approvals.values() {
         if let Some((_, status)) = states.last() {
             *counts.entry(format!("requests for approval: {status:?}")).or_default() += 1;
         }
     }
-    let (masses, peers) = evidence.book.drains.succeeded();
+    let (masses, peers) = evidence.audit.drains.succeeded();
     counts.insert("mass drains that succeeded".to_owned(), masses);
     counts.insert("peers drained by them".to_owned(), peers);
     for watched in &evidence.watched {
@@ -198,7 +198,7 @@ fn counts(evidence: &Evidence) -> BTreeMap<String, usize> {
         *counts.entry("streams resumed".to_owned()).or_default() +=
             usize::try_from(watched.interrupted).unwrap_or(usize::MAX);
     }
-    counts.insert("audit records".to_owned(), evidence.book.trail.len());
+    counts.insert("audit records".to_owned(), evidence.audit.trail.len());
     counts
 }
 
@@ -219,29 +219,29 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
     let cluster = Cluster::of(&mesh)?;
     let people = {
         let _within = runtime.enter();
-        people::People::invite(&mesh, plan.operators)?
+        people::Principals::create(&mesh, plan.operators)?
     };
     let root = people.root.client.clone();
-    let stage = runtime.block_on(SharedState::set(&root, plan.peers, plan.clusters, MASS_DRAINS))?;
-    let mut work = phase::Work::new(Arc::new(stage), people, plan.seed);
+    let shared = runtime.block_on(SharedState::populate(&root, plan.peers, plan.clusters, MASS_DRAINS))?;
+    let mut work = phase::PhaseRunner::new(Arc::new(shared), people, plan.seed);
     let (mut phases, mut watched) = (Vec::new(), Vec::new());
     for _ in 0..plan.rounds {
         progress("plain changes");
-        phases.push(runtime.block_on(work.plain(&mesh, plan.length))?);
+        phases.push(runtime.block_on(work.run_plain(&mesh, plan.length))?);
         progress("full workload");
-        let (phase, received) = runtime.block_on(work.full(&mesh, &cluster, plan.at_each, plan.length))?;
+        let (phase, received) = runtime.block_on(work.run_full(&mesh, &cluster, plan.watch_all, plan.length))?;
         phases.push(phase);
         watched.extend(received);
     }
     if plan.kill {
         progress("full workload with a leader kill");
-        let (phase, received) = work.killed(&mut mesh, &cluster, &runtime, plan.length)?;
+        let (phase, received) = work.run_with_kill(&mut mesh, &cluster, &runtime, plan.length)?;
         phases.push(phase);
         watched.extend(received);
     }
     progress("reading the trail");
     let mut trail = Vec::new();
-    let evidence = runtime.block_on(gather(
+    let evidence = runtime.block_on(collect_evidence(
         &root,
         &cluster,
         work.into_journal(),
@@ -263,8 +263,8 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
             ));
         }
     }
-    violations.extend(runtime.block_on(same_digests(&cluster, &root))?);
-    let missing = missing(plan, &evidence);
+    violations.extend(runtime.block_on(check_digests(&cluster, &root))?);
+    let missing = missing_coverage(plan, &evidence);
     Ok(Verdict {
         phases,
         evidence,
@@ -275,7 +275,7 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
 }
 
 /// Collects the evidence at the end of a run.
-async fn gather(
+async fn collect_evidence(
     root: &Client,
     cluster: &Cluster,
     journal: Vec<journal::Entry>,
@@ -283,25 +283,25 @@ async fn gather(
     killed: bool,
     mut keep: impl FnMut(AuditRecord),
 ) -> Result<Evidence> {
-    cluster.wait_settled(root, SETTLE_WITHIN).await?;
-    let left = left(root).await?;
-    let mut book = book::TrailIndex::default();
+    cluster.wait_settled(root, SETTLE_TIMEOUT).await?;
+    let left = list_final_records(root).await?;
+    let mut audit = book::TrailIndex::default();
     book::read(root, |record| {
-        book.take(&record);
+        audit.add(&record);
         keep(record);
     })
     .await?;
     Ok(Evidence {
         journal,
-        book,
+        audit,
         watched,
-        left,
+        final_lists: left,
         killed,
     })
 }
 
 /// Lists the remaining records of each kind, each list with its revision.
-async fn left(root: &Client) -> Result<Vec<check::FinalList>> {
+async fn list_final_records(root: &Client) -> Result<Vec<check::FinalList>> {
     macro_rules! list {
         ($kind:literal $call:ident $request:ident) => {{
             let mut left = check::FinalList::new($kind);
@@ -343,14 +343,14 @@ async fn left(root: &Client) -> Result<Vec<check::FinalList>> {
 }
 
 /// Checks that all nodes have the same state at the same revision.
-async fn same_digests(cluster: &Cluster, root: &Client) -> Result<Option<String>> {
-    let statuses = cluster.wait_settled(root, SETTLE_WITHIN).await?;
+async fn check_digests(cluster: &Cluster, root: &Client) -> Result<Option<String>> {
+    let statuses = cluster.wait_settled(root, SETTLE_TIMEOUT).await?;
     let digests: BTreeSet<_> = statuses.iter().map(|(_, status)| &status.digest).collect();
     Ok((digests.len() != 1).then(|| format!("the nodes' digests are {digests:?}")))
 }
 
 /// Returns the kinds of events that a run must have at least once, but did not.
-fn missing(plan: &Plan, evidence: &Evidence) -> Vec<String> {
+fn missing_coverage(plan: &Plan, evidence: &Evidence) -> Vec<String> {
     let counts = counts(evidence);
     let mut wanted = vec![
         "done: peers.patch",
@@ -379,6 +379,6 @@ fn missing(plan: &Plan, evidence: &Evidence) -> Vec<String> {
     if plan.length.saturating_mul(u32::try_from(plan.rounds).unwrap_or(1)) > Duration::from_secs(45) {
         wanted.push("requests for approval: Expired");
     }
-    let seen = |what: &&str| counts.get(*what).copied().unwrap_or(0) == 0;
-    wanted.into_iter().filter(seen).map(str::to_owned).collect()
+    let is_absent = |label: &&str| counts.get(*label).copied().unwrap_or(0) == 0;
+    wanted.into_iter().filter(is_absent).map(str::to_owned).collect()
 }

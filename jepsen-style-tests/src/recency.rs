@@ -8,7 +8,7 @@ use crate::history::{Call, End, Operation};
 
 /// Returns one message for each violation.
 pub fn check(operations: &[Operation]) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     let done = |operation: &Operation| match &operation.ended {
         Some((line, End::Ok { changed, shown, .. })) => Some((*line, *changed, *shown)),
         Some((_, End::Fail { .. } | End::Info { .. })) | None => None,
@@ -39,7 +39,7 @@ pub fn check(operations: &[Operation]) -> Vec<String> {
         match operation.call {
             Call::Read => {
                 if let Some(shown) = shown.filter(|shown| shown < revision) {
-                    complaints.push(format!(
+                    violations.push(format!(
                         "operation {} read at revision {shown}, though operation {id} had shown {revision} before it began",
                         operation.id
                     ));
@@ -47,7 +47,7 @@ pub fn check(operations: &[Operation]) -> Vec<String> {
             }
             Call::Write { .. } | Call::Cas { .. } => {
                 if changed <= *revision {
-                    complaints.push(format!(
+                    violations.push(format!(
                         "operation {} wrote at revision {changed}, though operation {id} had shown {revision} before it began",
                         operation.id
                     ));
@@ -55,7 +55,7 @@ pub fn check(operations: &[Operation]) -> Vec<String> {
             }
         }
     }
-    complaints
+    violations
 }
 
 #[cfg(test)]

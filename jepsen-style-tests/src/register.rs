@@ -15,7 +15,7 @@ use crate::history::{Call, End, INITIAL, Operation};
 pub const OPERATIONS_MAX: usize = 200;
 
 /// Timeout for one search. A timeout counts as a failure.
-const SEARCH_MAX: Duration = Duration::from_secs(30);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operation in the register model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Violation {
     /// The register.
     pub key: String,
     /// The problem.
-    pub what: String,
+    pub problem: String,
     /// The operations up to the first violation, one per line.
     pub history: Vec<String>,
 }
@@ -81,7 +81,7 @@ fn check_register(key: &str, operations: &[&Operation]) -> Option<Violation> {
     let violation = |what: String, shown: Vec<String>| {
         Some(Violation {
             key: key.to_owned(),
-            what,
+            problem: what,
             history: shown,
         })
     };
@@ -92,17 +92,20 @@ fn check_register(key: &str, operations: &[&Operation]) -> Option<Violation> {
         );
         return violation(what, Vec::new());
     }
-    match verdict(operations, usize::MAX) {
+    match check_prefix(operations, usize::MAX) {
         CheckResult::Ok => None,
         CheckResult::Unknown => violation(
-            format!("undecided after {} s; that counts as a failure", SEARCH_MAX.as_secs()),
+            format!(
+                "undecided after {} s; that counts as a failure",
+                SEARCH_TIMEOUT.as_secs()
+            ),
             operations.iter().map(|operation| describe(operation)).collect(),
         ),
         CheckResult::Illegal => {
             let cut = first_illegal(operations);
             let until = operations.iter().filter(|operation| operation.began <= cut);
             violation(
-                "no order explains these operations".to_owned(),
+                "these operations are not linearizable".to_owned(),
                 until.map(|operation| describe(operation)).collect(),
             )
         }
@@ -117,15 +120,15 @@ fn first_illegal(operations: &[&Operation]) -> usize {
         .filter_map(|operation| Some(operation.ended.as_ref()?.0))
         .collect();
     ends.sort_unstable();
-    let explained = ends.partition_point(|end| verdict(operations, *end) != CheckResult::Illegal);
+    let explained = ends.partition_point(|end| check_prefix(operations, *end) != CheckResult::Illegal);
     ends.get(explained).copied().unwrap_or(usize::MAX)
 }
 
 /// Checks the history up to line `cut`.
-fn verdict(operations: &[&Operation], cut: usize) -> CheckResult {
+fn check_prefix(operations: &[&Operation], cut: usize) -> CheckResult {
     let began = operations.iter().filter(|operation| operation.began <= cut);
     let steps: Vec<Step<Register>> = began.filter_map(|operation| step(operation, cut)).collect();
-    check_operations_timeout(&steps, SEARCH_MAX)
+    check_operations_timeout(&steps, SEARCH_TIMEOUT)
 }
 
 /// Converts an operation to a model step. Returns `None` if it constrains nothing.
@@ -133,9 +136,9 @@ fn step(operation: &Operation, cut: usize) -> Option<Step<Register>> {
     let place = |line: usize| i64::try_from(line).unwrap_or(i64::MAX - 1);
     let ended = operation.ended.as_ref().filter(|(line, _)| *line <= cut);
     let (return_time, op) = match ended {
-        Some((line, End::Ok { value, .. })) => (place(*line), done(operation.call, *value)),
-        Some((line, End::Fail { code, .. })) => (place(*line), refused(operation.call, code)?),
-        Some((_, End::Info { .. })) | None => (i64::MAX, perhaps(operation.call)?),
+        Some((line, End::Ok { value, .. })) => (place(*line), success_effect(operation.call, *value)),
+        Some((line, End::Fail { code, .. })) => (place(*line), failure_effect(operation.call, code)?),
+        Some((_, End::Info { .. })) | None => (i64::MAX, unknown_effect(operation.call)?),
     };
     Some(Step {
         client_id: Some(operation.process),
@@ -146,7 +149,7 @@ fn step(operation: &Operation, cut: usize) -> Option<Step<Register>> {
     })
 }
 
-fn done(call: Call, value: Option<u64>) -> Effect {
+fn success_effect(call: Call, value: Option<u64>) -> Effect {
     match call {
         Call::Read => Effect::Saw(value),
         // The response must show the value that was written.
@@ -156,7 +159,7 @@ fn done(call: Call, value: Option<u64>) -> Effect {
     }
 }
 
-fn refused(call: Call, code: &str) -> Option<Effect> {
+fn failure_effect(call: Call, code: &str) -> Option<Effect> {
     match (call, code) {
         // Registers are created before use and never removed.
         (_, "not_found") => Some(Effect::Saw(None)),
@@ -165,7 +168,7 @@ fn refused(call: Call, code: &str) -> Option<Effect> {
     }
 }
 
-fn perhaps(call: Call) -> Option<Effect> {
+fn unknown_effect(call: Call) -> Option<Effect> {
     match call {
         Call::Read => None,
         Call::Write { to } => Some(Effect::Set(to)),

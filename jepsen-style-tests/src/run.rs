@@ -21,7 +21,7 @@ use crate::{
     gates::{self, Counts, Minimums},
     history::{History, Recorder},
     keys::Keys,
-    nemesis::{Fault, Fired, Nemesis},
+    nemesis::{Fault, InjectedFault, Nemesis},
     recency, register, trail,
     workload::{self, Shared},
 };
@@ -30,7 +30,7 @@ use crate::{
 const KILL_ALL_AFTER: u32 = 4;
 
 /// Timeout for the nodes to agree at the end.
-const SETTLE_WITHIN: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]
@@ -58,9 +58,9 @@ pub struct Plan {
 #[derive(Debug)]
 pub struct Verdict {
     /// The operation counts.
-    pub done: Counts,
+    pub counts: Counts,
     /// The faults.
-    pub fired: Vec<Fired>,
+    pub fired: Vec<InjectedFault>,
     /// The violations found.
     pub violations: Vec<String>,
     /// The unmet coverage requirements. The run counts only if there are none.
@@ -73,7 +73,7 @@ pub struct Verdict {
 
 impl Verdict {
     /// Returns true if the run counts and found no violation.
-    pub fn is_good(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.violations.is_empty() && self.missing.is_empty()
     }
 
@@ -81,24 +81,24 @@ impl Verdict {
     pub fn summary(&self) -> String {
         let mut text = String::new();
         let ok: Vec<_> = self
-            .done
+            .counts
             .ok
             .iter()
             .map(|(kind, times)| format!("{times} {kind}"))
             .collect();
         let errors: Vec<_> = self
-            .done
+            .counts
             .errors
             .iter()
             .map(|(code, times)| format!("{times} {code}"))
             .collect();
-        let mut line = |what: &str, said: String| {
-            let _ = writeln!(text, "{what:<12}{said}");
+        let mut line = |label: &str, value: String| {
+            let _ = writeln!(text, "{label:<12}{value}");
         };
         line("history", self.history.display().to_string());
         line("succeeded", ok.join(", "));
         line(
-            "did not",
+            "failed",
             if errors.is_empty() {
                 "none".to_owned()
             } else {
@@ -106,10 +106,10 @@ impl Verdict {
             },
         );
         line(
-            "redirected",
+            "retried",
             format!(
-                "or repeated: {} writes; under way at a fault: {} operations",
-                self.done.repeated, self.done.under_way
+                "{} writes, including redirects; {} operations were in flight during a fault",
+                self.counts.retried, self.counts.in_flight
             ),
         );
         for fired in &self.fired {
@@ -133,7 +133,7 @@ impl Verdict {
         }
         line(
             "verdict",
-            if self.is_good() {
+            if self.passed() {
                 "good".to_owned()
             } else {
                 "BAD".to_owned()
@@ -144,14 +144,14 @@ impl Verdict {
 }
 
 /// Checks a history for linearizability and for stale responses. Returns the violations.
-pub fn judge(history: &History) -> Vec<String> {
+pub fn check_history(history: &History) -> Vec<String> {
     let operations = history.operations();
     let mut violations = recency::check(&operations);
     for violation in register::check(&operations) {
         violations.push(format!(
             "{}: {}\n  {}",
             violation.key,
-            violation.what,
+            violation.problem,
             violation.history.join("\n  ")
         ));
     }
@@ -172,20 +172,20 @@ pub fn run(plan: &Plan) -> Result<Verdict> {
         nodes: plan.nodes,
         environment: plan.environment.clone(),
     })?;
-    let ran = with_mesh(plan, &mut mesh);
-    let good = matches!(&ran, Ok(verdict) if verdict.is_good());
+    let result = run_and_check(plan, &mut mesh);
+    let good = matches!(&result, Ok(verdict) if verdict.passed());
     if !good {
         let logs = plan.out.join("nodes.log");
         std::fs::write(&logs, mesh.logs()).map_err(failed(&logs))?;
     }
-    if let Ok(verdict) = &ran {
+    if let Ok(verdict) = &result {
         let path = plan.out.join("verdict.txt");
         std::fs::write(&path, verdict.summary()).map_err(failed(&path))?;
     }
-    ran
+    result
 }
 
-fn with_mesh(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
+fn run_and_check(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -195,21 +195,21 @@ fn with_mesh(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
     let first = cluster.nodes().first().map_or(1, |(id, _)| *id);
     let client = runtime.block_on(async { cluster.client_at(first) })?;
     let path = plan.out.join("history.jsonl");
-    let (recorder, fired) = work(plan, mesh, &runtime, &cluster, &client, &path)?;
+    let (recorder, fired) = run_workload(plan, mesh, &runtime, &cluster, &client, &path)?;
 
     let history = recorder;
     let operations = history.operations();
-    let struck: Vec<u64> = history
+    let kill_times_us: Vec<u64> = history
         .faults()
         .iter()
         .filter(|(_, fault)| fault.starts_with("kill"))
         .map(|(at_us, _)| *at_us)
         .collect();
-    let done = gates::count(&operations, &struck);
+    let counts = gates::count(&operations, &kill_times_us);
     let nodes: Vec<u64> = cluster.nodes().iter().map(|(id, _)| *id).collect();
-    let missing = gates::check(&done, &nodes, &fired, &least(plan));
+    let missing = gates::check(&counts, &nodes, &fired, &minimums(plan));
 
-    let mut violations = judge(&history);
+    let mut violations = check_history(&history);
     let keys: std::collections::BTreeSet<_> = operations.iter().map(|operation| &operation.key).collect();
     let mut checked = vec![format!(
         "{} operations on {} registers for linearizability",
@@ -222,7 +222,7 @@ fn with_mesh(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
         "{} applied writes of the audit trail against the history",
         applied.len()
     ));
-    violations.extend(runtime.block_on(digests(&cluster, &client, &mut checked))?);
+    violations.extend(runtime.block_on(check_digests(&cluster, &client, &mut checked))?);
     for node in nodes {
         let verified = mesh.mesh_at(node, ["audit", "verify"])?;
         if verified.success() {
@@ -235,7 +235,7 @@ fn with_mesh(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
         }
     }
     Ok(Verdict {
-        done,
+        counts,
         fired,
         violations,
         missing,
@@ -245,18 +245,18 @@ fn with_mesh(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
 }
 
 /// Runs the workload under faults. Returns the history and the faults.
-fn work(
+fn run_workload(
     plan: &Plan,
     mesh: &mut Mesh,
     runtime: &Runtime,
     cluster: &Cluster,
     client: &Client,
     path: &Path,
-) -> Result<(History, Vec<Fired>)> {
+) -> Result<(History, Vec<InjectedFault>)> {
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let width = usize::try_from(plan.clients / 3).unwrap_or(1).max(1);
     let keys = runtime.block_on(Keys::start(client.clone(), width));
-    let keys = keys.ok_or_else(|| Error::Late {
+    let keys = keys.ok_or_else(|| Error::Timeout {
         what: "the first registers".into(),
         seconds: 30,
     })?;
@@ -280,9 +280,9 @@ fn work(
         runtime: runtime.handle(),
         joined: 0,
     };
-    let faults = faults(plan.kills);
+    let faults = fault_schedule(plan.kills);
     let mut fired = Vec::new();
-    let mut struck = Ok(());
+    let mut injected = Ok(());
     let strikes = u32::try_from(faults.len()).unwrap_or(u32::MAX);
     for (fault, number) in faults.iter().zip(1..) {
         // Spread the faults evenly, with a quiet period before the first and after the last.
@@ -291,15 +291,15 @@ fn work(
             due.saturating_duration_since(Instant::now())
                 .max(Duration::from_millis(1_000)),
         );
-        match nemesis.strike(*fault, &mut rng) {
+        match nemesis.inject(*fault, &mut rng) {
             Ok(one) => fired.push(one),
             Err(error) => {
-                struck = Err(error);
+                injected = Err(error);
                 break;
             }
         }
     }
-    let peace = if struck.is_ok() {
+    let quiet = if injected.is_ok() {
         Duration::from_secs(2)
     } else {
         Duration::ZERO
@@ -307,7 +307,7 @@ fn work(
     std::thread::sleep(
         (start + plan.length)
             .saturating_duration_since(Instant::now())
-            .max(peace),
+            .max(quiet),
     );
     shared.stop.store(true, Ordering::Relaxed);
     runtime.block_on(async {
@@ -319,13 +319,13 @@ fn work(
         }
         Ok::<_, Error>(())
     })?;
-    struck?;
+    injected?;
     Ok((shared.recorder.history()?, fired))
 }
 
 /// Returns the fault schedule. Each leader kill follows a transfer or a membership change. All nodes are killed after
 /// every few, and at the end.
-fn faults(kills: u32) -> Vec<Fault> {
+fn fault_schedule(kills: u32) -> Vec<Fault> {
     let mut faults = Vec::new();
     for number in 1..=kills {
         faults.push(if number % 2 == 1 {
@@ -341,25 +341,25 @@ fn faults(kills: u32) -> Vec<Fault> {
     faults
 }
 
-fn least(plan: &Plan) -> Minimums {
-    let faults = faults(plan.kills);
-    let of = |wanted: Fault| faults.iter().filter(|fault| **fault == wanted).count();
+fn minimums(plan: &Plan) -> Minimums {
+    let faults = fault_schedule(plan.kills);
+    let count = |wanted: Fault| faults.iter().filter(|fault| **fault == wanted).count();
     // One operation of each kind per second: far below what a healthy mesh does, far above none.
     let seconds = usize::try_from(plan.length.as_secs()).unwrap_or(usize::MAX);
     Minimums {
         of_each_kind: seconds,
         reads_per_node: (seconds / 2).max(1),
         between_faults: 10,
-        leaders_killed: of(Fault::KillLeader),
-        all_killed: of(Fault::KillAll),
-        handed_over: of(Fault::HandOver),
-        joined: of(Fault::JoinAndLeave),
+        leaders_killed: count(Fault::KillLeader),
+        all_killed: count(Fault::KillAll),
+        handed_over: count(Fault::HandOver),
+        joined: count(Fault::JoinAndLeave),
     }
 }
 
 /// Checks that all nodes have the same state at the same revision, and no alarms.
-async fn digests(cluster: &Cluster, client: &Client, checked: &mut Vec<String>) -> Result<Vec<String>> {
-    let statuses = cluster.wait_settled(client, SETTLE_WITHIN).await?;
+async fn check_digests(cluster: &Cluster, client: &Client, checked: &mut Vec<String>) -> Result<Vec<String>> {
+    let statuses = cluster.wait_settled(client, SETTLE_TIMEOUT).await?;
     let mut digests: Vec<&str> = statuses.iter().map(|(_, status)| status.digest.as_str()).collect();
     digests.dedup();
     let revision = statuses.first().map_or(0, |(_, status)| status.revision);
@@ -390,8 +390,8 @@ mod tests {
     #[test]
     fn all_nodes_are_killed_periodically_and_at_the_end() {
         use Fault::{HandOver, JoinAndLeave, KillAll, KillLeader};
-        assert_eq!(faults(0), []);
-        assert_eq!(faults(1), [HandOver, KillLeader, KillAll]);
+        assert_eq!(fault_schedule(0), []);
+        assert_eq!(fault_schedule(1), [HandOver, KillLeader, KillAll]);
         let four = [
             HandOver,
             KillLeader,
@@ -403,8 +403,8 @@ mod tests {
             KillLeader,
             KillAll,
         ];
-        assert_eq!(faults(4), four);
-        assert_eq!(faults(5)[..9], four);
-        assert_eq!(faults(5)[9..], [HandOver, KillLeader, KillAll]);
+        assert_eq!(fault_schedule(4), four);
+        assert_eq!(fault_schedule(5)[..9], four);
+        assert_eq!(fault_schedule(5)[9..], [HandOver, KillLeader, KillAll]);
     }
 }

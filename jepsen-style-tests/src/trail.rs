@@ -18,7 +18,7 @@ use crate::{
 
 /// A change of a register, as the trail has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct RegisterChange {
     /// The revision of the change.
     pub revision: u64,
     /// The register.
@@ -33,7 +33,7 @@ pub struct Applied {
 ///
 /// # Errors
 /// The trail cannot be read.
-pub async fn read(client: &Client) -> Result<Vec<Applied>> {
+pub async fn read(client: &Client) -> Result<Vec<RegisterChange>> {
     let mut applied = Vec::new();
     let mut cursor = String::new();
     loop {
@@ -57,7 +57,7 @@ pub async fn read(client: &Client) -> Result<Vec<Applied>> {
     }
 }
 
-fn changes(record: &AuditRecord) -> impl Iterator<Item = Applied> {
+fn changes(record: &AuditRecord) -> impl Iterator<Item = RegisterChange> {
     let value = |record: &Option<audit_record::Record>| {
         let record = record.as_ref().and_then(|record| record.record.as_ref())?;
         match record {
@@ -74,7 +74,7 @@ fn changes(record: &AuditRecord) -> impl Iterator<Item = Applied> {
         }
     };
     let peers = record.changes.iter().filter(|change| change.kind == "peer");
-    peers.map(move |change| Applied {
+    peers.map(move |change| RegisterChange {
         revision: record.revision,
         key: change.id.clone(),
         before: value(&change.before),
@@ -83,9 +83,9 @@ fn changes(record: &AuditRecord) -> impl Iterator<Item = Applied> {
 }
 
 /// Compares a history with the trail. Returns one message for each violation.
-pub fn check(operations: &[Operation], trail: &[Applied]) -> Vec<String> {
-    let mut complaints = chained(trail);
-    let mut places: BTreeMap<u64, Vec<&Applied>> = BTreeMap::new();
+pub fn check(operations: &[Operation], trail: &[RegisterChange]) -> Vec<String> {
+    let mut violations = check_continuity(trail);
+    let mut places: BTreeMap<u64, Vec<&RegisterChange>> = BTreeMap::new();
     let mut at: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     for applied in trail {
         if let Some(value) = applied.after {
@@ -95,29 +95,29 @@ pub fn check(operations: &[Operation], trail: &[Applied]) -> Vec<String> {
     }
     for operation in operations {
         if let Call::Read = operation.call {
-            complaints.extend(read_wrong(operation, &at));
-        } else if let Some(value) = operation.call.writes() {
+            violations.extend(check_read(operation, &at));
+        } else if let Some(value) = operation.call.written_value() {
             let found = places.remove(&value).unwrap_or_default();
-            complaints.extend(write_wrong(operation, &found));
+            violations.extend(check_write(operation, &found));
         }
     }
     for (value, found) in places {
-        let where_from = found.first().map_or(0, |applied| applied.revision);
-        complaints.push(format!(
-            "value {value} is in the trail at revision {where_from}, but no client wrote it"
+        let revision = found.first().map_or(0, |applied| applied.revision);
+        violations.push(format!(
+            "value {value} is in the trail at revision {revision}, but no client wrote it"
         ));
     }
-    complaints
+    violations
 }
 
 /// Checks that each change starts from the value that the register's previous change left.
-fn chained(trail: &[Applied]) -> Vec<String> {
-    let mut complaints = Vec::new();
+fn check_continuity(trail: &[RegisterChange]) -> Vec<String> {
+    let mut violations = Vec::new();
     let mut last: BTreeMap<&str, u64> = BTreeMap::new();
     for applied in trail {
         let before = last.get(applied.key.as_str()).copied().unwrap_or(INITIAL);
         if applied.before != Some(before) {
-            complaints.push(format!(
+            violations.push(format!(
                 "revision {} changed {} from {:?}, but it was {before} after the change before",
                 applied.revision, applied.key, applied.before
             ));
@@ -126,12 +126,12 @@ fn chained(trail: &[Applied]) -> Vec<String> {
             last.insert(&applied.key, after);
         }
     }
-    complaints
+    violations
 }
 
-fn write_wrong(operation: &Operation, found: &[&Applied]) -> Option<String> {
+fn check_write(operation: &Operation, found: &[&RegisterChange]) -> Option<String> {
     let id = operation.id;
-    let value = operation.call.writes()?;
+    let value = operation.call.written_value()?;
     if found.len() > 1 {
         return Some(format!(
             "operation {id} wrote {value} once, the trail has it {} times",
@@ -164,7 +164,7 @@ fn write_wrong(operation: &Operation, found: &[&Applied]) -> Option<String> {
             }
             match operation.call {
                 Call::Cas { from, .. } if applied.before != Some(from) => Some(format!(
-                    "operation {id} was to change {from}, revision {} changed {:?}",
+                    "operation {id} expected the value {from}, but revision {} replaced {:?}",
                     applied.revision, applied.before
                 )),
                 Call::Read | Call::Write { .. } | Call::Cas { .. } => None,
@@ -173,7 +173,7 @@ fn write_wrong(operation: &Operation, found: &[&Applied]) -> Option<String> {
     }
 }
 
-fn read_wrong(operation: &Operation, at: &BTreeMap<(&str, u64), u64>) -> Option<String> {
+fn check_read(operation: &Operation, at: &BTreeMap<(&str, u64), u64>) -> Option<String> {
     let (_, End::Ok { value, changed, .. }) = operation.ended.as_ref()? else {
         return None;
     };
@@ -222,8 +222,8 @@ mod tests {
         }
     }
 
-    fn applied(revision: u64, before: u64, after: u64) -> Applied {
-        Applied {
+    fn applied(revision: u64, before: u64, after: u64) -> RegisterChange {
+        RegisterChange {
             revision,
             key: "r".into(),
             before: Some(before),
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn every_mismatch_is_detected() {
         let write = || [operation(0, Call::Write { to: 1 }, ok(1, 5))];
-        let wrong: [(&[Operation], &[Applied], &str); 7] = [
+        let wrong: [(&[Operation], &[RegisterChange], &str); 7] = [
             (&write(), &[], "not in the trail"),
             (&write(), &[applied(5, 0, 1), applied(6, 1, 1)], "2 times"),
             (&write(), &[applied(6, 0, 1)], "received revision 5"),
@@ -268,7 +268,7 @@ mod tests {
             (
                 &[operation(0, Call::Cas { from: 7, to: 1 }, ok(1, 5))],
                 &[applied(5, 0, 1)],
-                "was to change 7",
+                "expected the value 7",
             ),
             (
                 &[operation(0, Call::Read, ok(9, 5))],
@@ -278,10 +278,10 @@ mod tests {
             (&[], &[applied(5, 3, 1)], "it was 0"),
         ];
         for (operations, trail, expected) in wrong {
-            let complaints = check(operations, trail);
+            let violations = check(operations, trail);
             assert!(
-                complaints.iter().any(|complaint| complaint.contains(expected)),
-                "{expected}: {complaints:?}"
+                violations.iter().any(|complaint| complaint.contains(expected)),
+                "{expected}: {violations:?}"
             );
         }
     }

@@ -98,13 +98,13 @@ impl Worker {
             let Some(key) = self.shared.keys.take(self.rng.random_range(0..1024)).await else {
                 continue;
             };
-            let done = match self.rng.random_range(0..10) {
+            let succeeded = match self.rng.random_range(0..10) {
                 0..4 => self.read(&key).await,
                 4..7 => self.write(&key).await,
-                _ => self.swap(&key).await,
+                _ => self.compare_and_set(&key).await,
             };
             let mean = self.shared.pause;
-            let pause = if done {
+            let pause = if succeeded {
                 mean.mul_f64(self.rng.random_range(0.0..2.0))
             } else {
                 mean.max(Duration::from_millis(50))
@@ -124,24 +124,24 @@ impl Worker {
             .shared
             .recorder
             .invoke(self.process, self.node, &key.id, Call::Read);
-        let answer = self
+        let response = self
             .sdk
             .call::<GetPeer>(GetPeerRequest { id: key.id.clone() }, options)
             .await;
-        self.record(op, answer)
+        self.record(op, response)
     }
 
     async fn write(&mut self, key: &Key) -> bool {
-        let to = self.shared.keys.value();
+        let to = self.shared.keys.next_value();
         self.patch(key, Call::Write { to }, to, String::new()).await
     }
 
     /// Compares and sets from the last seen value. Reads instead if there is none.
-    async fn swap(&mut self, key: &Key) -> bool {
+    async fn compare_and_set(&mut self, key: &Key) -> bool {
         let Some((from, etag)) = self.seen.remove(&key.id) else {
             return self.read(key).await;
         };
-        let to = self.shared.keys.value();
+        let to = self.shared.keys.next_value();
         self.patch(key, Call::Cas { from, to }, to, etag).await
     }
 
@@ -153,13 +153,13 @@ impl Worker {
             ..Default::default()
         };
         let op = self.shared.recorder.invoke(self.process, self.node, &key.id, call);
-        let answer = self.sdk.call::<PatchPeer>(request, self.options.clone()).await;
-        self.record(op, answer)
+        let response = self.sdk.call::<PatchPeer>(request, self.options.clone()).await;
+        self.record(op, response)
     }
 
     /// Records the outcome of an operation. Returns true if it succeeded.
-    fn record(&mut self, op: u64, answer: api_client::Result<Answer<Peer>>) -> bool {
-        let end = match answer {
+    fn record(&mut self, op: u64, response: api_client::Result<Answer<Peer>>) -> bool {
+        let end = match response {
             Ok(Answer { message: peer, meta }) => {
                 let value = peer.labels.get(LABEL).and_then(|value| value.parse().ok());
                 if let Some(value) = value {
@@ -184,8 +184,8 @@ impl Worker {
                 }
             }
         };
-        let done = matches!(end, End::Ok { .. });
+        let succeeded = matches!(end, End::Ok { .. });
         self.shared.recorder.end(op, end);
-        done
+        succeeded
     }
 }

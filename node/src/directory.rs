@@ -50,13 +50,14 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// Returns the incarnation that the cluster knows this directory by. `life` is random and new for each process.
-    pub fn incarnation(&self, life: u64) -> Incarnation {
+    /// Returns the incarnation that identifies this directory to the cluster. `process_nonce` is random and new for
+    /// each process.
+    pub fn incarnation(&self, process_nonce: u64) -> Incarnation {
         Incarnation {
             // This program writes 32 hexadecimal digits. Any other value counts as an unknown directory.
             directory: u128::from_str_radix(&self.directory, 16).unwrap_or_default(),
             boots: self.boots,
-            life,
+            life: process_nonce,
         }
     }
 }
@@ -84,7 +85,7 @@ impl DataDirectory {
                 "node {} of cluster {} of mesh {}",
                 marker.node, marker.cluster, marker.mesh
             );
-            return Err(refused(
+            return Err(directory_failure(
                 path,
                 &format!("already holds the data of {owner}; init needs an empty directory"),
             ));
@@ -92,7 +93,7 @@ impl DataDirectory {
         refuse_stores_without_marker(path)?;
         let marker = Marker {
             founder: true,
-            ..fresh(config)?
+            ..new_marker(config)?
         };
         write_marker(path, &marker)?;
         Ok(Self {
@@ -112,18 +113,18 @@ impl DataDirectory {
         let lock = lock(path)?;
         refuse_unfinished(path)?;
         let marker = match read_marker(path)? {
-            Some(found) => {
-                check_owner(path, &found, config)?;
+            Some(stored) => {
+                check_owner(path, &stored, config)?;
                 Marker {
-                    boots: found.boots.saturating_add(1),
-                    ..found
+                    boots: stored.boots.saturating_add(1),
+                    ..stored
                 }
             }
             None => {
                 refuse_stores_without_marker(path)?;
                 Marker {
                     boots: 1,
-                    ..fresh(config)?
+                    ..new_marker(config)?
                 }
             }
         };
@@ -142,7 +143,7 @@ impl DataDirectory {
     pub fn open_existing(config: &Config) -> Result<Self, Failure> {
         let path = &config.node.data_dir;
         if !marker_path(path).exists() {
-            return Err(refused(path, "holds no node's data"));
+            return Err(directory_failure(path, "holds no node's data"));
         }
         Self::open(config)
     }
@@ -153,7 +154,7 @@ impl DataDirectory {
     }
 
     /// Returns the path of a store.
-    pub fn store(&self, name: &str) -> PathBuf {
+    pub fn store_path(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
@@ -163,30 +164,30 @@ impl DataDirectory {
     }
 }
 
-fn refused(path: &Path, why: &str) -> Failure {
+fn directory_failure(path: &Path, why: &str) -> Failure {
     Failure::new(Exit::Directory, format!("data directory {}: {why}", path.display()))
 }
 
-fn disk(path: &Path, doing: &str, error: &io::Error) -> Failure {
+fn io_failure(path: &Path, problem: &str, error: &io::Error) -> Failure {
     // Missing permissions or a missing parent are setup errors, not disk failures.
     let exit = match error.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Exit::Directory,
         _ => Exit::Disk,
     };
-    Failure::new(exit, format!("data directory {}: {doing}: {error}", path.display()))
+    Failure::new(exit, format!("data directory {}: {problem}: {error}", path.display()))
 }
 
 /// Creates a data directory if it is missing, and locks it until the returned file is dropped.
 pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
     // Records and the audit trail require a scope, so other local users must not read them.
-    folders::create(path).map_err(|error| disk(path, "cannot be created", &error))?;
+    folders::create(path).map_err(|error| io_failure(path, "cannot be created", &error))?;
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .open(path.join("LOCK"))
-        .map_err(|error| disk(path, "cannot open LOCK", &error))?;
+        .map_err(|error| io_failure(path, "cannot open LOCK", &error))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -197,19 +198,19 @@ pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
             } else {
                 format!(" (process {holder})")
             };
-            return Err(refused(
+            return Err(directory_failure(
                 path,
                 &format!("is in use by another process{holder}; stop it first"),
             ));
         }
-        Err(error) => return Err(disk(path, "cannot be locked", &error.into())),
+        Err(error) => return Err(io_failure(path, "cannot be locked", &error.into())),
     }
     // The process id only helps to identify the lock holder, so a failed write is ignored.
     let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     Ok(file)
 }
 
-fn fresh(config: &Config) -> Result<Marker, Failure> {
+fn new_marker(config: &Config) -> Result<Marker, Failure> {
     let mut id = [0_u8; 16];
     aws_lc_rs::rand::fill(&mut id)
         .map_err(|_| Failure::new(Exit::Failed, "cannot get random bytes from the operating system"))?;
@@ -224,23 +225,23 @@ fn fresh(config: &Config) -> Result<Marker, Failure> {
     })
 }
 
-fn check_owner(path: &Path, found: &Marker, config: &Config) -> Result<(), Failure> {
+fn check_owner(path: &Path, stored: &Marker, config: &Config) -> Result<(), Failure> {
     let expected = [
-        ("mesh", found.mesh.as_str(), config.mesh.id.as_str()),
-        ("cluster", found.cluster.as_str(), config.mesh.cluster.as_str()),
+        ("mesh", stored.mesh.as_str(), config.mesh.id.as_str()),
+        ("cluster", stored.cluster.as_str(), config.mesh.cluster.as_str()),
     ];
-    for (what, found, configured) in expected {
-        if found != configured {
-            let why = format!("belongs to {what} {found}, but the configuration says {configured}");
-            return Err(refused(path, &why));
+    for (field, stored, configured) in expected {
+        if stored != configured {
+            let why = format!("belongs to {field} {stored}, but the configuration says {configured}");
+            return Err(directory_failure(path, &why));
         }
     }
-    if found.node != config.node.id {
+    if stored.node != config.node.id {
         let why = format!(
             "belongs to node {}, but the configuration says node {}",
-            found.node, config.node.id
+            stored.node, config.node.id
         );
-        return Err(refused(path, &why));
+        return Err(directory_failure(path, &why));
     }
     Ok(())
 }
@@ -249,7 +250,7 @@ fn check_owner(path: &Path, found: &Marker, config: &Config) -> Result<(), Failu
 fn refuse_unfinished(path: &Path) -> Result<(), Failure> {
     if restoring::is_unfinished(path) {
         let why = "holds an unfinished restore: run `meshkit-node restore` again, or empty it";
-        return Err(refused(path, why));
+        return Err(directory_failure(path, why));
     }
     Ok(())
 }
@@ -279,11 +280,11 @@ fn read_marker(path: &Path) -> Result<Option<Marker>, Failure> {
     let text = match std::fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(disk(path, "cannot read IDENTITY", &error)),
+        Err(error) => return Err(io_failure(path, "cannot read IDENTITY", &error)),
     };
     decode(&text).map(Some).map_err(|unreadable| match unreadable {
-        Unreadable::Unknown(error) => refused(path, &error.to_string()),
-        Unreadable::Damaged(why) => Failure::new(
+        MarkerError::UnsupportedVersion(error) => directory_failure(path, &error.to_string()),
+        MarkerError::Damaged(why) => Failure::new(
             Exit::Corrupt,
             format!(
                 "{}: {why}. Nothing was changed. Empty the directory and let the other nodes rebuild this one, or \
@@ -297,14 +298,14 @@ fn read_marker(path: &Path) -> Result<Option<Marker>, Failure> {
 fn write_marker(path: &Path, marker: &Marker) -> Result<(), Failure> {
     let text = encode(marker)?;
     files::replace(&marker_path(path), text.as_bytes(), Secrecy::Public)
-        .map_err(|error| disk(path, "cannot write IDENTITY", &error))
+        .map_err(|error| io_failure(path, "cannot write IDENTITY", &error))
 }
 
 /// The reason why a marker cannot be read.
 #[derive(Debug, PartialEq, Eq)]
-enum Unreadable {
+enum MarkerError {
     /// The marker is intact, but has a version that this release does not read.
-    Unknown(codec::Error),
+    UnsupportedVersion(codec::Error),
     Damaged(String),
 }
 
@@ -320,8 +321,8 @@ fn encode(marker: &Marker) -> Result<String, Failure> {
     Ok(format!("{body}sha256 {sum}\n"))
 }
 
-fn decode(bytes: &[u8]) -> Result<Marker, Unreadable> {
-    let damaged = |why: &str| Unreadable::Damaged(why.to_owned());
+fn decode(bytes: &[u8]) -> Result<Marker, MarkerError> {
+    let damaged = |why: &str| MarkerError::Damaged(why.to_owned());
     let text = std::str::from_utf8(bytes).map_err(|_| damaged("is not text"))?;
     let mut lines = text.lines();
     let header = lines.next().unwrap_or_default();
@@ -337,7 +338,9 @@ fn decode(bytes: &[u8]) -> Result<Marker, Unreadable> {
         return Err(damaged("its checksum does not match its content"));
     }
     // The version can be trusted only after the checksum. Conversions from earlier versions belong here.
-    Format::Directory.check(version).map_err(Unreadable::Unknown)?;
+    Format::Directory
+        .check(version)
+        .map_err(MarkerError::UnsupportedVersion)?;
     let json = lines.next().unwrap_or_default();
     serde_json::from_str(json).map_err(|error| damaged(&format!("has invalid content: {error}")))
 }
@@ -403,11 +406,11 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(decode(&bad), Err(Unreadable::Damaged(_))), "bit {bit}");
+            assert!(matches!(decode(&bad), Err(MarkerError::Damaged(_))), "bit {bit}");
         }
         for length in 0..good.len() {
             assert!(
-                matches!(decode(&good[..length]), Err(Unreadable::Damaged(_))),
+                matches!(decode(&good[..length]), Err(MarkerError::Damaged(_))),
                 "length {length}"
             );
         }

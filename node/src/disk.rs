@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use raft::{Health, Threads};
 
-pub use gauge::{Marks, Reserve};
+pub use gauge::{BallastAction, Thresholds};
 
 /// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,10 +62,10 @@ impl DataDisk {
 
 impl Disk for DataDisk {
     fn space(&self) -> io::Result<Space> {
-        let found = rustix::fs::statvfs(&self.directory)?;
+        let stats = rustix::fs::statvfs(&self.directory)?;
         Ok(Space {
-            free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-            total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
+            free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+            total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
         })
     }
 
@@ -79,7 +79,7 @@ impl Disk for DataDisk {
 }
 
 /// Measures the space once, then releases or creates the reserve as needed. Blocks.
-pub fn look(disk: &dyn Disk, marks: &Marks, health: &Health) {
+pub fn check_space(disk: &dyn Disk, marks: &Thresholds, health: &Health) {
     let space = match disk.space() {
         Ok(space) => space,
         Err(error) => {
@@ -87,11 +87,16 @@ pub fn look(disk: &dyn Disk, marks: &Marks, health: &Health) {
             return;
         }
     };
-    let was = health.disk();
-    let (found, reserve) = gauge::evaluate(marks, space, disk.reserved_bytes(), was.is_some_and(|was| was.short));
-    if found.short != was.is_some_and(|was| was.short) {
-        let (free, mark) = (found.free_bytes, found.mark_bytes);
-        if found.short {
+    let previous = health.disk();
+    let (status, reserve) = gauge::evaluate(
+        marks,
+        space,
+        disk.reserved_bytes(),
+        previous.is_some_and(|previous| previous.is_low),
+    );
+    if status.is_low != previous.is_some_and(|previous| previous.is_low) {
+        let (free, mark) = (status.free_bytes, status.min_free_bytes);
+        if status.is_low {
             tracing::warn!(
                 free,
                 mark,
@@ -101,24 +106,24 @@ pub fn look(disk: &dyn Disk, marks: &Marks, health: &Health) {
             tracing::info!(free, mark, "disk space recovered");
         }
     }
-    health.set_disk(found);
-    let set = match reserve {
-        Reserve::Keep => Ok(()),
-        Reserve::Release => {
+    health.set_disk(status);
+    let resized = match reserve {
+        BallastAction::Keep => Ok(()),
+        BallastAction::Release => {
             tracing::warn!(free = space.free_bytes, "disk full: releasing the ballast");
             disk.reserve(0)
         }
-        Reserve::Make => disk.reserve(marks.ballast_bytes),
+        BallastAction::Resize => disk.reserve(marks.ballast_bytes),
     };
-    if let Err(error) = set {
+    if let Err(error) = resized {
         tracing::warn!(%error, "cannot resize the ballast");
     }
 }
 
 /// Releases the reserve before the stores are opened, if the disk is below the hard mark. Blocks.
-pub fn before_opening(disk: &dyn Disk, marks: &Marks) {
+pub fn release_ballast_if_full(disk: &dyn Disk, marks: &Thresholds) {
     let Ok(space) = disk.space() else { return };
-    if let (_, Reserve::Release) = gauge::evaluate(marks, space, disk.reserved_bytes(), true) {
+    if let (_, BallastAction::Release) = gauge::evaluate(marks, space, disk.reserved_bytes(), true) {
         tracing::warn!(free = space.free_bytes, "disk full: releasing the ballast");
         if let Err(error) = disk.reserve(0) {
             tracing::warn!(%error, "cannot release the ballast");
@@ -127,18 +132,24 @@ pub fn before_opening(disk: &dyn Disk, marks: &Marks) {
 }
 
 /// Checks the disk periodically until the task is aborted.
-pub async fn watch(disk: Arc<dyn Disk>, marks: Marks, every: Duration, health: Arc<Health>, threads: Threads) {
+pub async fn monitor(
+    disk: Arc<dyn Disk>,
+    marks: Thresholds,
+    interval: Duration,
+    health: Arc<Health>,
+    threads: Threads,
+) {
     loop {
         let (disk, health) = (disk.clone(), health.clone());
-        let work = move || look(&*disk, &marks, &health);
+        let work = move || check_space(&*disk, &marks, &health);
         match threads {
-            Threads::Own => {
+            Threads::Dedicated => {
                 if let Err(error) = tokio::task::spawn_blocking(work).await {
                     tracing::warn!(%error, "disk check failed");
                 }
             }
             Threads::Inline => work(),
         }
-        tokio::time::sleep(every).await;
+        tokio::time::sleep(interval).await;
     }
 }

@@ -22,7 +22,7 @@ use crate::audit_log;
 use crate::disk::Disk;
 use crate::link;
 
-/// The machine, as a node sees it.
+/// A node's dependencies on its machine: disk, network, clocks and keys.
 pub struct Env {
     /// The engine of the log store.
     pub log: Arc<dyn Engine>,

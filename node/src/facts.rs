@@ -22,12 +22,12 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Returns the free space and its mark, if the disk is nearly full.
+    /// Returns the free space and the low-space threshold, if the disk is nearly full.
     fn no_space(&self) -> Option<(String, String)> {
-        let disk = self.handle.health().disk().filter(|disk| disk.short)?;
+        let disk = self.handle.health().disk().filter(|disk| disk.is_low)?;
         Some((
             format!("{} bytes free", disk.free_bytes),
-            format!("{} bytes", disk.mark_bytes),
+            format!("{} bytes", disk.min_free_bytes),
         ))
     }
 }
@@ -40,23 +40,23 @@ impl NodeFacts for Facts {
     fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = (self.alarms)();
         let health = self.handle.health();
-        let named = |name: AlarmKind, detail| Alarm {
+        let new_alarm = |name: AlarmKind, detail| Alarm {
             name: name.word().to_owned(),
             detail,
         };
-        alarms.extend(health.corrupt().map(|detail| named(AlarmKind::Corrupt, detail)));
+        alarms.extend(health.corruption().map(|detail| new_alarm(AlarmKind::Corrupt, detail)));
         // Only the leader compares digests, so the result is ignored once this node no longer leads.
-        let divided = health.divided().filter(|_| self.handle.status().is_leader());
-        alarms.extend(divided.map(|detail| named(AlarmKind::Corrupt, format!("mutations are refused: {detail}"))));
+        let divided = health.divergence().filter(|_| self.handle.status().is_leader());
+        alarms.extend(divided.map(|detail| new_alarm(AlarmKind::Corrupt, format!("mutations are refused: {detail}"))));
         alarms.extend(self.no_space().map(|(measured, limit)| {
-            let detail = format!("{measured}, the mark is {limit}");
-            named(AlarmKind::NoSpace, detail)
+            let detail = format!("{measured}, the threshold is {limit}");
+            new_alarm(AlarmKind::NoSpace, detail)
         }));
         alarms
     }
 
     fn serves(&self) -> Result<(), String> {
-        self.handle.corrupt().map_or(Ok(()), Err)
+        self.handle.corruption().map_or(Ok(()), Err)
     }
 
     fn nearest_certificate_expiry(&self) -> Option<CertificateExpiry> {
@@ -64,7 +64,7 @@ impl NodeFacts for Facts {
     }
 
     fn warnings(&self) -> Vec<String> {
-        latency::too_short(&self.raft, self.handle.status().round_trip)
+        latency::timeout_warnings(&self.raft, self.handle.status().round_trip)
     }
 
     fn authorities(&self) -> Vec<String> {
@@ -82,7 +82,7 @@ impl NodeFacts for Facts {
         if let Some((measured, limit)) = self.no_space() {
             return Err(Pause::NoSpace { measured, limit });
         }
-        match self.handle.health().divided() {
+        match self.handle.health().divergence() {
             Some(detail) => Err(Pause::Divided { detail }),
             None => Ok(()),
         }

@@ -7,11 +7,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 /// Directories at the root of an unused volume: ext4, ZFS, NFS appliances, and btrfs with snapper.
-const OF_FILE_SYSTEM: [&str; 4] = ["lost+found", ".zfs", ".snapshot", ".snapshots"];
+const FILE_SYSTEM_ENTRIES: [&str; 4] = ["lost+found", ".zfs", ".snapshot", ".snapshots"];
 
 /// Returns true for an entry that belongs to the file system. It does not count as content, and must not be removed.
 pub(crate) fn belongs_to_file_system(name: &OsStr) -> bool {
-    OF_FILE_SYSTEM.iter().any(|known| name == *known)
+    FILE_SYSTEM_ENTRIES.iter().any(|known| name == *known)
 }
 
 /// Creates a directory and its missing parents with mode 0700, and syncs every directory that this changes.

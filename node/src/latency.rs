@@ -11,10 +11,10 @@ use raft::timing::{ROUND_TRIP_MAX, connect_timeout_for, election_timeout_for, re
 use crate::config::sections::Raft;
 
 /// Interval between checks of the round trip.
-const CHECK_EVERY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns a warning for each setting that is too short for the round trip, with a sufficient value.
-pub(crate) fn too_short(raft: &Raft, round_trip: Option<Duration>) -> Vec<String> {
+pub(crate) fn timeout_warnings(raft: &Raft, round_trip: Option<Duration>) -> Vec<String> {
     let Some(round_trip) = round_trip else {
         return Vec::new();
     };
@@ -51,7 +51,7 @@ pub(crate) fn too_short(raft: &Raft, round_trip: Option<Duration>) -> Vec<String
     }
     if round_trip > ROUND_TRIP_MAX {
         warnings.push(format!(
-            "the round trip of {trip} ms to the other nodes is longer than consensus allows for ({} ms): its leader may not be \
+            "the round trip of {trip} ms to the other nodes exceeds the maximum that Raft supports ({} ms): the leader may not be \
              confirmed in time",
             ms(ROUND_TRIP_MAX)
         ));
@@ -59,12 +59,12 @@ pub(crate) fn too_short(raft: &Raft, round_trip: Option<Duration>) -> Vec<String
     warnings
 }
 
-/// Logs the warnings of [`too_short`] whenever their number changes, until the task is aborted.
-pub(crate) async fn warn(raft: Raft, handle: Handle) {
+/// Logs the warnings of [`timeout_warnings`] whenever their number changes, until the task is aborted.
+pub(crate) async fn log_warnings(raft: Raft, handle: Handle) {
     let mut logged = 0;
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
-        let warnings = too_short(&raft, handle.status().round_trip);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let warnings = timeout_warnings(&raft, handle.status().round_trip);
         if warnings.len() != logged {
             logged = warnings.len();
             for warning in warnings {
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     fn warnings(raft: &Raft, round_trip_ms: u64) -> Vec<String> {
-        too_short(raft, Some(Duration::from_millis(round_trip_ms)))
+        timeout_warnings(raft, Some(Duration::from_millis(round_trip_ms)))
     }
 
     #[test]

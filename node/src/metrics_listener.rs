@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_server::metrics::Shared;
+use api_server::metrics::SharedRegistry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -15,20 +15,23 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::exit::{Exit, Failure};
 
 /// Maximum concurrent connections. Further ones wait.
-const CALLERS_MAX: usize = 8;
+const CONNECTIONS_MAX: usize = 8;
 
 /// Timeout for a whole connection.
-const CALL_WITHIN: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 const HEAD_BYTES_MAX: usize = 8_192;
 
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves the metrics in `registry` until the handle is dropped. Does nothing without an address.
 ///
 /// # Errors
 /// The address cannot be bound.
-pub async fn start(address: Option<SocketAddr>, registry: Shared) -> Result<Option<AbortOnDropHandle<()>>, Failure> {
+pub async fn start(
+    address: Option<SocketAddr>,
+    registry: SharedRegistry,
+) -> Result<Option<AbortOnDropHandle<()>>, Failure> {
     let Some(address) = address else { return Ok(None) };
     let listener = TcpListener::bind(address).await.map_err(|error| {
         Failure::new(
@@ -39,27 +42,27 @@ pub async fn start(address: Option<SocketAddr>, registry: Shared) -> Result<Opti
     Ok(Some(AbortOnDropHandle::new(tokio::spawn(serve(listener, registry)))))
 }
 
-async fn serve(listener: TcpListener, registry: Shared) {
-    let permits = Arc::new(Semaphore::new(CALLERS_MAX));
+async fn serve(listener: TcpListener, registry: SharedRegistry) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = permits.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let registry = registry.clone();
                 tokio::spawn(async move {
                     // Errors and timeouts affect only this client, which cannot be notified.
-                    let _ = tokio::time::timeout(CALL_WITHIN, respond(stream, &registry)).await;
+                    let _ = tokio::time::timeout(CONNECTION_TIMEOUT, respond(stream, &registry)).await;
                     drop(permit);
                 });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a metrics connection");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
-async fn respond(mut stream: TcpStream, registry: &Shared) -> std::io::Result<()> {
+async fn respond(mut stream: TcpStream, registry: &SharedRegistry) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
         if head.len() >= HEAD_BYTES_MAX || stream.read_buf(&mut head).await? == 0 {

@@ -17,13 +17,13 @@ use raft::{Handle, Status};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between requests to extend the start timeout, while the node waits for its cluster.
-const EXTEND_EVERY: Duration = Duration::from_secs(5);
+const EXTEND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The extension of the start timeout in each request.
 const EXTEND_BY: Duration = Duration::from_secs(30);
 
 /// A changed status line is sent at most this often.
-const STATUS_EVERY: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connection to the service manager.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct Manager {
     socket: Arc<UnixDatagram>,
     address: SocketAddr,
     /// Interval between watchdog notifications, if the watchdog is on: a third of its timeout.
-    beat_every: Option<Duration>,
+    watchdog_interval: Option<Duration>,
 }
 
 impl Manager {
@@ -39,7 +39,7 @@ impl Manager {
     ///
     /// # Errors
     /// `NOTIFY_SOCKET` names an unusable socket.
-    pub fn of_this_process() -> io::Result<Option<Self>> {
+    pub fn from_env() -> io::Result<Option<Self>> {
         let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let Some(path) = variable("NOTIFY_SOCKET") else {
             return Ok(None);
@@ -48,14 +48,14 @@ impl Manager {
         // Ignore a watchdog that is meant for another process.
         let ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
         let watchdog = number("WATCHDOG_USEC").filter(|us| *us > 0 && ours);
-        Self::at(&path, watchdog.map(Duration::from_micros)).map(Some)
+        Self::new(&path, watchdog.map(Duration::from_micros)).map(Some)
     }
 
     /// Returns a manager at `path` (a leading `@` means the abstract namespace), with the watchdog timeout `watchdog`.
     ///
     /// # Errors
-    /// As [`Manager::of_this_process`].
-    pub fn at(path: &OsStr, watchdog: Option<Duration>) -> io::Result<Self> {
+    /// As [`Manager::from_env`].
+    pub fn new(path: &OsStr, watchdog: Option<Duration>) -> io::Result<Self> {
         let address = match path.as_bytes().strip_prefix(b"@") {
             Some(name) => SocketAddr::from_abstract_name(name)?,
             None => SocketAddr::from_pathname(path)?,
@@ -66,7 +66,7 @@ impl Manager {
         Ok(Self {
             socket: Arc::new(socket),
             address,
-            beat_every: watchdog.map(|watchdog| watchdog / 3),
+            watchdog_interval: watchdog.map(|watchdog| watchdog / 3),
         })
     }
 
@@ -77,12 +77,12 @@ impl Manager {
     }
 
     /// Reports that the node is stopping, with the reason.
-    pub fn stopping(&self, why: &str) {
+    pub fn report_stopping(&self, why: &str) {
         self.send(&format!("STOPPING=1\nSTATUS={}", one_line(why)));
     }
 
     /// Reports the node's state to the manager until the returned handle is dropped.
-    pub fn follow(&self, handle: Handle) -> AbortOnDropHandle<()> {
+    pub fn start_reporting(&self, handle: Handle) -> AbortOnDropHandle<()> {
         let manager = self.clone();
         AbortOnDropHandle::new(tokio::spawn(async move { manager.report(handle).await }))
     }
@@ -101,13 +101,13 @@ impl Manager {
             // A node that waits for its cluster is not ready, but not stuck either.
             self.send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={line}", EXTEND_BY.as_micros()));
             let ended = async { status.wait_for(Status::is_ready).await.is_err() };
-            if tokio::time::timeout(EXTEND_EVERY, ended).await == Ok(true) {
+            if tokio::time::timeout(EXTEND_INTERVAL, ended).await == Ok(true) {
                 return;
             }
         };
         let lines = async {
             loop {
-                tokio::time::sleep(STATUS_EVERY).await;
+                tokio::time::sleep(STATUS_INTERVAL).await;
                 let line = describe(&status.borrow_and_update());
                 if line != last {
                     self.send(&format!("STATUS={line}"));
@@ -118,18 +118,18 @@ impl Manager {
                 }
             }
         };
-        match self.beat_every {
-            Some(every) => tokio::join!(lines, self.beat(&handle, every)).0,
+        match self.watchdog_interval {
+            Some(every) => tokio::join!(lines, self.feed_watchdog(&handle, every)).0,
             None => lines.await,
         }
     }
 
     /// Notifies the watchdog as long as the apply loop makes progress.
-    async fn beat(&self, handle: &Handle, every: Duration) {
+    async fn feed_watchdog(&self, handle: &Handle, interval: Duration) {
         let mut applied = handle.watch_applied();
         loop {
             applied.mark_unchanged();
-            let mut moves = pin!(async {
+            let mut progress = pin!(async {
                 tokio::select! {
                     probe = handle.probe_progress() => probe.is_ok(),
                     // Under a large backlog the probe waits long, so any applied entry also counts as progress.
@@ -138,11 +138,11 @@ impl Manager {
             });
             let mut waited = Duration::ZERO;
             // This wait has no deadline of its own: the watchdog ends the process.
-            let moved = loop {
-                match tokio::time::timeout(every, &mut moves).await {
-                    Ok(moved) => break moved,
+            let progressed = loop {
+                match tokio::time::timeout(interval, &mut progress).await {
+                    Ok(progressed) => break progressed,
                     Err(_) => {
-                        waited += every;
+                        waited += interval;
                         tracing::error!(
                             for_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
                             "apply loop stalled; withholding watchdog notifications"
@@ -150,12 +150,12 @@ impl Manager {
                     }
                 }
             };
-            if !moved {
+            if !progressed {
                 // The node is stopping, which is reported elsewhere.
                 return;
             }
             self.send("WATCHDOG=1");
-            tokio::time::sleep(every).await;
+            tokio::time::sleep(interval).await;
         }
     }
 }
@@ -163,13 +163,13 @@ impl Manager {
 /// Returns the status line for `systemctl status`.
 fn describe(status: &Status) -> String {
     if let Some(fatal) = &status.fatal {
-        return one_line(&format!("stops: {fatal}"));
+        return one_line(&format!("stopping: {fatal}"));
     }
-    if !status.initialized && (status.leader.is_some() || status.arriving_bytes.is_some()) {
+    if !status.initialized && (status.leader.is_some() || status.snapshot_received_bytes.is_some()) {
         return format!("node {}: is being rebuilt by its cluster", status.node);
     }
     if !status.initialized {
-        return format!("node {}: waits for its cluster to find it", status.node);
+        return format!("node {}: waiting to be contacted by its cluster", status.node);
     }
     let leader = match &status.leader {
         Some(leader) if leader.node == status.node => "leads".to_owned(),
@@ -178,7 +178,7 @@ fn describe(status: &Status) -> String {
     };
     let quorum = if status.quorum.ok { "" } else { ", no quorum" };
     let recovering = if status.recovering {
-        ", catches up before it votes"
+        ", not voting until it has caught up"
     } else {
         ""
     };

@@ -10,10 +10,10 @@ pub struct Presence(pub HeartbeatTracker);
 
 impl ports::Presence for Presence {
     fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatLease> {
-        let answer = self.0.beat(peer, known, received_ms, report)?;
+        let lease = self.0.record_heartbeat(peer, known, received_ms, report)?;
         Some(HeartbeatLease {
-            lease_ms: answer.lease_ms,
-            next_ms: answer.next_ms,
+            lease_ms: lease.lease_ms,
+            next_ms: lease.next_ms,
         })
     }
 
@@ -22,7 +22,7 @@ impl ports::Presence for Presence {
     }
 
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
-        self.0.of(peers)
+        self.0.states_of(peers)
     }
 
     fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool {

@@ -37,7 +37,7 @@ pub async fn run(
     file: &Path,
     config: Config,
     levels: Levels,
-    joining: Option<CheckedJoinToken>,
+    join_token: Option<CheckedJoinToken>,
     scorers: Scorers,
 ) -> Result<(), Failure> {
     let mut stop = signals::Stop::listen()?;
@@ -49,24 +49,25 @@ pub async fn run(
     let attestation = load_attestation(&config)?;
     let auth = Arc::new(authenticator(&config)?);
     auth.trust_clients(certificates.clone());
-    if let Some(joining) = &joining {
-        joining.check_authorities(&certificates.authorities())?;
+    if let Some(join_token) = &join_token {
+        join_token.check_authorities(&certificates.authorities())?;
     }
     let directory = DataDirectory::open(&config)?;
     let disk = Arc::new(DataDisk::new(&config.node.data_dir));
-    disk::before_opening(&*disk, &config.disk_marks());
+    disk::release_ballast_if_full(&*disk, &config.disk_thresholds());
     let stores = Stores::open(&config, &directory).await?;
     let memory = stores.memory();
     let api = listen(&config, ListenerKind::Api, &certificates).await?;
     let quic = listen_quic(&config, &api, &certificates)?;
     let raft = listen(&config, ListenerKind::Raft, &certificates).await?;
-    let (alarming, ending, trusting) = (certificates.clone(), certificates.clone(), certificates.clone());
+    let (alarm_certificates, expiry_certificates, ca_certificates) =
+        (certificates.clone(), certificates.clone(), certificates.clone());
     let statement = attestation.clone();
     let connect_timeout = Duration::from_millis(config.raft.connect_timeout_ms);
     let dial = Arc::new(TlsDial::new(certificates.clone(), connect_timeout));
     let mut rng = StdRng::from_os_rng();
-    let life = rng.next_u64();
-    let manager = notify::Manager::of_this_process()
+    let process_nonce = rng.next_u64();
+    let manager = notify::Manager::from_env()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot use NOTIFY_SOCKET: {error}")))?;
     let reporter = Reporter {
         config: config.clone(),
@@ -89,24 +90,24 @@ pub async fn run(
         tail_files: Some(config.node.data_dir.join("tails")),
         clock: Arc::new(SystemClock::new()),
         rng: Box::new(rng),
-        threads: raft::Threads::Own,
+        threads: raft::Threads::Dedicated,
         scorers,
         signer: certificates.clone(),
         auth: auth.clone(),
-        alarms: Arc::new(move || certificate_alarm(&alarming, &statement)),
+        alarms: Arc::new(move || certificate_alarm(&alarm_certificates, &statement)),
         certificate_expiry: Arc::new(move || {
-            ending.nearest_expiry().map(|expiry| CertificateExpiry {
-                of: expiry.of.as_str(),
+            expiry_certificates.nearest_expiry().map(|expiry| CertificateExpiry {
+                kind: expiry.kind.as_str(),
                 not_after_s: expiry.unix_s(),
                 fingerprint: expiry.fingerprint,
             })
         }),
         disk,
         inspect: Some(Arc::new(reporter)),
-        authorities: Arc::new(move || trusting.authorities()),
+        authorities: Arc::new(move || ca_certificates.authorities()),
         audit_log: open_audit_log(&config)?,
-        incarnation: directory.marker().incarnation(life),
-        pinned: joining.as_ref().map(CheckedJoinToken::pinned),
+        incarnation: directory.marker().incarnation(process_nonce),
+        pinned: join_token.as_ref().map(CheckedJoinToken::pinned),
         founder: directory.marker().founder,
     };
     let node = tokio::select! {
@@ -116,7 +117,9 @@ pub async fn run(
     let metrics = metrics_listener::start(config.telemetry.metrics_listen, node.registry().clone()).await?;
     certificates.register(&mut node.registry().lock());
     memory.register(&mut node.registry().lock());
-    let notifier = manager.as_ref().map(|manager| manager.follow(node.handle().clone()));
+    let notifier = manager
+        .as_ref()
+        .map(|manager| manager.start_reporting(node.handle().clone()));
     let reloader = reload::Reloader {
         file: file.to_owned(),
         started: config.clone(),
@@ -133,7 +136,7 @@ pub async fn run(
     let failed = tokio::select! {
         () = stop.received() => None,
         fatal = node.handle().fatal() => Some(fatal),
-        failure = join::until_failure(joining, node.handle()) => {
+        failure = join::run_until_failure(join_token, node.handle()) => {
             join_failure = Some(failure);
             None
         }
@@ -141,7 +144,7 @@ pub async fn run(
     reloading.abort();
     drop((metrics, notifier));
     if let Some(manager) = &manager {
-        manager.stopping(failed.as_ref().map_or("asked to", |fatal| &fatal.detail));
+        manager.report_stopping(failed.as_ref().map_or("stop requested", |fatal| &fatal.detail));
     }
     match failed {
         None => {
@@ -173,11 +176,11 @@ fn load_certificates(config: &Config) -> Result<Arc<Certificates>, Failure> {
 }
 
 fn authenticator(config: &Config) -> Result<Authenticator, Failure> {
-    let wrong = |why: String| Failure::new(Exit::Config, why);
-    let mesh = MeshId::new(&config.mesh.id).map_err(|error| wrong(error.to_string()))?;
-    let cluster = ClusterId::new(&config.mesh.cluster).map_err(|error| wrong(error.to_string()))?;
-    let rules = config.authentication().map_err(wrong)?;
-    Authenticator::new(mesh, cluster, &rules).map_err(|error| wrong(error.to_string()))
+    let invalid = |why: String| Failure::new(Exit::Config, why);
+    let mesh = MeshId::new(&config.mesh.id).map_err(|error| invalid(error.to_string()))?;
+    let cluster = ClusterId::new(&config.mesh.cluster).map_err(|error| invalid(error.to_string()))?;
+    let rules = config.authentication().map_err(invalid)?;
+    Authenticator::new(mesh, cluster, &rules).map_err(|error| invalid(error.to_string()))
 }
 
 /// Opens the audit files, unless they are turned off.

@@ -37,12 +37,12 @@ pub fn run_with(args: Args, scorers: Scorers) -> Exit {
 
 fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
     if let Some(parent) = args.die_with_parent {
-        die_with(parent)?;
+        die_with_parent(parent)?;
     }
     tls::install_provider();
     match (args.command, args.config) {
         (None, Some(file)) if args.check_config => check(&file)?,
-        (None, Some(file)) => return node(&file, None, scorers),
+        (None, Some(file)) => return run_node(&file, None, scorers),
         (None, None) => {
             return Err(Failure::new(
                 Exit::Config,
@@ -50,9 +50,9 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
             ));
         }
         (Some(Command::Init { config }), _) => init(&config)?,
-        (Some(Command::Join { config, token_file }), _) => return node(&config, Some(&token_file), scorers),
+        (Some(Command::Join { config, token_file }), _) => return run_node(&config, Some(&token_file), scorers),
         (Some(Command::Restore(options)), _) => {
-            let config = founder(&options.config)?;
+            let config = load_founder_config(&options.config)?;
             restrict_umask();
             restore::run(&options, &config)?;
         }
@@ -82,11 +82,11 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
                 println!("{}", file.display());
             }
         }
-        (Some(Command::Witness(options)), _) => on_this_thread(witness::command::run(&options))?,
+        (Some(Command::Witness(options)), _) => run_on_this_thread(witness::command::run(&options))?,
         // The children die with the thread that spawned them, so stay on this thread.
         (Some(Command::Dev(options)), _) => {
             restrict_umask();
-            on_this_thread(dev::run(&options))?;
+            run_on_this_thread(dev::run(&options))?;
         }
     }
     Ok(Exit::Stopped)
@@ -126,7 +126,7 @@ fn check(file: &Path) -> Result<(), Failure> {
 }
 
 /// Loads the configuration of a node that founds a cluster. It must list the node as a member.
-fn founder(file: &Path) -> Result<Config, Failure> {
+fn load_founder_config(file: &Path) -> Result<Config, Failure> {
     let config = load(file)?;
     if !config.mesh.members.0.iter().any(|member| member.id == config.node.id) {
         return Err(Failure::new(
@@ -143,7 +143,7 @@ fn founder(file: &Path) -> Result<Config, Failure> {
 
 /// `init`: creates the data directory of the node that founds a mesh.
 fn init(file: &Path) -> Result<(), Failure> {
-    let config = founder(file)?;
+    let config = load_founder_config(file)?;
     restrict_umask();
     let directory = DataDirectory::init(&config)?;
     let others = config.mesh.members.0.len() - 1;
@@ -169,9 +169,9 @@ fn restrict_umask() {
 }
 
 /// `--config` and `join`: runs the node. Once logging has started, a failure is logged instead of printed.
-fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Failure> {
+fn run_node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Failure> {
     let config = load(file)?;
-    let joining = token.map(|token| CheckedJoinToken::read(&config, token)).transpose()?;
+    let join_token = token.map(|token| CheckedJoinToken::read(&config, token)).transpose()?;
     restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -183,7 +183,7 @@ fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Fai
     let traces = Traces::start(&config).map_err(|why| Failure::new(Exit::Config, why))?;
     let levels = logs::start(&config.log, traces.as_ref()).map_err(|why| Failure::new(Exit::Failed, why))?;
     drop(entered);
-    let ended = runtime.block_on(production::run(file, config, levels, joining, scorers));
+    let result = runtime.block_on(production::run(file, config, levels, join_token, scorers));
     if let Some(traces) = traces {
         traces.stop();
     }
@@ -191,7 +191,7 @@ fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Fai
     // inside it at exit, which would lose the exit code.
     runtime.shutdown_timeout(DISK_WORK_TIMEOUT);
     logs::flush();
-    Ok(match ended {
+    Ok(match result {
         Ok(()) => Exit::Stopped,
         Err(Failure { exit, message }) => {
             tracing::error!(exit = exit as u8, reason = %message, "the node stops");
@@ -203,7 +203,7 @@ fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Fai
 /// Time that disk work gets to finish after everything else has stopped.
 const DISK_WORK_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn on_this_thread(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn run_on_this_thread(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -212,7 +212,7 @@ fn on_this_thread(work: impl Future<Output = Result<(), Failure>>) -> Result<(),
 }
 
 /// Asks the kernel to kill this process when its parent exits for any reason.
-fn die_with(parent: i32) -> Result<(), Failure> {
+fn die_with_parent(parent: i32) -> Result<(), Failure> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|error| Failure::new(Exit::Failed, format!("--die-with-parent: {error}")))?;
     // The parent may have exited before the call above.

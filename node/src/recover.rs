@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::directory::DataDirectory;
 use crate::exit::{Exit, Failure};
 use crate::printing::println;
-use crate::restore::{disk, engine, local_origin, new_timeline, print_fenced, wall_ms};
+use crate::restore::{engine_failure, local_origin, new_timeline, open_engine, print_fenced, wall_ms};
 
 /// Timeout for probing another node's Raft port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,23 +55,24 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let origin = local_origin(config, &options.reason, &options.ticket)?;
     let own = identity(config)?;
     let directory = DataDirectory::open_existing(config)?;
-    let [log, state] = [Store::Log, Store::State].map(|store| engine(&directory.store(store.as_str()), store, config));
+    let [log, state] =
+        [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
     let (log, state) = (log?, state?);
-    let standing = OfflineNode::read(&*log, &*state, &own).map_err(disk)?;
-    check_preconditions(&standing, &own)?;
-    describe(&standing, &own);
+    let node_state = OfflineNode::read(&*log, &*state, &own).map_err(engine_failure)?;
+    check_preconditions(&node_state, &own)?;
+    print_plan(&node_state, &own);
     let Some(_) = &options.confirm else {
         return Err(usage_error(format!(
             "nothing was changed. If the other nodes are permanently lost, repeat this with --confirm {}",
             own.cluster
         )));
     };
-    let recovered = RecoveryRequest {
+    let request = RecoveryRequest {
         origin,
         timeline: new_timeline(),
         wall_ms: wall_ms(),
     };
-    standing.force_single(&*log, &own, recovered).map_err(disk)?;
+    node_state.force_single(&*log, &own, request).map_err(engine_failure)?;
     println!("Node {} is the only member of cluster {} now.", own.node, own.cluster);
     println!("Start it with: meshkit-node --config {}", options.config.display());
     println!(
@@ -79,7 +80,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
          ids and empty data directories: `mesh members invite`."
     );
     println!("Revocations among the lost writes must be repeated: check `mesh auth revocations`.");
-    if standing.has_other_clusters {
+    if node_state.has_other_clusters {
         print_fenced(&config.mesh.cluster);
     }
     Ok(())
@@ -99,41 +100,44 @@ fn identity(config: &Config) -> Result<Identity, Failure> {
 }
 
 /// Rejects the recovery if there is nothing to recover, or if a majority of the voters is reachable.
-fn check_preconditions(standing: &OfflineNode, own: &Identity) -> Result<(), Failure> {
-    if standing.members.is_empty() {
+fn check_preconditions(node_state: &OfflineNode, own: &Identity) -> Result<(), Failure> {
+    if node_state.members.is_empty() {
         return Err(usage_error(format!(
-            "node {} holds nothing of cluster {} yet: it was being rebuilt, or never joined. Recover on another node",
+            "node {} has no data of cluster {} yet: it was being rebuilt, or never joined. Recover on another node",
             own.node, own.cluster
         )));
     }
-    if !standing.members.contains_key(&own.node) {
+    if !node_state.members.contains_key(&own.node) {
         return Err(usage_error(format!(
             "node {} is not a member of cluster {}: recover on a member",
             own.node, own.cluster
         )));
     }
-    if standing.members.len() == 1 {
+    if node_state.members.len() == 1 {
         return Err(usage_error(format!(
             "node {} is the only member of cluster {} already: start it",
             own.node, own.cluster
         )));
     }
-    let others = standing.voters.iter().filter(|voter| **voter != own.node);
-    let there: Vec<NodeId> = others.copied().filter(|voter| is_reachable(standing, *voter)).collect();
-    if there.len() > standing.voters.len() / 2 {
-        let there: Vec<String> = there.iter().map(ToString::to_string).collect();
+    let others = node_state.voters.iter().filter(|voter| **voter != own.node);
+    let reachable: Vec<NodeId> = others
+        .copied()
+        .filter(|voter| is_reachable(node_state, *voter))
+        .collect();
+    if reachable.len() > node_state.voters.len() / 2 {
+        let reachable: Vec<String> = reachable.iter().map(ToString::to_string).collect();
         return Err(usage_error(format!(
             "nodes {} respond and are a majority: the cluster has not lost quorum. If only this node is broken, empty its \
              directory and start it. To abandon the other nodes, stop them first",
-            there.join(", ")
+            reachable.join(", ")
         )));
     }
     Ok(())
 }
 
 /// Returns true if the node's Raft address accepts a TCP connection.
-fn is_reachable(standing: &OfflineNode, node: NodeId) -> bool {
-    let Some(endpoint) = standing.members.get(&node) else {
+fn is_reachable(node_state: &OfflineNode, node: NodeId) -> bool {
+    let Some(endpoint) = node_state.members.get(&node) else {
         return false;
     };
     let addresses = endpoint.raft.to_socket_addrs().into_iter().flatten();
@@ -142,9 +146,9 @@ fn is_reachable(standing: &OfflineNode, node: NodeId) -> bool {
         .any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
 }
 
-fn describe(standing: &OfflineNode, own: &Identity) {
-    let voters: Vec<String> = standing.voters.iter().map(ToString::to_string).collect();
-    let others = standing.members.keys().filter(|node| **node != own.node);
+fn print_plan(node_state: &OfflineNode, own: &Identity) {
+    let voters: Vec<String> = node_state.voters.iter().map(ToString::to_string).collect();
+    let others = node_state.members.keys().filter(|node| **node != own.node);
     let others: Vec<String> = others.map(ToString::to_string).collect();
     println!(
         "Node {} of cluster {} of mesh {}; the voters are {}.",
@@ -155,27 +159,27 @@ fn describe(standing: &OfflineNode, own: &Identity) {
     );
     println!(
         "Its log ends at entry {}. Entries up to {} are known to be committed; the state on disk is at revision {}.",
-        standing.last, standing.committed, standing.position.revision
+        node_state.last, node_state.committed, node_state.position.revision
     );
-    let open = standing.last.saturating_sub(standing.committed);
-    if open > 0 {
+    let uncommitted = node_state.last.saturating_sub(node_state.committed);
+    if uncommitted > 0 {
         println!(
-            "The {open} entries after that may or may not have been acknowledged. They are kept, and will be applied."
+            "The {uncommitted} entries after that may or may not have been acknowledged. They are kept, and will be applied."
         );
     }
     println!(
         "LOST: any writes that the other nodes acknowledged after entry {}. This node never received them.",
-        standing.last
+        node_state.last
     );
-    if !standing.voters.contains(&own.node) {
+    if !node_state.voters.contains(&own.node) {
         println!("WARNING: this node is not a voter, so its log never counted towards a quorum.");
     }
-    if standing.recovering {
+    if node_state.recovering {
         println!(
             "WARNING: this node was being rebuilt and had not caught up: it may lack many more writes. Use another node if possible."
         );
     }
-    let effect = match standing.has_other_clusters {
+    let effect = match node_state.has_other_clusters {
         true => "fences this cluster, because another one may know a longer history",
         false => "begins a new timeline and epoch, so that clients notice lost writes",
     };
@@ -183,8 +187,8 @@ fn describe(standing: &OfflineNode, own: &Identity) {
         "Recovering {effect}, and permanently removes these nodes: {}.",
         others.join(", ")
     );
-    for node in standing.members.keys().filter(|node| **node != own.node) {
-        if is_reachable(standing, *node) {
+    for node in node_state.members.keys().filter(|node| **node != own.node) {
+        if is_reachable(node_state, *node) {
             println!(
                 "WARNING: a process is listening at the address of node {node}. Stop it before starting this node."
             );

@@ -26,45 +26,50 @@ type Stamp = Option<(u64, u64, u32, u64, [i64; 4])>;
 
 /// Returns a file's stamp. Follows symbolic links, because some deployments replace files by switching a link.
 fn stamp(file: &Path) -> Stamp {
-    let found = std::fs::metadata(file).ok()?;
-    let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
-    Some((found.dev(), found.ino(), found.mode(), found.size(), times))
+    let metadata = std::fs::metadata(file).ok()?;
+    let times = [
+        metadata.mtime(),
+        metadata.mtime_nsec(),
+        metadata.ctime(),
+        metadata.ctime_nsec(),
+    ];
+    Some((metadata.dev(), metadata.ino(), metadata.mode(), metadata.size(), times))
 }
 
 /// Files that are read together.
 #[derive(Clone, Debug, Default)]
-pub struct Group {
+pub struct FileGroup {
     files: Vec<PathBuf>,
     /// The stamps at the last load, whether or not it succeeded.
-    read: Vec<Stamp>,
-    /// The stamps at the last poll, if they differed from `read`.
-    found: Option<Vec<Stamp>>,
+    loaded: Vec<Stamp>,
+    /// The stamps at the last poll, if they differed from `loaded`.
+    last_polled: Option<Vec<Stamp>>,
 }
 
-impl Group {
-    pub fn of(files: Vec<PathBuf>) -> Self {
+impl FileGroup {
+    pub fn new(files: Vec<PathBuf>) -> Self {
         let read = files.iter().map(|file| stamp(file)).collect();
         Self {
             files,
-            read,
-            found: None,
+            loaded: read,
+            last_polled: None,
         }
     }
 
     /// Returns true if the files have changed since the last load, and are unchanged since the last poll.
-    pub fn settled(&mut self) -> bool {
+    pub fn poll_changed(&mut self) -> bool {
         let now: Vec<_> = self.files.iter().map(|file| stamp(file)).collect();
-        if now == self.read {
-            self.found = None;
+        if now == self.loaded {
+            self.last_polled = None;
             return false;
         }
-        if self.found.as_ref() == Some(&now) {
+        if self.last_polled.as_ref() == Some(&now) {
             // Record the stamps before the files are read, so that the next poll detects any later change.
-            self.read = now;
-            self.found = None;
+            self.loaded = now;
+            self.last_polled = None;
             return true;
         }
-        self.found = Some(now);
+        self.last_polled = Some(now);
         false
     }
 }
@@ -83,9 +88,9 @@ pub fn attestation_files(section: &sections::Attestation) -> Vec<PathBuf> {
 /// The files that are polled for changes.
 #[derive(Clone, Debug, Default)]
 pub struct WatchedFiles {
-    tls: Group,
-    auth: Group,
-    attestation: Group,
+    tls: FileGroup,
+    auth: FileGroup,
+    attestation: FileGroup,
 }
 
 impl WatchedFiles {
@@ -94,9 +99,9 @@ impl WatchedFiles {
         let auth = &config.auth;
         let auth = auth.jwks_file.iter().chain(&auth.key_files.0).cloned();
         Self {
-            tls: Group::of(tls_files(&config.tls)),
-            attestation: Group::of(attestation_files(&config.attestation)),
-            auth: Group::of(auth.collect()),
+            tls: FileGroup::new(tls_files(&config.tls)),
+            attestation: FileGroup::new(attestation_files(&config.attestation)),
+            auth: FileGroup::new(auth.collect()),
         }
     }
 }
@@ -142,7 +147,7 @@ impl Reloader {
             // Reading files blocks, and checking all connections can be slow.
             let work = move || {
                 if requested {
-                    self.on_request();
+                    self.on_sighup();
                 } else {
                     self.on_change();
                 }
@@ -159,7 +164,7 @@ impl Reloader {
     }
 
     /// Handles SIGHUP: reloads `tls`, `auth`, `attestation` and `log` from the configuration file.
-    fn on_request(&mut self) {
+    fn on_sighup(&mut self) {
         let file = self.file.display();
         let config = match Config::load(&self.file) {
             Ok(config) => config,
@@ -174,9 +179,9 @@ impl Reloader {
         if let Some(why) = &failed_levels {
             tracing::error!(section = "log", %why, "this section was not reloaded and stays as it was");
         }
-        let (tls, auth) = self.read(&config, Sections { tls: true, auth: true });
+        let (tls, auth) = self.reload_sections(&config, Sections { tls: true, auth: true });
         // A section that failed to load keeps its previous settings and watched files.
-        if self.read_attestation(&config) {
+        if self.reload_attestation(&config) {
             (self.config.attestation, self.watched.attestation) = (config.attestation, watched.attestation);
         }
         if tls {
@@ -194,11 +199,11 @@ impl Reloader {
     /// Reloads the sections whose files have changed.
     fn on_change(&mut self) {
         let requested = Sections {
-            tls: self.watched.tls.settled(),
-            auth: self.watched.auth.settled(),
+            tls: self.watched.tls.poll_changed(),
+            auth: self.watched.auth.poll_changed(),
         };
-        let (tls, auth) = self.read(&self.config, requested);
-        let attestation = self.watched.attestation.settled() && self.read_attestation(&self.config);
+        let (tls, auth) = self.reload_sections(&self.config, requested);
+        let attestation = self.watched.attestation.poll_changed() && self.reload_attestation(&self.config);
         let sections = [("tls", tls), ("auth", auth), ("attestation", attestation)];
         for (section, _) in sections.into_iter().filter(|(_, reloaded)| *reloaded) {
             tracing::info!(section, "changed files reloaded");
@@ -206,22 +211,22 @@ impl Reloader {
     }
 
     /// Reads the files of `[attestation]`. Returns true if they could be used.
-    fn read_attestation(&self, config: &Config) -> bool {
+    fn reload_attestation(&self, config: &Config) -> bool {
         let loaded = self.attestation.load(&config.attestation);
         loaded.map_err(|why| warn_not_reloaded("attestation", why)).is_ok()
     }
 
     /// Returns true if the other nodes accept `key` from this node.
-    fn is_current(&self, key: MemberKey) -> bool {
+    fn is_key_accepted(&self, key: MemberKey) -> bool {
         let view = self.handle.view();
-        view.state().cluster.admits_key(self.handle.node(), Some(key))
+        view.state().cluster.accepts_key(self.handle.node(), Some(key))
     }
 
     /// Reloads the requested sections from `config`. Returns, for `tls` and `auth`, true if it was requested and
     /// loaded.
-    fn read(&self, config: &Config, requested: Sections) -> (bool, bool) {
+    fn reload_sections(&self, config: &Config, requested: Sections) -> (bool, bool) {
         let tls = requested.tls
-            && match self.certificates.reload(&config.tls, |key| self.is_current(key)) {
+            && match self.certificates.reload(&config.tls, |key| self.is_key_accepted(key)) {
                 Ok(withdrawn) => {
                     if withdrawn > 0 {
                         tracing::info!(withdrawn, "closing connections whose authority is no longer trusted");
@@ -266,20 +271,20 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (one, two) = (directory.path().join("one"), directory.path().join("two"));
         std::fs::write(&one, "1").unwrap();
-        let mut group = Group::of(vec![one.clone(), two.clone()]);
-        assert!(!group.settled() && !group.settled());
+        let mut group = FileGroup::new(vec![one.clone(), two.clone()]);
+        assert!(!group.poll_changed() && !group.poll_changed());
         std::fs::write(&one, "half").unwrap();
-        assert!(!group.settled());
+        assert!(!group.poll_changed());
         // Still being written.
         std::fs::write(&one, "half and half").unwrap();
-        assert!(!group.settled());
-        assert!(group.settled());
-        assert!(!group.settled());
+        assert!(!group.poll_changed());
+        assert!(group.poll_changed());
+        assert!(!group.poll_changed());
         // Changes include a new file, a deleted file, and a replacement with the same size and mtime.
         std::fs::write(&two, "2").unwrap();
-        assert!(!group.settled() && group.settled());
+        assert!(!group.poll_changed() && group.poll_changed());
         std::fs::remove_file(&two).unwrap();
-        assert!(!group.settled() && group.settled());
+        assert!(!group.poll_changed() && group.poll_changed());
         let (other, time) = (
             directory.path().join("other"),
             std::fs::metadata(&one).unwrap().modified().unwrap(),
@@ -287,6 +292,6 @@ mod tests {
         std::fs::write(&other, &b"another fellow"[..13]).unwrap();
         std::fs::File::open(&other).unwrap().set_modified(time).unwrap();
         std::fs::rename(&other, &one).unwrap();
-        assert!(!group.settled() && group.settled());
+        assert!(!group.poll_changed() && group.poll_changed());
     }
 }

@@ -46,14 +46,18 @@ pub struct Reporter {
 
 impl Inspect for Reporter {
     fn sections(&self) -> Vec<Section> {
-        let (log, older_gone) = self.levels.lines();
+        let (log, is_truncated) = self.levels.lines();
         let mut log = Section::tail("log.txt", log, LOG_BYTES_MAX);
-        log.truncated |= older_gone;
+        log.truncated |= is_truncated;
         let pretty = |value: &Value| format!("{value:#}\n");
         vec![
             Section::head("process.json", pretty(&self.process()), PROCESS_BYTES_MAX),
-            Section::head("config.toml", print::brief(&self.config), CONFIG_BYTES_MAX),
-            Section::head("disk.json", pretty(&disk(&self.config.node.data_dir)), DISK_BYTES_MAX),
+            Section::head("config.toml", print::minimal(&self.config), CONFIG_BYTES_MAX),
+            Section::head(
+                "disk.json",
+                pretty(&describe_disk(&self.config.node.data_dir)),
+                DISK_BYTES_MAX,
+            ),
             Section::head(
                 "certificates.json",
                 pretty(&self.certificates()),
@@ -70,11 +74,11 @@ impl Inspect for Reporter {
 
 impl Reporter {
     fn process(&self) -> Value {
-        let (filter, until) = self.levels.in_force();
+        let (filter, until) = self.levels.active_filter();
         let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
         let open_files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let of_status = |name: &str| {
+        let status_field = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name));
             line.map(|value| value.trim_start_matches(':').trim().to_owned())
         };
@@ -84,8 +88,8 @@ impl Reporter {
             "startedAt": unix_s(self.started),
             "now": unix_s(SystemTime::now()),
             "log": { "filter": filter, "until": until.map(unix_s) },
-            "memory": { "rss": of_status("VmRSS"), "peak": of_status("VmHWM") },
-            "threads": of_status("Threads"),
+            "memory": { "rss": status_field("VmRSS"), "peak": status_field("VmHWM") },
+            "threads": status_field("Threads"),
             "openFiles": fs::read_dir("/proc/self/fd").map(Iterator::count).ok(),
             "openFilesLimit": open_files.and_then(|limits| limits.split_whitespace().next()),
         })
@@ -94,14 +98,14 @@ impl Reporter {
     fn certificates(&self) -> Value {
         let tls = &self.config.tls;
         let in_use = self.certificates.expiries().into_iter().map(|expiry| {
-            json!({ "of": expiry.of.as_str(), "fingerprint": expiry.fingerprint, "notAfter": expiry.unix_s() })
+            json!({ "of": expiry.kind.as_str(), "fingerprint": expiry.fingerprint, "notAfter": expiry.unix_s() })
         });
         json!({
             "inUse": in_use.collect::<Vec<_>>(),
-            "certFile": certificates_of(&tls.cert_file),
-            "caFile": certificates_of(&tls.ca_file),
+            "certFile": describe_certificates(&tls.cert_file),
+            "caFile": describe_certificates(&tls.ca_file),
             // Report only the metadata: the content is secret.
-            "keyFile": file(&tls.key_file),
+            "keyFile": describe_file(&tls.key_file),
         })
     }
 }
@@ -111,28 +115,28 @@ fn unix_s(time: SystemTime) -> u64 {
     since.unwrap_or_default().as_secs()
 }
 
-fn file(path: &Path) -> Value {
+fn describe_file(path: &Path) -> Value {
     match fs::metadata(path) {
-        Ok(found) => json!({
+        Ok(metadata) => json!({
             "path": path.display().to_string(),
-            "mode": format!("{:o}", found.mode() & 0o7777),
-            "user": found.uid(),
-            "changedAt": found.mtime(),
+            "mode": format!("{:o}", metadata.mode() & 0o7777),
+            "user": metadata.uid(),
+            "changedAt": metadata.mtime(),
         }),
         Err(error) => json!({ "path": path.display().to_string(), "error": error.to_string() }),
     }
 }
 
 /// Describes the certificates that a PEM file currently holds.
-fn certificates_of(path: &Path) -> Value {
-    let mut report = file(path);
-    let found = fs::read(path)
+fn describe_certificates(path: &Path) -> Value {
+    let mut report = describe_file(path);
+    let parsed = fs::read(path)
         .map_err(|error| error.to_string())
         .and_then(|file| api_input::pem::certificates(&file).map_err(|problem| problem.to_string()));
-    match found {
+    match parsed {
         Ok(certificates) => {
             let certificates = certificates.iter().take(CERTIFICATES_MAX);
-            report["certificates"] = certificates.map(|der| certificate_of(der)).collect();
+            report["certificates"] = certificates.map(|der| describe_certificate(der)).collect();
         }
         Err(why) => {
             report["certificates"] = json!([]);
@@ -142,14 +146,14 @@ fn certificates_of(path: &Path) -> Value {
     report
 }
 
-fn certificate_of(der: &[u8]) -> Value {
+fn describe_certificate(der: &[u8]) -> Value {
     let hash = digest(&SHA256, der);
     let fingerprint: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let Ok((_, parsed)) = X509Certificate::from_der(der) else {
         return json!({ "sha256": fingerprint, "error": "not a certificate" });
     };
     let names = parsed.subject_alternative_name().ok().flatten();
-    let names = names.map(|names| names.value.general_names.iter().map(name).collect::<Vec<_>>());
+    let names = names.map(|names| names.value.general_names.iter().map(format_name).collect::<Vec<_>>());
     json!({
         "subject": parsed.subject().to_string(),
         "issuer": parsed.issuer().to_string(),
@@ -162,7 +166,7 @@ fn certificate_of(der: &[u8]) -> Value {
     })
 }
 
-fn name(name: &GeneralName<'_>) -> String {
+fn format_name(name: &GeneralName<'_>) -> String {
     match name {
         GeneralName::IPAddress([a, b, c, d]) => format!("{a}.{b}.{c}.{d}"),
         GeneralName::IPAddress(bytes) => match <[u8; 16]>::try_from(*bytes) {
@@ -175,50 +179,50 @@ fn name(name: &GeneralName<'_>) -> String {
 }
 
 /// Describes the size of the data directory, and the free space of its file system.
-fn disk(directory: &Path) -> Value {
+fn describe_disk(directory: &Path) -> Value {
     let mut parts = serde_json::Map::new();
     match fs::read_dir(directory) {
         Ok(entries) => {
-            let mut left = FILES_MAX;
+            let mut budget = FILES_MAX;
             for entry in entries.flatten() {
                 let name = entry.file_name().to_string_lossy().into_owned();
-                parts.insert(name, size(entry.path(), &mut left));
+                parts.insert(name, measure_size(entry.path(), &mut budget));
             }
         }
         Err(error) => drop(parts.insert("error".to_owned(), error.to_string().into())),
     }
-    let room = match rustix::fs::statvfs(directory) {
-        Ok(found) => json!({
-            "bytes": found.f_blocks.saturating_mul(found.f_frsize),
-            "freeBytes": found.f_bavail.saturating_mul(found.f_frsize),
-            "files": found.f_files,
-            "freeFiles": found.f_favail,
+    let file_system = match rustix::fs::statvfs(directory) {
+        Ok(stats) => json!({
+            "bytes": stats.f_blocks.saturating_mul(stats.f_frsize),
+            "freeBytes": stats.f_bavail.saturating_mul(stats.f_frsize),
+            "files": stats.f_files,
+            "freeFiles": stats.f_favail,
         }),
         Err(error) => json!({ "error": error.to_string() }),
     };
     json!({
         "directory": directory.display().to_string(),
         "parts": parts,
-        "fileSystem": room,
+        "fileSystem": file_system,
     })
 }
 
 /// Counts the files and bytes under a path. Does not follow links.
-fn size(path: PathBuf, left: &mut usize) -> Value {
+fn measure_size(path: PathBuf, budget: &mut usize) -> Value {
     let (mut files, mut bytes, mut unread) = (0_u64, 0_u64, 0_u64);
-    let mut open = vec![path];
-    while let Some(path) = open.pop() {
-        let Some(rest) = left.checked_sub(1) else {
+    let mut pending = vec![path];
+    while let Some(path) = pending.pop() {
+        let Some(rest) = budget.checked_sub(1) else {
             unread += 1;
             break;
         };
-        *left = rest;
+        *budget = rest;
         match fs::symlink_metadata(&path) {
-            Ok(found) if found.is_dir() => match fs::read_dir(&path) {
-                Ok(entries) => open.extend(entries.flatten().take(FILES_MAX).map(|entry| entry.path())),
+            Ok(metadata) if metadata.is_dir() => match fs::read_dir(&path) {
+                Ok(entries) => pending.extend(entries.flatten().take(FILES_MAX).map(|entry| entry.path())),
                 Err(_) => unread += 1,
             },
-            Ok(found) => (files, bytes) = (files + 1, bytes.saturating_add(found.len())),
+            Ok(metadata) => (files, bytes) = (files + 1, bytes.saturating_add(metadata.len())),
             // The file is unreadable, or the store has deleted it in the meantime.
             Err(_) => unread += 1,
         }
@@ -239,11 +243,11 @@ mod tests {
         fs::write(path.join("log/one"), [0; 100]).unwrap();
         fs::write(path.join("log/deeper/two"), [0; 23]).unwrap();
         fs::write(path.join("LOCK"), "").unwrap();
-        let report = disk(path);
+        let report = describe_disk(path);
         assert_eq!(report["parts"]["log"], json!({ "files": 2, "bytes": 123, "unread": 0 }));
         assert_eq!(report["parts"]["LOCK"], json!({ "files": 1, "bytes": 0, "unread": 0 }));
         assert!(report["fileSystem"]["freeBytes"].as_u64().unwrap() > 0);
-        let report = disk(&path.join("nowhere"));
+        let report = describe_disk(&path.join("nowhere"));
         assert!(report["parts"]["error"].is_string() && report["fileSystem"]["error"].is_string());
     }
 
@@ -256,12 +260,12 @@ mod tests {
             "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n",
         )
         .unwrap();
-        let report = certificates_of(&path).to_string();
+        let report = describe_certificates(&path).to_string();
         assert!(
             !report.contains("c2VjcmV0") && report.contains("\"certificates\":[]"),
             "{report}"
         );
-        let report = certificates_of(&directory.path().join("none")).to_string();
+        let report = describe_certificates(&directory.path().join("none")).to_string();
         assert!(report.contains("error"), "{report}");
     }
 }

@@ -12,7 +12,7 @@ use raft::engine::{Engine, EngineError, Store};
 use raft::restore::{Restore, RestoreError, RestoreSummary};
 use raft_rocksdb::RocksEngine;
 use rand::RngCore as _;
-use statemachine::backup::{Check, Contents, Damage, Decoder, Part, VerifiedBackup, VerifyError};
+use statemachine::backup::{BackupVerifier, Contents, Damage, Decoder, Part, VerifiedBackup, VerifyError};
 use statemachine::{
     ClusterId, Conditions, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId, record::ClusterPhase,
 };
@@ -58,14 +58,14 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
             config.mesh.cluster
         )));
     }
-    let checked = check(&options.backup)?;
+    let backup = verify_backup(&options.backup)?;
     let origin = local_origin(config, &options.reason, &options.ticket)?;
-    check_matches_config(&checked, config)?;
-    let is_fenced = checked.state.mesh.is_replicated();
-    describe(&checked.contents, config, is_fenced);
+    check_matches_config(&backup, config)?;
+    let is_fenced = backup.state.mesh.is_replicated();
+    print_plan(&backup.contents, config, is_fenced);
     // The state is rebuilt from the stores, so drop this copy to save memory.
-    let contents = checked.contents;
-    drop(checked.state);
+    let contents = backup.contents;
+    drop(backup.state);
     if options.confirm.is_none() {
         return Err(usage_error(format!(
             "nothing was changed. To restore, repeat this with --confirm {}",
@@ -73,8 +73,8 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         )));
     }
     let directory = RestoreDirectory::begin(config)?;
-    let restored = fill(&directory, options, config, &contents, origin)?;
-    directory.done()?;
+    let restored = write_stores(&directory, options, config, &contents, origin)?;
+    directory.finish()?;
     let epoch = restored.state.mesh.epoch();
     if is_fenced {
         println!(
@@ -154,26 +154,33 @@ pub(crate) fn new_timeline() -> TimelineId {
     TimelineId(u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()))
 }
 
-pub(crate) fn engine(path: &Path, store: Store, config: &Config) -> Result<Arc<dyn Engine>, Failure> {
+pub(crate) fn open_engine(path: &Path, store: Store, config: &Config) -> Result<Arc<dyn Engine>, Failure> {
     let opened = RocksEngine::open(path, store, &config.stores());
-    Ok(Arc::new(opened.map_err(disk)?))
+    Ok(Arc::new(opened.map_err(engine_failure)?))
 }
 
-pub(crate) fn disk(error: EngineError) -> Failure {
+pub(crate) fn engine_failure(error: EngineError) -> Failure {
     error.to_fatal().into()
 }
 
 /// Reads a backup part by part. Fails if any part is damaged or missing.
-fn read(file: &Path, doing: &str, mut take: impl FnMut(Part, u64) -> Result<(), Failure>) -> Result<(), Failure> {
+fn read_backup(
+    file: &Path,
+    label: &str,
+    mut on_part: impl FnMut(Part, u64) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let unreadable = |error: std::io::Error| usage_error(format!("{}: {error}", file.display()));
     let damaged = |damage: Damage| {
-        let (exit, what) = unusable(damage.is_of_another_release);
-        let why = format!("{}: the backup {what}: {damage}. Nothing was restored", file.display());
+        let (exit, problem) = classify_error(damage.is_from_another_release);
+        let why = format!(
+            "{}: the backup {problem}: {damage}. Nothing was restored",
+            file.display()
+        );
         Failure::new(exit, why)
     };
     let mut source = File::open(file).map_err(unreadable)?;
     let length = source.metadata().map_or(0, |metadata| metadata.len());
-    let mut progress = Progress::new(doing, length);
+    let mut progress = Progress::new(label, length);
     let (mut decoder, mut bytes) = (Decoder::new(), vec![0; READ_BYTES]);
     loop {
         match source.read(&mut bytes) {
@@ -182,16 +189,16 @@ fn read(file: &Path, doing: &str, mut take: impl FnMut(Part, u64) -> Result<(), 
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(unreadable(error)),
         }
-        while let Some(part) = decoder.part().map_err(damaged)? {
-            take(part, decoder.checked_bytes())?;
+        while let Some(part) = decoder.next_part().map_err(damaged)? {
+            on_part(part, decoder.checked_bytes())?;
         }
-        progress.at(decoder.checked_bytes());
+        progress.update(decoder.checked_bytes());
     }
     decoder.finish().map(drop).map_err(damaged)
 }
 
 /// Returns the exit code and wording for a backup of another release, or for a damaged one.
-fn unusable(is_of_another_release: bool) -> (Exit, &'static str) {
+fn classify_error(is_of_another_release: bool) -> (Exit, &'static str) {
     match is_of_another_release {
         true => (Exit::Config, "cannot be restored"),
         false => (Exit::Corrupt, "is damaged"),
@@ -199,31 +206,31 @@ fn unusable(is_of_another_release: bool) -> (Exit, &'static str) {
 }
 
 /// Verifies every byte, the digest and the audit chain, before anything is changed.
-fn check(file: &Path) -> Result<VerifiedBackup, Failure> {
-    let wrong = |at: u64, wrong: &VerifyError| {
-        let (exit, what) = unusable(wrong.is_of_another_release());
+fn verify_backup(file: &Path) -> Result<VerifiedBackup, Failure> {
+    let error_at = |at: u64, error: &VerifyError| {
+        let (exit, problem) = classify_error(error.is_from_another_release());
         let why = format!(
-            "{}: the backup {what}, before byte {at}: {wrong}. Nothing was restored",
+            "{}: the backup {problem}, before byte {at}: {error}. Nothing was restored",
             file.display()
         );
         Failure::new(exit, why)
     };
-    let (mut check, mut end, mut last) = (Check::new(), None, 0);
-    read(file, "checking", |part, at| {
-        check.part(&part).map_err(|found| wrong(at, &found))?;
+    let (mut check, mut end, mut last) = (BackupVerifier::new(), None, 0);
+    read_backup(file, "checking", |part, at| {
+        check.verify_part(&part).map_err(|error| error_at(at, &error))?;
         last = at;
-        if let Part::End(found) = part {
-            end = Some(found);
+        if let Part::End(end_marker) = part {
+            end = Some(end_marker);
         }
         Ok(())
     })?;
     let end = end.ok_or_else(|| usage_error("the backup is truncated: its end marker is missing"))?;
-    check.finish(end).map_err(|found| wrong(last, &found))
+    check.finish(end).map_err(|error| error_at(last, &error))
 }
 
 /// Checks that the backup matches this configuration.
-fn check_matches_config(checked: &VerifiedBackup, config: &Config) -> Result<(), Failure> {
-    let header = &checked.contents.header;
+fn check_matches_config(backup: &VerifiedBackup, config: &Config) -> Result<(), Failure> {
+    let header = &backup.contents.header;
     if header.mesh.as_str() != config.mesh.id {
         return Err(usage_error(format!(
             "the backup is of mesh {}, but the configuration says mesh {}",
@@ -231,7 +238,7 @@ fn check_matches_config(checked: &VerifiedBackup, config: &Config) -> Result<(),
         )));
     }
     let cluster = cluster_id(config)?;
-    if checked.state.mesh.cluster(&cluster).is_some() {
+    if backup.state.mesh.cluster(&cluster).is_some() {
         return Err(usage_error(format!(
             "the mesh has, or had, a cluster {cluster}: a restore creates a new cluster. Choose an unused name, set \
              `mesh.cluster`, and issue its nodes' certificates for it"
@@ -244,7 +251,7 @@ fn cluster_id(config: &Config) -> Result<ClusterId, Failure> {
     ClusterId::new(&config.mesh.cluster).map_err(|error| usage_error(error.to_string()))
 }
 
-fn describe(contents: &Contents, config: &Config, is_fenced: bool) {
+fn print_plan(contents: &Contents, config: &Config, is_fenced: bool) {
     let header = &contents.header;
     println!(
         "The backup holds mesh {} as it was in cluster {} at revision {} (timeline {}, epoch {}): {} peers, {} \
@@ -279,7 +286,7 @@ fn describe(contents: &Contents, config: &Config, is_fenced: bool) {
 }
 
 /// Writes both stores, and closes them.
-fn fill(
+fn write_stores(
     directory: &RestoreDirectory,
     options: &Options,
     config: &Config,
@@ -292,11 +299,12 @@ fn fill(
         cluster: cluster_id(config)?,
         node: NodeId(config.node.id),
     };
-    let [log, state] = [Store::Log, Store::State].map(|store| engine(&directory.store(store.as_str()), store, config));
-    let mut restore = Restore::begin(log?, state?, &own).map_err(disk)?;
-    read(&options.backup, "restoring", |part, _| match part {
+    let [log, state] =
+        [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
+    let mut restore = Restore::begin(log?, state?, &own).map_err(engine_failure)?;
+    read_backup(&options.backup, "restoring", |part, _| match part {
         // The file was verified above. If it has changed since, the digest check fails.
-        Part::Rows(rows) => restore.rows(rows).map_err(disk),
+        Part::Rows(rows) => restore.write_rows(rows).map_err(engine_failure),
         Part::Header(_) | Part::End(_) => Ok(()),
     })?;
     let proposal = Proposal {
@@ -329,7 +337,7 @@ fn fill(
     restore
         .finish(&contents.header, &members, proposal)
         .map_err(|error| match error {
-            RestoreError::Engine(error) => disk(error),
+            RestoreError::Engine(error) => engine_failure(error),
             RestoreError::Rejected(rejection) => {
                 usage_error(format!("the backup cannot be restored: {}", rejection.detail()))
             }
@@ -338,34 +346,34 @@ fn fill(
 
 /// A progress line. It is shown only on a terminal.
 struct Progress<'a> {
-    doing: &'a str,
+    action: &'a str,
     length: u64,
     percent: u64,
-    shown: bool,
+    is_visible: bool,
 }
 
 impl<'a> Progress<'a> {
-    fn new(doing: &'a str, length: u64) -> Self {
+    fn new(label: &'a str, length: u64) -> Self {
         Self {
-            doing,
+            action: label,
             length: length.max(1),
             percent: 0,
-            shown: std::io::stderr().is_terminal(),
+            is_visible: std::io::stderr().is_terminal(),
         }
     }
 
-    fn at(&mut self, bytes: u64) {
+    fn update(&mut self, bytes: u64) {
         let percent = bytes.saturating_mul(100) / self.length;
-        if self.shown && percent > self.percent {
+        if self.is_visible && percent > self.percent {
             self.percent = percent;
-            drop(write!(std::io::stderr(), "\r{} {percent} %", self.doing));
+            drop(write!(std::io::stderr(), "\r{} {percent} %", self.action));
         }
     }
 }
 
 impl Drop for Progress<'_> {
     fn drop(&mut self) {
-        if self.shown && self.percent > 0 {
+        if self.is_visible && self.percent > 0 {
             eprintln!();
         }
     }

@@ -34,22 +34,22 @@ use crate::replication;
 use crate::vitals::Vitals;
 
 /// Timeout for founding a cluster, which writes one entry to this node's log.
-const FOUND_WITHIN: Duration = Duration::from_secs(30);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout for the leadership transfer at shutdown. After it, the other nodes elect a leader as after a crash.
-const HAND_OVER_WITHIN: Duration = Duration::from_millis(1_500);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Delay before the first log line about waiting for the cluster.
 const WAITING_LOG_AFTER: Duration = Duration::from_secs(2);
 
 /// Interval between further log lines about waiting for the cluster.
-const WAITING_LOG_EVERY: Duration = Duration::from_secs(30);
+const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Timeout for asking the configured members whether they know this empty node.
 const MEMBERSHIP_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time within which a node stops itself after other nodes have permanently rejected it.
-const FATAL_WITHIN: Duration = Duration::from_millis(500);
+const FATAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a node until `stop` resolves or a fatal error occurs.
 ///
@@ -75,13 +75,13 @@ pub struct Node {
     config: Config,
     handle: Handle,
     facts: Arc<Facts>,
-    registry: api_server::metrics::Shared,
+    registry: api_server::metrics::SharedRegistry,
     loops: controllers::Running,
     replication: replication::Running,
     api: Server,
     server: JoinHandle<()>,
-    waiting: JoinHandle<()>,
-    _watching: [AbortOnDropHandle<()>; 3],
+    waiting_logger: JoinHandle<()>,
+    _monitors: [AbortOnDropHandle<()>; 3],
     _audit_log: Option<audit_log::Running>,
     api_stop: CancellationToken,
 }
@@ -139,16 +139,23 @@ impl Node {
         })
         .await?;
         if founder {
-            found(&config, &handle).await?;
+            bootstrap_cluster(&config, &handle).await?;
         }
-        let every = Duration::from_millis(config.storage.disk_check_interval_ms);
+        let disk_interval = Duration::from_millis(config.storage.disk_check_interval_ms);
         for name in handle.view().state().mesh.settings().unknown.keys() {
             tracing::warn!(%name, "the mesh stores a setting that this release does not know; `mesh config list` shows it");
         }
-        let watching = disk::watch(disk, config.disk_marks(), every, handle.health().clone(), threads);
-        let watching = AbortOnDropHandle::new(tokio::spawn(watching));
+        let disk_task = disk::monitor(
+            disk,
+            config.disk_thresholds(),
+            disk_interval,
+            handle.health().clone(),
+            threads,
+        );
+        let disk_task = AbortOnDropHandle::new(tokio::spawn(disk_task));
         let waiting = tokio::spawn(log_while_waiting(handle.clone(), members(&config)));
-        let measuring = AbortOnDropHandle::new(tokio::spawn(latency::warn(config.raft.clone(), handle.clone())));
+        let latency_task =
+            AbortOnDropHandle::new(tokio::spawn(latency::log_warnings(config.raft.clone(), handle.clone())));
 
         // The controllers. The first leader initializes the mesh, and any node may be that leader.
         let refusals = Arc::new(RefusalLog::default());
@@ -183,7 +190,7 @@ impl Node {
             },
         );
 
-        let registry = api_server::metrics::Shared::default();
+        let registry = api_server::metrics::SharedRegistry::default();
         let replication = replication::Parts {
             follow: config.replication.follow.0.clone(),
             connector: Connector {
@@ -224,11 +231,11 @@ impl Node {
         let vitals = Vitals {
             handle: handle.clone(),
             facts: facts.clone(),
-            seen: loops.seen(),
+            measurements: loops.measurements(),
             heartbeats: loops.heartbeats(),
         };
         vitals.register(&mut registry.lock());
-        let counting = rebalancer::metrics::start(handle.clone(), loops.rebalancer(), &mut registry.lock());
+        let metrics_task = rebalancer::metrics::start(handle.clone(), loops.rebalancer(), &mut registry.lock());
         let parts = Parts {
             cluster: identity.cluster,
             handle: handle.clone(),
@@ -268,8 +275,8 @@ impl Node {
             replication,
             api,
             server,
-            waiting,
-            _watching: [watching, measuring, counting],
+            waiting_logger: waiting,
+            _monitors: [disk_task, latency_task, metrics_task],
             _audit_log: audit_log,
             api_stop,
         })
@@ -286,7 +293,7 @@ impl Node {
     }
 
     /// Returns the node's metrics registry.
-    pub fn registry(&self) -> &api_server::metrics::Shared {
+    pub fn registry(&self) -> &api_server::metrics::SharedRegistry {
         &self.registry
     }
 
@@ -298,14 +305,14 @@ impl Node {
         let deadline = Instant::now() + Duration::from_millis(self.config.node.shutdown_timeout_ms);
         tracing::info!("the node stops");
         if self.handle.status().is_leader() {
-            let hand_over = deadline.min(Instant::now() + HAND_OVER_WITHIN);
+            let hand_over = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
             if let Err(error) = self.handle.transfer_leadership(None, hand_over).await {
                 tracing::info!(%error, "leadership transfer failed");
             }
         }
         // Reject mutations only after the transfer, so that a new leader can take them if there is one.
         self.facts.stopping.store(true, Ordering::Relaxed);
-        self.end(deadline).await;
+        self.stop_components(deadline).await;
         tracing::info!("the node has stopped");
     }
 
@@ -313,14 +320,14 @@ impl Node {
     pub async fn fail(self, fatal: Fatal) -> Failure {
         self.facts.stopping.store(true, Ordering::Relaxed);
         // Fail waiting requests immediately. There is no leadership to transfer.
-        self.api.give_up();
+        self.api.abort_requests();
         let deadline = Instant::now() + Duration::from_millis(self.config.node.shutdown_timeout_ms.min(2_000));
-        self.end(deadline).await;
+        self.stop_components(deadline).await;
         fatal.into()
     }
 
-    async fn end(self, deadline: Instant) {
-        self.waiting.abort();
+    async fn stop_components(self, deadline: Instant) {
+        self.waiting_logger.abort();
         self.api_stop.cancel();
         let abort = self.server.abort_handle();
         if tokio::time::timeout_at(deadline, self.server).await.is_err() {
@@ -333,10 +340,10 @@ impl Node {
             tracing::warn!("shutdown timed out: controllers did not stop");
         }
         // Allow time for flushing even after the deadline, because it speeds up the next start.
-        let left = deadline
+        let remaining = deadline
             .saturating_duration_since(Instant::now())
             .max(Duration::from_secs(1));
-        if let Err(error) = self.handle.shutdown(left).await {
+        if let Err(error) = self.handle.shutdown(remaining).await {
             tracing::warn!(%error, "stores were not closed cleanly; the next start recovers them");
         }
     }
@@ -356,7 +363,7 @@ fn random_timeline(rng: &mut dyn RngCore) -> TimelineId {
 }
 
 /// Founds the cluster, unless an earlier start has done so.
-async fn found(config: &Config, handle: &Handle) -> Result<(), Failure> {
+async fn bootstrap_cluster(config: &Config, handle: &Handle) -> Result<(), Failure> {
     if handle.status().initialized {
         return Ok(());
     }
@@ -369,7 +376,7 @@ async fn found(config: &Config, handle: &Handle) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Config, why));
     }
     match handle
-        .initialize(self::members(config), Instant::now() + FOUND_WITHIN)
+        .initialize(self::members(config), Instant::now() + BOOTSTRAP_TIMEOUT)
         .await
     {
         Ok(()) => {
@@ -404,17 +411,17 @@ async fn log_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) 
     loop {
         if known_to.is_none() {
             known_to = handle
-                .known_to(&configured, Instant::now() + MEMBERSHIP_QUERY_TIMEOUT)
+                .find_node_with_data(&configured, Instant::now() + MEMBERSHIP_QUERY_TIMEOUT)
                 .await;
             // Another node may have reported that this one was removed, or that its directory is a stale copy.
-            if tokio::time::timeout(FATAL_WITHIN, handle.fatal()).await.is_ok() {
+            if tokio::time::timeout(FATAL_TIMEOUT, handle.fatal()).await.is_ok() {
                 return;
             }
         }
         let (initialized, leader, arrived) = {
             let status = status.borrow_and_update();
             let leader = status.leader.as_ref().map(|leader| leader.node);
-            (status.initialized, leader, status.arriving_bytes)
+            (status.initialized, leader, status.snapshot_received_bytes)
         };
         if initialized {
             return;
@@ -438,8 +445,8 @@ async fn log_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) 
             ),
         }
         let logged_at = Instant::now();
-        while !status.borrow_and_update().initialized && logged_at.elapsed() < WAITING_LOG_EVERY {
-            match tokio::time::timeout(WAITING_LOG_EVERY, status.changed()).await {
+        while !status.borrow_and_update().initialized && logged_at.elapsed() < WAITING_LOG_INTERVAL {
+            match tokio::time::timeout(WAITING_LOG_INTERVAL, status.changed()).await {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(_)) => return,
             }
@@ -456,14 +463,14 @@ struct RefusalSink {
 impl Refusals for RefusalSink {
     fn note(&self, refusal: Refusal) {
         if let Some(files) = &self.files {
-            files.note(refusal.clone());
+            files.queue_refusal(refusal.clone());
         }
-        self.trail.note(refusal);
+        self.trail.record(refusal);
     }
 
     fn note_auth_failure(&self, failure: AuthFailure) {
         if let Some(files) = &self.files {
-            files.note_auth_failure(&failure);
+            files.queue_auth_failure(&failure);
         }
     }
 }

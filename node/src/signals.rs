@@ -4,7 +4,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{Exit, Failure};
 
-fn on(kind: SignalKind) -> Result<Signal, Failure> {
+fn install_handler(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot install a signal handler: {error}")))
 }
 
@@ -22,8 +22,8 @@ impl Stop {
     /// A handler cannot be installed.
     pub fn listen() -> Result<Self, Failure> {
         Ok(Self {
-            term: on(SignalKind::terminate())?,
-            int: on(SignalKind::interrupt())?,
+            term: install_handler(SignalKind::terminate())?,
+            int: install_handler(SignalKind::interrupt())?,
         })
     }
 
@@ -46,7 +46,7 @@ impl Reload {
     /// # Errors
     /// The handler cannot be installed.
     pub fn listen() -> Result<Self, Failure> {
-        on(SignalKind::hangup()).map(Self)
+        install_handler(SignalKind::hangup()).map(Self)
     }
 
     /// Resolves when the next signal arrives.

@@ -28,7 +28,7 @@ impl Stores {
     /// A store is in use, damaged or not a MeshKit store.
     pub(crate) async fn open(config: &Config, directory: &DataDirectory) -> Result<Self, Failure> {
         let options = config.stores();
-        let paths = [Store::Log, Store::State].map(|store| (store, directory.store(store.as_str())));
+        let paths = [Store::Log, Store::State].map(|store| (store, directory.store_path(store.as_str())));
         let opened = tokio::task::spawn_blocking(move || -> Result<Self, EngineError> {
             let [(log, log_path), (state, state_path)] = paths;
             Ok(Self {

@@ -19,8 +19,8 @@ use crate::config::Config;
 /// Maximum number of queued spans. Further ones are dropped.
 const QUEUE_MAX: usize = 4096;
 /// Maximum delay before queued spans are sent, and the timeout for sending them.
-const SEND_EVERY: Duration = Duration::from_millis(500);
-const SEND_WITHIN: Duration = Duration::from_secs(5);
+const EXPORT_INTERVAL: Duration = Duration::from_millis(500);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Exports traces until it is stopped. Must be created inside the runtime, whose I/O driver it uses.
 #[derive(Debug)]
@@ -40,12 +40,12 @@ impl Traces {
         let exporter = SpanExporter::builder()
             .with_tonic()
             .with_endpoint(endpoint)
-            .with_timeout(SEND_WITHIN)
+            .with_timeout(EXPORT_TIMEOUT)
             .build()
             .map_err(|error| format!("`telemetry.otlp_endpoint`: {error}"))?;
         let queue = BatchConfigBuilder::default()
             .with_max_queue_size(QUEUE_MAX)
-            .with_scheduled_delay(SEND_EVERY)
+            .with_scheduled_delay(EXPORT_INTERVAL)
             .build();
         // The value is at most 1,000, which an `f64` holds exactly.
         #[allow(clippy::cast_precision_loss)]
@@ -79,12 +79,12 @@ impl Traces {
             .with_location(false)
             .with_threads(false)
             .with_tracked_inactivity(false)
-            .with_filter(filter_fn(|of| of.target() == raft::traces::TARGET))
+            .with_filter(filter_fn(|metadata| metadata.target() == raft::traces::TARGET))
     }
 
     /// Flushes the queued spans and stops.
     pub fn stop(self) {
-        if let Err(error) = self.provider.shutdown_with_timeout(SEND_EVERY) {
+        if let Err(error) = self.provider.shutdown_with_timeout(EXPORT_INTERVAL) {
             tracing::info!(%error, "cannot flush the remaining spans");
         }
     }

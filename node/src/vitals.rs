@@ -25,7 +25,7 @@ pub struct Vitals {
     /// This node's local alarms.
     pub facts: Arc<dyn NodeFacts>,
     /// The leader's observations of the members.
-    pub seen: Arc<Mutex<Vec<MemberMeasurement>>>,
+    pub measurements: Arc<Mutex<Vec<MemberMeasurement>>>,
     /// The leader's view of peer heartbeats.
     pub heartbeats: HeartbeatTracker,
 }
@@ -44,8 +44,8 @@ impl Vitals {
 
     /// Returns the name and node of every active alarm. Node 0 means that the alarm concerns no node.
     fn alarms(&self, view: &View, census: &Census) -> Vec<(String, String)> {
-        let agreed = view.state().cluster.alarms();
-        let mut alarms: Vec<_> = agreed
+        let replicated = view.state().cluster.alarms();
+        let mut alarms: Vec<_> = replicated
             .map(|(node, kind, _)| (kind.word().to_owned(), node.to_string()))
             .collect();
         let own = self.handle.node().to_string();
@@ -61,8 +61,8 @@ impl Collector for Vitals {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         // Use one view, so that the metrics are consistent.
         let view = self.handle.view();
-        let leads = self.handle.status().is_leader();
-        let census = Census::of(&view.state().mesh).heard(leads, self.heartbeats.mass_silence());
+        let is_leader = self.handle.status().is_leader();
+        let census = Census::of(&view.state().mesh).with_leader_view(is_leader, self.heartbeats.mass_silence());
         let help = "1 for each active alarm, by name and node";
         let mut metric = encoder.encode_descriptor("meshkit_alarm", help, None, MetricType::Gauge)?;
         for (name, node) in self.alarms(&view, &census) {
@@ -79,7 +79,7 @@ impl Collector for Vitals {
                 (
                     "meshkit_disk_mark_bytes",
                     "Free bytes below which the node rejects mutations",
-                    disk.mark_bytes,
+                    disk.min_free_bytes,
                 ),
             ] {
                 let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -89,28 +89,29 @@ impl Collector for Vitals {
         let help = "How far a member's clock is ahead of the median of the voters' clocks; shown by the leader";
         let name = "meshkit_clock_offset_seconds";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for seen in self.seen.lock().iter() {
+        for measurement in self.measurements.lock().iter() {
             // Years in milliseconds fit the 53 bits of a double.
             #[allow(clippy::cast_precision_loss)]
-            let seconds = seen.offset_ms as f64 / 1_000.0;
-            let labels = [("node", seen.node.to_string())];
+            let seconds = measurement.offset_ms as f64 / 1_000.0;
+            let labels = [("node", measurement.node.to_string())];
             ConstGauge::new(seconds).encode(metric.encode_family(&labels)?)?;
         }
-        consensus(&self.handle, &mut encoder)?;
-        presence(&self.heartbeats, &mut encoder)?;
-        mesh(&view.state().mesh, &census, &mut encoder)
+        encode_raft(&self.handle, &mut encoder)?;
+        encode_presence(&self.heartbeats, &mut encoder)?;
+        encode_mesh(&view.state().mesh, &census, &mut encoder)
     }
 }
 
 /// Encodes the Raft metrics.
-fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+fn encode_raft(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let status = handle.status();
     let name = "meshkit_raft_role";
     let mut metric = encoder.encode_descriptor(name, "1 for this node's Raft role", None, MetricType::Gauge)?;
     let role = [("role", status.role.as_str())];
     ConstGauge::new(1_i64).encode(metric.encode_family(&role)?)?;
     gauge(encoder, "meshkit_raft_term", "The current term", status.term)?;
-    let help = "Voters that respond to the leader, including itself; 0 on others. Without a leader: to this node";
+    let help =
+        "Voters that the leader reaches, including itself; 0 on followers. With no leader, those this node reaches";
     gauge(
         encoder,
         "meshkit_raft_voters_reachable",
@@ -132,14 +133,14 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
         ("durable", status.durable_index),
         ("purged", status.purged_index),
     ] {
-        ConstGauge::new(signed(index.unwrap_or(0))).encode(metric.encode_family(&[("at", at)])?)?;
+        ConstGauge::new(saturating_i64(index.unwrap_or(0))).encode(metric.encode_family(&[("at", at)])?)?;
     }
     let help = "Entries that a member is behind the leader's log; shown by the leader";
     let mut metric = encoder.encode_descriptor("meshkit_raft_member_lag_entries", help, None, MetricType::Gauge)?;
     for member in &status.members {
         if let Some(lag) = member.lag_entries {
             let labels = [("node", member.node.to_string())];
-            ConstGauge::new(signed(lag)).encode(metric.encode_family(&labels)?)?;
+            ConstGauge::new(saturating_i64(lag)).encode(metric.encode_family(&labels)?)?;
         }
     }
     let help = "Time since a member last responded; shown by the leader";
@@ -155,7 +156,7 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for (node, key) in handle.view().state().cluster.keys() {
         let labels = [("node", node.to_string())];
-        ConstGauge::new(signed(key.issued_s)).encode(metric.encode_family(&labels)?)?;
+        ConstGauge::new(saturating_i64(key.issued_s)).encode(metric.encode_family(&labels)?)?;
     }
     let help = "Median round trip from this node to a member";
     let name = "meshkit_raft_member_round_trip_seconds";
@@ -194,7 +195,7 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
 }
 
 /// Encodes the leader's heartbeat metrics.
-fn presence(heartbeats: &HeartbeatTracker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+fn encode_presence(heartbeats: &HeartbeatTracker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let help = "Silent peers while the leader sees too many of them to declare any dead; 0 otherwise";
     let silent = heartbeats.mass_silence().map_or(0, |silence| silence.silent);
     gauge(encoder, "meshkit_presence_mass_silence", help, silent)?;
@@ -207,7 +208,7 @@ fn presence(heartbeats: &HeartbeatTracker, encoder: &mut DescriptorEncoder<'_>) 
 }
 
 /// Encodes metrics of this node's copy of the mesh state.
-fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+fn encode_mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let revision = mesh.position().revision.0;
     gauge(
         encoder,
@@ -234,7 +235,12 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
         revision.saturating_sub(signed_up_to),
     )?;
     let help = "Running operations";
-    gauge(encoder, "meshkit_operations_running", help, mesh.operations_running())?;
+    gauge(
+        encoder,
+        "meshkit_operations_running",
+        help,
+        mesh.running_operation_count(),
+    )?;
     let peers = mesh.peers_by_status();
     let mut metric = encoder.encode_descriptor("meshkit_peers", "Peers, by status", None, MetricType::Gauge)?;
     for (status, count) in [
@@ -247,18 +253,18 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
     }
     let help = "Peers, by health; unknown if they never sent a heartbeat";
     let mut metric = encoder.encode_descriptor("meshkit_peers_seen", help, None, MetricType::Gauge)?;
-    for (health, seen) in [
+    for (health, peer_count) in [
         (Health::Unknown, census.unknown),
         (Health::Alive, census.alive),
         (Health::Suspect, census.suspect),
         (Health::Dead, census.dead),
     ] {
-        ConstGauge::new(signed(seen)).encode(metric.encode_family(&[("health", health.word())])?)?;
+        ConstGauge::new(saturating_i64(peer_count)).encode(metric.encode_family(&[("health", health.word())])?)?;
     }
     gauge(encoder, "meshkit_namespaces", "Namespaces", mesh.namespace_count())?;
     let mut metric = encoder.encode_descriptor("meshkit_shards", "Shards, by status", None, MetricType::Gauge)?;
     for status in ShardStatus::ALL {
-        let count = ConstGauge::new(signed(mesh.shards_of_status(status)));
+        let count = ConstGauge::new(saturating_i64(mesh.shard_count_by_status(status)));
         count.encode(metric.encode_family(&[("status", status.word())])?)?;
     }
     gauge(
@@ -274,9 +280,9 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
 /// Encodes a gauge without labels.
 pub fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
     let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    ConstGauge::new(signed(value)).encode(metric)
+    ConstGauge::new(saturating_i64(value)).encode(metric)
 }
 
-fn signed(value: u64) -> i64 {
+fn saturating_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }

@@ -119,21 +119,21 @@ impl<M: Wire> Encoder for Writer<M> {
 /// # Errors
 /// Returns a description if the bytes are not a valid message or have too many fields.
 pub fn request<M: Wire>(bytes: Bytes) -> Result<M, String> {
-    count(&bytes, super::json::VALUES_MAX)?;
+    check_field_count(&bytes, super::json::VALUES_MAX)?;
     M::from_wire(bytes).map_err(|error| error.to_string())
 }
 
 /// Rejects a message with too many fields. Malformed input is left for the decoder to reject.
-fn count(mut bytes: &[u8], most: usize) -> Result<(), String> {
+fn check_field_count(mut bytes: &[u8], max: usize) -> Result<(), String> {
     let mut fields = 0_usize;
-    while let Ok((number, form)) = decode_key(&mut bytes) {
+    while let Ok((number, wire_type)) = decode_key(&mut bytes) {
         fields += 1;
-        if fields > most {
+        if fields > max {
             return Err(format!(
-                "a message has at most {most} fields, each item of a list counted"
+                "a message has at most {max} fields, each item of a list counted"
             ));
         }
-        if skip_field(form, number, &mut bytes, DecodeContext::default()).is_err() {
+        if skip_field(wire_type, number, &mut bytes, DecodeContext::default()).is_err() {
             break;
         }
     }
@@ -167,10 +167,10 @@ mod tests {
     fn a_message_of_too_many_fields_is_refused_before_it_is_decoded() {
         // Field 1, a message without content.
         let items = |count: usize| [0x0a, 0].repeat(count);
-        assert!(count(&items(9), 9).is_ok());
-        assert!(count(&items(10), 9).is_err());
+        assert!(check_field_count(&items(9), 9).is_ok());
+        assert!(check_field_count(&items(10), 9).is_err());
         // Truncated or malformed input is left for the decoder to reject.
-        assert!(count(&[0x0a, 9, 1], 9).is_ok());
-        assert!(count(&[0xff; 12], 9).is_ok());
+        assert!(check_field_count(&[0x0a, 9, 1], 9).is_ok());
+        assert!(check_field_count(&[0xff; 12], 9).is_ok());
     }
 }

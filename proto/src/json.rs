@@ -18,7 +18,7 @@ mod write;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 
-pub use read::meant;
+pub use read::suggestion_suffix;
 pub use scalar::{DurationParser, scalar, scalar_with};
 pub use tree::{Object, VALUES_MAX};
 pub use write::Json;
@@ -69,7 +69,7 @@ impl std::fmt::Display for Error {
 impl std::error::Error for Error {}
 
 /// Truncates and escapes a client's text for an error message.
-fn shown(text: &str) -> String {
+fn escape_for_error(text: &str) -> String {
     text.chars()
         .take(SHOWN_CHARS_MAX)
         .flat_map(char::escape_debug)

@@ -194,19 +194,19 @@ pub struct Method {
     pub doc: String,
 }
 
-/// All RPCs of the contract, in its order.
+/// Returns all RPCs, in the order of the contract.
 #[must_use]
 pub fn all() -> &'static [Method] {
     &TABLE.methods
 }
 
-/// The RPC of a gRPC path such as `/meshkit.v1.PeerService/DrainPeer`.
+/// Returns the RPC of a gRPC path such as `/meshkit.v1.PeerService/DrainPeer`.
 #[must_use]
 pub fn by_path(path: &str) -> Option<&'static Method> {
     TABLE.by_path.get(path).and_then(|&at| TABLE.methods.get(at))
 }
 
-/// The RPC of an action such as `peers.drain`.
+/// Returns the RPC of an action such as `peers.drain`.
 #[must_use]
 pub fn by_action(action: &str) -> Option<&'static Method> {
     all().iter().find(|method| method.action == action)

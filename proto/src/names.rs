@@ -11,11 +11,11 @@ pub struct Name {
     /// The name as documentation writes it.
     pub text: &'static str,
     /// Common wrong names for it. They and their misspellings are rejected like misspellings of `text`.
-    pub instead: &'static [&'static str],
+    pub wrong_names: &'static [&'static str],
 }
 
 const fn name(text: &'static str) -> Name {
-    Name { text, instead: &[] }
+    Name { text, wrong_names: &[] }
 }
 
 /// Request headers, which are also the gRPC metadata keys.
@@ -25,11 +25,11 @@ const fn name(text: &'static str) -> Name {
 pub const HEADERS: &[Name] = &[
     Name {
         text: "Mesh-Dry-Run",
-        instead: &["Dry-Run", "Mesh-Dry"],
+        wrong_names: &["Dry-Run", "Mesh-Dry"],
     },
     Name {
         text: "Idempotency-Key",
-        instead: &[
+        wrong_names: &[
             "Mesh-Idempotency-Key",
             "Mesh-Idempotency",
             "Idempotency",
@@ -38,15 +38,15 @@ pub const HEADERS: &[Name] = &[
     },
     Name {
         text: "If-Match",
-        instead: &["Mesh-If-Match"],
+        wrong_names: &["Mesh-If-Match"],
     },
     Name {
         text: "If-None-Match",
-        instead: &["Mesh-If-None-Match"],
+        wrong_names: &["Mesh-If-None-Match"],
     },
     Name {
         text: "Last-Event-ID",
-        instead: &["Mesh-Last-Event-ID"],
+        wrong_names: &["Mesh-Last-Event-ID"],
     },
     name("Mesh-Reason"),
     name("Mesh-Ticket"),
@@ -62,7 +62,7 @@ pub const HEADERS: &[Name] = &[
 ];
 
 /// Response headers. Clients and proxies may send them back, without effect.
-pub const ANSWER_HEADERS: &[&str] = &[
+pub const RESPONSE_HEADERS: &[&str] = &[
     "Mesh-Approval-Needed",
     "Mesh-Code",
     "Mesh-Epoch",
@@ -92,82 +92,82 @@ pub const CLIENT_VARIABLES: &[Name] = &[
     name("MESH_ENDPOINTS"),
     Name {
         text: "MESH_CA",
-        instead: &["MESH_CA_FILE", "MESH_CA_CERT"],
+        wrong_names: &["MESH_CA_FILE", "MESH_CA_CERT"],
     },
     name("MESH_TOKEN"),
     name("MESH_TOKEN_FILE"),
     Name {
         text: "MESH_CERT",
-        instead: &["MESH_CERT_FILE"],
+        wrong_names: &["MESH_CERT_FILE"],
     },
     Name {
         text: "MESH_KEY",
-        instead: &["MESH_KEY_FILE"],
+        wrong_names: &["MESH_KEY_FILE"],
     },
     name("MESH_TIMEOUT"),
     name("MESH_TRANSPORT"),
     name("MESH_OUTPUT"),
     Name {
         text: "MESH_OTLP_ENDPOINT",
-        instead: &["MESH_OTEL_ENDPOINT"],
+        wrong_names: &["MESH_OTEL_ENDPOINT"],
     },
 ];
 
 /// Returns the intended header for a misspelt one. Returns `None` if the header is known or resembles no known one.
 #[must_use]
-pub fn header_meant(given: &str) -> Option<&'static str> {
+pub fn suggest_header(input: &str) -> Option<&'static str> {
     static SPELLINGS: LazyLock<Vec<(Spelling, &str)>> = LazyLock::new(|| spellings(HEADERS));
     let known = HEADERS
         .iter()
         .map(|known| known.text)
-        .chain(ANSWER_HEADERS.iter().copied());
-    let is_known = known.into_iter().any(|known| known.eq_ignore_ascii_case(given));
-    if is_known { None } else { meant(given, &SPELLINGS) }
+        .chain(RESPONSE_HEADERS.iter().copied());
+    let is_known = known.into_iter().any(|known| known.eq_ignore_ascii_case(input));
+    if is_known { None } else { suggest(input, &SPELLINGS) }
 }
 
 /// Returns the intended `mesh` variable for a misspelt one. Returns `None` if the variable is known or resembles no
 /// known one.
 #[must_use]
-pub fn client_variable_meant(given: &str) -> Option<&'static str> {
+pub fn suggest_client_variable(input: &str) -> Option<&'static str> {
     static SPELLINGS: LazyLock<Vec<(Spelling, &str)>> = LazyLock::new(|| spellings(CLIENT_VARIABLES));
-    let is_known = CLIENT_VARIABLES.iter().any(|known| known.text == given);
-    if is_known { None } else { meant(given, &SPELLINGS) }
+    let is_known = CLIENT_VARIABLES.iter().any(|known| known.text == input);
+    if is_known { None } else { suggest(input, &SPELLINGS) }
 }
 
-/// Returns true if `given` is a likely misspelling of `name`. That covers letter case, dashes and underscores, an `X-`
+/// Returns true if `input` is a likely misspelling of `name`. That covers letter case, dashes and underscores, an `X-`
 /// prefix, `Meshkit` for `Mesh`, a plural, a doubled word, and one typo.
 #[must_use]
-pub fn is_near_miss(given: &str, name: &str) -> bool {
-    given != name && Spelling::of(name).is_near(&Spelling::of(given))
+pub fn is_near_miss(input: &str, name: &str) -> bool {
+    input != name && Spelling::of(name).is_near(&Spelling::of(input))
 }
 
-/// Returns the entry of `names` that `given` is a misspelling of, such as a field of a message.
-pub fn meant_among<'a>(given: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let given = Spelling::of(given);
-    names.into_iter().find(|name| Spelling::of(name).is_near(&given))
+/// Returns the entry of `names` that `input` is a misspelling of, such as a field of a message.
+pub fn suggest_among<'a>(input: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let input = Spelling::of(input);
+    names.into_iter().find(|name| Spelling::of(name).is_near(&input))
 }
 
 fn spellings(known: &[Name]) -> Vec<(Spelling, &'static str)> {
     let all = known.iter().flat_map(|known| {
         std::iter::once(&known.text)
-            .chain(known.instead)
+            .chain(known.wrong_names)
             .map(|text| (*text, known.text))
     });
     all.map(|(text, meant)| (Spelling::of(text), meant)).collect()
 }
 
-fn meant(given: &str, known: &[(Spelling, &'static str)]) -> Option<&'static str> {
-    let given = Spelling::of(given);
+fn suggest(input: &str, known: &[(Spelling, &'static str)]) -> Option<&'static str> {
+    let input = Spelling::of(input);
     // A match that differs only in dashes and case is preferred to one that differs in a letter.
-    let same = known.iter().find(|(name, _)| name.is_same(&given));
-    let found = same.or_else(|| known.iter().find(|(name, _)| name.is_near(&given)));
+    let same = known.iter().find(|(name, _)| name.is_same(&input));
+    let found = same.or_else(|| known.iter().find(|(name, _)| name.is_near(&input)));
     found.map(|(_, meant)| *meant)
 }
 
 /// A name normalized for fuzzy comparison.
 struct Spelling {
     /// True if the name starts with `mesh` or `meshkit`.
-    ours: bool,
+    has_mesh_prefix: bool,
     /// The rest in lower case, without separators and doubled words.
     rest: Vec<u8>,
     /// True if the rest has several words. A single word is often one letter away from another: `reason` and `season`,
@@ -201,42 +201,42 @@ impl Spelling {
         let ours_bytes = ours.map_or(0, <[u8]>::len);
         letters.drain(..ours_bytes);
         Self {
-            ours: ours.is_some(),
+            has_mesh_prefix: ours.is_some(),
             rest: letters,
             is_compound: ends.iter().filter(|end| **end > ours_bytes).count() > 1,
         }
     }
 
-    fn is_same(&self, given: &Self) -> bool {
-        self.ours == given.ours && self.rest == given.rest
+    fn is_same(&self, input: &Self) -> bool {
+        self.has_mesh_prefix == input.has_mesh_prefix && self.rest == input.rest
     }
 
     /// Short names get a stricter test, because more unrelated names are one letter away from them.
-    fn is_near(&self, given: &Self) -> bool {
-        let (name, given_rest) = (&*self.rest, &*given.rest);
+    fn is_near(&self, input: &Self) -> bool {
+        let (name, input_rest) = (&*self.rest, &*input.rest);
         let near = || match name.len() {
-            0..=3 => given_rest.strip_prefix(name) == Some(b"s"),
-            4 => name.len() != given_rest.len() && is_typo(name, given_rest, self.is_compound),
-            _ => is_typo(name, given_rest, self.is_compound),
+            0..=3 => input_rest.strip_prefix(name) == Some(b"s"),
+            4 => name.len() != input_rest.len() && is_typo(name, input_rest, self.is_compound),
+            _ => is_typo(name, input_rest, self.is_compound),
         };
-        self.is_same(given) || (self.ours == given.ours && near())
+        self.is_same(input) || (self.has_mesh_prefix == input.has_mesh_prefix && near())
     }
 }
 
 /// Returns true if one letter is missing, doubled, or swapped with the next, or there is an `s` at the end. In a name of
 /// several words any one letter may be wrong or added. Digits make another name: `MESH_TOKEN_2`.
-fn is_typo(name: &[u8], given: &[u8], is_compound: bool) -> bool {
-    let begin = name.iter().zip(given).take_while(|(name, given)| name == given).count();
+fn is_typo(name: &[u8], input: &[u8], is_compound: bool) -> bool {
+    let begin = name.iter().zip(input).take_while(|(name, input)| name == input).count();
     let before = begin.checked_sub(1).map(|last| &name[last]);
     let is_letter = |byte: &u8| is_compound && byte.is_ascii_alphabetic();
-    match (&name[begin..], &given[begin..]) {
-        ([_, name @ ..], given) if name == given => true,
-        (name, [added, given @ ..]) if name == given => {
+    match (&name[begin..], &input[begin..]) {
+        ([_, name @ ..], input) if name == input => true,
+        (name, [added, input @ ..]) if name == input => {
             let is_doubled = before == Some(added);
             is_doubled || (name.is_empty() && *added == b's') || is_letter(added)
         }
-        ([a, b, name @ ..], [c, d, given @ ..]) if (a, b) == (d, c) => name == given,
-        ([_, name @ ..], [wrong, given @ ..]) => is_letter(wrong) && name == given,
+        ([a, b, name @ ..], [c, d, input @ ..]) if (a, b) == (d, c) => name == input,
+        ([_, name @ ..], [wrong, input @ ..]) => is_letter(wrong) && name == input,
         _ => false,
     }
 }
@@ -294,22 +294,22 @@ mod tests {
     #[test]
     fn misspelt_names_resolve_to_the_intended_name() {
         for known in HEADERS {
-            for given in misspellings(known.text) {
-                let is_other = given.eq_ignore_ascii_case(known.text);
-                assert_eq!(header_meant(&given), (!is_other).then_some(known.text), "{given}");
-                assert_eq!(header_meant(&given.to_lowercase()), header_meant(&given), "{given}");
+            for input in misspellings(known.text) {
+                let is_other = input.eq_ignore_ascii_case(known.text);
+                assert_eq!(suggest_header(&input), (!is_other).then_some(known.text), "{input}");
+                assert_eq!(suggest_header(&input.to_lowercase()), suggest_header(&input), "{input}");
             }
         }
         for known in CLIENT_VARIABLES {
-            for given in misspellings(known.text).into_iter().chain([known.text.to_lowercase()]) {
+            for input in misspellings(known.text).into_iter().chain([known.text.to_lowercase()]) {
                 assert_eq!(
-                    client_variable_meant(&given),
-                    (given != known.text).then_some(known.text),
-                    "{given}"
+                    suggest_client_variable(&input),
+                    (input != known.text).then_some(known.text),
+                    "{input}"
                 );
             }
         }
-        for (given, meant) in [
+        for (input, meant) in [
             ("mesh-dryrun", "Mesh-Dry-Run"),
             ("dry-run", "Mesh-Dry-Run"),
             ("x-mesh-dry-run", "Mesh-Dry-Run"),
@@ -322,16 +322,16 @@ mod tests {
             ("idempotencykey", "Idempotency-Key"),
             ("lasteventid", "Last-Event-ID"),
         ] {
-            assert_eq!(header_meant(given), Some(meant), "{given}");
+            assert_eq!(suggest_header(input), Some(meant), "{input}");
         }
-        for (given, meant) in [
+        for (input, meant) in [
             ("MESH_ENDPOINT", "MESH_ENDPOINTS"),
             ("MESHKIT_ENDPOINTS", "MESH_ENDPOINTS"),
             ("MESH_TOKENFILE", "MESH_TOKEN_FILE"),
             ("MESH_CAFILE", "MESH_CA"),
             ("MESH_KEYS", "MESH_KEY"),
         ] {
-            assert_eq!(client_variable_meant(given), Some(meant), "{given}");
+            assert_eq!(suggest_client_variable(input), Some(meant), "{input}");
         }
     }
 
@@ -339,13 +339,13 @@ mod tests {
     fn no_known_name_is_a_near_miss_of_another() {
         let names = |known: &Name| -> Vec<&'static str> {
             std::iter::once(known.text)
-                .chain(known.instead.iter().copied())
+                .chain(known.wrong_names.iter().copied())
                 .collect()
         };
         for all in [HEADERS, CLIENT_VARIABLES] {
             for known in all {
                 let others = all.iter().filter(|other| other.text != known.text).flat_map(names);
-                for other in others.chain(ANSWER_HEADERS.iter().copied()) {
+                for other in others.chain(RESPONSE_HEADERS.iter().copied()) {
                     for name in names(known) {
                         assert!(
                             !is_near_miss(other, name) && !is_near_miss(name, other),
@@ -355,8 +355,8 @@ mod tests {
                 }
             }
         }
-        for known in ANSWER_HEADERS {
-            assert_eq!(header_meant(known), None);
+        for known in RESPONSE_HEADERS {
+            assert_eq!(suggest_header(known), None);
         }
     }
 
@@ -385,9 +385,9 @@ mod tests {
             Mesh-Wait Mesh-Quorum Mesh-Read-Preference Mesh-Idempotency-Window Mesh-Router Mesh-Routed Mesh-Season Mesh-Ticker \
             Mesh-Route-2";
         for name in headers.split_whitespace().chain(later.split_whitespace()) {
-            assert_eq!(header_meant(name), None, "{name}");
+            assert_eq!(suggest_header(name), None, "{name}");
         }
-        // Kubernetes gives every container variables that name the services beside it.
+        // Kubernetes gives every container variables that name the services in its namespace.
         let variables = "MESH MESH_PORT MESH_SERVICE_HOST MESH_SERVICE_PORT MESH_SERVICE_PORT_API MESH_PORT_7401_TCP \
             MESH_PORT_7401_TCP_ADDR MESH_PORT_7401_TCP_PORT MESH_PORT_7401_TCP_PROTO MESHKIT_PORT MESHKIT_SERVICE_HOST \
             MESHKIT_API_PORT MESHKIT_NODE_PORT MESH_YES MESH_REGION MESH_CLUSTER MESH_NAMESPACE MESH_PROFILE MESH_COLOR \
@@ -398,7 +398,7 @@ mod tests {
             MESH_TOKEN2 MESH_TOKEN_2 MESH_TOKEN_ADMIN MESH_CA2 MESH_CONTEXT_2 MESH_CONTENT MESH_TAKEN MESH_TOKEN_FILE_2 \
             HOME PATH TOKEN CA_FILE KEY TIMEOUT OUTPUT ENDPOINTS";
         for name in variables.split_whitespace() {
-            assert_eq!(client_variable_meant(name), None, "{name}");
+            assert_eq!(suggest_client_variable(name), None, "{name}");
         }
     }
 }

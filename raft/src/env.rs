@@ -36,7 +36,7 @@ pub type BoxStream = Box<dyn ByteStream>;
 /// The authenticated identity of a connection's remote end.
 ///
 /// A certificate is verified only in the handshake, and a connection may outlive it. Callers must check
-/// [`has_expired`](Self::has_expired) and [`IdentityStatus::is_withdrawn`] on each use.
+/// [`has_expired`](Self::has_expired) and [`IdentityStatus::is_revoked`] on each use.
 #[derive(Clone, Debug)]
 pub struct PeerIdentity {
     /// The SPIFFE id from the certificate's subject alternative names, for example
@@ -53,12 +53,12 @@ pub struct PeerIdentity {
     /// The certificate's key and the start of its validity. `None` if there is no certificate (simulation).
     pub key: Option<MemberKey>,
     /// Signals if the certificate's authority is no longer trusted.
-    pub standing: IdentityStatus,
+    pub status: IdentityStatus,
 }
 
 impl PeerIdentity {
-    /// Creates an identity without a certificate, for simulated networks. It never expires and cannot be withdrawn.
-    pub fn stated(uri: impl Into<String>) -> Self {
+    /// Creates an identity without a certificate, for simulated networks. It never expires and cannot be revoked.
+    pub fn without_certificate(uri: impl Into<String>) -> Self {
         Self {
             uri: uri.into(),
             certificate: Bytes::new(),
@@ -66,7 +66,7 @@ impl PeerIdentity {
             issued_s: None,
             not_after_s: None,
             key: None,
-            standing: IdentityStatus::default(),
+            status: IdentityStatus::default(),
         }
     }
 
@@ -77,24 +77,24 @@ impl PeerIdentity {
     }
 }
 
-/// Revocation state of an authenticated identity. The default cannot be withdrawn.
+/// Revocation state of an authenticated identity. The default cannot be revoked.
 #[derive(Clone, Debug, Default)]
 pub struct IdentityStatus(Option<watch::Receiver<bool>>);
 
 impl IdentityStatus {
-    /// Returns a revocable standing, and the handle that withdraws it.
+    /// Returns a revocable status, and the handle that revokes it.
     pub fn revocable() -> (IdentityRevoker, Self) {
         let (sender, receiver) = watch::channel(false);
         (IdentityRevoker(sender), Self(Some(receiver)))
     }
 
-    /// Returns true if the standing was withdrawn.
-    pub fn is_withdrawn(&self) -> bool {
+    /// Returns true if the identity was revoked.
+    pub fn is_revoked(&self) -> bool {
         self.0.as_ref().is_some_and(|withdrawn| *withdrawn.borrow())
     }
 
-    /// Resolves when the standing is withdrawn. Never resolves if it is not revocable.
-    pub async fn withdrawn(&self) {
+    /// Resolves when the identity is revoked. Never resolves if it is not revocable.
+    pub async fn revoked(&self) {
         if let Some(mut withdrawn) = self.0.clone()
             && withdrawn.wait_for(|withdrawn| *withdrawn).await.is_ok()
         {
@@ -104,18 +104,18 @@ impl IdentityStatus {
     }
 }
 
-/// Withdraws a [`IdentityStatus`].
+/// Revokes an [`IdentityStatus`].
 #[derive(Debug)]
 pub struct IdentityRevoker(watch::Sender<bool>);
 
 impl IdentityRevoker {
-    /// Withdraws the standing.
-    pub fn withdraw(&self) {
+    /// Revokes the identity.
+    pub fn revoke(&self) {
         self.0.send_replace(true);
     }
 
-    /// Returns true if the standing was dropped, because its connection has closed.
-    pub fn is_over(&self) -> bool {
+    /// Returns true if the status was dropped, because its connection has closed.
+    pub fn is_closed(&self) -> bool {
         self.0.is_closed()
     }
 }

@@ -202,7 +202,7 @@ impl Fatal {
 }
 
 /// Formats node ids for a message: `1, 2, 3`.
-pub(crate) fn listed<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
+pub(crate) fn format_ids<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
     let nodes: Vec<String> = nodes.into_iter().map(u64::to_string).collect();
     nodes.join(", ")
 }

@@ -143,7 +143,7 @@ impl Handle {
             .proposer
             .propose_or_forward(&self.node.pool, entry, deadline)
             .await?;
-        self.applied(forwarded.log_index, deadline, true).await?;
+        self.wait_applied(forwarded.log_index, deadline, true).await?;
         Ok(forwarded)
     }
 
@@ -159,24 +159,24 @@ impl Handle {
             return Ok(self.view());
         }
         let index = self
-            .across_elections(deadline, || self.node.reads.index(deadline))
+            .retry_across_elections(deadline, || self.node.reads.index(deadline))
             .await?;
-        self.applied(index, deadline, false).await?;
+        self.wait_applied(index, deadline, false).await?;
         Ok(self.view())
     }
 
     /// Retries a request for a read index while leadership changes, for at most the time of an election.
-    async fn across_elections<T, F>(&self, deadline: Instant, attempt: impl Fn() -> F) -> Result<T, Error>
+    async fn retry_across_elections<T, F>(&self, deadline: Instant, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let patience = self.node.timing.election();
-        let give_up = deadline.min(Instant::now() + patience);
+        let max_wait = self.node.timing.election_duration();
+        let retry_deadline = deadline.min(Instant::now() + max_wait);
         loop {
             match attempt().await {
                 Ok(index) => return Ok(index),
                 Err(error @ (Error::Unavailable { .. } | Error::NotLeader { .. })) => {
-                    if Instant::now() + RETRY_PAUSE >= give_up {
+                    if Instant::now() + RETRY_PAUSE >= retry_deadline {
                         return Err(match error {
                             // The leader changed during the request. Readers do not need a redirect.
                             Error::NotLeader { .. } => Error::unavailable("no leader is known"),
@@ -201,13 +201,13 @@ impl Handle {
     pub async fn confirm_leadership(&self, deadline: Instant) -> Result<View, Error> {
         self.check_running()?;
         let index = self.node.reads.index_confirmed(deadline).await?;
-        self.applied(index, deadline, false).await?;
+        self.wait_applied(index, deadline, false).await?;
         Ok(self.view())
     }
 
     /// Waits until this node has applied a log index.
-    async fn applied(&self, index: u64, deadline: Instant, maybe_applied: bool) -> Result<(), Error> {
-        let mut applied = self.node.publisher.applied();
+    async fn wait_applied(&self, index: u64, deadline: Instant, maybe_applied: bool) -> Result<(), Error> {
+        let mut applied = self.node.publisher.watch_applied();
         let reached = applied.wait_for(|applied| applied.is_some_and(|applied| applied >= index));
         let fatal = self.node.fatal.wait();
         tokio::select! {
@@ -239,18 +239,18 @@ impl Handle {
 
     /// Watches the log index of the last entry in [`Handle::view`].
     pub fn watch_applied(&self) -> watch::Receiver<Option<u64>> {
-        self.node.publisher.applied()
+        self.node.publisher.watch_applied()
     }
 
     /// Subscribes to applied units, in order and without duplicates. A receiver that overflows the broadcast buffer
     /// gets a lag error. Installing a snapshot skips units. Subscribers read missed revisions from a [`View`].
-    pub fn units(&self) -> broadcast::Receiver<Arc<Recorded>> {
-        self.node.publisher.units()
+    pub fn subscribe_units(&self) -> broadcast::Receiver<Arc<Recorded>> {
+        self.node.publisher.subscribe_units()
     }
 
     /// Returns this node's current consensus status.
     pub fn status(&self) -> Status {
-        self.node.watched.status()
+        self.node.monitor.status()
     }
 
     /// Watches the consensus status. It is at most half a second old, and slightly behind [`Handle::status`].
@@ -292,11 +292,11 @@ impl Handle {
         let members: BTreeMap<u64, Endpoint> = members.into_iter().map(|(n, e)| (n.0, e)).collect();
         if !self.status().initialized {
             // The founding node has nothing to recover.
-            self.node.recovery.life().mark_founder();
-            self.node.recovery.finish().await.map_err(|e| self.stopped(e))?;
+            self.node.recovery.own_incarnation().mark_founder();
+            self.node.recovery.finish().await.map_err(|e| self.stopped_error(e))?;
         }
         // openraft campaigns immediately. Give it time to win.
-        self.node.campaign.leader_contact.note_vote();
+        self.node.campaign.leader_contact.record_vote();
         match timeout_at(deadline, self.node.raft.initialize(members)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(RaftError::APIError(InitializeError::NotAllowed(_)))) => Err(Error::membership(
@@ -305,16 +305,19 @@ impl Handle {
                 ("initialized", "not initialized"),
             )),
             Ok(Err(RaftError::APIError(InitializeError::NotInMembers(_)))) => {
-                let reason = format!("node {} has to be one of the first members", self.node());
+                let reason = format!(
+                    "cannot initialize the cluster: node {} is not among the initial members",
+                    self.node()
+                );
                 let measure = ("another node", "one of the first members");
                 Err(Error::membership(MembershipRefusal::Other, reason, measure))
             }
-            Ok(Err(RaftError::Fatal(error))) => Err(self.stopped(error.to_string())),
+            Ok(Err(RaftError::Fatal(error))) => Err(self.stopped_error(error.to_string())),
             Err(_) => Err(Error::DeadlineExceeded { maybe_applied: true }),
         }
     }
 
-    fn stopped(&self, reason: String) -> Error {
+    fn stopped_error(&self, reason: String) -> Error {
         match self.node.fatal.get() {
             Some(fatal) => Error::Fatal(fatal),
             None => Error::Unavailable {
@@ -326,10 +329,10 @@ impl Handle {
 
     /// Waits until this node has applied everything its log held at start, so that local reads do not regress across a
     /// restart. Needs a leader.
-    pub async fn recovered(&self, deadline: Instant) -> Result<(), Error> {
+    pub async fn wait_recovered(&self, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
-        let patience = deadline.saturating_duration_since(Instant::now());
-        match self.node.raft.wait_for_recovery(Some(patience)).await {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match self.node.raft.wait_for_recovery(Some(remaining)).await {
             Ok(_) => Ok(()),
             Err(error) => Err(match self.node.fatal.get() {
                 Some(fatal) => Error::Fatal(fatal),

@@ -58,7 +58,7 @@ pub use state::{backup, health, rebuild, view};
 
 pub use consensus::checkup::Checkup;
 pub use consensus::config::Config;
-pub use consensus::mesh_lease::{MeshLease, Serving};
+pub use consensus::mesh_lease::{MeshLease, ServingPeriod};
 pub use consensus::propose::{Committed, ForwardedProposal};
 pub use consensus::reads::ReadMode;
 pub use error::{Error, Fatal, FatalKind, Leader, MembershipRefusal};
@@ -70,7 +70,7 @@ pub use node::boot::Boot;
 pub use runtime::blocking::Threads;
 pub use runtime::safeguards::Safeguard;
 pub use state::backup::Backup;
-pub use state::health::{DiskSpace, Health, unfit_to_lead};
+pub use state::health::{DiskSpace, Health, disqualifying_alarm};
 pub use state::history::RawUnit;
 pub use state::rebuild::Rebuild;
 pub use state::view::{TrailEntry, View};

@@ -3,7 +3,7 @@
 //! A node keeps three connections to each other node, to avoid head-of-line blocking. One carries appends, one carries
 //! heartbeats, votes and read indexes, and one carries snapshots. A connection starts with a hello that names the mesh,
 //! the cluster and both nodes. The dialler's certificate must match the node that it claims to be, in this cluster, and
-//! that node must not be removed. Both sides report the life of their data directory, and reject a stale copy.
+//! that node must not be removed. Both sides report the incarnation of their data directory, and reject a stale copy.
 //!
 //! A sender that this node does not know as a member may only request to join, until it proves its membership
 //! ([`vouch`]). The proof exists because this node's own membership may be outdated.

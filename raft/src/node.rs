@@ -13,9 +13,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::consensus::campaign::Campaign;
-use crate::consensus::checkup::Examiner;
+use crate::consensus::checkup::HealthProber;
 use crate::consensus::config::Config;
-use crate::consensus::lead::Lead;
+use crate::consensus::lead::LeaderRole;
 use crate::consensus::propose::Proposer;
 use crate::consensus::raft::Raft;
 use crate::consensus::reads::Reads;
@@ -24,12 +24,12 @@ use crate::consensus::timing::Timing;
 use crate::engine::fatal::FatalLatch;
 use crate::error::Error;
 use crate::log::writer::LogCounters;
-use crate::net::pins::Pins;
+use crate::net::pins::PinnedNodes;
 use crate::net::pool::Pool;
 use crate::net::{Identity, RefusalCounters};
 use crate::runtime::safeguards::Safeguards;
 use crate::runtime::task::AbortOnDrop;
-use crate::state::health::Soundness;
+use crate::state::health::Integrity;
 use crate::state::machine::StateMachine;
 use crate::state::publish::Publisher;
 use crate::status::{Status, watchdog};
@@ -47,15 +47,15 @@ pub(crate) struct Node {
     pub fatal: FatalLatch,
     pub log_counters: Arc<LogCounters>,
     pub recovery: Arc<Recovery>,
-    pub pins: Pins,
+    pub pins: PinnedNodes,
     pub refusals: Arc<RefusalCounters>,
-    pub watched: Arc<watchdog::StatusMonitor>,
-    pub soundness: Soundness,
-    pub examiner: Arc<Examiner>,
+    pub monitor: Arc<watchdog::StatusMonitor>,
+    pub integrity: Integrity,
+    pub prober: Arc<HealthProber>,
     pub timing: Arc<Timing>,
     pub safeguards: Arc<Safeguards>,
     pub campaign: Arc<Campaign>,
-    pub lead: Arc<Lead>,
+    pub lead: Arc<LeaderRole>,
     pub status: watch::Receiver<Status>,
     tasks: Mutex<Vec<AbortOnDrop>>,
     writer_done: Mutex<Option<oneshot::Receiver<()>>>,
@@ -69,19 +69,21 @@ impl Node {
         if self.stopped.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        let late = |_| Error::DeadlineExceeded { maybe_applied: false };
-        let stopped = timeout_at(deadline, self.raft.shutdown()).await.map_err(late);
+        let timed_out = |_| Error::DeadlineExceeded { maybe_applied: false };
+        let stopped = timeout_at(deadline, self.raft.shutdown()).await.map_err(timed_out);
         self.tasks.lock().clear();
         self.pool.close();
         if let Err(error) = stopped.and_then(|s| s.map_err(|e| Error::unavailable(e.to_string()))) {
             tracing::warn!(%error, "consensus did not stop in time");
         }
-        let flushed = timeout_at(deadline, self.machine.shared.flush()).await.map_err(late);
+        let flushed = timeout_at(deadline, self.machine.shared.flush())
+            .await
+            .map_err(timed_out);
         let writer = self.writer_done.lock().take();
         let ended = match writer {
             // The writer ends once openraft has dropped the log store. Wait for it even if the flush failed: no thread
             // may use a store when the process exits.
-            Some(writer) => timeout_at(deadline, writer).await.map(drop).map_err(late),
+            Some(writer) => timeout_at(deadline, writer).await.map(drop).map_err(timed_out),
             None => Ok(()),
         };
         flushed?.map_err(|e| match self.fatal.get() {

@@ -19,7 +19,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::NodeId;
 
 use crate::consensus::campaign::LeaderContact;
-use crate::consensus::checkup::Examiner;
+use crate::consensus::checkup::HealthProber;
 use crate::consensus::propose::Proposer;
 use crate::consensus::raft::Raft;
 use crate::consensus::reads::Reads;
@@ -28,11 +28,11 @@ use crate::consensus::timing::Timing;
 use crate::env::{Clock, ConnInfo};
 use crate::net::Limits;
 use crate::net::identity::{Identity, Refusal, RefusalCode, RefusalCounters, check_not_expired};
-use crate::net::life::Lives;
-use crate::net::pins::Pins;
-use crate::state::health::Soundness;
+use crate::net::life::NodeVerifier;
+use crate::net::pins::PinnedNodes;
+use crate::state::health::Integrity;
 use crate::state::publish::Publisher;
-use crate::state::shared::Shared;
+use crate::state::shared::StateStore;
 
 /// The log filter `raft::net` covers both sides of the protocol, so the server logs under it.
 const LOG_TARGET: &str = "meshkit_raft::net::server";
@@ -45,24 +45,24 @@ pub(crate) struct Server {
     pub own: Identity,
     pub clock: Arc<dyn Clock>,
     pub raft: Raft,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<StateStore>,
     pub publisher: Publisher,
     pub reads: Reads,
     pub proposer: Arc<Proposer>,
     pub recovery: Arc<Recovery>,
-    pub soundness: Soundness,
-    pub examiner: Arc<Examiner>,
+    pub integrity: Integrity,
+    pub prober: Arc<HealthProber>,
     pub leader_contact: Arc<LeaderContact>,
     pub timing: Arc<Timing>,
     pub limits: Limits,
     pub refusals: Arc<RefusalCounters>,
-    pub lives: Lives,
-    pub pins: Pins,
+    pub verifier: NodeVerifier,
+    pub pins: PinnedNodes,
 }
 
 impl Server {
-    fn note(&self, info: &ConnInfo, (code, detail): &Refusal) {
-        self.refusals.count(*code);
+    fn record_refusal(&self, info: &ConnInfo, (code, detail): &Refusal) {
+        self.refusals.increment(*code);
         tracing::warn!(target: LOG_TARGET, peer = %info.peer, %code, detail, "a node connection is refused");
     }
 
@@ -81,7 +81,7 @@ impl Server {
         check_not_expired(info.identity.as_ref(), self.clock.wall_ms() / 1000)
     }
 
-    fn not_removed(&self, node: NodeId) -> Result<(), Refusal> {
+    fn check_not_removed(&self, node: NodeId) -> Result<(), Refusal> {
         if self.publisher.view().state().cluster.is_removed(node) {
             return Err((
                 RefusalCode::Removed,

@@ -126,10 +126,10 @@ pub struct Status {
     /// campaigns, so its cluster lacks a vote.
     pub recovering: bool,
     /// Snapshot bytes received so far, while the leader rebuilds this node.
-    pub arriving_bytes: Option<u64>,
+    pub snapshot_received_bytes: Option<u64>,
     /// True once this node has applied the cluster's record of the running process. Until then, a stale copy of the
     /// data directory could be mistaken for it.
-    pub introduced: bool,
+    pub start_recorded: bool,
     /// The cause and remedy if nothing can be committed. `None` if `quorum.ok` is set or no cluster exists yet.
     pub trouble: Option<Trouble>,
     /// Set on a leader that cannot commit despite `quorum.ok`, because a voter that it needs is still catching up.
@@ -142,11 +142,11 @@ impl Status {
     /// Returns true if there is a leader, and this node has a state, can vote and is introduced. Once all nodes are
     /// ready, the cluster tolerates the loss of any one.
     pub fn is_ready(&self) -> bool {
-        self.unready().is_none()
+        self.unready_reason().is_none()
     }
 
     /// Returns the reason if this node is not [ready](Status::is_ready). The text contains no addresses.
-    pub fn unready(&self) -> Option<String> {
+    pub fn unready_reason(&self) -> Option<String> {
         let node = self.node;
         if self.fatal.is_some() {
             return Some(format!("node {node} has stopped itself"));
@@ -160,7 +160,7 @@ impl Status {
         if self.recovering || self.applied_index.is_none() {
             return Some(format!("node {node} is being rebuilt by its cluster"));
         }
-        (!self.introduced).then(|| format!("the cluster does not know yet that node {node} was started"))
+        (!self.start_recorded).then(|| format!("the cluster has not yet recorded the start of node {node}"))
     }
 
     /// Returns true if this node is the leader.

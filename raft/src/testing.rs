@@ -58,15 +58,15 @@ struct Wiring {
     listeners: BTreeMap<String, (String, mpsc::Sender<Accepted>)>,
     dialled: BTreeMap<(String, String), u64>,
     cut: BTreeSet<String>,
-    vouched: BTreeMap<String, PeerIdentity>,
+    identities: BTreeMap<String, PeerIdentity>,
     /// `None` if connections have no latency and are never cut.
     wires: Option<Wires>,
 }
 
 impl Wiring {
     fn identity(&self, uri: &str) -> PeerIdentity {
-        let vouched = self.vouched.get(uri).cloned();
-        vouched.unwrap_or_else(|| PeerIdentity::stated(uri))
+        let vouched = self.identities.get(uri).cloned();
+        vouched.unwrap_or_else(|| PeerIdentity::without_certificate(uri))
     }
 }
 
@@ -94,14 +94,14 @@ impl Network {
     }
 
     /// Silently blocks traffic between two nodes in both directions.
-    pub fn part(&self, one: u64, other: u64) {
+    pub fn partition(&self, one: u64, other: u64) {
         self.change(|now| now.cut.extend(both_ways(one, other)));
     }
 
-    /// Undoes [`Network::part`].
-    pub fn join(&self, one: u64, other: u64) {
-        let whole = both_ways(one, other);
-        self.change(|now| now.cut.retain(|way| !whole.contains(way)));
+    /// Undoes [`Network::partition`].
+    pub fn heal(&self, one: u64, other: u64) {
+        let restored = both_ways(one, other);
+        self.change(|now| now.cut.retain(|direction| !restored.contains(direction)));
     }
 
     /// Listens at an address as `uri`. The last listener of an address gets its connections.
@@ -123,8 +123,8 @@ impl Network {
     }
 
     /// Makes new connections of the node with this URI present `identity`.
-    pub fn vouch(&self, identity: PeerIdentity) {
-        self.0.lock().vouched.insert(identity.uri.clone(), identity);
+    pub fn set_identity(&self, identity: PeerIdentity) {
+        self.0.lock().identities.insert(identity.uri.clone(), identity);
     }
 
     /// Makes an address unreachable.
@@ -133,12 +133,12 @@ impl Network {
     }
 
     /// Undoes [`Network::cut`].
-    pub fn mend(&self, address: &str) {
+    pub fn restore(&self, address: &str) {
         self.0.lock().cut.remove(address);
     }
 
     /// Returns the number of connections that `uri` has made to an address.
-    pub fn dialled(&self, uri: &str, address: &str) -> u64 {
+    pub fn dial_count(&self, uri: &str, address: &str) -> u64 {
         let key = (uri.to_owned(), address.to_owned());
         self.0.lock().dialled.get(&key).copied().unwrap_or(0)
     }
@@ -184,25 +184,25 @@ impl Dial for MemoryDialer {
     fn dial<'a>(&'a self, to: &'a Target) -> BoxFuture<'a, io::Result<(BoxStream, ConnInfo)>> {
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            let (there, listener, here, wires) = {
+            let (remote, listener, local, wires) = {
                 let mut wiring = self.network.0.lock();
                 let key = (self.uri.clone().unwrap_or_default(), to.address.clone());
                 *wiring.dialled.entry(key).or_default() += 1;
                 if wiring.cut.contains(&to.address) {
                     return Err(refused());
                 }
-                let (there, listener) = wiring.listeners.get(&to.address).cloned().ok_or_else(refused)?;
-                let here = self.uri.as_deref().map(|uri| wiring.identity(uri));
-                (wiring.identity(&there), listener, here, wiring.wires.clone())
+                let (remote, listener) = wiring.listeners.get(&to.address).cloned().ok_or_else(refused)?;
+                let local = self.uri.as_deref().map(|uri| wiring.identity(uri));
+                (wiring.identity(&remote), listener, local, wiring.wires.clone())
             };
             let (near, far) = match (wires, &self.uri) {
-                (Some(wires), Some(from)) => wires.connect(from, &there.uri, STREAM_BYTES),
+                (Some(wires), Some(from)) => wires.connect(from, &remote.uri, STREAM_BYTES),
                 _ => tokio::io::duplex(STREAM_BYTES),
             };
-            let accepted: Accepted = (Box::new(far), info(here));
+            let accepted: Accepted = (Box::new(far), info(local));
             listener.send(accepted).await.map_err(|_| refused())?;
             let stream: BoxStream = Box::new(near);
-            Ok((stream, info(Some(there))))
+            Ok((stream, info(Some(remote))))
         })
     }
 }
@@ -364,8 +364,8 @@ pub fn ignore_rebuilds(handle: &Handle, ignore: bool) {
 }
 
 /// Disables a safeguard until the node's process ends, which exposes the fault that it prevents.
-pub fn take_out(handle: &Handle, safeguard: Safeguard) {
-    handle.node.safeguards.take_out(safeguard);
+pub fn disable_safeguard(handle: &Handle, safeguard: Safeguard) {
+    handle.node.safeguards.disable(safeguard);
 }
 
 /// Starts a single-node cluster on simulated disks, and waits until the node leads.

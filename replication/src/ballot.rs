@@ -17,9 +17,9 @@ pub const PROMISE: Duration = Duration::from_secs(6);
 // A promise outlasts its lease if each clock's rate is off by at most 1 %.
 const _: () = assert!(PROMISE.as_millis() * 99 >= LEASE.as_millis() * 101);
 
-/// The facts that a voter must keep over a restart. Each of them only grows.
+/// A voter's durable state, which must survive a restart. Each field only increases.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Knowledge {
+pub struct VoterHardState {
     /// The highest epoch that the voter has voted for.
     pub vote: Epoch,
     /// The highest term that some cluster is known to have committed.
@@ -28,7 +28,7 @@ pub struct Knowledge {
     pub version: VoterVersion,
 }
 
-impl Knowledge {
+impl VoterHardState {
     /// Returns the highest epoch that is in use or was voted for.
     #[must_use]
     pub fn highest_epoch(&self) -> Epoch {
@@ -36,7 +36,7 @@ impl Knowledge {
     }
 }
 
-/// A cluster and the committed state that it speaks from.
+/// A cluster's identity, with its committed term and voter configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Claim<C = ClusterId> {
     /// The cluster.
@@ -50,9 +50,9 @@ pub struct Claim<C = ClusterId> {
 /// The command that a candidate needs a new epoch for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Bid {
-    /// An emergency takeover, which may cut history off.
+    /// An emergency takeover, which may truncate history.
     Seize,
-    /// The active cluster moves past an abandoned takeover. Nothing may be cut off.
+    /// The active cluster moves past the epoch of an abandoned takeover. History must not be truncated.
     Reclaim,
 }
 
@@ -93,11 +93,11 @@ pub enum Denial {
     NoDescriptor,
 }
 
-/// The state of one voter. The caller stores `known` before it passes a promise or a vote on.
+/// The state of one voter. The caller must persist `known` before it sends a promise or a vote.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Ballot<C = ClusterId> {
     /// The durable part.
-    pub known: Knowledge,
+    pub known: VoterHardState,
     /// False while a voter that lost its state has not heard from all the others.
     pub informed: bool,
     /// The latest promise since the start.
@@ -109,7 +109,7 @@ pub struct Ballot<C = ClusterId> {
 impl<C: Clone + Eq> Ballot<C> {
     /// Returns the state of a witness that starts, or of a cluster whose leader has just been confirmed.
     #[must_use]
-    pub fn start(known: Knowledge, informed: bool, now: Duration) -> Self {
+    pub fn start(known: VoterHardState, informed: bool, now: Duration) -> Self {
         Self {
             known,
             informed,
@@ -124,8 +124,9 @@ impl<C: Clone + Eq> Ballot<C> {
         self.known.term = self.known.term.max(term);
     }
 
-    /// Merges the knowledge of another voter. An uninformed voter adopts its vote too, since it may have shared it.
-    pub fn learn(&mut self, other: &Knowledge) {
+    /// Merges another voter's state. A voter that lost its state also adopts the vote, because it may have cast the
+    /// same one.
+    pub fn learn(&mut self, other: &VoterHardState) {
         self.observe(other.term, other.version);
         if !self.informed {
             self.known.vote = self.known.vote.max(other.vote);
@@ -152,9 +153,9 @@ impl<C: Clone + Eq> Ballot<C> {
             return Err(Denial::EpochNotStored);
         }
         // Within an epoch the holder changes only by a hand-over, which the previous holder has committed itself.
-        match self.promise_against(&active.cluster, now) {
+        match self.conflicting_promise(&active.cluster, now) {
             Some(promise) if promise.epoch != epoch => return Err(Denial::Promised(promise.until - now)),
-            Some(_) | None => self.promise_to(&active.cluster, epoch, now),
+            Some(_) | None => self.give_promise(&active.cluster, epoch, now),
         }
         Ok(())
     }
@@ -173,7 +174,7 @@ impl<C: Clone + Eq> Ballot<C> {
         if candidate.version < self.known.version {
             return Err(Denial::StaleVoters);
         }
-        let promise = self.promise_against(&candidate.cluster, now);
+        let promise = self.conflicting_promise(&candidate.cluster, now);
         let until = promise.map_or(now, |promise| promise.until).max(self.quiet_until);
         if until > now {
             return Err(Denial::Promised(until - now));
@@ -193,16 +194,16 @@ impl<C: Clone + Eq> Ballot<C> {
             return Err(Denial::Outvoted);
         }
         self.known.vote = epoch;
-        self.promise_to(&candidate.cluster, epoch, now);
+        self.give_promise(&candidate.cluster, epoch, now);
         Ok(())
     }
 
-    fn promise_against(&self, cluster: &C, now: Duration) -> Option<&Promise<C>> {
+    fn conflicting_promise(&self, cluster: &C, now: Duration) -> Option<&Promise<C>> {
         let promise = self.promise.as_ref();
         promise.filter(|promise| promise.holder != *cluster && promise.until > now)
     }
 
-    fn promise_to(&mut self, holder: &C, epoch: Epoch, now: Duration) {
+    fn give_promise(&mut self, holder: &C, epoch: Epoch, now: Duration) {
         self.promise = Some(Promise {
             holder: holder.clone(),
             epoch,

@@ -1,4 +1,4 @@
-//! The node's facilities, shared by streaming, fencing and failover.
+//! The node's dependencies, shared by streaming, fencing and failover.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) struct Route {
     pub reported: Vec<String>,
 }
 
-/// The node's facilities. Calls to other clusters are in `remote.rs`.
+/// The node's Raft handle, clock, network and routes. Calls to other clusters are in `remote.rs`.
 pub(crate) struct Context {
     pub raft: raft::Handle,
     pub clock: Arc<dyn Clock>,
@@ -34,7 +34,7 @@ pub(crate) struct Context {
 
 impl Context {
     /// Returns this node's cluster.
-    pub fn own(&self) -> &ClusterId {
+    pub fn cluster_id(&self) -> &ClusterId {
         &self.raft.identity().cluster
     }
 
@@ -48,7 +48,7 @@ impl Context {
         Header {
             mesh: self.raft.identity().mesh.clone(),
             root: view.state().mesh.root_timeline(),
-            cluster: Some(self.own().clone()),
+            cluster: Some(self.cluster_id().clone()),
             level: self.raft.lowest_level(),
         }
     }

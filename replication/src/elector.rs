@@ -10,22 +10,26 @@ use crate::ballot::{Ballot, Claim, Denial, PROMISE};
 use crate::wire::fencing::{Motion, VoterReport};
 
 /// Maximum number of reporters that an uninformed voter remembers.
-const HEARD_MAX: usize = 64;
+const REPORTERS_MAX: usize = 64;
 
-/// A voter, with the facts that it passes on to others.
+/// A voter's ballot, with the active cluster that it reports to other voters.
 #[derive(Debug)]
 pub(crate) struct Elector {
     pub ballot: Ballot,
     /// The active cluster of the highest known term.
     pub active: Option<ClusterId>,
     /// The informed voters that have reported while this one is uninformed.
-    heard: BTreeSet<Voter>,
+    reporters: BTreeSet<Voter>,
 }
 
 impl Elector {
     pub fn new(ballot: Ballot, active: Option<ClusterId>) -> Self {
         let heard = BTreeSet::new();
-        Self { ballot, active, heard }
+        Self {
+            ballot,
+            active,
+            reporters: heard,
+        }
     }
 
     /// Records a committed term.
@@ -37,17 +41,17 @@ impl Elector {
     }
 
     /// Merges another voter's report.
-    pub fn hear(&mut self, from: &Voter, report: &VoterReport) {
+    pub fn merge_report(&mut self, from: &Voter, report: &VoterReport) {
         self.observe(report.known.term, report.known.version, report.active.as_ref());
         self.ballot.learn(&report.known);
-        if report.informed && !self.ballot.informed && self.heard.len() < HEARD_MAX {
-            self.heard.insert(from.clone());
+        if report.informed && !self.ballot.informed && self.reporters.len() < REPORTERS_MAX {
+            self.reporters.insert(from.clone());
         }
     }
 
     /// Lets a voter that lost its state take part again, once all of `others` have reported.
     pub fn rejoin(&mut self, mut others: impl Iterator<Item = Voter>) {
-        self.ballot.informed |= others.all(|other| self.heard.contains(&other));
+        self.ballot.informed |= others.all(|other| self.reporters.contains(&other));
     }
 
     /// Decides a motion. See [`Ballot::renew`] for `stored`.

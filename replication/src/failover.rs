@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::fencing::Fencing;
 use crate::wire::fencing::{Request, Response};
 
-/// One node's part in failovers.
+/// Runs and serves failovers on one node.
 pub(crate) struct Failover {
     ctx: Arc<Context>,
     pub fencing: Fencing,
@@ -42,25 +42,27 @@ impl Failover {
 
     /// Runs fencing and the controller of planned failovers until it is dropped.
     pub async fn run(&self) {
-        join(Box::pin(self.fencing.run()), Box::pin(self.control())).await;
+        join(Box::pin(self.fencing.run()), Box::pin(self.run_controller())).await;
     }
 
     /// Serves another cluster's request. Only the leader can.
     pub async fn serve(&self, from: &ClusterId, request: Request, deadline: Instant) -> Result<Response, Error> {
-        if from == self.ctx.own() {
+        if from == self.ctx.cluster_id() {
             return Err(Error::unavailable(format!("the caller also has the cluster id {from}")));
         }
         Ok(match request {
             Request::Probe(probe) => Response::Probe(self.fencing.serve_probe(from, *probe, deadline).await?.into()),
-            Request::Inspect(credential) => Response::Inspect(self.readiness(from, credential, deadline).await?.into()),
-            Request::Reach(position) => self.reach(position, deadline).await?,
+            Request::Inspect(credential) => {
+                Response::Inspect(self.serve_inspect(from, credential, deadline).await?.into())
+            }
+            Request::Reach(position) => self.serve_reach(position, deadline).await?,
         })
     }
 }
 
-/// Returns the rejection of a command, whether or not it took a revision.
-fn rejection(answer: &ApplyOutcome) -> Option<Rejection> {
-    match answer {
+/// Returns the rejection of a command, whether or not it was recorded in history.
+fn rejection_of(outcome: &ApplyOutcome) -> Option<Rejection> {
+    match outcome {
         ApplyOutcome::Refused(rejection) => Some(rejection.clone()),
         ApplyOutcome::Recorded(recorded) => match &recorded.unit.outcome {
             Outcome::Rejected(rejection) => Some(rejection.clone()),

@@ -29,7 +29,7 @@ pub(crate) use self::lease::{has_majority, voter_config};
 pub use self::ports::{Host, PeerReach};
 pub(crate) use self::probes::unexpected_response;
 pub(crate) use self::session::{Session, is_recovered};
-pub use crate::ballot::{Ballot, Bid, Claim, Denial, Knowledge, LEASE, PROMISE, Promise};
+pub use crate::ballot::{Ballot, Bid, Claim, Denial, LEASE, PROMISE, Promise, VoterHardState};
 use crate::context::Context;
 use crate::stream::Stream;
 pub use crate::wire::fencing::{Signature, Validity};
@@ -43,7 +43,7 @@ pub(crate) fn step_deadline() -> Instant {
     Instant::now() + STEP_TIMEOUT
 }
 
-/// The facts whose change wakes a leader's loops.
+/// A leader's term, role and configuration version. Any change restarts its loops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leadership {
     raft_term: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Leadership {
     changed: (Position, Option<Position>),
 }
 
-/// One node's part in fencing. It acts only while it leads a cluster of a mesh with a topology.
+/// Runs fencing on one node. It acts only while the node leads a cluster of a mesh with a topology.
 pub(crate) struct Fencing {
     pub ctx: Arc<Context>,
     pub stream: Arc<Stream>,
@@ -77,7 +77,7 @@ impl Fencing {
 
     /// Runs until it is dropped.
     pub async fn run(&self) {
-        join(self.track_leadership(), self.lead()).await;
+        join(self.track_leadership(), self.run_leader_loops()).await;
     }
 
     pub fn watch_leadership(&self) -> watch::Receiver<Option<Leadership>> {
@@ -85,12 +85,12 @@ impl Fencing {
     }
 
     /// Returns this cluster as a voter.
-    pub fn own(&self) -> Voter {
-        Voter::Cluster(self.ctx.own().clone())
+    pub fn own_voter(&self) -> Voter {
+        Voter::Cluster(self.ctx.cluster_id().clone())
     }
 
     /// Returns the other enrolled clusters, the configured witness, and a previous witness that still votes.
-    pub fn parties(&self) -> BTreeSet<Voter> {
+    pub fn probe_targets(&self) -> BTreeSet<Voter> {
         let view = self.ctx.raft.view();
         let mesh = &view.state().mesh;
         let mut parties: BTreeSet<Voter> = mesh
@@ -102,7 +102,7 @@ impl Fencing {
             parties.extend(clusters.keys().cloned().map(Voter::Cluster));
             parties.extend(voters.sets().flatten().cloned());
         }
-        parties.remove(&self.own());
+        parties.remove(&self.own_voter());
         parties
     }
 
@@ -125,15 +125,15 @@ impl Fencing {
         let (mut status, mut gate, mut applied) =
             (raft.watch_status(), raft.mesh_lease().watch(), raft.watch_applied());
         loop {
-            let now = self.leadership_in(&status.borrow_and_update());
+            let current = self.leadership_in(&status.borrow_and_update());
             self.leadership
-                .send_if_modified(|known| std::mem::replace(known, now) != now);
+                .send_if_modified(|known| std::mem::replace(known, current) != current);
             let changed = tokio::select! {
                 biased;
                 changed = status.changed() => changed,
                 changed = gate.changed() => changed,
                 // The pause keeps a busy leader from waking this loop for every write.
-                changed = applied.changed(), if now.is_some() => {
+                changed = applied.changed(), if current.is_some() => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                     changed
                 }
@@ -146,11 +146,11 @@ impl Fencing {
     }
 
     /// Restarts the loops at every change of leadership, role or topology, so that probes go out at once.
-    async fn lead(&self) {
+    async fn run_leader_loops(&self) {
         let mut leadership = self.watch_leadership();
         loop {
             let leads = leadership.borrow_and_update().is_some();
-            let parties = self.parties();
+            let parties = self.probe_targets();
             let probes = join_all(parties.iter().map(|party| self.keep_probing(party)));
             tokio::select! {
                 biased;

@@ -16,7 +16,7 @@ use crate::ports::Link;
 use crate::stream::Stream;
 use crate::tails::Tails;
 
-/// Settings and facilities that replication needs from its node.
+/// Settings and dependencies that replication needs from its node.
 pub struct Config {
     /// API endpoints of any other cluster of the mesh. A new cluster makes its first contact there.
     pub follow: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Config {
     pub clock: Arc<dyn Clock>,
     /// Returns 128 random bits. A mesh of one cluster never calls it.
     pub random: Arc<dyn Fn() -> u128 + Send + Sync>,
-    /// Facilities of fencing and failover.
+    /// Node services for fencing and failover.
     pub host: Arc<dyn fencing::Host>,
 }
 

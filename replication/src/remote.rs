@@ -153,7 +153,7 @@ impl Context {
 
     /// Returns a destination's addresses, the last known leader first. May hold duplicates.
     fn addresses(&self, to: &ExpectedIdentity) -> Vec<String> {
-        if matches!(to, ExpectedIdentity::Cluster(id) if id == self.own()) {
+        if matches!(to, ExpectedIdentity::Cluster(id) if id == self.cluster_id()) {
             return self.raft.status().leader.into_iter().map(|leader| leader.api).collect();
         }
         let mut addresses = Vec::new();

@@ -30,7 +30,7 @@ pub(crate) fn build(ctx: &Context, stream: &Stream, failover: failover::Status) 
     let view = ctx.raft.view();
     let mesh = &view.state().mesh;
     let mut ids: BTreeSet<_> = mesh.clusters_after(None).map(|cluster| cluster.id.clone()).collect();
-    ids.extend(stream.refusals().into_keys().chain([ctx.own().clone()]));
+    ids.extend(stream.refusals().into_keys().chain([ctx.cluster_id().clone()]));
     let (term, active) = newest_active(&view, stream, &ids);
     let builder = Builder {
         ctx,
@@ -51,13 +51,13 @@ pub(crate) fn build(ctx: &Context, stream: &Stream, failover: failover::Status) 
             sequence,
         });
     v1::ReplicationStatus {
-        next: builder.next(&clusters, &interruptions).unwrap_or_default(),
-        outage: builder.outage(),
+        next: builder.next_command(&clusters, &interruptions).unwrap_or_default(),
+        outage: builder.outage_reason(),
         active: builder.active.map(|id| id.to_string()).unwrap_or_default(),
         epoch: term.epoch.0,
         turn: term.turn,
         mesh: ctx.raft.identity().mesh.to_string(),
-        answered_by: ctx.own().to_string(),
+        answered_by: ctx.cluster_id().to_string(),
         fencing: if has_lease { "lease" } else { "manual" }.to_owned(),
         fencing_note: failover.fencing_note,
         witness: failover.witness,
@@ -82,8 +82,8 @@ fn newest_active(view: &View, stream: &Stream, ids: &BTreeSet<ClusterId>) -> (Te
         FenceCause::Recovered => None,
     });
     let reported = ids.iter().filter_map(|id| {
-        let (seen, _) = stream.observation(id)?;
-        (seen.role == Role::Active).then_some((seen.term, Some(id)))
+        let (report, _) = stream.observation(id)?;
+        (report.role == Role::Active).then_some((report.term, Some(id)))
     });
     let (term, active) = reported.chain(fenced_by).fold(recorded, Ord::max);
     (term, active.cloned())
@@ -117,8 +117,8 @@ impl Builder<'_> {
     }
 
     /// Returns the time since the last message of a cluster.
-    fn silence(&self, id: &ClusterId) -> Option<Duration> {
-        let own = (id == self.ctx.own()).then_some(Duration::ZERO);
+    fn time_since_contact(&self, id: &ClusterId) -> Option<Duration> {
+        let own = (id == self.ctx.cluster_id()).then_some(Duration::ZERO);
         let probe = self.stream.observation(id).map(|(_, age)| age);
         let stream = match self.is_active() {
             true => self.stream.progress(id).map(|progress| progress.age),
@@ -136,18 +136,18 @@ impl Builder<'_> {
     }
 
     fn role(&self, id: &ClusterId) -> Option<Role> {
-        if id == self.ctx.own() {
+        if id == self.ctx.cluster_id() {
             return Some(self.view.state().role());
         }
-        let seen = self.stream.observation(id).filter(|(_, age)| *age <= CONTACT_TIMEOUT);
+        let report = self.stream.observation(id).filter(|(_, age)| *age <= CONTACT_TIMEOUT);
         let streams = || self.stream.progress(id).is_some_and(|progress| progress.digest_equal);
-        match seen.map(|(seen, _)| seen.role) {
+        match report.map(|(report, _)| report.role) {
             Some(Role::Fenced) => Some(Role::Fenced),
             _ if self.active.as_ref() == Some(id) => Some(Role::Active),
             Some(Role::Passive) => Some(Role::Passive),
             _ if streams() => Some(Role::Passive),
             Some(Role::Empty) => Some(Role::Empty),
-            // A cluster that was superseded in an emergency may still take itself for active.
+            // A cluster that was superseded in an emergency may still believe that it is active.
             _ if self.mesh().previous_active() == Some(id) && self.mesh().term().turn == 0 => None,
             _ => self
                 .mesh()
@@ -157,7 +157,11 @@ impl Builder<'_> {
     }
 
     fn row(&self, id: &ClusterId) -> (Row, Option<Interruption>) {
-        let (is_own, enrolled, silence) = (id == self.ctx.own(), self.mesh().enrolled(id), self.silence(id));
+        let (is_own, enrolled, silence) = (
+            id == self.ctx.cluster_id(),
+            self.mesh().enrolled(id),
+            self.time_since_contact(id),
+        );
         let endpoints = match is_own {
             true => self.ctx.own_endpoints(),
             false => enrolled
@@ -197,7 +201,7 @@ impl Builder<'_> {
         if let Some(interruption) = &interruption {
             interruption.link().word().clone_into(&mut row.link);
             // A passive cluster without a source may still take over in an emergency.
-            let active_silence = self.active.as_ref().and_then(|active| self.silence(active));
+            let active_silence = self.active.as_ref().and_then(|active| self.time_since_contact(active));
             let is_emergency =
                 interruption.link() == LinkState::Down || active_silence.is_none_or(|age| age > CONTACT_TIMEOUT);
             row.can_take_over &= is_own && is_emergency;
@@ -209,7 +213,7 @@ impl Builder<'_> {
                 row.why = format!("{}; {interruption}", row.why);
             }
         }
-        // A retired region is expected to be down, so it calls for no command.
+        // A retired region is expected to be down, so no command is suggested.
         let is_retired = self
             .mesh()
             .cluster(id)
@@ -221,7 +225,11 @@ impl Builder<'_> {
     fn measure_own(&self, row: &mut Row) -> Option<Interruption> {
         (row.revision, row.tails) = (self.view.position().revision.0, self.view.tails().len() as u32);
         if self.is_active() {
-            return self.stream.refusals().remove(self.ctx.own()).map(Interruption::Refused);
+            return self
+                .stream
+                .refusals()
+                .remove(self.ctx.cluster_id())
+                .map(Interruption::Refused);
         }
         let unknown = Lag {
             is_bound: true,
@@ -242,7 +250,7 @@ impl Builder<'_> {
 
     /// Fills in the row of another cluster as a passive one sees it. Only the active cluster measures others' lag.
     fn measure_other(&self, id: &ClusterId, silence: Option<Duration>, row: &mut Row) {
-        row.revision = self.stream.observation(id).map_or(0, |(seen, _)| seen.revision.0);
+        row.revision = self.stream.observation(id).map_or(0, |(report, _)| report.revision.0);
         row.lag_is_bound = true;
         if self.active.as_ref() != Some(id) {
             return;
@@ -262,7 +270,7 @@ impl Builder<'_> {
     }
 
     fn is_active_lost(&self) -> bool {
-        let is_silent = |id: &ClusterId| self.silence(id).is_none_or(|age| age > SILENCE);
+        let is_silent = |id: &ClusterId| self.time_since_contact(id).is_none_or(|age| age > SILENCE);
         self.active
             .as_ref()
             .is_none_or(|id| is_silent(id) || self.role(id) == Some(Role::Fenced))
@@ -278,10 +286,10 @@ impl Builder<'_> {
         })
     }
 
-    /// Returns true if this cluster is the active one but may not serve. Only a leader can tell.
+    /// Returns true if this cluster is the active one but may not serve. The result is valid only on a leader.
     fn lacks_lease(&self) -> bool {
         self.is_active()
-            && self.active.as_ref() == Some(self.ctx.own())
+            && self.active.as_ref() == Some(self.ctx.cluster_id())
             && self.mesh().topology().is_some()
             && !self.ctx.raft.may_serve()
             && !self.is_in_brief_failover()
@@ -301,31 +309,31 @@ impl Builder<'_> {
         let failover = self.mesh().failover().filter(|_| !self.is_in_brief_failover())?;
         // This cluster's copy may be behind, so the active cluster's own report decides.
         let (role, head) = match self.active.as_ref()? {
-            id if id == self.ctx.own() => (self.view.state().role(), self.view.position().revision),
+            id if id == self.ctx.cluster_id() => (self.view.state().role(), self.view.position().revision),
             id => self
                 .stream
                 .observation(id)
-                .map(|(seen, _)| (seen.role, seen.revision))?,
+                .map(|(report, _)| (report.role, report.revision))?,
         };
         let is_frozen = matches!(failover.step, FailoverStep::Frozen { revision, .. } if revision == head);
         (is_frozen || role != Role::Active).then_some(failover)
     }
 
     /// Returns the reason why writes have stopped.
-    fn outage(&self) -> Option<String> {
-        let (own, role) = (self.ctx.own(), self.view.state().role());
-        let knows = self.ctx.raft.status().is_leader() && role != Role::Empty && self.mesh().topology().is_some();
-        let why = if knows && self.lacks_lease() {
+    fn outage_reason(&self) -> Option<String> {
+        let (own, role) = (self.ctx.cluster_id(), self.view.state().role());
+        let can_judge = self.ctx.raft.status().is_leader() && role != Role::Empty && self.mesh().topology().is_some();
+        let why = if can_judge && self.lacks_lease() {
             format!("the active cluster {own} has no lease from the other regions")
-        } else if knows && self.is_active_lost() {
+        } else if can_judge && self.is_active_lost() {
             match &self.active {
                 Some(id) if self.role(id) == Some(Role::Fenced) => format!("cluster {id} is fenced"),
                 Some(id) => format!("the active cluster {id} does not respond"),
                 None => "no cluster is active".to_owned(),
             }
-        } else if knows && let Some(id) = self.unleased_active() {
+        } else if can_judge && let Some(id) = self.unleased_active() {
             format!("the active cluster {id} has no lease from the other regions")
-        } else if knows && let Some(failover) = self.stuck_failover() {
+        } else if can_judge && let Some(failover) = self.stuck_failover() {
             format!("the hand-over from {} to {} is stuck", failover.from, failover.to)
         } else {
             return (role == Role::Fenced).then(|| format!("cluster {own} is fenced and takes no writes"));
@@ -334,8 +342,8 @@ impl Builder<'_> {
     }
 
     /// Returns the most urgent command.
-    fn next(&self, rows: &[Row], interruptions: &[Option<Interruption>]) -> Option<String> {
-        let (own, role) = (self.ctx.own(), self.view.state().role());
+    fn next_command(&self, rows: &[Row], interruptions: &[Option<Interruption>]) -> Option<String> {
+        let (own, role) = (self.ctx.cluster_id(), self.view.state().role());
         let status = self.ctx.raft.status();
         if !status.is_leader() {
             return (!status.quorum.ok).then(|| format!("mesh status --in-cluster {own}"));
@@ -344,7 +352,7 @@ impl Builder<'_> {
             .iter()
             .flatten()
             .find_map(|interruption| match interruption {
-                Interruption::Refused(refusal) => Some(refusal.next()),
+                Interruption::Refused(refusal) => Some(refusal.next_command()),
                 _ => None,
             });
         if refusal.is_some() {
@@ -366,7 +374,7 @@ impl Builder<'_> {
         }
         // A cluster that responds to probes but does not fetch knows the reason.
         let responds = |row: &Row| {
-            let silence = row.id.parse().ok().and_then(|id| self.silence(&id));
+            let silence = row.id.parse().ok().and_then(|id| self.time_since_contact(&id));
             silence.is_some_and(|age| age <= CONTACT_TIMEOUT)
         };
         if let Some(row) = rows

@@ -35,7 +35,7 @@ use crate::wire::{Refusal, stream::SeedCause};
 /// Time without contact after which a link counts as down. The reported lag is then a bound, not a measurement.
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time for which a source holds a request.
-const POLL: Duration = Duration::from_millis(200);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time limit of one call or one proposal.
 const STEP_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -115,7 +115,7 @@ pub struct Counters {
     pub faults: AtomicU64,
 }
 
-fn count(counter: &AtomicU64, amount: usize) {
+fn increment(counter: &AtomicU64, amount: usize) {
     counter.fetch_add(amount as u64, Ordering::Relaxed);
 }
 
@@ -123,9 +123,9 @@ fn step_deadline() -> Instant {
     Instant::now() + STEP_TIMEOUT
 }
 
-/// The work that follows from a node's place in its cluster, and from the cluster's role.
+/// The task that a node runs, determined by its Raft role and its cluster's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Duty {
+enum Task {
     /// The mesh has one cluster.
     None,
     /// Leads a mesh of its own, although it is configured to follow another cluster.
@@ -142,8 +142,8 @@ enum Duty {
 pub(crate) struct Stream {
     ctx: Arc<Context>,
     pub counters: Counters,
-    downstream: Mutex<downstream::Table>,
-    upstream: Mutex<upstream::Table>,
+    downstream: Mutex<downstream::DownstreamState>,
+    upstream: Mutex<upstream::UpstreamState>,
     /// The seed being sent. There is one at a time.
     seed: tokio::sync::Mutex<Option<seeding::Session>>,
     acknowledged: watch::Sender<()>,
@@ -167,7 +167,7 @@ impl Stream {
         Moment::at(self.ctx.clock.monotonic())
     }
 
-    fn serial(&self) -> u64 {
+    fn new_request_id(&self) -> u64 {
         self.ctx.random_u128() as u64
     }
 
@@ -175,42 +175,42 @@ impl Stream {
     pub async fn run(&self) {
         let mut status = self.ctx.raft.watch_status();
         loop {
-            let duty = self.duty(status.borrow_and_update().is_leader());
+            let duty = self.current_task(status.borrow_and_update().is_leader());
             tokio::select! {
                 biased;
-                changed = self.duty_changed(duty, &mut status) => if changed.is_err() { return },
-                () = self.perform(duty) => {}
+                changed = self.wait_for_task_change(duty, &mut status) => if changed.is_err() { return },
+                () = self.run_task(duty) => {}
             }
             self.downstream.lock().stop_timing();
-            if matches!(duty, Duty::Source(_)) {
+            if matches!(duty, Task::Source(_)) {
                 self.seed.lock().await.take();
             }
             self.upstream.lock().stop_following();
         }
     }
 
-    fn duty(&self, leads: bool) -> Duty {
+    fn current_task(&self, leads: bool) -> Task {
         let view = self.ctx.raft.view();
         let state = view.state();
         let is_alone = state.mesh.topology().is_none();
         match state.role() {
-            _ if is_alone && self.ctx.follow.is_empty() => Duty::None,
-            _ if !leads => Duty::Mirror,
-            Role::Active if is_alone => Duty::CheckFollow,
-            Role::Active => Duty::Source(state.mesh.term()),
-            Role::Empty | Role::Passive | Role::Fenced => Duty::Follow,
+            _ if is_alone && self.ctx.follow.is_empty() => Task::None,
+            _ if !leads => Task::Mirror,
+            Role::Active if is_alone => Task::CheckFollow,
+            Role::Active => Task::Source(state.mesh.term()),
+            Role::Empty | Role::Passive | Role::Fenced => Task::Follow,
         }
     }
 
-    /// Does not wake for each applied entry: that would cost every write some processor time.
-    async fn duty_changed(
+    /// Waits until the task changes. Does not wake for each applied entry, which would add CPU time to every write.
+    async fn wait_for_task_change(
         &self,
-        duty: Duty,
+        duty: Task,
         status: &mut watch::Receiver<raft::Status>,
     ) -> Result<(), watch::error::RecvError> {
         let (mut serving, mut acknowledged) = (self.ctx.raft.watch_serving(), self.watch_progress());
         let mut observed = self.observed.subscribe();
-        while self.duty(status.borrow_and_update().is_leader()) == duty {
+        while self.current_task(status.borrow_and_update().is_leader()) == duty {
             tokio::select! {
                 biased;
                 changed = status.changed() => changed?,
@@ -222,15 +222,15 @@ impl Stream {
         Ok(())
     }
 
-    async fn perform(&self, duty: Duty) {
+    async fn run_task(&self, duty: Task) {
         match duty {
-            Duty::None => std::future::pending().await,
-            Duty::Source(_) => {
-                futures::future::join(self.time_commits(), self.keep_topology()).await;
+            Task::None => std::future::pending().await,
+            Task::Source(_) => {
+                futures::future::join(self.record_commit_times(), self.maintain_topology()).await;
             }
-            Duty::CheckFollow => self.check_follow().await,
-            Duty::Follow => self.follow().await,
-            Duty::Mirror => self.mirror().await,
+            Task::CheckFollow => self.check_follow().await,
+            Task::Follow => self.follow().await,
+            Task::Mirror => self.mirror_leader().await,
         }
     }
 }

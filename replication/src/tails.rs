@@ -33,7 +33,7 @@ fn request_key(unit: &Unit) -> Option<RequestKey> {
     Some((unit.origin.actor.clone(), used.key.clone()))
 }
 
-/// A resumable search of history for one tail's keys. The idempotency table would not do: its keys expire.
+/// A resumable search of history for one tail's keys. The idempotency table cannot be used, because its keys expire.
 struct Search {
     applied: BTreeMap<RequestKey, bool>,
     tail_read: Revision,
@@ -139,7 +139,7 @@ impl Tails {
     }
 
     async fn page_of(&self, id: &ClusterId, query: TailQuery, deadline: Instant) -> Option<v1::ListTailResponse> {
-        if id == self.ctx.own() {
+        if id == self.ctx.cluster_id() {
             return timeout_at(deadline, self.page(query)).await.ok()?.ok();
         }
         let (to, request) = (

@@ -48,12 +48,12 @@ pub(crate) struct Header {
 
 impl Header {
     /// Checks that the far side belongs to this side's mesh.
-    pub fn check_same_mesh(&self, far: &Self) -> Result<(), Refusal> {
-        if self.mesh != far.mesh {
-            return Err(Refusal::OtherMesh(self.mesh.clone(), far.mesh.clone()));
+    pub fn check_same_mesh(&self, remote: &Self) -> Result<(), Refusal> {
+        if self.mesh != remote.mesh {
+            return Err(Refusal::OtherMesh(self.mesh.clone(), remote.mesh.clone()));
         }
-        match self.root.zip(far.root) {
-            Some((own, far)) if own != far => Err(Refusal::OtherRoot(own, far)),
+        match self.root.zip(remote.root) {
+            Some((own, remote)) if own != remote => Err(Refusal::OtherRoot(own, remote)),
             _ => Ok(()),
         }
     }
@@ -121,7 +121,7 @@ pub(crate) enum Refusal {
 
 impl Refusal {
     /// Returns the command that the operator runs next.
-    pub fn next(&self) -> String {
+    pub fn next_command(&self) -> String {
         match self {
             Self::NoDescriptor(cluster) => format!("mesh clusters apply {cluster} --region REGION --owner OWNER"),
             Self::OlderLevel { cluster, .. } => format!("mesh upgrade status --in-cluster {cluster}"),

@@ -17,7 +17,7 @@ use statemachine::{ClusterId, FEATURE_LEVEL, MeshId, Term, TimelineId, audit};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::ballot::{Ballot, Knowledge};
+use crate::ballot::{Ballot, VoterHardState};
 use crate::elector::Elector;
 use crate::wire::fencing::{self, Probe, ProbeReply, SignedHandOver};
 use crate::wire::{Frame, Header, Refusal, Request, Response};
@@ -36,15 +36,15 @@ pub trait Store: Send + Sync + 'static {
 
 /// The stored state. It is followed by its hash.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Stored {
+struct StoredState {
     /// The first timeline of the mesh that made the first contact.
     root: Option<TimelineId>,
-    known: Knowledge,
+    known: VoterHardState,
     active: Option<ClusterId>,
     informed: bool,
 }
 
-impl Stored {
+impl StoredState {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = codec::encode(Format::Witness, self);
         bytes.extend(audit::request_hash(&[&bytes]).0);
@@ -71,7 +71,7 @@ pub struct Witness {
 struct Core {
     clock: Arc<dyn Clock>,
     store: Arc<dyn Store>,
-    saved: Stored,
+    saved: StoredState,
     root: Option<TimelineId>,
     elector: Elector,
     /// The latest hand-over and the term that it begins. The old active cluster sends it again after a restart.
@@ -84,7 +84,7 @@ impl Witness {
     /// # Errors
     /// The store cannot be read, or its content is damaged ([`io::ErrorKind::InvalidData`]).
     pub async fn open(mesh: MeshId, clock: Arc<dyn Clock>, store: Arc<dyn Store>) -> io::Result<Self> {
-        let saved = store.load().await?.map(|bytes| Stored::decode(&bytes)).transpose();
+        let saved = store.load().await?.map(|bytes| StoredState::decode(&bytes)).transpose();
         let saved = saved
             .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?
             .unwrap_or_default();
@@ -152,7 +152,8 @@ impl Witness {
 impl Core {
     fn decide(&mut self, probe: Probe) -> ProbeReply {
         let (claim, now) = (&probe.cluster.claim, self.clock.monotonic());
-        self.elector.hear(&Voter::Cluster(claim.cluster.clone()), &probe.voter);
+        self.elector
+            .merge_report(&Voter::Cluster(claim.cluster.clone()), &probe.voter);
         let known = self.elector.ballot.known;
         if (claim.term, claim.version) == (known.term, known.version) {
             self.elector
@@ -177,7 +178,7 @@ impl Core {
 
     async fn save(&mut self) -> io::Result<()> {
         let Ballot { known, informed, .. } = self.elector.ballot;
-        let state = Stored {
+        let state = StoredState {
             root: self.root,
             known,
             active: self.elector.active.clone(),

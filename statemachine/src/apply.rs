@@ -13,11 +13,11 @@ use crate::{
     Position, Preview, Proposal, Recorded, Rejection, ReplicationRefused, Revision, Rule, Stamp, State, Unit, View,
     check, cluster,
     command::Command,
-    idempotency::Verdict,
+    idempotency::KeyLookup,
     record::{Kind, Meta},
-    rows::{ROWS_USUAL, RowChange},
+    rows::{RowChange, TYPICAL_ROW_COUNT},
     seed,
-    staging::{self, Staged},
+    staging::{self, StagingResult},
 };
 
 /// Maximum number of records that one entry may change.
@@ -69,12 +69,12 @@ impl ApplyOutcome {
 
 /// Applies one entry.
 pub fn apply(state: &mut State, entry: &Entry) -> ApplyOutput {
-    let mut rows = Vec::with_capacity(ROWS_USUAL);
+    let mut rows = Vec::with_capacity(TYPICAL_ROW_COUNT);
     let outcome = match entry {
         Entry::Command(proposal) => commit_command(state, proposal, &mut rows),
         Entry::Replicated(one) => replicate::apply_unit(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
-        Entry::Batch(batch) => ApplyOutcome::Batch(replicate::batch(state, batch, &mut rows)),
-        Entry::Seed(_) => ApplyOutcome::Seed(seed::admit(state)),
+        Entry::Batch(batch) => ApplyOutcome::Batch(replicate::apply_batch(state, batch, &mut rows)),
+        Entry::Seed(_) => ApplyOutcome::Seed(seed::check_accepts_seed(state)),
         Entry::Cluster(command) if gate::is_outdated(state, command) => {
             ApplyOutcome::Cluster(cluster::Outcome::Unchanged)
         }
@@ -86,27 +86,27 @@ pub fn apply(state: &mut State, entry: &Entry) -> ApplyOutput {
 /// Runs a command on a clone of the state, as if it had all required approvals.
 #[must_use]
 pub fn dry_run(state: &State, proposal: &Proposal) -> ApplyOutcome {
-    command(&mut state.clone(), proposal, &mut Vec::new(), RunMode::DryRun(None))
+    run_command(&mut state.clone(), proposal, &mut Vec::new(), RunMode::DryRun(None))
 }
 
 /// Runs a command like [`dry_run`], and also returns every check that was made.
 #[must_use]
 pub fn preview(state: &State, proposal: &Proposal) -> Preview {
     let checks = Checks::default();
-    let outcome = command(
+    let outcome = run_command(
         &mut state.clone(),
         proposal,
         &mut Vec::new(),
         RunMode::DryRun(Some(&checks)),
     );
     let checks = checks.into_inner();
-    let is_made = |rule: &Rule| checks.iter().any(|check| *check.rule == *rule);
+    let was_checked = |rule: &Rule| checks.iter().any(|check| *check.rule == *rule);
     let rules = proposal.command.handler().rules().iter();
-    let not_made = rules.filter(|rule| !is_made(rule)).copied().collect();
+    let not_made = rules.filter(|rule| !was_checked(rule)).copied().collect();
     Preview {
         outcome,
         checks,
-        not_made,
+        skipped: not_made,
         approvers: staging::required_approvers(&state.mesh, proposal),
     }
 }
@@ -121,11 +121,11 @@ enum RunMode<'a> {
 }
 
 fn commit_command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>) -> ApplyOutcome {
-    command(state, proposal, rows, RunMode::Commit)
+    run_command(state, proposal, rows, RunMode::Commit)
 }
 
-fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, run: RunMode<'_>) -> ApplyOutcome {
-    let (unit, bytes) = match build_unit(state, proposal, run) {
+fn run_command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, mode: RunMode<'_>) -> ApplyOutcome {
+    let (unit, bytes) = match build_unit(state, proposal, mode) {
         Ok(built) => built,
         Err(rejection) => return ApplyOutcome::Refused(rejection),
     };
@@ -137,7 +137,7 @@ fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, ru
 }
 
 /// Returns a command's unit with its bytes, or the rejection if it takes no revision.
-fn build_unit(state: &State, proposal: &Proposal, run: RunMode<'_>) -> Result<(Unit, Vec<u8>), Rejection> {
+fn build_unit(state: &State, proposal: &Proposal, mode: RunMode<'_>) -> Result<(Unit, Vec<u8>), Rejection> {
     let Proposal {
         stamp,
         origin,
@@ -156,12 +156,12 @@ fn build_unit(state: &State, proposal: &Proposal, run: RunMode<'_>) -> Result<(U
         position,
         stamp,
         origin,
-        checks: match run {
+        checks: match mode {
             RunMode::Commit => None,
             RunMode::DryRun(checks) => checks,
         },
     };
-    let outcome = decide(&view, proposal, run)
+    let outcome = decide(&view, proposal, mode)
         .and_then(|decision| outcome_of(&view, decision))
         .unwrap_or_else(Outcome::Rejected);
     let target = handler
@@ -172,7 +172,7 @@ fn build_unit(state: &State, proposal: &Proposal, run: RunMode<'_>) -> Result<(U
         position: final_position(mesh, position, &outcome),
         parent: mesh.position,
         stamp,
-        origin: bounded(origin),
+        origin: bounded_origin(origin),
         action,
         target,
         outcome,
@@ -217,30 +217,30 @@ fn final_position(mesh: &MeshState, position: Position, outcome: &Outcome) -> Po
 }
 
 enum Decision {
-    Do(Staged),
+    Execute(StagingResult),
     Replay(Revision),
 }
 
 fn outcome_of(view: &View<'_>, decision: Decision) -> Result<Outcome, Rejection> {
     match decision {
-        Decision::Do(Staged::Immediate(effects)) => {
-            let (changes, events) = changes(view, effects)?;
+        Decision::Execute(StagingResult::Immediate(effects)) => {
+            let (changes, events) = to_changes(view, effects)?;
             Ok(Outcome::Applied { changes, events })
         }
-        Decision::Do(Staged::AwaitingApproval(approval, effects)) => {
-            let (changes, events) = changes(view, effects)?;
+        Decision::Execute(StagingResult::AwaitingApproval(approval, effects)) => {
+            let (changes, events) = to_changes(view, effects)?;
             Ok(Outcome::Staged {
                 approval,
                 changes,
                 events,
             })
         }
-        Decision::Replay(of) => Ok(Outcome::Replayed { of }),
+        Decision::Replay(original) => Ok(Outcome::Replayed { of: original }),
     }
 }
 
 /// Checks idempotency, then the preconditions, then the handler's rules, and finally the approval rules.
-fn decide(view: &View<'_>, proposal: &Proposal, run: RunMode<'_>) -> Result<Decision, Rejection> {
+fn decide(view: &View<'_>, proposal: &Proposal, mode: RunMode<'_>) -> Result<Decision, Rejection> {
     let (command, conditions) = (&proposal.command, &proposal.conditions);
     let handler = command.handler();
     let (needed, current) = (handler.level(), view.mesh.feature_level());
@@ -253,27 +253,27 @@ fn decide(view: &View<'_>, proposal: &Proposal, run: RunMode<'_>) -> Result<Deci
         match view
             .mesh
             .idempotency
-            .judge(&view.origin.actor, given, view.stamp.mesh_time_ms, settings)
+            .classify(&view.origin.actor, given, view.stamp.mesh_time_ms, settings)
         {
-            Verdict::New { .. } => {}
-            Verdict::Duplicate(of) => return Ok(Decision::Replay(of)),
-            Verdict::Refused(rejection) => return Err(rejection),
+            KeyLookup::New { .. } => {}
+            KeyLookup::Duplicate(original) => return Ok(Decision::Replay(original)),
+            KeyLookup::Refused(rejection) => return Err(rejection),
         }
     }
     check_conditions(view, handler, conditions)?;
     let effects = handler.validate(view)?;
-    Ok(Decision::Do(match run {
+    Ok(Decision::Execute(match mode {
         RunMode::Commit => staging::stage(view, command, conditions, effects)?,
-        RunMode::DryRun(_) => Staged::Immediate(effects),
+        RunMode::DryRun(_) => StagingResult::Immediate(effects),
     }))
 }
 
 fn check_origin(origin: &Origin) -> Result<(), Rejection> {
-    let longest = [
+    let lengths = [
         ("reason", origin.reason.len(), Origin::REASON_BYTES_MAX),
         ("ticket", origin.ticket.len(), Origin::TICKET_BYTES_MAX),
     ];
-    for (field, length, limit) in longest {
+    for (field, length, limit) in lengths {
         if length > limit {
             return Err(Rejection::invalid(
                 field,
@@ -281,7 +281,7 @@ fn check_origin(origin: &Origin) -> Result<(), Rejection> {
             ));
         }
     }
-    if !origin.idempotency.as_ref().is_none_or(is_key) {
+    if !origin.idempotency.as_ref().is_none_or(is_valid_key) {
         let limit = Idempotency::KEY_BYTES_MAX;
         return Err(Rejection::invalid(
             "idempotencyKey",
@@ -291,17 +291,17 @@ fn check_origin(origin: &Origin) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn is_key(given: &Idempotency) -> bool {
+fn is_valid_key(given: &Idempotency) -> bool {
     (1..=Idempotency::KEY_BYTES_MAX).contains(&given.key.len()) && !given.key.contains('\0')
 }
 
 /// Returns the origin to record. All size limits are enforced here, so they do not depend on the proposer.
-fn bounded(origin: &Origin) -> Origin {
+fn bounded_origin(origin: &Origin) -> Origin {
     let mut origin = origin.clone();
     truncate(&mut origin.reason, Origin::REASON_BYTES_MAX);
     truncate(&mut origin.ticket, Origin::TICKET_BYTES_MAX);
     // Drop a malformed key instead of truncating it: a truncated key could collide with another one.
-    origin.idempotency = origin.idempotency.filter(is_key);
+    origin.idempotency = origin.idempotency.filter(is_valid_key);
     origin
 }
 
@@ -341,7 +341,7 @@ fn check_conditions(view: &View<'_>, handler: &dyn Handler, conditions: &Conditi
         return Ok(());
     }
     let Some(current) = current else {
-        view.note(check::RECORD_ABSENT, 0, 0);
+        view.add_note(check::RECORD_ABSENT, 0, 0);
         return Ok(());
     };
     view.check(check::RECORD_ABSENT, 1, 0, false, || Rejection::AlreadyExists {
@@ -353,7 +353,7 @@ fn check_conditions(view: &View<'_>, handler: &dyn Handler, conditions: &Conditi
 
 /// Converts effects into changes: each record before and after, with version and times stamped. Deleting a missing
 /// record is no change.
-fn changes(view: &View<'_>, effects: Effects) -> Result<(Vec<Change>, Vec<Event>), Rejection> {
+fn to_changes(view: &View<'_>, effects: Effects) -> Result<(Vec<Change>, Vec<Event>), Rejection> {
     let Effects { puts, deletes, events } = effects;
     let measured = puts.len() + deletes.len();
     if measured > CHANGES_MAX {

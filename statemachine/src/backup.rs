@@ -20,7 +20,7 @@ mod encode;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    check::{Check, Contents, VerifiedBackup, VerifyError},
+    check::{BackupVerifier, Contents, VerifiedBackup, VerifyError},
     decode::{Damage, Decoder},
     encode::Encoder,
 };
@@ -34,7 +34,7 @@ pub const MAGIC: &[u8; 16] = b"meshkit backup\n\0";
 /// Maximum size of a part. A chunk of rows ends with the row that fills it, and a row holds at most one revision.
 pub const PART_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// A part is full once its rows reach this many bytes.
-pub const ROWS_BYTES: usize = 512 * 1024;
+pub const PART_FULL_BYTES: usize = 512 * 1024;
 
 const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
@@ -72,7 +72,7 @@ impl Header {
     #[must_use]
     pub fn of(state: &State, cluster: ClusterId, created_wall_ms: u64) -> Option<Self> {
         let record = state.mesh.mesh()?;
-        let alone = State {
+        let mesh_only = State {
             mesh: state.mesh.clone(),
             cluster: crate::ClusterState::default(),
         };
@@ -87,7 +87,7 @@ impl Header {
             chain: state.mesh.chain(),
             digest: state.mesh.digest(),
             created_wall_ms,
-            head: alone.head_row(),
+            head: mesh_only.head_row(),
         })
     }
 }
@@ -109,7 +109,7 @@ impl Row {
     #[must_use]
     pub fn new(table: Table, key: Vec<u8>, value: Vec<u8>) -> Option<Self> {
         Some(Self {
-            table: number(table)?,
+            table: table_number(table)?,
             key,
             value,
         })
@@ -118,7 +118,9 @@ impl Row {
     /// Returns the row's table, or `None` if this build does not know it.
     #[must_use]
     pub fn table(&self) -> Option<Table> {
-        TABLES.into_iter().find(|table| number(*table) == Some(self.table))
+        TABLES
+            .into_iter()
+            .find(|table| table_number(*table) == Some(self.table))
     }
 
     /// Returns the approximate encoded size, in bytes.
@@ -132,7 +134,7 @@ impl Row {
 pub const TABLES: [Table; 2] = [Table::Records, Table::History];
 
 /// Number of a table in a backup. Never reused.
-fn number(table: Table) -> Option<u8> {
+fn table_number(table: Table) -> Option<u8> {
     match table {
         Table::Records => Some(1),
         Table::History => Some(2),

@@ -41,7 +41,7 @@ pub struct Preview {
     /// The checks that were made, in order; only the last may have failed.
     pub checks: Vec<Check>,
     /// Rules that were not evaluated, because an earlier one failed or the command would change nothing.
-    pub not_made: Vec<&'static Rule>,
+    pub skipped: Vec<&'static Rule>,
     /// The approvals needed before the command takes effect.
     pub approvers: Approvers,
 }
@@ -73,14 +73,14 @@ impl View<'_> {
     ///
     /// # Errors
     /// Returns the error in `checked`.
-    pub fn check_form(&self, rule: &'static Rule, checked: Result<(), Rejection>) -> Result<(), Rejection> {
+    pub fn check_result(&self, rule: &'static Rule, checked: Result<(), Rejection>) -> Result<(), Rejection> {
         let (measured, limit) = checked.as_ref().err().map(Rejection::measure).unwrap_or_default();
         self.record_check(rule, measured, limit, checked.is_ok());
         checked
     }
 
     /// Adds a passed check to the preview of a dry run. It cannot reject the command.
-    pub fn note(&self, rule: &'static Rule, measured: impl Display, limit: impl Display) {
+    pub fn add_note(&self, rule: &'static Rule, measured: impl Display, limit: impl Display) {
         self.record_check(rule, measured, limit, true);
     }
 
@@ -105,6 +105,7 @@ macro_rules! rules {
     };
 }
 
+// The names are published: they are the only key of a check in a dry run's JSON. Do not reword them.
 rules! {
     /// `Handler::level`.
     FEATURE_LEVEL_REACHED: "feature_level_too_low", "the mesh is at the feature level that it takes";
@@ -141,7 +142,7 @@ rules! {
     /// Cancel.
     OPERATION_REVERSIBLE: "namespace_busy", "the operation is not deleting a namespace";
     /// Approve.
-    APPROVER_TOLD_APART: "approver_ambiguous", "the approver is surely another person";
+    APPROVER_TOLD_APART: "approver_ambiguous", "the approver is provably another person";
     /// Cluster commands.
     CLUSTER_EXISTS: "not_found", "the cluster exists";
     /// Applying a cluster descriptor.

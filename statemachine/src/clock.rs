@@ -29,12 +29,12 @@ impl MeshClock {
         if elapsed == 0 {
             return self.mesh_ms;
         }
-        let straight = self.mesh_ms.saturating_add(elapsed);
+        let unslewed = self.mesh_ms.saturating_add(elapsed);
         let bound = slew_bound(elapsed, self.monotonic_ms, monotonic_ms);
-        let slewed = if wall_ms > straight {
-            straight.saturating_add(bound.min(wall_ms - straight))
+        let slewed = if wall_ms > unslewed {
+            unslewed.saturating_add(bound.min(wall_ms - unslewed))
         } else {
-            straight.saturating_sub(bound.min(straight - wall_ms))
+            unslewed.saturating_sub(bound.min(unslewed - wall_ms))
         };
         self.mesh_ms = slewed.max(self.mesh_ms);
         self.monotonic_ms = self.monotonic_ms.max(monotonic_ms);

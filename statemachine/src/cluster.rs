@@ -58,7 +58,7 @@ pub struct Incarnation {
 
 /// The reason why an incarnation cannot succeed the one that the cluster knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stale {
+pub enum StaleIncarnation {
     /// The directory is an old copy with fewer process starts.
     Older,
     /// The directory is an old copy that has since reached the same number of process starts.
@@ -68,23 +68,23 @@ pub enum Stale {
 }
 
 impl Incarnation {
-    /// Checks that the incarnation `shown` may succeed this one. `new` means that the process started on an empty
-    /// directory, which holds no data that could be mistaken for the node's earlier state.
+    /// Checks that the incarnation `presented` may succeed this one. `is_new` means that the process started on an
+    /// empty directory, which holds no data that could be mistaken for the node's earlier state.
     ///
     /// Directory id 0 means that the node reports no incarnation. Such a node is accepted.
     ///
     /// # Errors
     /// The directory is an old copy, or belongs to another node.
-    pub fn followed_by(&self, shown: &Self, new: bool) -> Result<(), Stale> {
-        if self.directory == 0 || shown.directory == 0 {
+    pub fn check_successor(&self, presented: &Self, is_new: bool) -> Result<(), StaleIncarnation> {
+        if self.directory == 0 || presented.directory == 0 {
             return Ok(());
         }
-        if self.directory != shown.directory {
-            return if new { Ok(()) } else { Err(Stale::Foreign) };
+        if self.directory != presented.directory {
+            return if is_new { Ok(()) } else { Err(StaleIncarnation::Foreign) };
         }
-        match shown.boots.cmp(&self.boots) {
-            std::cmp::Ordering::Less => Err(Stale::Older),
-            std::cmp::Ordering::Equal if shown.life != self.life => Err(Stale::Forked),
+        match presented.boots.cmp(&self.boots) {
+            std::cmp::Ordering::Less => Err(StaleIncarnation::Older),
+            std::cmp::Ordering::Equal if presented.life != self.life => Err(StaleIncarnation::Forked),
             std::cmp::Ordering::Equal | std::cmp::Ordering::Greater => Ok(()),
         }
     }
@@ -193,9 +193,11 @@ impl ClusterState {
     /// Returns true if a member may authenticate with this key, because no other key has replaced it. A simulated node
     /// presents no key.
     #[must_use]
-    pub fn admits_key(&self, node: NodeId, shown: Option<MemberKey>) -> bool {
+    pub fn accepts_key(&self, node: NodeId, presented: Option<MemberKey>) -> bool {
         let current = self.keys.get(&node);
-        current.zip(shown).is_none_or(|(current, shown)| current.admits(&shown))
+        current
+            .zip(presented)
+            .is_none_or(|(current, presented)| current.accepts(&presented))
     }
 
     /// Returns the head hash and the length of the partition's audit chain.
@@ -205,15 +207,18 @@ impl ClusterState {
     }
 
     /// Extends the partition's own audit chain.
-    fn record(&mut self, command: &Command, rows: &mut Vec<RowChange>) {
+    fn append_audit(&mut self, command: &Command, rows: &mut Vec<RowChange>) {
         self.chain = audit::extend(self.chain, &codec::encode(Format::Cluster, command));
         self.sequence += 1;
-        rows.push(put(audit_key(self.sequence), &Row::Audit(command.clone(), self.chain)));
+        rows.push(put_row(
+            audit_key(self.sequence),
+            &Row::Audit(command.clone(), self.chain),
+        ));
     }
 
     /// Loads a stored row at startup.
     ///
-    /// `replayed` accumulates the state that the audit entries alone produce, for [`ClusterState::is_as_replayed`].
+    /// `replayed` accumulates the state that the audit entries alone produce, for [`ClusterState::matches_replay`].
     pub(crate) fn load(&mut self, value: &[u8], replayed: &mut Self) -> Result<(), codec::Error> {
         match codec::decode::<Row>(Format::Cluster, value)? {
             Row::Cluster(cluster) => self.cluster = Some(cluster),
@@ -244,7 +249,7 @@ impl ClusterState {
 
     /// Returns true if the stored rows equal the result of replaying the stored audit entries. The partition has no
     /// digest, but its chain covers every change.
-    pub(crate) fn is_as_replayed(&self, replayed: &Self) -> bool {
+    pub(crate) fn matches_replay(&self, replayed: &Self) -> bool {
         let Self {
             cluster,
             nodes,
@@ -307,13 +312,13 @@ pub fn audit_entry(value: &[u8]) -> Result<Option<(Command, Hash)>, codec::Error
     })
 }
 
-fn node_key(lead: u8, node: NodeId) -> Vec<u8> {
-    let mut key = vec![lead];
+fn node_key(prefix: u8, node: NodeId) -> Vec<u8> {
+    let mut key = vec![prefix];
     key.extend_from_slice(&node.0.to_be_bytes());
     key
 }
 
-fn put(key: Vec<u8>, row: &Row) -> RowChange {
+fn put_row(key: Vec<u8>, row: &Row) -> RowChange {
     RowChange {
         table: Table::Cluster,
         key,
@@ -332,14 +337,14 @@ mod tests {
         for (shown, new, verdict) in [
             (life(7, 3, 30), false, Ok(())),
             (life(7, 4, 40), false, Ok(())),
-            (life(7, 2, 20), false, Err(Stale::Older)),
-            (life(7, 3, 31), false, Err(Stale::Forked)),
-            (life(8, 9, 90), false, Err(Stale::Foreign)),
+            (life(7, 2, 20), false, Err(StaleIncarnation::Older)),
+            (life(7, 3, 31), false, Err(StaleIncarnation::Forked)),
+            (life(8, 9, 90), false, Err(StaleIncarnation::Foreign)),
             (life(8, 1, 90), true, Ok(())),
             (life(0, 0, 0), false, Ok(())),
         ] {
-            assert_eq!(known.followed_by(&shown, new), verdict, "{shown:?}, new: {new}");
+            assert_eq!(known.check_successor(&shown, new), verdict, "{shown:?}, new: {new}");
         }
-        assert_eq!(Incarnation::default().followed_by(&known, false), Ok(()));
+        assert_eq!(Incarnation::default().check_successor(&known, false), Ok(()));
     }
 }

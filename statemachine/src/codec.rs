@@ -34,7 +34,7 @@ pub enum Error {
         found: u8,
     },
     /// Only another release reads this version. The bytes may be intact.
-    #[error("{}", format.unknown(*found))]
+    #[error("{}", format.unknown_version_message(*found))]
     Version {
         /// The format.
         format: Format,
@@ -99,11 +99,11 @@ pub fn encode_into<T: Serialize + ?Sized>(level: u32, format: Format, value: &T,
 /// The frame has another format or an unknown version, does not decode, or has trailing bytes.
 pub fn decode<T: DeserializeOwned>(format: Format, bytes: &[u8]) -> Result<T, Error> {
     let payload = payload(format, bytes)?;
-    let wrong = |why: String| Error::Payload { format, why };
+    let invalid = |why: String| Error::Payload { format, why };
     let (value, used) =
-        bincode::serde::decode_from_slice(&payload, config()).map_err(|error| wrong(error.to_string()))?;
+        bincode::serde::decode_from_slice(&payload, config()).map_err(|error| invalid(error.to_string()))?;
     if used != payload.len() {
-        return Err(wrong(format!("{} bytes left over", payload.len() - used)));
+        return Err(invalid(format!("{} bytes left over", payload.len() - used)));
     }
     Ok(value)
 }
@@ -131,7 +131,7 @@ fn payload(format: Format, bytes: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
     }
     let mut payload = Cow::Borrowed(payload);
     for convert in format
-        .after(version.into())?
+        .versions_after(version.into())?
         .iter()
         .filter_map(|version| version.to_newer)
     {

@@ -38,7 +38,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn of(principal: Principal, row: IdempotencyRow) -> Self {
+    fn from_row(principal: Principal, row: IdempotencyRow) -> Self {
         Self {
             principal,
             key: Key::new(&row.idempotency.key),
@@ -49,7 +49,7 @@ impl Entry {
     }
 
     /// Returns the key and value of the entry's stored row.
-    fn row(&self) -> (Vec<u8>, Vec<u8>) {
+    fn encode_row(&self) -> (Vec<u8>, Vec<u8>) {
         encode(&IdempotencyRow {
             principal: self.principal.0.to_string(),
             idempotency: Idempotency {
@@ -127,7 +127,7 @@ pub(crate) struct Table {
 
 /// The result of looking up a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum KeyLookup {
     /// The request is new. Keep its key until this mesh time.
     New { expires_ms: u64 },
     /// The request was already processed at this revision.
@@ -153,15 +153,15 @@ impl Table {
     }
 
     /// Classifies a request at a mesh time.
-    pub fn judge(&self, principal: &str, given: &Idempotency, now_ms: u64, settings: &Settings) -> Verdict {
+    pub fn classify(&self, principal: &str, given: &Idempotency, now_ms: u64, settings: &Settings) -> KeyLookup {
         if let Some(entry) = self
             .get(principal, &given.key)
             .filter(|entry| entry.expires_ms > now_ms)
         {
             return if entry.request == given.request {
-                Verdict::Duplicate(entry.revision)
+                KeyLookup::Duplicate(entry.revision)
             } else {
-                Verdict::Refused(Rejection::IdempotencyKeyReused {
+                KeyLookup::Refused(Rejection::IdempotencyKeyReused {
                     revision: entry.revision,
                 })
             };
@@ -169,12 +169,14 @@ impl Table {
         let ttl_ms = settings.idempotency_ulid_ttl_ms;
         let expires_ms = match Key::new(&given.key).ulid_ms() {
             // A key of this age may have expired from the table, so a retry cannot be told from a new request.
-            Some(made_ms) if made_ms.saturating_add(ttl_ms) <= now_ms => {
-                let age_ms = now_ms.saturating_sub(made_ms);
-                return Verdict::Refused(Rejection::IdempotencyKeyExpired { age_ms, ttl_ms });
+            Some(created_ms) if created_ms.saturating_add(ttl_ms) <= now_ms => {
+                let age_ms = now_ms.saturating_sub(created_ms);
+                return KeyLookup::Refused(Rejection::IdempotencyKeyExpired { age_ms, ttl_ms });
             }
             // Keep the key until it would be rejected for its age, even if the client's clock is ahead.
-            Some(made_ms) if made_ms <= now_ms.saturating_add(ttl_ms) => made_ms.max(now_ms).saturating_add(ttl_ms),
+            Some(created_ms) if created_ms <= now_ms.saturating_add(ttl_ms) => {
+                created_ms.max(now_ms).saturating_add(ttl_ms)
+            }
             // A timestamp far in the future is meaningless, so treat the key like one that is not a ULID.
             Some(_) | None => now_ms.saturating_add(settings.idempotency_key_ttl_ms),
         };
@@ -183,11 +185,11 @@ impl Table {
             ("of this principal", own, settings.idempotency_keys_per_principal_max),
             ("of all principals", self.len() as u64, settings.idempotency_keys_max),
         ];
-        if let Some((whose, measured, limit)) = caps.into_iter().find(|(_, measured, limit)| measured >= limit) {
-            let what = format!("idempotency keys {whose}");
-            return Verdict::Refused(Rejection::ResourceExhausted { what, measured, limit });
+        if let Some((scope, measured, limit)) = caps.into_iter().find(|(_, measured, limit)| measured >= limit) {
+            let what = format!("idempotency keys {scope}");
+            return KeyLookup::Refused(Rejection::ResourceExhausted { what, measured, limit });
         }
-        Verdict::New { expires_ms }
+        KeyLookup::New { expires_ms }
     }
 
     /// Stores a request's key.
@@ -242,9 +244,9 @@ impl Table {
 
     /// Calls `visit` with the key and value of each entry's row, until it returns false. Returns true if all rows were
     /// visited.
-    pub fn rows(&self, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+    pub fn visit_rows(&self, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
         self.by_principal.values().flatten().all(|ByKey(entry)| {
-            let (key, value) = entry.row();
+            let (key, value) = entry.encode_row();
             visit(&key, &value)
         })
     }
@@ -264,7 +266,7 @@ impl Table {
             Some((known, _)) => known.clone(),
             None => Principal(Arc::new(row.principal.as_str().into())),
         };
-        let entry = Arc::new(Entry::of(principal.clone(), row));
+        let entry = Arc::new(Entry::from_row(principal.clone(), row));
         self.by_expiry.insert(ByExpiry(entry.clone()));
         let own = self.by_principal.entry(principal).or_default();
         own.insert(ByKey(entry));
@@ -278,7 +280,7 @@ impl Table {
                 self.by_principal.remove(&entry.principal);
             }
         }
-        let (key, value) = entry.row();
+        let (key, value) = entry.encode_row();
         let hash = row_hash(&key, &value);
         RowUpdate { key, value: None, hash }
     }
@@ -305,15 +307,15 @@ mod tests {
         for ahead in [0, 1, 30_000, 59_999, 60_000] {
             let mut table = Table::default();
             let now = made - ahead;
-            let Verdict::New { expires_ms } = table.judge("p", &key(ULID), now, &settings) else {
+            let KeyLookup::New { expires_ms } = table.classify("p", &key(ULID), now, &settings) else {
                 panic!("{ahead}")
             };
             table.insert("p", &key(ULID), Revision(1), expires_ms);
             for later in [now, now + 59_999, made + 59_999, made + 60_000, made + 1_000_000] {
                 table.expire(later);
-                let verdict = table.judge("p", &key(ULID), later, &settings);
+                let verdict = table.classify("p", &key(ULID), later, &settings);
                 assert!(
-                    !matches!(verdict, Verdict::New { .. }),
+                    !matches!(verdict, KeyLookup::New { .. }),
                     "ahead {ahead}, {} ms later",
                     later - now
                 );
@@ -327,23 +329,23 @@ mod tests {
         let mut table = Table::default();
         table.insert("p", &key("k"), Revision(7), 100);
         assert_eq!(
-            table.judge("p", &key("k"), 50, &settings),
-            Verdict::Duplicate(Revision(7))
+            table.classify("p", &key("k"), 50, &settings),
+            KeyLookup::Duplicate(Revision(7))
         );
         assert!(matches!(
-            table.judge("q", &key("k"), 50, &settings),
-            Verdict::New { .. }
+            table.classify("q", &key("k"), 50, &settings),
+            KeyLookup::New { .. }
         ));
         let other = Idempotency {
             key: "k".into(),
             request: Hash([2; 32]),
         };
         assert!(matches!(
-            table.judge("p", &other, 50, &settings),
-            Verdict::Refused(Rejection::IdempotencyKeyReused { revision: Revision(7) })
+            table.classify("p", &other, 50, &settings),
+            KeyLookup::Refused(Rejection::IdempotencyKeyReused { revision: Revision(7) })
         ));
         assert!(
-            matches!(table.judge("p", &key("k"), 100, &settings), Verdict::New { .. }),
+            matches!(table.classify("p", &key("k"), 100, &settings), KeyLookup::New { .. }),
             "expired"
         );
     }
@@ -358,21 +360,21 @@ mod tests {
         table.insert("p", &key("a"), Revision(1), 100);
         table.insert("p", &key("b"), Revision(2), 100);
         assert!(matches!(
-            table.judge("p", &key("c"), 50, &settings),
-            Verdict::Refused(Rejection::ResourceExhausted {
+            table.classify("p", &key("c"), 50, &settings),
+            KeyLookup::Refused(Rejection::ResourceExhausted {
                 measured: 2,
                 limit: 2,
                 ..
             })
         ));
         assert_eq!(
-            table.judge("p", &key("a"), 50, &settings),
-            Verdict::Duplicate(Revision(1))
+            table.classify("p", &key("a"), 50, &settings),
+            KeyLookup::Duplicate(Revision(1))
         );
         assert_eq!(table.expire(100).len(), 2);
         assert!(matches!(
-            table.judge("p", &key("c"), 100, &settings),
-            Verdict::New { .. }
+            table.classify("p", &key("c"), 100, &settings),
+            KeyLookup::New { .. }
         ));
         assert_eq!(table.len(), 0);
     }

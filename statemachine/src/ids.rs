@@ -149,7 +149,7 @@ impl ApprovalId {
     }
 
     /// Returns the group of CLI commands that show and decide the request.
-    pub(crate) fn commands(&self) -> &'static str {
+    pub(crate) fn cli_group(&self) -> &'static str {
         match self.0.starts_with(PlanId::PREFIX) {
             true => "mesh shards rebalance",
             false => "mesh approvals",

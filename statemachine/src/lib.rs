@@ -60,7 +60,7 @@ pub use self::{
     record::Record,
     rejection::{CODES as REJECTION_CODES, Rejection, percent},
     role::{Inactivity, Role},
-    state::{LoadError, Loader, MeshState, Mismatch, PeersByStatus, RECENT_MAX, Recent, State, Tally},
+    state::{LoadError, Loader, MeshState, Mismatch, PeersByStatus, RECENT_MAX, RevisionHashes, RowScrubber, State},
     term::{Term, next_epoch},
     unit::{Change, Outcome, Recorded, Unit},
 };

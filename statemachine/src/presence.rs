@@ -71,21 +71,21 @@ impl Terms {
     /// Returns the mesh time, in ms, after which a lease of `lease_ms` has certainly expired. It allows for clock
     /// drift, and for mesh time running ahead by the slew.
     #[must_use]
-    pub fn over_ms(&self, lease_ms: u64) -> u64 {
+    pub fn expiry_ms(&self, lease_ms: u64) -> u64 {
         let real_ms = lease_ms.saturating_add(self.drift_ms);
         real_ms.saturating_add(real_ms.saturating_mul(SLEW_MS_PER_S).div_ceil(1_000))
     }
 
     /// Returns the heartbeat interval. Several intervals fit into a lease, and into the suspicion timeout.
     #[must_use]
-    pub fn beat_every_ms(&self) -> u64 {
+    pub fn heartbeat_interval_ms(&self) -> u64 {
         (self.lease_ms / 4).min(self.suspect_after_ms / 3).max(1)
     }
 
     /// Returns the shorter heartbeat interval for a peer that is not alive yet, so that it becomes alive quickly.
     #[must_use]
-    pub fn beat_soonest_ms(&self) -> u64 {
-        (self.beat_every_ms() / 4).max(1)
+    pub fn fast_interval_ms(&self) -> u64 {
+        (self.heartbeat_interval_ms() / 4).max(1)
     }
 }
 
@@ -154,7 +154,7 @@ pub struct Report {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Findings {
     /// Health transitions to replicate: the peer, its previous health and its new health.
-    pub seen: Vec<(PeerId, Health, Health)>,
+    pub transitions: Vec<(PeerId, Health, Health)>,
     /// Set if too many peers are silent at once. Only draining and leaving peers are then declared dead.
     pub mass_silence: Option<MassSilence>,
 }
@@ -172,10 +172,10 @@ pub struct OutstandingLeases {
 #[derive(Debug)]
 pub struct Table {
     terms: Terms,
-    out: OutstandingLeases,
+    outstanding: OutstandingLeases,
     /// Mesh time at which this leader took over. It suspects no peer before a full timeout has passed since then.
     since_ms: u64,
-    heard: Reports,
+    reports: Reports,
     /// Peers whose suspicion was proposed, with an unknown result. The suspicion would date from the proposal, so these
     /// peers get no further lease.
     pending_suspects: BTreeSet<PeerId>,
@@ -216,7 +216,7 @@ impl HeartbeatState {
     }
 }
 
-/// The latest heartbeat of each peer that this leader has heard.
+/// The latest heartbeat that this leader has received from each peer.
 pub type Reports = BTreeMap<PeerId, Arc<HeartbeatState>>;
 
 impl Table {
@@ -225,22 +225,22 @@ impl Table {
     pub fn new(terms: Terms, now_ms: u64) -> Self {
         Self {
             terms,
-            out: OutstandingLeases {
+            outstanding: OutstandingLeases {
                 longest_ms: terms.lease_ms,
                 forked_ms: None,
             },
             since_ms: now_ms,
-            heard: BTreeMap::new(),
+            reports: BTreeMap::new(),
             pending_suspects: BTreeSet::new(),
         }
     }
 
     /// Replaces the parameters, given the bounds on leases granted earlier.
-    pub fn set_terms(&mut self, terms: Terms, out: OutstandingLeases) {
+    pub fn set_terms(&mut self, terms: Terms, outstanding: OutstandingLeases) {
         self.terms = terms;
-        self.out = OutstandingLeases {
-            longest_ms: out.longest_ms.max(terms.lease_ms),
-            ..out
+        self.outstanding = OutstandingLeases {
+            longest_ms: outstanding.longest_ms.max(terms.lease_ms),
+            ..outstanding
         };
     }
 
@@ -251,152 +251,166 @@ impl Table {
     }
 
     /// Records a heartbeat that arrived at `received_ms`. The caller must have confirmed leadership since then, and
-    /// `known` must come from the state that the confirmation covers.
+    /// `stored` must come from the state that the confirmation covers.
     ///
     /// Returns the lease duration, measured from when the peer sent the heartbeat. It is 0 if the peer is not alive or
     /// is leaving, and while leases from a discarded history may still be valid.
-    pub fn beat(&mut self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> u64 {
+    pub fn record_heartbeat(
+        &mut self,
+        peer: &PeerId,
+        stored: ReplicatedHealth,
+        received_ms: u64,
+        report: Report,
+    ) -> u64 {
         let leaving = report.condition == Condition::Leaving;
-        let before = self.heard.get(peer);
+        let before = self.reports.get(peer);
         // A late heartbeat of a process whose name was taken over must not count for its successor.
-        if known.joined.is_some() && before.is_some_and(|heard| heard.joined > known.joined) {
+        if stored.joined.is_some() && before.is_some_and(|state| state.joined > stored.joined) {
             return 0;
         }
-        let before = before.filter(|heard| heard.joined == known.joined);
-        let last_ms = before.map_or(received_ms, |heard| heard.last_ms);
+        let before = before.filter(|state| state.joined == stored.joined);
+        let last_ms = before.map_or(received_ms, |state| state.last_ms);
         let in_time = received_ms.saturating_sub(last_ms) < self.terms.suspect_after_ms;
         let (steady, counted_ms) = match before {
-            Some(heard) if in_time => {
-                let since_ms = received_ms.saturating_sub(heard.counted_ms);
-                if since_ms >= self.terms.beat_soonest_ms() / 2 {
-                    (heard.steady.saturating_add(1), received_ms)
+            Some(state) if in_time => {
+                let since_ms = received_ms.saturating_sub(state.counted_ms);
+                if since_ms >= self.terms.fast_interval_ms() / 2 {
+                    (state.steady.saturating_add(1), received_ms)
                 } else {
-                    (heard.steady, heard.counted_ms)
+                    (state.steady, state.counted_ms)
                 }
             }
             Some(_) | None => (1, received_ms),
         };
         // Heartbeats wait for the leadership check concurrently, so an older one may arrive here last.
-        let newer = before.filter(|heard| heard.last_ms > received_ms);
-        let report = newer.map_or(report, |heard| heard.report.clone());
+        let newer = before.filter(|state| state.last_ms > received_ms);
+        let report = newer.map_or(report, |state| state.report.clone());
         let (ready_since_ms, returned) = match before {
-            Some(heard) if heard.report.condition.is_stopping() && !report.condition.is_stopping() => {
+            Some(state) if state.report.condition.is_stopping() && !report.condition.is_stopping() => {
                 (received_ms, true)
             }
-            Some(heard) => (heard.ready_since_ms, heard.returned),
+            Some(state) => (state.ready_since_ms, state.returned),
             None => (received_ms, false),
         };
-        let heard = HeartbeatState {
+        let state = HeartbeatState {
             last_ms: last_ms.max(received_ms),
             report,
             ready_since_ms,
             returned,
             steady,
             counted_ms,
-            joined: known.joined,
+            joined: stored.joined,
         };
-        self.heard.insert(peer.clone(), Arc::new(heard));
-        let over = self
-            .out
+        self.reports.insert(peer.clone(), Arc::new(state));
+        let fork_leases_expired = self
+            .outstanding
             .forked_ms
             .is_none_or(|forked_ms| self.leases_expired(forked_ms, received_ms));
-        match known.health {
-            Health::Alive if over && !leaving && !self.pending_suspects.contains(peer) => self.terms.lease_ms,
+        match stored.health {
+            Health::Alive if fork_leases_expired && !leaving && !self.pending_suspects.contains(peer) => {
+                self.terms.lease_ms
+            }
             Health::Alive | Health::Unknown | Health::Suspect | Health::Dead => 0,
         }
     }
 
     /// Returns a peer's heartbeat state, if this leader has received one.
     #[must_use]
-    pub fn heard(&self, peer: &PeerId) -> Option<&HeartbeatState> {
-        self.heard.get(peer).map(|heard| &**heard)
+    pub fn state_of(&self, peer: &PeerId) -> Option<&HeartbeatState> {
+        self.reports.get(peer).map(|state| &**state)
     }
 
     /// Returns the latest heartbeat of every peer.
     #[must_use]
     pub fn reports(&self) -> &Reports {
-        &self.heard
+        &self.reports
     }
 
     /// Forgets peers that are no longer registered.
-    pub fn retain(&mut self, is_there: impl Fn(&PeerId) -> bool) {
-        self.heard.retain(|peer, _| is_there(peer));
-        self.pending_suspects.retain(|peer| is_there(peer));
+    pub fn retain(&mut self, is_registered: impl Fn(&PeerId) -> bool) {
+        self.reports.retain(|peer, _| is_registered(peer));
+        self.pending_suspects.retain(|peer| is_registered(peer));
     }
 
     /// Computes the health transitions that are due, given the replicated state of all registered peers. A peer that is
-    /// to be suspected gets no further lease until [`Table::settled`] or the state resolves the proposal.
+    /// to be suspected gets no further lease until [`Table::clear_pending`] or the state resolves the proposal.
     #[must_use]
     pub fn evaluate<'a>(
         &mut self,
         now_ms: u64,
-        known: impl Iterator<Item = (&'a PeerId, ReplicatedHealth)>,
+        stored: impl Iterator<Item = (&'a PeerId, ReplicatedHealth)>,
     ) -> Findings {
         let mut findings = Findings::default();
-        let (mut silent, mut back_again, mut there) = (0_u64, 0_u64, 0_u64);
-        let mut over = Vec::new();
-        for (peer, known) in known {
-            if known.joined.is_some() && self.heard.get(peer).is_some_and(|heard| heard.joined < known.joined) {
-                self.heard.remove(peer);
+        let (mut silent, mut returned, mut total) = (0_u64, 0_u64, 0_u64);
+        let mut expired = Vec::new();
+        for (peer, stored) in stored {
+            if stored.joined.is_some() && self.reports.get(peer).is_some_and(|state| state.joined < stored.joined) {
+                self.reports.remove(peer);
             }
-            let quiet = self.is_silent(peer, known, now_ms);
-            let back = !quiet && known.may_serve && self.is_steady(peer);
-            let going = known.going || self.is_leaving(peer);
-            if known.health != Health::Alive {
+            let is_silent = self.is_silent(peer, stored, now_ms);
+            let has_recovered = !is_silent && stored.may_serve && self.is_steady(peer);
+            let departing = stored.departing || self.is_leaving(peer);
+            if stored.health != Health::Alive {
                 self.pending_suspects.remove(peer);
             }
-            match known.health {
-                Health::Alive | Health::Suspect if !going => {
-                    there += 1;
-                    silent += u64::from(quiet);
-                    back_again += u64::from(!quiet && self.was_silent(known, now_ms));
+            match stored.health {
+                Health::Alive | Health::Suspect if !departing => {
+                    total += 1;
+                    silent += u64::from(is_silent);
+                    returned += u64::from(!is_silent && self.was_silent(stored, now_ms));
                 }
                 Health::Alive | Health::Suspect | Health::Unknown | Health::Dead => {}
             }
-            match known.health {
+            match stored.health {
                 Health::Alive => {
-                    if quiet || self.pending_suspects.contains(peer) {
+                    if is_silent || self.pending_suspects.contains(peer) {
                         self.pending_suspects.insert(peer.clone());
-                        findings.seen.push((peer.clone(), Health::Alive, Health::Suspect));
+                        findings
+                            .transitions
+                            .push((peer.clone(), Health::Alive, Health::Suspect));
                     }
                 }
                 Health::Suspect => {
-                    if back {
-                        findings.seen.push((peer.clone(), Health::Suspect, Health::Alive));
-                    } else if self.lease_expired(peer, known, now_ms) {
-                        over.push((going, (peer.clone(), Health::Suspect, Health::Dead)));
+                    if has_recovered {
+                        findings
+                            .transitions
+                            .push((peer.clone(), Health::Suspect, Health::Alive));
+                    } else if self.lease_expired(peer, stored, now_ms) {
+                        expired.push((departing, (peer.clone(), Health::Suspect, Health::Dead)));
                     }
                 }
                 // It has never held a lease, so there is none to wait for.
-                Health::Unknown if quiet && known.joined.is_some() => {
-                    findings.seen.push((peer.clone(), Health::Unknown, Health::Dead));
+                Health::Unknown if is_silent && stored.joined.is_some() => {
+                    findings.transitions.push((peer.clone(), Health::Unknown, Health::Dead));
                 }
                 Health::Unknown | Health::Dead => {
-                    if back {
-                        findings.seen.push((peer.clone(), known.health, Health::Alive));
+                    if has_recovered {
+                        findings.transitions.push((peer.clone(), stored.health, Health::Alive));
                     }
                 }
             }
         }
-        let found = |silent| MassSilence::found(silent, there, self.terms.silent_percent_max);
-        let spares = over.iter().any(|(going, _)| !going);
+        let detect = |silent| MassSilence::detect(silent, total, self.terms.silent_percent_max);
+        let has_candidates = expired.iter().any(|(departing, _)| !departing);
         // Peers that have just returned still count as silent while another peer would otherwise be declared dead.
-        findings.mass_silence = found(silent).or_else(|| found(silent + back_again).filter(|_| spares));
+        findings.mass_silence = detect(silent).or_else(|| detect(silent + returned).filter(|_| has_candidates));
         let held_back = findings.mass_silence.is_some();
-        let dead = over.into_iter().filter(|(going, _)| *going || !held_back);
-        findings.seen.extend(dead.map(|(_, seen)| seen));
+        let dead = expired.into_iter().filter(|(departing, _)| *departing || !held_back);
+        findings.transitions.extend(dead.map(|(_, transition)| transition));
         findings
     }
 
     /// Returns true if a suspect peer is still silent and its last lease has expired. Mass silence does not change that.
     #[must_use]
-    pub fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
-        let since_ms = known.since_ms.max(self.out.forked_ms.unwrap_or_default());
-        known.health == Health::Suspect && self.is_silent(peer, known, now_ms) && self.leases_expired(since_ms, now_ms)
+    pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
+        let since_ms = stored.since_ms.max(self.outstanding.forked_ms.unwrap_or_default());
+        stored.health == Health::Suspect
+            && self.is_silent(peer, stored, now_ms)
+            && self.leases_expired(since_ms, now_ms)
     }
 
     /// Marks the proposals about these peers as resolved, so that the replicated state decides their health again.
-    pub fn settled<'a>(&mut self, peers: impl Iterator<Item = &'a PeerId>) {
+    pub fn clear_pending<'a>(&mut self, peers: impl Iterator<Item = &'a PeerId>) {
         for peer in peers {
             self.pending_suspects.remove(peer);
         }
@@ -404,25 +418,25 @@ impl Table {
 
     /// Returns true if every lease granted up to `since_ms` has expired.
     fn leases_expired(&self, since_ms: u64, now_ms: u64) -> bool {
-        now_ms.saturating_sub(since_ms) >= self.terms.over_ms(self.out.longest_ms)
+        now_ms.saturating_sub(since_ms) >= self.terms.expiry_ms(self.outstanding.longest_ms)
     }
 
     /// Returns true if a responding peer was silent so recently that others may still be reconnecting.
-    fn was_silent(&self, known: ReplicatedHealth, now_ms: u64) -> bool {
-        match known.health {
+    fn was_silent(&self, stored: ReplicatedHealth, now_ms: u64) -> bool {
+        match stored.health {
             Health::Suspect => true,
-            Health::Alive => now_ms.saturating_sub(known.since_ms) < self.terms.suspect_after_ms,
+            Health::Alive => now_ms.saturating_sub(stored.since_ms) < self.terms.suspect_after_ms,
             Health::Unknown | Health::Dead => false,
         }
     }
 
     /// Returns true if a peer has been silent for too long, as far as this leader knows. The timeout does not restart
     /// for a peer that is already suspect. Otherwise a series of short-lived leaders would postpone its death forever.
-    fn is_silent(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
-        let last_ms = match (self.heard.get(peer), known.health) {
-            (Some(heard), _) => heard.last_ms,
+    fn is_silent(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
+        let last_ms = match (self.reports.get(peer), stored.health) {
+            (Some(state), _) => state.last_ms,
             (None, Health::Suspect) => return true,
-            (None, Health::Unknown) => self.since_ms.max(known.since_ms),
+            (None, Health::Unknown) => self.since_ms.max(stored.since_ms),
             (None, Health::Alive | Health::Dead) => self.since_ms,
         };
         now_ms.saturating_sub(last_ms) >= self.terms.suspect_after_ms
@@ -430,13 +444,13 @@ impl Table {
 
     /// Returns true if a peer's latest report says that it is about to stop.
     fn is_leaving(&self, peer: &PeerId) -> bool {
-        let heard = self.heard.get(peer);
-        heard.is_some_and(|heard| heard.report.condition.is_stopping())
+        let state = self.reports.get(peer);
+        state.is_some_and(|state| state.report.condition.is_stopping())
     }
 
     fn is_steady(&self, peer: &PeerId) -> bool {
-        let heard = self.heard.get(peer);
-        heard.is_some_and(|heard| heard.steady >= self.terms.steady_beats)
+        let state = self.reports.get(peer);
+        state.is_some_and(|state| state.steady >= self.terms.steady_beats)
     }
 }
 

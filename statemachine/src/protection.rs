@@ -2,8 +2,8 @@
 //!
 //! A rule `approvals.<action>` protects the effect of that action. Any other action with the same effect falls under
 //! the rule too, and the strictest rule applies. A new action needs a rule in
-//! [`record::config`](crate::record::Settings), a row in [`ALSO`], or a justification in [`FREE`]. A test checks every
-//! action of the contract.
+//! [`record::config`](crate::record::Settings), a row in [`IMPLIED_RULES`], or a justification in [`UNPROTECTED`]. A
+//! test checks every action of the contract.
 
 use crate::{
     MeshState,
@@ -11,39 +11,39 @@ use crate::{
 };
 
 /// The feature level from which the rows marked with this constant apply.
-pub(crate) const SINCE: u32 = 3;
+pub(crate) const EXTENDED_RULES_LEVEL: u32 = 3;
 
 /// Actions that can have the effect that another rule protects: the action, the rule, and the first feature level at
 /// which it applies.
-const ALSO: &[(&str, &str, u32)] = &[
+const IMPLIED_RULES: &[(&str, &str, u32)] = &[
     // A forced action never needs fewer approvals than the plain one.
     ("peers.drain_forced", "peers.drain", 2),
     ("peers.drain_many", "peers.drain", 2),
     ("peers.drain_many_forced", "peers.drain", 2),
     ("peers.drain_many_forced", "peers.drain_many", 2),
-    ("peers.drain_many_forced", "peers.drain_forced", SINCE),
-    ("namespaces.delete_forced", "namespaces.delete", SINCE),
+    ("peers.drain_many_forced", "peers.drain_forced", EXTENDED_RULES_LEVEL),
+    ("namespaces.delete_forced", "namespaces.delete", EXTENDED_RULES_LEVEL),
     // A namespace whose shards are all disabled is deleted without force.
-    ("shards.disable", "namespaces.delete_forced", SINCE),
+    ("shards.disable", "namespaces.delete_forced", EXTENDED_RULES_LEVEL),
     // A reshape moves shards to a placement of the requester's choice, and the policy limits how many.
-    ("namespaces.reshape", "shards.move", SINCE),
-    ("namespaces.set_policy", "namespaces.reshape", SINCE),
+    ("namespaces.reshape", "shards.move", EXTENDED_RULES_LEVEL),
+    ("namespaces.set_policy", "namespaces.reshape", EXTENDED_RULES_LEVEL),
     // A plan moves shards.
-    ("rebalance.execute", "shards.move", SINCE),
+    ("rebalance.execute", "shards.move", EXTENDED_RULES_LEVEL),
     // A rollback sets earlier values, and the same values can be set by hand.
-    ("config.rollback", "config.set", SINCE),
-    ("config.set", "config.rollback", SINCE),
+    ("config.rollback", "config.set", EXTENDED_RULES_LEVEL),
+    ("config.set", "config.rollback", EXTENDED_RULES_LEVEL),
     // A failback promotes one cluster and demotes another.
-    ("clusters.failback", "clusters.promote", SINCE),
-    ("clusters.failback", "clusters.demote", SINCE),
+    ("clusters.failback", "clusters.promote", EXTENDED_RULES_LEVEL),
+    ("clusters.failback", "clusters.demote", EXTENDED_RULES_LEVEL),
     // An invitation adds a node.
-    ("members.invite", "members.add", SINCE),
+    ("members.invite", "members.add", EXTENDED_RULES_LEVEL),
     // Lifting a revocation gives access back, so it counts as a change of settings.
-    ("revocations.lift", "config.set", SINCE),
+    ("revocations.lift", "config.set", EXTENDED_RULES_LEVEL),
 ];
 
 /// Actions that need no approval, and why.
-pub const FREE: &[(&str, &str)] = &[
+pub const UNPROTECTED: &[(&str, &str)] = &[
     ("approvals.approve", "is the agreement itself"),
     ("approvals.reject", "changes nothing else"),
     ("credentials.revoke", "only takes access away, and cannot wait"),
@@ -90,7 +90,7 @@ enum Direction {
 }
 
 /// Settings that can have a protected effect if they change in the given direction. Applies from feature level 3.
-const SETTINGS: &[(&str, Direction, &str)] = &[
+const PROTECTED_SETTINGS: &[(&str, Direction, &str)] = &[
     // The leader compacts older history without approval.
     ("retention.history", Direction::Shorter, "history.compact"),
     ("retention.history_revisions", Direction::Shorter, "history.compact"),
@@ -105,11 +105,11 @@ const SETTINGS: &[(&str, Direction, &str)] = &[
 ];
 
 impl Direction {
-    fn holds(self, now: u64, then: u64) -> bool {
+    fn matches(self, before: u64, after: u64) -> bool {
         match self {
-            Self::Less => then < now,
-            Self::More => then > now,
-            Self::Shorter => then != 0 && (now == 0 || then < now),
+            Self::Less => after < before,
+            Self::More => after > before,
+            Self::Shorter => after != 0 && (before == 0 || after < before),
         }
     }
 }
@@ -118,10 +118,11 @@ impl Direction {
 #[must_use]
 pub fn approvers(mesh: &MeshState, action: &str) -> Approvers {
     let (settings, level) = (mesh.settings(), mesh.feature_level());
-    let also = ALSO
+    let implied = IMPLIED_RULES
         .iter()
         .filter(|(found, _, since)| *found == action && *since <= level);
-    also.map(|(_, rule, _)| settings.approvers(rule, level))
+    implied
+        .map(|(_, rule, _)| settings.approvers(rule, level))
         .fold(settings.approvers(action, level), Approvers::max)
 }
 
@@ -133,27 +134,29 @@ pub(crate) fn approvers_of_settings(mesh: &MeshState, after: &Overrides) -> Appr
         let definition = DEFINITIONS.iter().find(|definition| definition.name == name)?;
         Some((
             mesh.settings().get(name)?,
-            value(definition.stored(), definition.default),
+            value(definition.stored_name(), definition.default),
         ))
     };
     // Relaxing an approval rule needs the approvers of that rule.
     let rules = DEFINITIONS.iter().filter(|rule| rule.unit == SettingUnit::Approvers);
     let weakened = rules.filter_map(|rule| {
-        let (now, then) = changed(rule.name)?;
-        (then < now).then_some(Approvers::of(now))
+        let (old, new) = changed(rule.name)?;
+        (new < old).then_some(Approvers::from_setting(old))
     });
-    let protects = |(name, towards, rule): &(&str, Direction, &str)| {
-        let (now, then) = changed(name)?;
-        towards.holds(now, then).then(|| approvers(mesh, rule))
+    let protects = |(name, direction, rule): &(&str, Direction, &str)| {
+        let (old, new) = changed(name)?;
+        direction.matches(old, new).then(|| approvers(mesh, rule))
     };
-    let reached = SETTINGS.iter().filter(|_| mesh.feature_level() >= SINCE);
+    let reached = PROTECTED_SETTINGS
+        .iter()
+        .filter(|_| mesh.feature_level() >= EXTENDED_RULES_LEVEL);
     weakened
         .chain(reached.filter_map(protects))
         .max()
         .unwrap_or(Approvers::None)
 }
 
-/// Returns true for the name of a certificate that no binding gives a subject.
+/// Returns true if the actor is the name of a certificate that is not bound to a subject.
 pub(crate) fn is_certificate(actor: &str) -> bool {
     actor.starts_with("spiffe://")
 }
@@ -172,14 +175,17 @@ pub fn is_protected(action: &str) -> bool {
             .filter_map(|rule| rule.name.strip_prefix("approvals."))
             .any(|rule| rule == action)
     };
-    has_rule(action) || ALSO.iter().any(|(found, rule, _)| *found == action && has_rule(rule))
+    has_rule(action)
+        || IMPLIED_RULES
+            .iter()
+            .any(|(found, rule, _)| *found == action && has_rule(rule))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Settings that have no protected effect. Add each new setting here or to [`SETTINGS`].
+    /// Settings that have no protected effect. Add each new setting here or to [`PROTECTED_SETTINGS`].
     const HARMLESS: &[&str] = &[
         // Raising a limit removes nothing, and lowering it only rejects new requests.
         "limits.peers",
@@ -239,7 +245,7 @@ mod tests {
             let name = definition.name;
             let looked_at = [
                 definition.unit == SettingUnit::Approvers,
-                SETTINGS.iter().any(|(found, ..)| *found == name),
+                PROTECTED_SETTINGS.iter().any(|(found, ..)| *found == name),
                 HARMLESS.contains(&name),
             ];
             assert_eq!(looked_at.iter().filter(|found| **found).count(), 1, "{name}");
@@ -248,18 +254,18 @@ mod tests {
 
     #[test]
     fn tables_refer_to_existing_rules() {
-        let rules = ALSO.iter().map(|(_, rule, _)| *rule);
-        for rule in rules.chain(SETTINGS.iter().map(|(_, _, rule)| *rule)) {
+        let rules = IMPLIED_RULES.iter().map(|(_, rule, _)| *rule);
+        for rule in rules.chain(PROTECTED_SETTINGS.iter().map(|(_, _, rule)| *rule)) {
             assert!(is_protected(rule), "{rule}");
         }
-        for (action, why) in FREE {
+        for (action, why) in UNPROTECTED {
             assert!(!is_protected(action) && !why.is_empty(), "{action}");
         }
     }
 
     #[test]
     fn shorter_treats_zero_as_unlimited() {
-        let shorter = |now, then| Direction::Shorter.holds(now, then);
+        let shorter = |now, then| Direction::Shorter.matches(now, then);
         assert!(shorter(0, 5) && shorter(5, 4));
         assert!(!shorter(5, 0) && !shorter(5, 5) && !shorter(4, 5) && !shorter(0, 0));
     }

@@ -6,7 +6,7 @@ use crate::{Hash, Idempotency, Revision, record::Kind};
 
 /// Number of rows that a typical command changes: its record, index and history, one new idempotency key and one
 /// expired.
-pub const ROWS_USUAL: usize = 5;
+pub const TYPICAL_ROW_COUNT: usize = 5;
 
 /// The tables of a state store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -51,7 +51,7 @@ pub enum Step {
 /// The result of an accepted step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The seeding goes on.
+    /// The step was staged, and the seeding continues.
     Staged,
     /// The seed is the cluster's state now.
     Switched(Box<SeedSummary>),
@@ -77,7 +77,7 @@ pub enum Refused {
     /// The cluster could not derive its role from the seed.
     #[error("no node of this cluster has reported the cluster's id yet")]
     Unnamed,
-    /// The step belongs to a seeding that is over.
+    /// The step belongs to a seeding that has ended.
     #[error("the seeding was superseded by another one or by new revisions")]
     Superseded,
     /// A node of this cluster could not read the seed.
@@ -144,13 +144,13 @@ impl Tail {
 
     /// Returns the number of units.
     #[must_use]
-    pub fn units(&self) -> u64 {
+    pub fn unit_count(&self) -> u64 {
         self.last.revision.next().0.saturating_sub(self.first.0)
     }
 }
 
 /// Checks that a cluster may take a step of a seeding.
-pub(crate) fn admit(state: &State) -> Result<Outcome, Refused> {
+pub(crate) fn check_accepts_seed(state: &State) -> Result<Outcome, Refused> {
     if state.role() == Role::Active {
         return Err(Refused::Active);
     }
@@ -182,7 +182,7 @@ pub fn check_replaces(own: &State, seed: &MeshState) -> Result<(), Refused> {
 
 /// Returns the last revision that two histories share according to their timelines.
 #[must_use]
-pub fn last_shared(one: &MeshState, other: &MeshState) -> Revision {
+pub fn last_shared_revision(one: &MeshState, other: &MeshState) -> Revision {
     let pairs = one.timelines().iter().zip(other.timelines());
     let common = pairs.take_while(|(one, other)| one == other).count();
     let end = |mesh: &MeshState| {

@@ -38,9 +38,9 @@ impl Selector {
     /// # Errors
     /// [`Rejection::InvalidArgument`] naming the term that is wrong.
     pub fn parse(text: &str, level: u32) -> Result<Self, Rejection> {
-        let wrong = |why: String| Rejection::invalid("selector", why);
+        let invalid = |why: String| Rejection::invalid("selector", why);
         if text.len() > SELECTOR_BYTES_MAX {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "{} bytes are over the limit of {SELECTOR_BYTES_MAX}",
                 text.len()
             )));
@@ -48,15 +48,15 @@ impl Selector {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        let plain = || terms(&Quoted::none(text));
+        let plain = || parse_terms(&Quoted::literal(text));
         let terms = match level {
             0..QUOTES_SINCE => plain(),
             // Clients of the first release may still send selectors that parse only with quotes as ordinary characters.
-            _ => terms(&Quoted::of(text)).or_else(|why| plain().map_err(|_| why)),
+            _ => parse_terms(&Quoted::mask(text)).or_else(|why| plain().map_err(|_| why)),
         };
-        let terms = terms.map_err(wrong)?;
+        let terms = terms.map_err(invalid)?;
         if terms.len() > TERMS_MAX {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "{} terms are over the limit of {TERMS_MAX}",
                 terms.len()
             )));
@@ -94,13 +94,13 @@ pub fn requote(text: &str) -> String {
     parts.collect()
 }
 
-fn terms(quoted: &Quoted<'_>) -> Result<Vec<Term>, String> {
-    let terms = split(&quoted.rest).into_iter();
-    terms.map(|text| term(text, quoted)).collect()
+fn parse_terms(quoted: &Quoted<'_>) -> Result<Vec<Term>, String> {
+    let terms = split_terms(&quoted.masked).into_iter();
+    terms.map(|text| parse_term(text, quoted)).collect()
 }
 
 /// Splits at the commas that are not within parentheses.
-fn split(text: &str) -> Vec<&str> {
+fn split_terms(text: &str) -> Vec<&str> {
     let mut depth = 0_usize;
     text.split(move |c| {
         match c {
@@ -113,10 +113,10 @@ fn split(text: &str) -> Vec<&str> {
     .collect()
 }
 
-fn term(text: &str, quoted: &Quoted<'_>) -> Result<Term, String> {
+fn parse_term(text: &str, quoted: &Quoted<'_>) -> Result<Term, String> {
     let text = text.trim();
     let shown = || -> String {
-        let written = quoted.written(text);
+        let written = quoted.unmask(text);
         written.chars().take(80).flat_map(char::escape_default).collect()
     };
     let key = |key: &str| -> Result<String, String> {

@@ -10,7 +10,7 @@ use crate::{
     ApprovalId, Command, Conditions, Effects, Event, Hash, MeshState, Origin, Proposal, Record, Rejection, View, audit,
     codec::{self, Format},
     command::Handler,
-    record::{Approval, ApprovalState, Approvers, Kind, Meta, Read},
+    record::{Approval, ApprovalState, Approvers, Kind, Meta, ReadVersion},
 };
 
 /// Maximum size of a staged request, in bytes. The unit that executes it holds it twice, in addition to its changes.
@@ -19,7 +19,7 @@ pub const STAGED_BYTES_MAX: usize = 64 * 1024;
 const CHANGES_MAX: usize = crate::CHANGES_MAX - 3;
 
 /// The result of applying the approval rules to a request.
-pub(crate) enum Staged {
+pub(crate) enum StagingResult {
     /// It takes effect at once.
     Immediate(Effects),
     /// It waits for approval. The effects are empty if the same requester already has the same request pending.
@@ -48,23 +48,23 @@ pub(crate) fn stage(
     command: &Command,
     conditions: &Conditions,
     effects: Effects,
-) -> Result<Staged, Rejection> {
+) -> Result<StagingResult, Rejection> {
     let handler = command.handler();
     let approvers = approvers(view.mesh, view.origin, handler);
     let changes_nothing = effects == Effects::unchanged() && !handler.is_made_outside();
     if approvers == Approvers::None || changes_nothing {
-        return Ok(Staged::Immediate(effects));
+        return Ok(StagingResult::Immediate(effects));
     }
     if handler.is_made_outside()
-        && let Some(leave) = leave(view, command, approvers)
+        && let Some(leave) = find_permit(view, command, approvers)
     {
-        return Ok(Staged::Immediate(
-            effects.put(Record::Approval(used(view, leave).into())),
+        return Ok(StagingResult::Immediate(
+            effects.put(Record::Approval(consume_permit(view, leave).into())),
         ));
     }
     let request = codec::encode(Format::Request, &(command, conditions));
     let changes = effects.puts.len() + effects.deletes.len();
-    let pending = view.mesh.approvals_pending();
+    let pending = view.mesh.pending_approval_count();
     let limits = [
         (
             "bytes of a request that has to be approved",
@@ -90,8 +90,11 @@ pub(crate) fn stage(
             && approval.expires_ms > view.stamp.mesh_time_ms
     };
     let fresh = |approval: &&Approval| replan(view.mesh, approval).is_ok();
-    if let Some(there) = view.mesh.pending_approvals().filter(same).find(fresh) {
-        return Ok(Staged::AwaitingApproval(there.id.clone(), Effects::unchanged()));
+    if let Some(existing) = view.mesh.pending_approvals().filter(same).find(fresh) {
+        return Ok(StagingResult::AwaitingApproval(
+            existing.id.clone(),
+            Effects::unchanged(),
+        ));
     }
     let settings = view.mesh.settings();
     if pending >= settings.approvals_pending_max {
@@ -116,7 +119,7 @@ pub(crate) fn stage(
         asked: view.position,
         asked_stamp: view.stamp,
         effects: digest,
-        reads: reads(view.mesh, target, &effects),
+        reads: read_versions(view.mesh, target, &effects),
         approvers,
         policy_version: view.mesh.config().map_or(0, |config| config.meta.version),
         decisions: Vec::new(),
@@ -125,35 +128,35 @@ pub(crate) fn stage(
         meta: Meta::default(),
     };
     let id = approval.id.clone();
-    let effects = make_room(view)
+    let effects = prune_approvals(view)
         .event(Event::ApprovalRequested(id.clone()))
         .put(Record::Approval(approval.into()));
-    Ok(Staged::AwaitingApproval(id, effects))
+    Ok(StagingResult::AwaitingApproval(id, effects))
 }
 
 /// Finds the approval that permits the requester to make exactly this change outside of apply.
-fn leave<'a>(view: &View<'a>, command: &Command, approvers: Approvers) -> Option<&'a Approval> {
+fn find_permit<'a>(view: &View<'a>, command: &Command, approvers: Approvers) -> Option<&'a Approval> {
     let (now_ms, actor) = (view.stamp.mesh_time_ms, &view.origin.actor);
     let mut approvals = view.mesh.approvals_before(None).map(|approval| &**approval);
     approvals.find(|approval| {
         approval.requester() == actor
             && approval.command == *command
-            && approval.gives_leave(now_ms, approvers)
+            && approval.permits_change(now_ms, approvers)
             && !view.mesh.was_seized_after(approval.asked.revision)
     })
 }
 
 /// Returns the approval with its permit consumed.
-fn used(view: &View<'_>, leave: &Approval) -> Approval {
+fn consume_permit(view: &View<'_>, permit: &Approval) -> Approval {
     Approval {
         expires_ms: view.stamp.mesh_time_ms,
-        detail: carried_out(leave),
-        ..leave.clone()
+        detail: executed_detail(permit),
+        ..permit.clone()
     }
 }
 
 /// Returns the detail of a request that was executed.
-pub(crate) fn carried_out(approval: &Approval) -> String {
+pub(crate) fn executed_detail(approval: &Approval) -> String {
     format!("carried out for {}", approval.requester())
 }
 
@@ -164,7 +167,7 @@ fn exhausted(what: &str, measured: u64, limit: u64) -> Rejection {
 
 /// Deletes ended requests if the retention limit is reached. It deletes two for each new one, so the count converges to
 /// a lowered limit.
-fn make_room(view: &View<'_>) -> Effects {
+fn prune_approvals(view: &View<'_>) -> Effects {
     if view.mesh.approval_count() < view.mesh.settings().approvals_max {
         return Effects::default();
     }
@@ -217,24 +220,24 @@ fn digest(level: u32, effects: &Effects) -> Hash {
 }
 
 /// Returns the current ETags of the target, and of the records that `effects` replace or delete.
-fn reads(mesh: &MeshState, target: Option<(Kind, String)>, effects: &Effects) -> Vec<Read> {
+fn read_versions(mesh: &MeshState, target: Option<(Kind, String)>, effects: &Effects) -> Vec<ReadVersion> {
     let puts = requested_puts(effects).map(|put| (put.kind(), put.id()));
     // A new operation's id derives from its position, so there is no record to look up.
     let puts = puts.filter(|(kind, id)| *kind != Kind::Operation || mesh.meta(*kind, id).is_some());
     let deletes = effects.deletes.iter().cloned();
     let deletes = deletes.filter(|(kind, _)| !is_housekeeping(*kind));
-    let mut reads: Vec<Read> = Vec::new();
+    let mut reads: Vec<ReadVersion> = Vec::new();
     for (kind, id) in target.into_iter().chain(puts).chain(deletes) {
         if reads.iter().all(|read| (read.kind, &read.id) != (kind, &id)) {
             let etag = mesh.meta(kind, &id).map(|meta| meta.etag());
-            reads.push(Read { kind, id, etag });
+            reads.push(ReadVersion { kind, id, etag });
         }
     }
     reads
 }
 
 /// Describes the first record that has changed since the request was staged. Returns `None` if none has.
-pub(crate) fn moved(mesh: &MeshState, approval: &Approval) -> Option<String> {
+pub(crate) fn why_stale(mesh: &MeshState, approval: &Approval) -> Option<String> {
     // The cut tail may hold a rejection of this request.
     if mesh.was_seized_after(approval.asked.revision) {
         return Some("an emergency promotion has cut the history since".to_owned());
@@ -253,8 +256,8 @@ pub(crate) fn moved(mesh: &MeshState, approval: &Approval) -> Option<String> {
     })
 }
 
-/// Returns the reason for a request that would be rejected now.
-fn refused(mesh: &MeshState, rejection: &Rejection) -> String {
+/// Returns the reason why a request is stale if it would be rejected now.
+fn refusal_reason(mesh: &MeshState, rejection: &Rejection) -> String {
     format!("it would be refused: {}", rejection.detail_at(mesh.feature_level()))
 }
 
@@ -268,7 +271,7 @@ pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejectio
         approval: approval.id.clone(),
         why,
     };
-    if let Some(why) = moved(mesh, approval) {
+    if let Some(why) = why_stale(mesh, approval) {
         return Err(stale(why));
     }
     let view = View {
@@ -279,7 +282,7 @@ pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejectio
         checks: None,
     };
     let effects = approval.command.handler().validate(&view);
-    let effects = effects.map_err(|rejection| stale(refused(mesh, &rejection)))?;
+    let effects = effects.map_err(|rejection| stale(refusal_reason(mesh, &rejection)))?;
     // The effects were hashed at the feature level of the staging.
     if !Format::Record
         .levels()
@@ -298,14 +301,14 @@ pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejectio
 /// As [`replan`].
 pub(crate) fn execute(view: &View<'_>, approval: &Approval) -> Result<Effects, Rejection> {
     replan(view.mesh, approval)?;
-    let asked = View {
+    let as_requester = View {
         origin: &approval.origin,
         ..*view
     };
-    let effects = approval.command.handler().validate(&asked);
+    let effects = approval.command.handler().validate(&as_requester);
     effects.map_err(|rejection| Rejection::ApprovalStale {
         approval: approval.id.clone(),
-        why: refused(view.mesh, &rejection),
+        why: refusal_reason(view.mesh, &rejection),
     })
 }
 

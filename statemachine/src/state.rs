@@ -18,7 +18,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 
 pub use self::load::{LoadError, Loader};
-pub use self::scrub::{Mismatch, Tally};
+pub use self::scrub::{Mismatch, RowScrubber};
 use self::{approvals::Approvals, plans::Plans, services::Services, shards::Shards};
 use crate::{
     ClusterId, ClusterState, Epoch, Hash, OperationId, PeerId, Position, Revision, Stamp,
@@ -54,7 +54,7 @@ struct Row<T> {
 
 /// Chain and digest after a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Recent {
+pub struct RevisionHashes {
     /// The revision.
     pub revision: Revision,
     /// The audit chain's hash after it.
@@ -89,7 +89,7 @@ pub struct MeshState {
     pub(crate) chain: Hash,
     vector: OrdMap<ClusterId, (Epoch, u64)>,
     digest: Digest,
-    recent: Vector<Recent>,
+    recent: Vector<RevisionHashes>,
 }
 
 /// The number of peers in each status.
@@ -241,7 +241,7 @@ impl MeshState {
     /// Returns chain and digest after a revision, if it is among the last [`RECENT_MAX`] and not below the floor. Only
     /// some nodes still have revisions below the floor in memory, so these must not affect decisions.
     #[must_use]
-    pub fn recent_at(&self, revision: Revision) -> Option<Recent> {
+    pub fn recent_at(&self, revision: Revision) -> Option<RevisionHashes> {
         if revision < self.floor() {
             return None;
         }
@@ -317,7 +317,7 @@ impl MeshState {
     }
 
     /// Returns the running operations, oldest first.
-    pub fn running(&self) -> impl Iterator<Item = &Operation> {
+    pub fn running_operations(&self) -> impl Iterator<Item = &Operation> {
         self.running.iter().filter_map(|id| self.operation(id))
     }
 
@@ -328,7 +328,7 @@ impl MeshState {
     }
 
     /// Returns the ended operations, oldest first.
-    pub fn ended(&self) -> impl Iterator<Item = &Operation> {
+    pub fn ended_operations(&self) -> impl Iterator<Item = &Operation> {
         self.operations
             .iter()
             .map(|(_, row)| &*row.record)
@@ -337,7 +337,7 @@ impl MeshState {
 
     /// Returns the number of running operations.
     #[must_use]
-    pub fn operations_running(&self) -> u64 {
+    pub fn running_operation_count(&self) -> u64 {
         self.running.len() as u64
     }
 
@@ -366,7 +366,7 @@ impl MeshState {
 
     /// Returns the number of stored idempotency keys.
     #[must_use]
-    pub fn idempotency_keys(&self) -> usize {
+    pub fn idempotency_key_count(&self) -> usize {
         self.idempotency.len()
     }
 }

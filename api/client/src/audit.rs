@@ -111,7 +111,7 @@ async fn verify_once(
     let mesh = client.get_status(Default::default()).await?.message.mesh;
     let signers = ca.map(|ca| Signers::new(ca, &mesh)).transpose()?;
     // List the checkpoints first, so that the trail contains all of them.
-    let listed = checkpoints(client).await?;
+    let listed = list_checkpoints(client).await?;
     let mut verification = Verification::new(mesh, signers, listed, exported)?;
     let mut cursor = String::new();
     loop {
@@ -123,7 +123,7 @@ async fn verify_once(
         };
         let page = client.list_audit_records(request).await?.message;
         for record in &page.items {
-            verification.record(record)?;
+            verification.verify_record(record)?;
         }
         if let Some(last) = page.items.last() {
             progress(last.revision, page.revision);
@@ -132,7 +132,7 @@ async fn verify_once(
             return verification.finish(page.revision);
         }
         if page.items.is_empty() {
-            return Err(broken(
+            return Err(broken_trail(
                 verification.chain.last_revision(),
                 "the listing has a next page, but returned no records",
             ));
@@ -141,7 +141,7 @@ async fn verify_once(
     }
 }
 
-async fn checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
+async fn list_checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
     let mut all = Vec::new();
     let mut cursor = String::new();
     loop {
@@ -150,7 +150,7 @@ async fn checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
         let empty = page.items.is_empty();
         all.extend(page.items);
         if all.len() > CHECKPOINTS_MAX {
-            return Err(broken(0, "the number of checkpoints exceeds the limit"));
+            return Err(broken_trail(0, "the number of checkpoints exceeds the limit"));
         }
         if page.next_cursor.is_empty() || empty {
             return Ok(all);
@@ -166,8 +166,8 @@ struct Verification {
     chain: Chain,
     timelines: Timelines,
     /// Checkpoints that the chain has not reached yet, by revision; the flag marks exported ones.
-    ahead: BTreeMap<u64, Vec<(AuditCheckpoint, bool)>>,
-    report: Counts,
+    pending_checkpoints: BTreeMap<u64, Vec<(AuditCheckpoint, bool)>>,
+    counts: Counts,
 }
 
 #[derive(Default)]
@@ -201,83 +201,94 @@ impl Verification {
             signers,
             chain: Chain::default(),
             timelines: Timelines::default(),
-            ahead,
-            report: Counts::default(),
+            pending_checkpoints: ahead,
+            counts: Counts::default(),
         })
     }
 
-    fn record(&mut self, record: &AuditRecord) -> Result<()> {
+    fn verify_record(&mut self, record: &AuditRecord) -> Result<()> {
         let first = self.chain.is_empty();
         let link = self.chain.extend(record);
-        let link = link.map_err(|fault| faulty(record.revision, fault))?;
-        self.report.reworded += u64::from(link.is_reworded);
-        self.timelines.learn(&link.unit);
+        let link = link.map_err(|fault| fault_error(record.revision, fault))?;
+        self.counts.reworded += u64::from(link.is_reworded);
+        self.timelines.record_timelines(&link.unit);
         if first {
-            self.report.anchored = record.revision == 1;
-            self.below(record.revision, link.unit.parent, &record.previous_hash)?;
+            self.counts.anchored = record.revision == 1;
+            self.verify_pruned(record.revision, link.unit.parent, &record.previous_hash)?;
         }
-        for (checkpoint, exported) in self.ahead.remove(&record.revision).unwrap_or_default() {
-            self.signed(&checkpoint, Some(link.unit.position), Some(link.unit.stamp.wall_ms))?;
+        for (checkpoint, exported) in self.pending_checkpoints.remove(&record.revision).unwrap_or_default() {
+            self.verify_signature(&checkpoint, Some(link.unit.position), Some(link.unit.stamp.wall_ms))?;
             if checkpoint.hash != link.hash {
-                return Err(broken(record.revision, &mismatch(&checkpoint, exported, &link.hash)));
+                return Err(broken_trail(
+                    record.revision,
+                    &describe_mismatch(&checkpoint, exported, &link.hash),
+                ));
             }
-            self.count(checkpoint, exported);
+            self.count_checkpoint(checkpoint, exported);
         }
         Ok(())
     }
 
     /// Checks the checkpoints before the oldest record. Their records were pruned, but one directly before it anchors
     /// the chain.
-    fn below(&mut self, first: u64, parent: Position, previous_hash: &str) -> Result<()> {
-        let kept = self.ahead.split_off(&first);
-        let below = std::mem::replace(&mut self.ahead, kept);
-        for (revision, checkpoints) in below {
+    fn verify_pruned(&mut self, first: u64, parent: Position, previous_hash: &str) -> Result<()> {
+        let kept = self.pending_checkpoints.split_off(&first);
+        let pruned = std::mem::replace(&mut self.pending_checkpoints, kept);
+        for (revision, checkpoints) in pruned {
             for (checkpoint, exported) in checkpoints {
-                self.signed(&checkpoint, (revision + 1 == first).then_some(parent), None)?;
+                self.verify_signature(&checkpoint, (revision + 1 == first).then_some(parent), None)?;
                 if revision + 1 == first {
                     if checkpoint.hash != previous_hash {
-                        return Err(broken(revision, &mismatch(&checkpoint, exported, previous_hash)));
+                        return Err(broken_trail(
+                            revision,
+                            &describe_mismatch(&checkpoint, exported, previous_hash),
+                        ));
                     }
-                    self.report.anchored = true;
-                    self.count(checkpoint, exported);
+                    self.counts.anchored = true;
+                    self.count_checkpoint(checkpoint, exported);
                 } else if exported {
-                    self.report.exported_pruned += 1;
+                    self.counts.exported_pruned += 1;
                 }
             }
         }
         Ok(())
     }
 
-    /// Checks a signature. `at` is the signed position, if the trail shows it.
-    fn signed(&mut self, checkpoint: &AuditCheckpoint, at: Option<Position>, wall_ms: Option<u64>) -> Result<()> {
+    /// Verifies a checkpoint's signature. `position` is the signed position, if the trail contains it.
+    fn verify_signature(
+        &mut self,
+        checkpoint: &AuditCheckpoint,
+        position: Option<Position>,
+        wall_ms: Option<u64>,
+    ) -> Result<()> {
         let Some(signers) = &self.signers else {
             return Ok(());
         };
         let cluster = signers
             .signing_cluster(checkpoint, wall_ms)
-            .map_err(|what| broken(checkpoint.revision, &format!("the checkpoint {what}")))?;
-        if let Some(at) = at {
-            self.timelines.record_signer(at, cluster);
+            .map_err(|reason| broken_trail(checkpoint.revision, &format!("the checkpoint {reason}")))?;
+        if let Some(position) = position {
+            self.timelines.record_signer(position, cluster);
         }
         Ok(())
     }
 
-    fn count(&mut self, checkpoint: AuditCheckpoint, exported: bool) {
+    fn count_checkpoint(&mut self, checkpoint: AuditCheckpoint, exported: bool) {
         if exported {
-            self.report.exported_matched += 1;
+            self.counts.exported_matched += 1;
         } else {
-            self.report.checkpoints += 1;
+            self.counts.checkpoints += 1;
         }
-        self.report.covered_through = Some(checkpoint.revision);
-        self.report.newest = Some(checkpoint);
+        self.counts.covered_through = Some(checkpoint.revision);
+        self.counts.newest = Some(checkpoint);
     }
 
     /// Finishes the verification of a file. Unlike [`Self::finish`], ignores exported checkpoints beyond its end.
     fn finish_file(mut self, revision: u64) -> Result<Report> {
-        let later = self.ahead.split_off(&revision.saturating_add(1));
-        let own = later.values().flatten().any(|(_, is_exported)| !is_exported);
-        if own {
-            return Err(broken(
+        let later = self.pending_checkpoints.split_off(&revision.saturating_add(1));
+        let has_own_checkpoints = later.values().flatten().any(|(_, is_exported)| !is_exported);
+        if has_own_checkpoints {
+            return Err(broken_trail(
                 revision,
                 "the file has checkpoints for revisions that it does not contain",
             ));
@@ -288,17 +299,17 @@ impl Verification {
     /// Finishes the verification. `revision` is the last revision according to the listing.
     fn finish(self, revision: u64) -> Result<Report> {
         if let Some((revision, why)) = self.timelines.first_fault() {
-            return Err(broken(revision, &why));
+            return Err(broken_trail(revision, &why));
         }
         let last = self.chain.last_revision();
-        if let Some((ahead, _)) = self.ahead.first_key_value() {
-            return Err(broken(
+        if let Some((checkpoint_revision, _)) = self.pending_checkpoints.first_key_value() {
+            return Err(broken_trail(
                 last,
-                &format!("the trail ends here, but a checkpoint vouches for revision {ahead}"),
+                &format!("the trail ends here, but a checkpoint vouches for revision {checkpoint_revision}"),
             ));
         }
         if last != revision {
-            return Err(broken(
+            return Err(broken_trail(
                 last,
                 &format!("the trail ends here, but the mesh is at revision {revision}"),
             ));
@@ -309,30 +320,30 @@ impl Verification {
             last_revision: last,
             records: self.chain.len(),
             head: self.chain.head(),
-            checkpoints: self.report.checkpoints,
-            covered_through: self.report.covered_through,
-            anchored: self.report.anchored,
+            checkpoints: self.counts.checkpoints,
+            covered_through: self.counts.covered_through,
+            anchored: self.counts.anchored,
             signatures_checked: self.signers.is_some(),
-            exported_matched: self.report.exported_matched,
-            exported_pruned: self.report.exported_pruned,
-            newest_checkpoint: self.report.newest,
-            reworded: self.report.reworded,
+            exported_matched: self.counts.exported_matched,
+            exported_pruned: self.counts.exported_pruned,
+            newest_checkpoint: self.counts.newest,
+            reworded: self.counts.reworded,
         })
     }
 }
 
-fn mismatch(checkpoint: &AuditCheckpoint, exported: bool, found: &str) -> String {
-    let which = if exported {
+fn describe_mismatch(checkpoint: &AuditCheckpoint, exported: bool, actual: &str) -> String {
+    let subject = if exported {
         "the exported checkpoint"
     } else {
         "the checkpoint"
     };
-    format!("{which} has hash {}, but the chain has {found}", checkpoint.hash)
+    format!("{subject} has hash {}, but the chain has {actual}", checkpoint.hash)
 }
 
-fn faulty(revision: u64, fault: Fault) -> Error {
+fn fault_error(revision: u64, fault: Fault) -> Error {
     match fault {
-        Fault::Broken(what) => broken(revision, &what),
+        Fault::Broken(reason) => broken_trail(revision, &reason),
         Fault::Unreadable(why) => Error::invalid(
             format!("revision {revision} matches its hash, but cannot be read by this release: {why}"),
             "verify with the release that wrote it, or a later one",
@@ -340,11 +351,11 @@ fn faulty(revision: u64, fault: Fault) -> Error {
     }
 }
 
-fn broken(revision: u64, what: &str) -> Error {
+fn broken_trail(revision: u64, reason: &str) -> Error {
     Error::local(
         "audit_broken",
         Code::DataLoss,
-        format!("the audit trail is broken at revision {revision}: {what}"),
+        format!("the audit trail is broken at revision {revision}: {reason}"),
         "compare with another node (`--endpoints`), keep the data directories, and find out who could write to them",
     )
 }

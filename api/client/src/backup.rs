@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use statemachine::backup::{Check, Damage, Decoder, Part, VerifyError};
+use statemachine::backup::{BackupVerifier, Damage, Decoder, Part, VerifyError};
 pub use statemachine::backup::{Contents, End, Header};
 use tonic::Code;
 
@@ -31,7 +31,7 @@ impl Receiver {
     /// `backup_damaged` if the bytes are corrupt.
     pub fn take(&mut self, bytes: &[u8]) -> Result<()> {
         self.decoder.push(bytes);
-        while let Some(part) = self.decoder.part().map_err(|damage| damaged(&damage))? {
+        while let Some(part) = self.decoder.next_part().map_err(|damage| decode_error(&damage))? {
             if let Part::Header(header) = part {
                 self.header = Some(*header);
             }
@@ -50,10 +50,10 @@ impl Receiver {
     /// # Errors
     /// `backup_damaged` if the backup is truncated.
     pub fn finish(self) -> Result<(Header, End)> {
-        let end = self.decoder.finish().map_err(|damage| damaged(&damage))?;
+        let end = self.decoder.finish().map_err(|damage| decode_error(&damage))?;
         let header = self
             .header
-            .ok_or_else(|| broken("it has no header".to_owned(), TAKE_ANOTHER))?;
+            .ok_or_else(|| damaged_error("it has no header".to_owned(), DAMAGED_HINT))?;
         Ok((header, end))
     }
 }
@@ -64,7 +64,7 @@ impl Receiver {
 /// # Errors
 /// `backup_damaged` with the position; `internal` if the file cannot be read.
 pub fn verify(mut file: impl Read, mut progress: impl FnMut(u64)) -> Result<Contents> {
-    let (mut decoder, mut check) = (Decoder::new(), Check::new());
+    let (mut decoder, mut check) = (Decoder::new(), BackupVerifier::new());
     let mut bytes = vec![0; READ_BYTES];
     loop {
         let read = match file.read(&mut bytes) {
@@ -77,46 +77,48 @@ pub fn verify(mut file: impl Read, mut progress: impl FnMut(u64)) -> Result<Cont
             }
         };
         decoder.push(&bytes[..read]);
-        while let Some(part) = decoder.part().map_err(|damage| damaged(&damage))? {
-            check.part(&part).map_err(|wrong| wrong_at(&decoder, &wrong))?;
+        while let Some(part) = decoder.next_part().map_err(|damage| decode_error(&damage))? {
+            check
+                .verify_part(&part)
+                .map_err(|error| verify_error(&decoder, &error))?;
         }
         progress(decoder.checked_bytes());
     }
-    let at = decoder.checked_bytes();
-    let end = decoder.finish().map_err(|damage| damaged(&damage))?;
-    let checked = check.finish(end).map_err(|wrong| wrong_before(at, &wrong))?;
+    let offset = decoder.checked_bytes();
+    let end = decoder.finish().map_err(|damage| decode_error(&damage))?;
+    let checked = check.finish(end).map_err(|error| verify_error_before(offset, &error))?;
     Ok(checked.contents)
 }
 
-const TAKE_ANOTHER: &str = "use another backup, and check the disk that held this one";
+const DAMAGED_HINT: &str = "use another backup, and check the disk that held this one";
 
-fn damaged(damage: &Damage) -> Error {
-    match damage.is_of_another_release {
-        true => foreign(damage.to_string()),
-        false => broken(damage.to_string(), TAKE_ANOTHER),
+fn decode_error(damage: &Damage) -> Error {
+    match damage.is_from_another_release {
+        true => other_release_error(damage.to_string()),
+        false => damaged_error(damage.to_string(), DAMAGED_HINT),
     }
 }
 
-fn wrong_at(decoder: &Decoder, wrong: &VerifyError) -> Error {
-    wrong_before(decoder.checked_bytes(), wrong)
+fn verify_error(decoder: &Decoder, error: &VerifyError) -> Error {
+    verify_error_before(decoder.checked_bytes(), error)
 }
 
-fn wrong_before(byte: u64, wrong: &VerifyError) -> Error {
-    let detail = format!("before byte {byte}: {wrong}");
-    match wrong.is_of_another_release() {
-        true => foreign(detail),
-        false => broken(detail, TAKE_ANOTHER),
+fn verify_error_before(byte: u64, error: &VerifyError) -> Error {
+    let detail = format!("before byte {byte}: {error}");
+    match error.is_from_another_release() {
+        true => other_release_error(detail),
+        false => damaged_error(detail, DAMAGED_HINT),
     }
 }
 
 /// Returns the error for an intact backup that this release cannot read.
-fn foreign(detail: String) -> Error {
+fn other_release_error(detail: String) -> Error {
     let detail = format!("the backup is from another release: {detail}");
     let hint = "use the `mesh` of the release that the backup is from, or of a later one";
     Error::local("backup_damaged", Code::DataLoss, detail, hint)
 }
 
-fn broken(detail: String, hint: &str) -> Error {
+fn damaged_error(detail: String, hint: &str) -> Error {
     Error::local(
         "backup_damaged",
         Code::DataLoss,

@@ -69,7 +69,7 @@ struct Shared {
     directory: Arc<Directory>,
     /// The only cluster that calls may go to.
     pinned: Option<String>,
-    recent: Arc<Mutex<target::Recent>>,
+    recent: Arc<Mutex<target::RecentEndpoints>>,
     /// The source and age of the last read from a cluster that is not active.
     staleness: Arc<Mutex<Option<(String, Duration)>>>,
 }
@@ -211,17 +211,17 @@ impl Client {
         let Answer { message, meta } = response.await?;
         match M::Response::from_wire(message) {
             Ok(message) => Ok(Answer { message, meta }),
-            Err(why) => Err(self.undecodable(&why, &meta, M::MUTATION && is_real)),
+            Err(why) => Err(self.decode_error(&why, &meta, M::MUTATION && is_real)),
         }
     }
 
     /// Returns the error for a response that does not decode. The node did respond, so a mutation may have been
     /// applied.
-    fn undecodable(&self, why: &prost::DecodeError, meta: &Meta, changes: bool) -> Error {
+    fn decode_error(&self, why: &prost::DecodeError, meta: &Meta, is_change: bool) -> Error {
         self.avoid(&meta.endpoint);
         let detail = format!("cannot decode the response from {}: {why}", meta.endpoint);
         Error::local("internal", tonic::Code::Internal, detail, "")
-            .with_outcome(changes, true, &meta.idempotency_key, false)
+            .with_outcome(is_change, true, &meta.idempotency_key, false)
             .or_hint("try another node; if all fail this way, use the SDK of the mesh's release")
     }
 
@@ -277,7 +277,7 @@ impl Shared {
                  the node on that port, and that it serves HTTP/3 (`[api] http3`)",
             ),
         };
-        validity::explain(error, self.certificate_validity.as_ref())
+        validity::add_renewal_hint(error, self.certificate_validity.as_ref())
     }
 
     fn authorization(&self) -> Option<MetadataValue<Ascii>> {

@@ -30,7 +30,8 @@ pub fn exit_code(code: &str, status: Code) -> u8 {
         "interrupted" => 130,
         _ => match codes::Code::of(code) {
             codes::Code::Rule => exit_code_of_status(status),
-            // As released, these follow the status too. The result differs from the table only for a local error.
+            // For compatibility, these codes also map by status. The result differs from the table only for a local
+            // error.
             codes::Code::RevisionMismatch
             | codes::Code::MethodNotAllowed
             | codes::Code::NotAcceptable
@@ -56,7 +57,7 @@ fn exit_code_of_status(status: Code) -> u8 {
 }
 
 /// Returns the error code for a gRPC status without a problem document, such as one from a proxy or from gRPC itself.
-pub(crate) fn of_status(status: Code) -> &'static str {
+pub(crate) fn code_for_status(status: Code) -> &'static str {
     match status {
         Code::Ok | Code::Internal | Code::Unknown | Code::DataLoss => "internal",
         Code::InvalidArgument | Code::OutOfRange => "invalid_argument",
@@ -128,7 +129,7 @@ mod tests {
             Code::Unavailable,
             Code::Aborted,
         ] {
-            assert_eq!(exit_code(of_status(status), status), exit_code_of_status(status));
+            assert_eq!(exit_code(code_for_status(status), status), exit_code_of_status(status));
         }
     }
 }

@@ -174,7 +174,7 @@ impl Environment {
     /// UTF-8.
     pub fn from_process() -> Self {
         let wanted =
-            |name: &str| name == "HOME" || name.starts_with("MESH_") || names::client_variable_meant(name).is_some();
+            |name: &str| name == "HOME" || name.starts_with("MESH_") || names::suggest_client_variable(name).is_some();
         std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
             .filter(|(name, _)| wanted(name))
@@ -198,7 +198,7 @@ impl Environment {
         let value = self.get(name);
         let others = self.variables.iter().filter(|(_, other)| !other.is_empty());
         let mut others = others.filter(|(_, other)| value != Some(other.as_str()));
-        match others.find(|(other, _)| names::client_variable_meant(other) == Some(name)) {
+        match others.find(|(other, _)| names::suggest_client_variable(other) == Some(name)) {
             None => Ok(value),
             Some((other, _)) => Err(Error::invalid(
                 format!("unknown environment variable {other}: did you mean {name}?"),
@@ -333,18 +333,18 @@ pub(crate) fn read_token(path: &Path) -> Result<SecretString> {
 }
 
 /// Reads a text file in any encoding that editors and shells produce.
-fn read_text(path: &Path, what: &str, hint: &str) -> Result<String> {
-    let bytes = read(path, what)?;
+fn read_text(path: &Path, key: &str, hint: &str) -> Result<String> {
+    let bytes = read(path, key)?;
     let text = api_input::text::decode(&bytes);
     text.map(Cow::into_owned)
-        .map_err(|error| Error::invalid(format!("`{what}` {}: {error}", path.display()), hint))
+        .map_err(|error| Error::invalid(format!("`{key}` {}: {error}", path.display()), hint))
 }
 
-fn read(path: &Path, what: &str) -> Result<Vec<u8>> {
+fn read(path: &Path, key: &str) -> Result<Vec<u8>> {
     use std::io::Read as _;
     let failed = |error: &std::io::Error| {
         Error::invalid(
-            format!("`{what}` {} cannot be read: {error}", path.display()),
+            format!("`{key}` {} cannot be read: {error}", path.display()),
             "check the path, see `mesh context show --show-origin`",
         )
     };
@@ -355,7 +355,7 @@ fn read(path: &Path, what: &str) -> Result<Vec<u8>> {
         .map_err(|error| failed(&error))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(Error::invalid(
-            format!("`{what}` {} is larger than 1 MiB", path.display()),
+            format!("`{key}` {} is larger than 1 MiB", path.display()),
             "name another file",
         ));
     }

@@ -90,12 +90,12 @@ impl Error {
     /// Converts a server's status. Prefers the `meshkit.v1.Problem` in its details, then MeshKit's `ErrorInfo`, then
     /// the gRPC status itself.
     pub fn from_status(status: &tonic::Status) -> Self {
-        let (problem, info) = details(status.details());
+        let (problem, info) = decode_details(status.details());
         let remote = problem.is_some() || info.is_some();
         let mut problem = problem.unwrap_or_default();
         if problem.code.is_empty() {
             problem.retryable = status.code() == Code::Unavailable;
-            problem.code = info.unwrap_or_else(|| code::of_status(status.code()).to_owned());
+            problem.code = info.unwrap_or_else(|| code::code_for_status(status.code()).to_owned());
         }
         if problem.detail.is_empty() {
             problem.detail = match status.message() {
@@ -140,8 +140,8 @@ impl Error {
     /// Returns the approval request of a `pending_approval` error, which is not a failure. The change is stored under
     /// its idempotency key, and takes effect once all required approvers agree.
     pub fn approval(&self) -> Option<&proto::v1::Approval> {
-        let waits = self.code() == "pending_approval";
-        self.0.problem.approval.as_ref().filter(|_| waits)
+        let is_pending = self.code() == "pending_approval";
+        self.0.problem.approval.as_ref().filter(|_| is_pending)
     }
 
     /// Returns the gRPC status that came with the problem, or that matches it.
@@ -208,26 +208,26 @@ impl Error {
         self
     }
 
-    /// Records whether the mutation's outcome is unknown, and if so adds a hint. `itself` is true if this error leaves
-    /// the outcome open; a hint from the server then already covers that. `key_given` is true if the caller chose the
-    /// key.
-    pub(crate) fn with_outcome(mut self, unknown: bool, itself: bool, key: &str, key_given: bool) -> Self {
+    /// Records whether the mutation's outcome is unknown, and if so adds a hint. `is_cause` is true if this error, and
+    /// not an earlier one, left the outcome unknown. A hint from the server then already covers that. `key_given` is
+    /// true if the caller chose the key.
+    pub(crate) fn with_outcome(mut self, unknown: bool, is_cause: bool, key: &str, key_given: bool) -> Self {
         key.clone_into(&mut self.0.idempotency_key);
         self.0.outcome_unknown = unknown;
         if !unknown {
             return self;
         }
         self.0.problem.retryable &= key_given;
-        let find_out = if key.is_empty() {
+        let next_step = if key.is_empty() {
             "check the leader and the members with `mesh status` before you retry".to_owned()
         } else {
             format!("repeat it with --idempotency-key {key} to find out, within 60s")
         };
         let hint = &mut self.0.problem.hint;
         if hint.is_empty() {
-            *hint = format!("it may have been applied: {find_out}");
-        } else if !itself {
-            hint.push_str(&format!("; an earlier attempt may have been applied: {find_out}"));
+            *hint = format!("it may have been applied: {next_step}");
+        } else if !is_cause {
+            hint.push_str(&format!("; an earlier attempt may have been applied: {next_step}"));
         }
         self
     }
@@ -255,7 +255,7 @@ impl Error {
 }
 
 /// Returns the problem and the `ErrorInfo` reason of a `google.rpc.Status`, if they are present and decode.
-fn details(bytes: &[u8]) -> (Option<Problem>, Option<String>) {
+fn decode_details(bytes: &[u8]) -> (Option<Problem>, Option<String>) {
     let mut problem = None;
     let mut info = None;
     if bytes.is_empty() {

@@ -36,7 +36,7 @@ pub(crate) struct Rpc {
     /// [`Method::MUTATION`]
     pub(crate) mutation: bool,
     /// [`Method::LEADER`]
-    pub(crate) leader: bool,
+    pub(crate) needs_leader: bool,
     /// True if the request asks for the routing table even if its version is known.
     pub(crate) is_probe: bool,
 }
@@ -46,7 +46,7 @@ impl Rpc {
         Self {
             path: M::PATH,
             mutation: M::MUTATION,
-            leader: M::LEADER,
+            needs_leader: M::LEADER,
             is_probe: false,
         }
     }

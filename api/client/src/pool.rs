@@ -16,7 +16,7 @@ mod connection;
 mod race;
 mod unsent;
 
-pub(crate) use connection::{Connection, is_untouched};
+pub(crate) use connection::{Connection, is_unprocessed};
 use race::{RaceTimeouts, Winner, race};
 
 /// Maximum number of pooled connections, including those to leaders from redirects.
@@ -24,7 +24,7 @@ const CONNECTIONS_MAX: usize = 32;
 /// After HTTP/3 fails, a node is contacted directly over HTTP/2 for this long.
 const FALLBACK_DURATION: Duration = Duration::from_secs(180);
 /// Timeout of a background attempt to restore HTTP/3.
-const IN_BACKGROUND_MAX: Duration = Duration::from_secs(2);
+const H3_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The open connections of a client.
 pub(crate) struct Pool {
@@ -60,15 +60,15 @@ impl Pool {
     /// Returns the connection to `endpoint`, and opens one if none is alive. Fails at `deadline` at the latest.
     pub(crate) async fn get(&self, endpoint: &Endpoint, deadline: Instant) -> Result<Connection, ConnectError> {
         let slot = self.slot(endpoint);
-        if let Some(connection) = slot.living() {
+        if let Some(connection) = slot.live_connection() {
             if connection.downgrade.is_some() {
-                self.try_again(endpoint, &slot);
+                self.retry_h3(endpoint, &slot);
             }
             return Ok(connection);
         }
         let open = async {
             let _gate = slot.gate.lock().await;
-            if let Some(connection) = slot.living() {
+            if let Some(connection) = slot.live_connection() {
                 return Ok(connection);
             }
             let connection = self.open(endpoint, &slot).await?;
@@ -95,7 +95,7 @@ impl Pool {
     }
 
     /// Drops a QUIC connection that went silent. The next connection uses TCP.
-    pub(crate) fn lost(&self, endpoint: &Endpoint) {
+    pub(crate) fn mark_quic_lost(&self, endpoint: &Endpoint) {
         if let Some(slot) = self.slots.lock().get(endpoint) {
             *slot.live.lock() = None;
             slot.fall_back(Downgrade::Lost);
@@ -136,7 +136,7 @@ impl Pool {
         // Connect lazily, because the race decides if and when HTTP/2 is needed.
         let h2 = async { self.connector.connect(endpoint).await };
         match race(h3, h2, self.race_timeouts(slot)).await? {
-            Winner::H3(dialled) => Connection::h3(endpoint, dialled),
+            Winner::H3(quic) => Connection::h3(endpoint, quic),
             Winner::H2(stream, why) => {
                 tracing::debug!(%endpoint, %why, "falling back to HTTP/2");
                 slot.fall_back(why);
@@ -168,14 +168,14 @@ impl Pool {
             Downgrade::Refused | Downgrade::Handshake => false,
         });
         if blocked {
-            RaceTimeouts::AGAIN
+            RaceTimeouts::UDP_BLOCKED
         } else {
-            RaceTimeouts::FIRST
+            RaceTimeouts::DEFAULT
         }
     }
 
     /// Retries HTTP/3 in the background if that is due. Calls use HTTP/2 meanwhile.
-    fn try_again(&self, endpoint: &Endpoint, slot: &Arc<Slot>) {
+    fn retry_h3(&self, endpoint: &Endpoint, slot: &Arc<Slot>) {
         let now = Instant::now();
         {
             let mut fallback = slot.fallback.lock();
@@ -190,9 +190,9 @@ impl Pool {
         let (endpoint, slot) = (endpoint.clone(), Arc::clone(slot));
         // The timeout ends this task.
         tokio::spawn(async move {
-            match tokio::time::timeout(IN_BACKGROUND_MAX, h3).await {
-                Ok(Ok(dialled)) => {
-                    if let Ok(connection) = Connection::h3(&endpoint, dialled) {
+            match tokio::time::timeout(H3_RETRY_TIMEOUT, h3).await {
+                Ok(Ok(quic)) => {
+                    if let Ok(connection) = Connection::h3(&endpoint, quic) {
                         *slot.fallback.lock() = None;
                         *slot.live.lock() = Some(connection);
                     }
@@ -205,7 +205,7 @@ impl Pool {
 }
 
 impl Slot {
-    fn living(&self) -> Option<Connection> {
+    fn live_connection(&self) -> Option<Connection> {
         self.live
             .lock()
             .as_ref()

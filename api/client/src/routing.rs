@@ -62,7 +62,7 @@ impl Directory {
         if !change(&mut table) {
             return;
         }
-        let saved = table.saved();
+        let saved = table.to_saved();
         drop(table);
         self.changed.notify_waiters();
         if let Some(file) = &self.file {
@@ -95,7 +95,7 @@ impl Directory {
     }
 
     /// Returns the clusters whose last probe had this result.
-    pub(crate) fn probed(&self, reached: bool) -> Vec<String> {
+    pub(crate) fn clusters_by_reachability(&self, reached: bool) -> Vec<String> {
         let probes = self.probes.lock();
         let matching = probes.iter().filter(|(_, probe)| probe.reached == Some(reached));
         matching.map(|(id, _)| id.clone()).collect()

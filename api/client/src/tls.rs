@@ -44,11 +44,11 @@ impl TlsConnect {
     /// `invalid_argument` if a PEM holds no certificate or key, or if they do not match.
     pub fn new(ca: Option<&[u8]>, identity: Option<(&[u8], &[u8])>) -> Result<Self, Error> {
         let identity = identity.map(|(cert, key)| (Pem::new("cert", cert), Pem::new("key", key)));
-        Self::of_files(ca.map(|ca| Pem::new("ca", ca)), identity)
+        Self::from_files(ca.map(|ca| Pem::new("ca", ca)), identity)
     }
 
     /// As [`TlsConnect::new`], with errors that name the files.
-    pub(crate) fn of_files(ca: Option<Pem<'_>>, identity: Option<(Pem<'_>, Pem<'_>)>) -> Result<Self, Error> {
+    pub(crate) fn from_files(ca: Option<Pem<'_>>, identity: Option<(Pem<'_>, Pem<'_>)>) -> Result<Self, Error> {
         let Some(ca) = ca else {
             return Ok(Self {
                 tls: None,
@@ -68,8 +68,8 @@ impl TlsConnect {
                 let chain = cert.certificates()?;
                 certificate_validity = chain.first().and_then(period::period);
                 let private = pem::private_key(key.file);
-                let key =
-                    private.map_err(|problem| key.unusable(&problem, "give the PEM file of the certificate's key"))?;
+                let key = private
+                    .map_err(|problem| key.unusable_error(&problem, "give the PEM file of the certificate's key"))?;
                 builder.with_client_auth_cert(chain, key).map_err(|error| {
                     Error::invalid(
                         format!("`cert` and `key` cannot be used: {error}"),
@@ -112,31 +112,35 @@ pub(crate) fn roots(ca: Pem<'_>) -> Result<RootCertStore, Error> {
 #[derive(Clone, Copy)]
 pub(crate) struct Pem<'f> {
     /// The context key that names the file.
-    what: &'static str,
+    context_key: &'static str,
     /// The file's path, if known.
     path: Option<&'f Path>,
     file: &'f [u8],
 }
 
 impl<'f> Pem<'f> {
-    pub(crate) fn new(what: &'static str, file: &'f [u8]) -> Self {
-        Self { what, path: None, file }
+    pub(crate) fn new(context_key: &'static str, file: &'f [u8]) -> Self {
+        Self {
+            context_key,
+            path: None,
+            file,
+        }
     }
 
-    pub(crate) fn at(self, path: Option<&'f Path>) -> Self {
+    pub(crate) fn with_path(self, path: Option<&'f Path>) -> Self {
         Self { path, ..self }
     }
 
     fn certificates(self) -> Result<Vec<CertificateDer<'static>>, Error> {
         let hint = "give a PEM file with one or more certificates";
-        pem::certificates(self.file).map_err(|problem| self.unusable(&problem, hint))
+        pem::certificates(self.file).map_err(|problem| self.unusable_error(&problem, hint))
     }
 
     /// Returns a warning if no certificate of a CA file is valid now. Rustls ignores the dates of trust anchors.
-    pub(crate) fn lapse_warning(self) -> Option<String> {
+    pub(crate) fn validity_warning(self) -> Option<String> {
         let certificates = self.certificates().ok()?;
         let periods = certificates.iter().filter_map(period::period);
-        let lapses = periods.map(|period| Some((*period.end(), validity::describe_lapse(&period)?)));
+        let lapses = periods.map(|period| Some((*period.end(), validity::describe_invalid_period(&period)?)));
         let (_, latest) = lapses.collect::<Option<Vec<_>>>()?.into_iter().max()?;
         Some(format!(
             "the CA certificate in {} {latest}; if this machine's clock is right, get the mesh's current one or rotate the CA",
@@ -144,13 +148,13 @@ impl<'f> Pem<'f> {
         ))
     }
 
-    fn unusable(self, problem: &pem::Problem, hint: &str) -> Error {
+    fn unusable_error(self, problem: &pem::Problem, hint: &str) -> Error {
         let path = self.path.map(|path| format!(" {}", path.display())).unwrap_or_default();
         let colon = match problem {
             pem::Problem::Block { .. } => ":",
             pem::Problem::Nothing(_) => "",
         };
-        Error::invalid(format!("`{}`{path}{colon} {problem}", self.what), hint)
+        Error::invalid(format!("`{}`{path}{colon} {problem}", self.context_key), hint)
     }
 }
 
@@ -193,11 +197,11 @@ impl Connect for TlsConnect {
 
 /// Tries the addresses that the host resolves to, in order, over UDP.
 async fn dial_h3(endpoint: Endpoint, config: quinn::ClientConfig) -> Result<ClientConnection, QuicError> {
-    let mut last = no_address();
+    let mut last_error = no_address();
     let mut why = Downgrade::Unreachable;
     for address in resolve(&endpoint).await.map_err(|error| QuicError { why, error })? {
         match api_quic::dial(address, endpoint.host(), config.clone()).await {
-            Ok(dialled) => return Ok(dialled),
+            Ok(connection) => return Ok(connection),
             Err(error) => {
                 let stage = match error {
                     DialError::Tls(_) => Stage::Tls,
@@ -211,11 +215,11 @@ async fn dial_h3(endpoint: Endpoint, config: quinn::ClientConfig) -> Result<Clie
                     DialError::Tls(_) | DialError::Handshake(_) => Downgrade::Handshake,
                     DialError::Silent => Downgrade::Timeout,
                 };
-                last = validity::with_date(ConnectError::new(stage, &error));
+                last_error = validity::with_date(ConnectError::new(stage, &error));
             }
         }
     }
-    Err(QuicError { why, error: last })
+    Err(QuicError { why, error: last_error })
 }
 
 fn no_address() -> ConnectError {
@@ -233,23 +237,23 @@ async fn resolve(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, ConnectError> {
 
 /// Tries the addresses that the host resolves to, in order, over TCP.
 async fn dial(endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
-    const EACH: Duration = Duration::from_millis(1_500);
+    const ADDRESS_TIMEOUT: Duration = Duration::from_millis(1_500);
     let network = |error: std::io::Error| ConnectError::new(Stage::Network, &error);
-    let mut last = no_address();
+    let mut last_error = no_address();
     for address in resolve(endpoint).await? {
-        match tokio::time::timeout(EACH, TcpStream::connect(address)).await {
+        match tokio::time::timeout(ADDRESS_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
                 stream.set_nodelay(true).map_err(network)?;
                 return Ok(stream);
             }
-            Ok(Err(error)) => last = network(error),
+            Ok(Err(error)) => last_error = network(error),
             Err(_) => {
-                last = ConnectError {
+                last_error = ConnectError {
                     stage: Stage::Timeout,
                     detail: "no response".to_owned(),
                 }
             }
         }
     }
-    Err(last)
+    Err(last_error)
 }

@@ -8,11 +8,11 @@ use tokio::time::Instant;
 use crate::{CallOptions, Client, Error, Method, Result, Stream};
 
 /// The delay before a failed stream is reopened. It avoids a busy loop against a node that ends every stream.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The minimum silence after which a stream counts as broken. A node sends a message in every progress interval.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// The default progress interval.
-const PROGRESS: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The kind of a watch message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub struct Watch<M: WatchMethod> {
     /// The epoch of the routing table when the stream began.
     epoch: Option<u64>,
     /// The start of the current run of failures.
-    failing: Option<Instant>,
+    failing_since: Option<Instant>,
 }
 
 impl Client {
@@ -89,7 +89,7 @@ impl Client {
             token: String::new(),
             revision: 0,
             epoch: None,
-            failing: None,
+            failing_since: None,
         }
     }
 }
@@ -121,28 +121,28 @@ impl<M: WatchMethod> Watch<M> {
     /// [`Watch::patience`], the last failure.
     pub async fn next(&mut self) -> Result<Event<M::Response>> {
         let Some(stream) = &mut self.stream else {
-            return self.begin().await;
+            return self.open_stream().await;
         };
         if self.epoch.is_some() && self.client.routing_epoch() > self.epoch {
             // The serving cluster may be cut off, and unaware that another has taken over.
-            let why = Error::local("not_active", tonic::Code::Unavailable, "the mesh has a new epoch", "");
-            return self.interrupted(why.into_retryable());
+            let error = Error::local("not_active", tonic::Code::Unavailable, "the mesh has a new epoch", "");
+            return self.on_interrupted(error.into_retryable());
         }
         match stream.next().await {
             Ok(Some(message)) => self.accept(message),
             Ok(None) => {
                 let detail = format!("{} ended the watch without an error", stream.meta.endpoint);
-                let why = Error::local("unavailable", tonic::Code::Unavailable, detail, "").into_retryable();
-                self.interrupted(why)
+                let error = Error::local("unavailable", tonic::Code::Unavailable, detail, "").into_retryable();
+                self.on_interrupted(error)
             }
-            Err(why) => self.interrupted(why),
+            Err(error) => self.on_interrupted(error),
         }
     }
 
     /// Opens a stream and reads its first message.
-    async fn begin(&mut self) -> Result<Event<M::Response>> {
-        if self.failing.is_some() {
-            tokio::time::sleep(PAUSE).await;
+    async fn open_stream(&mut self) -> Result<Event<M::Response>> {
+        if self.failing_since.is_some() {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         let mut request = self.request.clone();
         if !self.token.is_empty() {
@@ -158,11 +158,11 @@ impl<M: WatchMethod> Watch<M> {
                         self.stream = Some(stream);
                         self.accept(message)
                     }
-                    Ok(None) => self.interrupted(Error::deadline("the watch ended at once", "")),
-                    Err(why) => self.interrupted(why),
+                    Ok(None) => self.on_interrupted(Error::deadline("the watch ended at once", "")),
+                    Err(error) => self.on_interrupted(error),
                 }
             }
-            Err(why) => self.interrupted(why),
+            Err(error) => self.on_interrupted(error),
         }
     }
 
@@ -183,7 +183,7 @@ impl<M: WatchMethod> Watch<M> {
             }
             Part::Revision | Part::Progress | Part::Snapshot { last: true } => {
                 self.revision = self.revision.max(revision);
-                self.failing = None;
+                self.failing_since = None;
             }
             Part::Begun | Part::Snapshot { last: false } => {}
         }
@@ -194,28 +194,28 @@ impl<M: WatchMethod> Watch<M> {
     }
 
     /// Handles the end of a stream. Returns the error if the watch cannot resume.
-    fn interrupted(&mut self, why: Error) -> Result<Event<M::Response>> {
+    fn on_interrupted(&mut self, error: Error) -> Result<Event<M::Response>> {
         self.elsewhere();
-        let since = *self.failing.get_or_insert_with(Instant::now);
-        let over = self.patience.is_some_and(|patience| since.elapsed() >= patience);
-        if over || !is_resumable(&why) {
-            return Err(why);
+        let since = *self.failing_since.get_or_insert_with(Instant::now);
+        let is_timed_out = self.patience.is_some_and(|patience| since.elapsed() >= patience);
+        if is_timed_out || !is_resumable(&error) {
+            return Err(error);
         }
         let anew = self.token.is_empty();
-        Ok(Event::Interrupted { why, anew })
+        Ok(Event::Interrupted { why: error, anew })
     }
 }
 
 /// Returns true if the watch can resume after this error, on this node or another.
-fn is_resumable(why: &Error) -> bool {
+fn is_resumable(error: &Error) -> bool {
     // `future` means that this node is behind the previous one.
-    why.retryable() || matches!(why.code(), "future" | "not_leader" | "resource_exhausted")
+    error.retryable() || matches!(error.code(), "future" | "not_leader" | "resource_exhausted")
 }
 
 fn silence_max(interval: Option<&prost_types::Duration>) -> Duration {
     let interval = interval
         .and_then(|interval| Duration::try_from(*interval).ok())
-        .unwrap_or(PROGRESS);
+        .unwrap_or(PROGRESS_INTERVAL);
     interval.saturating_mul(3).max(SILENCE_MIN)
 }
 

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
 
-/// Why a text is not a duration.
+/// The reason why a text is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// Nothing was given.
+    /// The text is empty.
     #[error("a duration is empty; write a number and a unit, such as 20s or 1m30s")]
     Empty,
     /// A number is not followed by `ms`, `s`, `m`, `h` or `d`.
     #[error("`{0}` has no unit; write ms, s, m, h or d after each number, such as 20s or 1m30s")]
     NoUnit(String),
-    /// Something that is neither a number nor a unit.
+    /// The text contains something other than numbers and units.
     #[error("`{0}` is not a duration; write numbers with units, such as 500ms, 20s or 1m30s")]
     Malformed(String),
     /// The duration exceeds the maximum.
@@ -24,17 +24,17 @@ pub enum ParseError {
 /// Parses a duration to whole milliseconds. `0` alone needs no unit. Months and years have no fixed length and are refused.
 ///
 /// # Errors
-/// [`ParseError`], with the form that works.
+/// [`ParseError`], which shows the valid form.
 pub fn parse(text: &str) -> Result<Duration, ParseError> {
     let text = text.trim();
-    match sum(text) {
-        Err(ParseError::Malformed(_)) => words(text).ok_or_else(|| ParseError::Malformed(text.to_owned())),
+    match parse_compact(text) {
+        Err(ParseError::Malformed(_)) => parse_words(text).ok_or_else(|| ParseError::Malformed(text.to_owned())),
         other => other,
     }
 }
 
-/// A sum of whole numbers with units `ms`, `s`, `m`, `h` and `d`, in any order.
-fn sum(text: &str) -> Result<Duration, ParseError> {
+/// Parses a sum of whole numbers with units `ms`, `s`, `m`, `h` and `d`, in any order.
+fn parse_compact(text: &str) -> Result<Duration, ParseError> {
     if text.is_empty() {
         return Err(ParseError::Empty);
     }
@@ -74,7 +74,7 @@ fn sum(text: &str) -> Result<Duration, ParseError> {
 
 /// Parses unit words, blanks, fractions and ISO 8601. Returns `None` if the duration is negative or not whole
 /// milliseconds.
-fn words(text: &str) -> Option<Duration> {
+fn parse_words(text: &str) -> Option<Duration> {
     // `5M` is ambiguous: months or minutes.
     let is_month = text
         .char_indices()
@@ -89,7 +89,7 @@ fn words(text: &str) -> Option<Duration> {
     (length.subsec_nanos() % 1_000_000 == 0).then_some(length)
 }
 
-/// Writes a duration without blanks, as it can be typed: `1h30m`. Whole milliseconds are kept.
+/// Formats a duration without blanks, as it can be typed: `1h30m`. Whole milliseconds are kept.
 #[must_use]
 pub fn format(duration: Duration) -> String {
     let mut ms = whole_ms(duration);
@@ -113,9 +113,9 @@ pub fn format(duration: Duration) -> String {
     out
 }
 
-/// Writes a duration for people to read: `3.6 s`, `1 h 30 min`. Whole milliseconds are kept.
+/// Formats a duration for people to read: `3.6 s`, `1 h 30 min`. Whole milliseconds are kept.
 #[must_use]
-pub fn spell(duration: Duration) -> String {
+pub fn humanize(duration: Duration) -> String {
     let ms = whole_ms(duration);
     if (1..1_000).contains(&ms) {
         return format!("{ms} ms");
@@ -135,10 +135,10 @@ pub fn spell(duration: Duration) -> String {
     parts.join(" ")
 }
 
-/// [`spell`] for a number of milliseconds: 900000 is `15 min`.
+/// Formats milliseconds as [`humanize`] does: 900000 is `15 min`.
 #[must_use]
-pub fn spell_ms(ms: u64) -> String {
-    spell(Duration::from_millis(ms))
+pub fn humanize_ms(ms: u64) -> String {
+    humanize(Duration::from_millis(ms))
 }
 
 fn whole_ms(duration: Duration) -> u64 {
@@ -209,7 +209,7 @@ mod tests {
             (90_061_010, "1d1h1m1s10ms", "1 d 1 h 1 min 1.01 s"),
         ] {
             let duration = Duration::from_millis(ms);
-            assert_eq!((format(duration).as_str(), spell(duration).as_str()), (typed, spelt));
+            assert_eq!((format(duration).as_str(), humanize(duration).as_str()), (typed, spelt));
             assert_eq!((parse(typed), parse(spelt)), (Ok(duration), Ok(duration)));
         }
     }

@@ -39,7 +39,7 @@ struct Block {
 }
 
 /// Labels of blocks that are ignored: they come with keys and certificates, and say nothing about trust or identity.
-const BESIDE: [&str; 8] = [
+const IGNORED_LABELS: [&str; 8] = [
     "CERTIFICATE REQUEST",
     "NEW CERTIFICATE REQUEST",
     "DH PARAMETERS",
@@ -90,7 +90,7 @@ const UNUSABLE: [(&str, &str); 8] = [
 /// [`Problem`]
 pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, Problem> {
     let is_key = |label: &str| PRIVATE_KEYS.contains(&label) || label == "ENCRYPTED PRIVATE KEY";
-    let blocks = of_kind(file, "certificate", &CERTIFICATES, is_key)?;
+    let blocks = select_blocks(file, "certificate", &CERTIFICATES, is_key)?;
     blocks
         .iter()
         .map(|block| block.decode("CERTIFICATE").map(|(_, der)| CertificateDer::from(der)))
@@ -102,14 +102,14 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, Problem
 /// # Errors
 /// [`Problem`], also for a second key, which would be ambiguous.
 pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
-    let keys = of_kind(file, "private key", &PRIVATE_KEYS, |label| {
+    let keys = select_blocks(file, "private key", &PRIVATE_KEYS, |label| {
         CERTIFICATES.contains(&label)
     })?;
     if let [first, second, ..] = keys.as_slice() {
         let why = format!("a second private key; the first begins in line {}", first.line);
         return Err(second.problem(why));
     }
-    let key = keys.first().ok_or_else(|| nothing(file, "private key"))?;
+    let key = keys.first().ok_or_else(|| no_block_error(file, "private key"))?;
     let (kind, der) = key.decode(&key.label)?;
     PrivateKeyDer::from_pem(kind, der).ok_or_else(|| key.problem("is no private key"))
 }
@@ -119,7 +119,7 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
 /// # Errors
 /// [`Problem`], also for a private key in the place of a public one.
 pub fn public_keys(file: &[u8]) -> Result<Vec<(usize, String)>, Problem> {
-    let blocks = of_kind(
+    let blocks = select_blocks(
         file,
         "public key",
         &["PUBLIC KEY", "RSA PUBLIC KEY", "CERTIFICATE"],
@@ -131,19 +131,24 @@ pub fn public_keys(file: &[u8]) -> Result<Vec<(usize, String)>, Problem> {
         .collect())
 }
 
-/// Returns the blocks with one of these labels; at least one. Other blocks are errors unless [`BESIDE`] or `beside`
-/// allows them.
-fn of_kind(file: &[u8], what: &str, labels: &[&str], beside: impl Fn(&str) -> bool) -> Result<Vec<Block>, Problem> {
+/// Returns the blocks with one of these labels; at least one. Other blocks are errors unless [`IGNORED_LABELS`] or
+/// `is_ignored` allows them.
+fn select_blocks(
+    file: &[u8],
+    kind: &str,
+    labels: &[&str],
+    is_ignored: impl Fn(&str) -> bool,
+) -> Result<Vec<Block>, Problem> {
     let (mut wanted, mut others) = (Vec::new(), Vec::new());
-    for block in blocks(file)? {
+    for block in parse_blocks(file)? {
         let label = block.label.as_str();
         if labels.contains(&label) {
             wanted.push(block);
-        } else if !beside(label) && !BESIDE.contains(&label) {
+        } else if !is_ignored(label) && !IGNORED_LABELS.contains(&label) {
             let why = UNUSABLE.iter().find(|(known, _)| *known == label);
             return Err(block.problem(match why {
                 Some((_, why)) => format!("`{label}` {why}"),
-                None => format!("`{label}` is no {what}"),
+                None => format!("`{label}` is no {kind}"),
             }));
         } else {
             others.push(block.label);
@@ -151,13 +156,13 @@ fn of_kind(file: &[u8], what: &str, labels: &[&str], beside: impl Fn(&str) -> bo
     }
     match (wanted.is_empty(), others.first()) {
         (false, _) => Ok(wanted),
-        (true, None) => Err(nothing(file, what)),
-        (true, Some(other)) => Err(Problem::Nothing(format!("holds no {what}, only `{other}`"))),
+        (true, None) => Err(no_block_error(file, kind)),
+        (true, Some(other)) => Err(Problem::Nothing(format!("holds no {kind}, only `{other}`"))),
     }
 }
 
 /// Explains why a file has no block of a kind.
-fn nothing(file: &[u8], what: &str) -> Problem {
+fn no_block_error(file: &[u8], kind: &str) -> Problem {
     let why = match file {
         [] => "it is empty",
         // The first bytes of DER and PKCS #12: a sequence with its length in two bytes.
@@ -166,23 +171,27 @@ fn nothing(file: &[u8], what: &str) -> Problem {
         }
         _ => "give a PEM file, with `-----BEGIN …-----` and `-----END …-----` around it",
     };
-    Problem::Nothing(format!("holds no {what}; {why}"))
+    Problem::Nothing(format!("holds no {kind}; {why}"))
 }
 
-/// Every block of a file.
-fn blocks(file: &[u8]) -> Result<Vec<Block>, Problem> {
-    let text = text::decode_ascii_of(file);
+/// Parses all blocks of a file.
+fn parse_blocks(file: &[u8]) -> Result<Vec<Block>, Problem> {
+    let text = text::decode_lossy(file);
     // Text copied from JSON or a variable has escaped newlines. Valid PEM contains no backslash.
     let text = text.replace("\\r", "").replace("\\n", "\n");
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let line = |at: usize| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
-    let problem = |at: usize, why: String| Problem::Block { line: line(at), why };
+    let line = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
+    let problem = |offset: usize, why: String| Problem::Block {
+        line: line(offset),
+        why,
+    };
     let (mut blocks, mut open, mut outside) = (Vec::new(), None::<boundary::Boundary>, 0);
-    for found in boundary::all(&text).map_err(|(at, why)| problem(at, why))? {
+    for found in boundary::find_all(&text).map_err(|(offset, why)| problem(offset, why))? {
         let label = &found.label;
         match open.take() {
             None => {
-                no_lost_beginning(&text, outside..found.start).map_err(|at| problem(at, LOST_BEGINNING.to_owned()))?;
+                check_no_stray_body(&text, outside..found.start)
+                    .map_err(|offset| problem(offset, MISSING_BEGIN.to_owned()))?;
                 if !found.begins {
                     return Err(problem(
                         found.start,
@@ -191,42 +200,43 @@ fn blocks(file: &[u8]) -> Result<Vec<Block>, Problem> {
                 }
                 open = Some(found);
             }
-            Some(begun) if found.begins || begun.label != *label => {
-                let what = if found.begins { "another begins" } else { "another ends" };
-                let why = format!("`{}` has no end: {what} in line {}", begun.label, line(found.start));
-                return Err(problem(begun.start, why));
+            Some(opening) if found.begins || opening.label != *label => {
+                let event = if found.begins { "another begins" } else { "another ends" };
+                let why = format!("`{}` has no end: {event} in line {}", opening.label, line(found.start));
+                return Err(problem(opening.start, why));
             }
-            Some(begun) => {
-                let body = body(&text, begun.end..found.start).map_err(|(at, why)| problem(at, why))?;
+            Some(opening) => {
+                let body =
+                    extract_body(&text, opening.end..found.start).map_err(|(offset, why)| problem(offset, why))?;
                 outside = found.end;
                 blocks.push(Block {
-                    label: begun.label,
-                    line: line(begun.start),
+                    label: opening.label,
+                    line: line(opening.start),
                     body,
                 });
             }
         }
     }
-    if let Some(begun) = open {
-        let why = format!("`{}` has no end: the file was cut off", begun.label);
-        return Err(problem(begun.start, why));
+    if let Some(opening) = open {
+        let why = format!("`{}` has no end: the file was cut off", opening.label);
+        return Err(problem(opening.start, why));
     }
-    no_lost_beginning(&text, outside..text.len()).map_err(|at| problem(at, LOST_BEGINNING.to_owned()))?;
+    check_no_stray_body(&text, outside..text.len()).map_err(|offset| problem(offset, MISSING_BEGIN.to_owned()))?;
     Ok(blocks)
 }
 
-const LOST_BEGINNING: &str = "looks like the inside of a block whose `-----BEGIN …-----` is missing";
+const MISSING_BEGIN: &str = "looks like the inside of a block whose `-----BEGIN …-----` is missing";
 
 /// Fails if text outside any block looks like the body of a certificate or key.
-fn no_lost_beginning(text: &str, range: std::ops::Range<usize>) -> Result<(), usize> {
-    let mut at = range.start;
+fn check_no_stray_body(text: &str, range: std::ops::Range<usize>) -> Result<(), usize> {
+    let mut offset = range.start;
     for line in text.get(range).unwrap_or_default().split_inclusive('\n') {
         let word = line.trim();
-        // `MI` is how DER begins in Base64 wherever it is longer than 127 bytes.
+        // DER that is longer than 127 bytes begins with `MI` in Base64.
         if word.len() >= 60 && word.starts_with("MI") && word.bytes().all(is_base64) {
-            return Err(at);
+            return Err(offset);
         }
-        at += line.len();
+        offset += line.len();
     }
     Ok(())
 }
@@ -236,20 +246,25 @@ fn is_base64(byte: u8) -> bool {
 }
 
 /// Returns the text between two boundaries, without white space.
-fn body(text: &str, range: std::ops::Range<usize>) -> Result<String, (usize, String)> {
+fn extract_body(text: &str, range: std::ops::Range<usize>) -> Result<String, (usize, String)> {
     let start = range.start;
     let inside = text.get(range).unwrap_or_default();
-    if let Some(at) = inside.find("ENCRYPTED") {
+    if let Some(offset) = inside.find("ENCRYPTED") {
         let why = "the key is encrypted: write it without a passphrase with `openssl pkey -in FILE -out NEW`";
-        return Err((start + at, why.to_owned()));
+        return Err((start + offset, why.to_owned()));
     }
     let mut body = String::with_capacity(inside.len());
-    for (at, character) in inside.char_indices() {
+    for (offset, character) in inside.char_indices() {
         match u8::try_from(character) {
             Ok(byte) if is_base64(byte) => body.push(character),
-            // Some editors add them to what is pasted.
+            // Some editors add zero-width spaces and byte-order marks to pasted text.
             _ if character.is_whitespace() || matches!(character, '\u{200b}' | '\u{feff}') => {}
-            _ => return Err((start + at, format!("`{}` is not Base64", character.escape_default()))),
+            _ => {
+                return Err((
+                    start + offset,
+                    format!("`{}` is not Base64", character.escape_default()),
+                ));
+            }
         }
     }
     Ok(body)
@@ -268,7 +283,7 @@ impl Block {
         let mut pem = format!("-----BEGIN {label}-----\n");
         let mut rest = self.body.as_str();
         while !rest.is_empty() {
-            // All of it is ASCII.
+            // The body is ASCII, so any offset is a character boundary.
             let (line, after) = rest.split_at(rest.len().min(64));
             pem.push_str(line);
             pem.push('\n');
@@ -282,7 +297,7 @@ impl Block {
         let damaged = || self.problem(format!("`{}` is damaged: part of it is missing", self.label));
         let (kind, der) =
             <(SectionKind, Vec<u8>)>::from_pem_slice(self.to_pem(label).as_bytes()).map_err(|_| damaged())?;
-        match is_whole(&der) {
+        match is_complete_der(&der) {
             true => Ok((kind, der)),
             false => Err(damaged()),
         }
@@ -290,7 +305,7 @@ impl Block {
 }
 
 /// Returns true if the DER length matches its header. A lost line still leaves valid Base64.
-fn is_whole(der: &[u8]) -> bool {
+fn is_complete_der(der: &[u8]) -> bool {
     let Some((0x30, rest)) = der.split_first() else {
         return false;
     };

@@ -26,7 +26,7 @@ fn unquote(text: &str) -> &str {
         .trim_matches(is_blank)
 }
 
-/// Returns a warning, with the cure, if the mode of a key or token file lets every user read it.
+/// Returns a warning, with the command that fixes it, if a key or token file is world-readable.
 ///
 /// Access by the group is deliberate (systemd, Kubernetes' `fsGroup`). Pipes and files without a name are private.
 #[must_use]

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-/// A file that is not text in an encoding that it marks.
+/// The error for a file that is neither UTF-8 nor UTF-16.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is not UTF-8 text: save the file as UTF-8")]
 pub struct NotText {
@@ -20,7 +20,7 @@ pub struct NotText {
 /// # Errors
 /// [`NotText`] for every other encoding.
 pub fn decode(file: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    if let Some(text) = utf16(file) {
+    if let Some(text) = decode_utf16(file) {
         return text.map(Cow::Owned).ok_or(NotText { line: 1 });
     }
     let file = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file);
@@ -38,7 +38,7 @@ pub fn decode(file: &[u8]) -> Result<Cow<'_, str>, NotText> {
 /// The file cannot be read, or is damaged UTF-16.
 pub fn open(path: &Path) -> io::Result<Box<dyn BufRead>> {
     let mut file = BufReader::new(File::open(path)?);
-    if utf16(file.fill_buf()?).is_none() {
+    if decode_utf16(file.fill_buf()?).is_none() {
         return Ok(Box::new(file));
     }
     let mut bytes = Vec::new();
@@ -47,17 +47,17 @@ pub fn open(path: &Path) -> io::Result<Box<dyn BufRead>> {
     Ok(Box::new(Cursor::new(text.into_owned())))
 }
 
-/// Decodes a file whose ASCII parts alone matter. Characters of unknown encodings are replaced.
-pub(crate) fn decode_ascii_of(file: &[u8]) -> Cow<'_, str> {
+/// Decodes a file in which only ASCII matters. Invalid bytes are replaced.
+pub(crate) fn decode_lossy(file: &[u8]) -> Cow<'_, str> {
     decode(file).unwrap_or_else(|_| String::from_utf8_lossy(file))
 }
 
-/// The text of a UTF-16 file. `None` if the bytes look like another encoding, `Some(None)` if they are damaged.
-fn utf16(file: &[u8]) -> Option<Option<String>> {
+/// Decodes a UTF-16 file. Returns `None` if the bytes look like another encoding, and `Some(None)` if they are damaged.
+fn decode_utf16(file: &[u8]) -> Option<Option<String>> {
     let (little, body) = match file {
         [0xff, 0xfe, body @ ..] => (true, body),
         [0xfe, 0xff, body @ ..] => (false, body),
-        // Without a mark: the first two characters are ASCII.
+        // There is no byte-order mark, but the first two characters are ASCII.
         [1..=0x7f, 0, 1..=0x7f, 0, ..] => (true, file),
         [0, 1..=0x7f, 0, 1..=0x7f, ..] => (false, file),
         _ => return None,

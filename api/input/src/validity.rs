@@ -16,21 +16,21 @@ pub fn date(unix_s: u64) -> String {
 /// Returns `expired on 2026-03-01T12:00:00Z (3 d ago)`.
 #[must_use]
 pub fn expired(not_after_s: u64, now_s: u64) -> String {
-    let ago = roughly(now_s.saturating_sub(not_after_s));
+    let ago = format_rounded(now_s.saturating_sub(not_after_s));
     format!("expired on {} ({ago} ago)", date(not_after_s))
 }
 
 /// Returns `is not valid before 2026-03-01T12:00:00Z (in 5 min)`.
 #[must_use]
 pub fn not_yet_valid(not_before_s: u64, now_s: u64) -> String {
-    let wait = roughly(not_before_s.saturating_sub(now_s));
+    let wait = format_rounded(not_before_s.saturating_sub(now_s));
     format!("is not valid before {} (in {wait})", date(not_before_s))
 }
 
 /// Rounds down to the largest unit that fits twice.
-fn roughly(seconds: u64) -> String {
+fn format_rounded(seconds: u64) -> String {
     let unit = [86_400, 3_600, 60].into_iter().find(|unit| seconds >= 2 * unit);
-    duration::spell(Duration::from_secs(seconds - seconds % unit.unwrap_or(1)))
+    duration::humanize(Duration::from_secs(seconds - seconds % unit.unwrap_or(1)))
 }
 
 #[cfg(test)]

@@ -18,14 +18,14 @@ use crate::{Error, RecvStream};
 /// tells the peer to stop sending.
 pub struct Body<B = Bytes> {
     stream: Stream<B>,
-    at: ReadPhase,
+    phase: ReadPhase,
     declared: Option<u64>,
-    got: u64,
+    received: u64,
     /// Resources that must outlive the body.
     _with: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-/// `B` is what the other half of the stream sends.
+/// The receiving half of a stream. `B` is the buffer type of the sending half.
 enum Stream<B> {
     Server(h3::server::RequestStream<RecvStream, B>),
     Client(h3::client::RequestStream<RecvStream, B>),
@@ -44,28 +44,28 @@ impl<B: Buf> Body<B> {
     pub fn of_request(stream: h3::server::RequestStream<RecvStream, B>, headers: &HeaderMap) -> Self {
         Self {
             stream: Stream::Server(stream),
-            at: ReadPhase::Data,
-            declared: declared(headers),
-            got: 0,
+            phase: ReadPhase::Data,
+            declared: content_length(headers),
+            received: 0,
             _with: None,
         }
     }
 
-    /// Wraps the body of a response that a client received with these headers. `with` is kept alive as long as the
+    /// Wraps the body of a response that a client received with these headers. `resources` is kept alive as long as the
     /// body. `bodiless` means that the response has no body, regardless of its stated length (RFC 9110 §6.4.1).
     #[must_use]
-    pub fn of_answer(
+    pub fn of_response(
         stream: h3::client::RequestStream<RecvStream, B>,
         headers: &HeaderMap,
         bodiless: bool,
-        with: Arc<dyn Any + Send + Sync>,
+        resources: Arc<dyn Any + Send + Sync>,
     ) -> Self {
         Self {
             stream: Stream::Client(stream),
-            at: ReadPhase::Data,
-            declared: if bodiless { None } else { declared(headers) },
-            got: 0,
-            _with: Some(with),
+            phase: ReadPhase::Data,
+            declared: if bodiless { None } else { content_length(headers) },
+            received: 0,
+            _with: Some(resources),
         }
     }
 
@@ -88,29 +88,29 @@ impl<B: Buf> Body<B> {
         }
     }
 
-    /// Checks the received length against `content-length`. `over` is true at the end of the body.
-    fn check_length(&self, over: bool) -> Result<(), Error> {
+    /// Checks the received length against `content-length`. `is_end` is true at the end of the body.
+    fn check_length(&self, is_end: bool) -> Result<(), Error> {
         match self.declared {
-            Some(declared) if self.got > declared || (over && self.got < declared) => Err(Error::Length {
+            Some(declared) if self.received > declared || (is_end && self.received < declared) => Err(Error::Length {
                 declared,
-                got: self.got,
+                got: self.received,
             }),
             _ => Ok(()),
         }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Error>> {
-        if self.at == ReadPhase::Data {
+        if self.phase == ReadPhase::Data {
             if let Some(data) = ready!(self.poll_data(cx))? {
-                self.got += data.len() as u64;
+                self.received += data.len() as u64;
                 self.check_length(false)?;
                 return Poll::Ready(Ok(Some(Frame::data(data))));
             }
-            self.at = ReadPhase::Trailers;
+            self.phase = ReadPhase::Trailers;
         }
-        if self.at == ReadPhase::Trailers {
+        if self.phase == ReadPhase::Trailers {
             let trailers = ready!(self.poll_trailers(cx))?;
-            self.at = ReadPhase::End;
+            self.phase = ReadPhase::End;
             self.check_length(true)?;
             return Poll::Ready(Ok(trailers.map(Frame::trailers)));
         }
@@ -118,7 +118,7 @@ impl<B: Buf> Body<B> {
     }
 }
 
-fn declared(headers: &HeaderMap) -> Option<u64> {
+fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
@@ -132,19 +132,19 @@ impl<B: Buf> http_body::Body for Body<B> {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let polled = ready!(self.poll(cx));
         if polled.is_err() {
-            self.at = ReadPhase::End;
+            self.phase = ReadPhase::End;
         }
         Poll::Ready(polled.transpose())
     }
 
     fn is_end_stream(&self) -> bool {
-        self.at == ReadPhase::End
+        self.phase == ReadPhase::End
     }
 
     fn size_hint(&self) -> SizeHint {
-        match (self.at, self.declared) {
+        match (self.phase, self.declared) {
             (ReadPhase::End, _) => SizeHint::with_exact(0),
-            (_, Some(declared)) => SizeHint::with_exact(declared.saturating_sub(self.got)),
+            (_, Some(declared)) => SizeHint::with_exact(declared.saturating_sub(self.received)),
             (_, None) => SizeHint::default(),
         }
     }

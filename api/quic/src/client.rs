@@ -66,7 +66,7 @@ impl Client {
         B::Error: Send,
     {
         let (head, body) = request.into_parts();
-        let to_head = head.method == http::Method::HEAD;
+        let is_head = head.method == http::Method::HEAD;
         let stream = self
             .0
             .requests
@@ -80,16 +80,16 @@ impl Client {
         } else {
             Some(AbortOnDropHandle::new(tokio::spawn(upload(send, body))))
         };
-        let answer = loop {
-            let answer = receive.recv_response().await?;
-            if !answer.status().is_informational() {
-                break answer;
+        let response = loop {
+            let response = receive.recv_response().await?;
+            if !response.status().is_informational() {
+                break response;
             }
         };
-        let bodiless = to_head || matches!(answer.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-        let with = Arc::new((Arc::clone(&self.0), upload));
-        let body = Body::of_answer(receive, answer.headers(), bodiless, with);
-        Ok(answer.map(|()| body))
+        let bodiless = is_head || matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        let resources = Arc::new((Arc::clone(&self.0), upload));
+        let body = Body::of_response(receive, response.headers(), bodiless, resources);
+        Ok(response.map(|()| body))
     }
 }
 

@@ -36,7 +36,7 @@ pub enum Side {
 
 impl Side {
     /// Returns the code for resetting an unfinished send stream.
-    pub(crate) const fn unfinished(self) -> Code {
+    pub(crate) const fn reset_code(self) -> Code {
         match self {
             Self::Client => Code::H3_REQUEST_CANCELLED,
             Self::Server => Code::H3_INTERNAL_ERROR,
@@ -45,7 +45,7 @@ impl Side {
 
     /// Returns the code for stopping a partly read stream. A response may be complete without the request's body (RFC
     /// 9114 §4.1).
-    pub(crate) const fn unread(self) -> Code {
+    pub(crate) const fn stop_code(self) -> Code {
         match self {
             Self::Client => Code::H3_REQUEST_CANCELLED,
             Self::Server => Code::H3_NO_ERROR,
@@ -81,13 +81,13 @@ impl StopsInner {
 
 type Pair = (quinn::SendStream, quinn::RecvStream);
 type Opening<T> = Pin<Box<dyn Future<Output = Result<T, quinn::ConnectionError>> + Send + Sync>>;
-type Arriving<T> = BoxStream<'static, Result<T, quinn::ConnectionError>>;
+type IncomingStreams<T> = BoxStream<'static, Result<T, quinn::ConnectionError>>;
 
 /// A QUIC connection for [`h3::server`] or [`h3::client`].
 pub struct Connection {
     opener: Opener,
-    requests: Arriving<Pair>,
-    unidirectional: Arriving<quinn::RecvStream>,
+    requests: IncomingStreams<Pair>,
+    unidirectional: IncomingStreams<quinn::RecvStream>,
     stops: Stops,
 }
 
@@ -96,8 +96,8 @@ pub struct Opener {
     connection: quinn::Connection,
     side: Side,
     budget: Arc<FrameBudget>,
-    both: Option<Opening<Pair>>,
-    send: Option<Opening<quinn::SendStream>>,
+    opening_bidi: Option<Opening<Pair>>,
+    opening_uni: Option<Opening<quinn::SendStream>>,
 }
 
 impl Connection {
@@ -119,9 +119,9 @@ impl Connection {
             opener: Opener {
                 connection,
                 side,
-                budget: FrameBudget::of(head_bytes_max),
-                both: None,
-                send: None,
+                budget: FrameBudget::new(head_bytes_max),
+                opening_bidi: None,
+                opening_uni: None,
             },
         }
     }
@@ -134,7 +134,7 @@ impl Connection {
 }
 
 /// Converts an item of an accept stream, which never ends by itself.
-fn arrived<T>(next: Option<Result<T, quinn::ConnectionError>>) -> Result<T, ConnectionErrorIncoming> {
+fn convert_accepted<T>(next: Option<Result<T, quinn::ConnectionError>>) -> Result<T, ConnectionErrorIncoming> {
     match next {
         Some(Ok(stream)) => Ok(stream),
         Some(Err(error)) => Err(connection_lost(error)),
@@ -159,14 +159,14 @@ impl<B: Buf> quic::Connection<B> for Connection {
     type OpenStreams = Opener;
 
     fn poll_accept_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<RecvStream, ConnectionErrorIncoming>> {
-        let stream = arrived(ready!(self.unidirectional.poll_next_unpin(cx)))?;
+        let stream = convert_accepted(ready!(self.unidirectional.poll_next_unpin(cx)))?;
         let id = id(stream.id())?;
         let frames = Frames::of_unidirectional(&self.opener.budget);
         Poll::Ready(Ok(RecvStream::new(stream, id, self.opener.side, frames)))
     }
 
     fn poll_accept_bidi(&mut self, cx: &mut Context<'_>) -> Poll<Result<BidiStream<B>, ConnectionErrorIncoming>> {
-        let (send, recv) = arrived(ready!(self.requests.poll_next_unpin(cx)))?;
+        let (send, recv) = convert_accepted(ready!(self.requests.poll_next_unpin(cx)))?;
         let id = id(send.id())?;
         let stopped = send.stopped();
         let stopped = Box::pin(async move {
@@ -208,12 +208,12 @@ impl<B: Buf> quic::OpenStreams<B> for Opener {
 
     fn poll_open_bidi(&mut self, cx: &mut Context<'_>) -> Poll<Result<BidiStream<B>, StreamErrorIncoming>> {
         let connection = &self.connection;
-        let opening = self.both.get_or_insert_with(|| {
+        let opening = self.opening_bidi.get_or_insert_with(|| {
             let connection = connection.clone();
             Box::pin(async move { connection.open_bi().await })
         });
         let opened = ready!(opening.as_mut().poll(cx));
-        self.both = None;
+        self.opening_bidi = None;
         let (send, recv) = opened.map_err(stream_lost)?;
         let id = opened_id(send.id())?;
         let send = SendStream::new(send, id, self.side, None);
@@ -223,12 +223,12 @@ impl<B: Buf> quic::OpenStreams<B> for Opener {
 
     fn poll_open_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<SendStream<B>, StreamErrorIncoming>> {
         let connection = &self.connection;
-        let opening = self.send.get_or_insert_with(|| {
+        let opening = self.opening_uni.get_or_insert_with(|| {
             let connection = connection.clone();
             Box::pin(async move { connection.open_uni().await })
         });
         let opened = ready!(opening.as_mut().poll(cx));
-        self.send = None;
+        self.opening_uni = None;
         let send = opened.map_err(stream_lost)?;
         let id = opened_id(send.id())?;
         Poll::Ready(Ok(SendStream::new(send, id, self.side, None)))
@@ -245,8 +245,8 @@ impl Clone for Opener {
             connection: self.connection.clone(),
             side: self.side,
             budget: Arc::clone(&self.budget),
-            both: None,
-            send: None,
+            opening_bidi: None,
+            opening_uni: None,
         }
     }
 }

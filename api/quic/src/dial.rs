@@ -39,7 +39,7 @@ pub enum DialError {
 #[derive(Clone)]
 pub struct ClientConnection {
     client: Client,
-    heard: watch::Receiver<Option<SocketError>>,
+    socket_errors: watch::Receiver<Option<SocketError>>,
 }
 
 /// Alias of [`ClientConnection`]. Implementations of the SDK's `Connect::connect_h3` use this name, so it must stay.
@@ -72,45 +72,50 @@ pub enum CloseReason {
 /// The connection could not be established.
 pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -> Result<ClientConnection, DialError> {
     let unreachable = |error: std::io::Error| DialError::Unreachable(error.to_string());
-    let (socket, heard) = ConnectedSocket::new(server).map_err(unreachable)?;
+    let (socket, socket_errors) = ConnectedSocket::new(server).map_err(unreachable)?;
     let (socket, runtime) = (Arc::new(socket), Arc::new(TokioRuntime));
     let endpoint = Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, socket.clone(), runtime)
         .map_err(unreachable)?;
     let connecting = endpoint
         .connect_with(config, server, name)
         .map_err(|error| DialError::Handshake(error.to_string()))?;
-    let mut hears = heard.clone();
-    let told = async { hears.wait_for(Option::is_some).await.ok().and_then(|told| *told) };
+    let mut watcher = socket_errors.clone();
+    let first_error = async { watcher.wait_for(Option::is_some).await.ok().and_then(|error| *error) };
     let connection = tokio::select! {
-        connection = connecting => connection.map_err(|error| refused(&error))?,
-        told = told => return Err(match told {
+        connection = connecting => connection.map_err(|error| to_dial_error(&error))?,
+        error = first_error => return Err(match error {
             Some(SocketError::Refused) => DialError::Refused,
             Some(SocketError::Unreachable) | None => DialError::Unreachable("no route to that address".to_owned()),
         }),
-        () = socket.listen() => return Err(DialError::Silent),
+        () = socket.collect_errors() => return Err(DialError::Silent),
     };
     // Ends with the connection.
-    tokio::spawn(close_if_refused(connection.clone(), socket, hears));
-    let begun = Client::new(connection.clone()).await;
-    let client = begun.map_err(|error| match connection.close_reason() {
-        Some(why) => refused(&why),
+    tokio::spawn(close_if_refused(connection.clone(), socket, watcher));
+    let started = Client::new(connection.clone()).await;
+    let client = started.map_err(|error| match connection.close_reason() {
+        Some(why) => to_dial_error(&why),
         None => DialError::Handshake(error.to_string()),
     })?;
-    Ok(ClientConnection { client, heard })
+    Ok(ClientConnection { client, socket_errors })
 }
 
 /// Closes a connection whose server has exited. A temporarily missing route does not close it.
 async fn close_if_refused(
     connection: quinn::Connection,
     socket: Arc<ConnectedSocket>,
-    mut heard: watch::Receiver<Option<SocketError>>,
+    mut socket_errors: watch::Receiver<Option<SocketError>>,
 ) {
     // Releases the watch borrow before closing the connection. A sender holds the connection's lock while it writes to
     // this watch, which would deadlock.
-    let gone = async { heard.wait_for(|told| *told == Some(SocketError::Refused)).await.is_ok() };
+    let gone = async {
+        socket_errors
+            .wait_for(|error| *error == Some(SocketError::Refused))
+            .await
+            .is_ok()
+    };
     tokio::select! {
         _ = connection.closed() => {}
-        () = socket.listen() => {}
+        () = socket.collect_errors() => {}
         true = gone => connection.close(varint(Code::H3_NO_ERROR.value()), b""),
     }
 }
@@ -121,7 +126,7 @@ fn alert(code: TransportErrorCode) -> Option<String> {
     Some(format!("{:?}", rustls::AlertDescription::from(alert)))
 }
 
-fn refused(error: &ConnectionError) -> DialError {
+fn to_dial_error(error: &ConnectionError) -> DialError {
     match error {
         ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED => {
             DialError::Refused
@@ -161,7 +166,9 @@ impl ClientConnection {
     pub fn ended(&self) -> Option<CloseReason> {
         let why = self.client.connection().close_reason()?;
         Some(match &why {
-            ConnectionError::LocallyClosed if *self.heard.borrow() == Some(SocketError::Refused) => CloseReason::Gone,
+            ConnectionError::LocallyClosed if *self.socket_errors.borrow() == Some(SocketError::Refused) => {
+                CloseReason::Gone
+            }
             ConnectionError::TimedOut => CloseReason::Silent,
             ConnectionError::ConnectionClosed(close) => match alert(close.error_code) {
                 Some(alert) => CloseReason::Alert(alert),

@@ -94,7 +94,7 @@ pub(crate) fn terminated(code: Code) -> StreamErrorIncoming {
     }
 }
 
-pub(crate) fn not_written(error: WriteError) -> StreamErrorIncoming {
+pub(crate) fn convert_write_error(error: WriteError) -> StreamErrorIncoming {
     match error {
         WriteError::Stopped(code) => StreamErrorIncoming::StreamTerminated {
             error_code: code.into_inner(),
@@ -104,7 +104,7 @@ pub(crate) fn not_written(error: WriteError) -> StreamErrorIncoming {
     }
 }
 
-pub(crate) fn not_read(error: ReadError) -> StreamErrorIncoming {
+pub(crate) fn convert_read_error(error: ReadError) -> StreamErrorIncoming {
     match error {
         ReadError::Reset(code) => StreamErrorIncoming::StreamTerminated {
             error_code: code.into_inner(),

@@ -21,7 +21,7 @@ const CONTROL: u64 = 0x0;
 
 /// The reason for rejecting a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum FrameError {
     /// A non-DATA frame exceeds the limit, or too many bytes are buffered.
     TooLong,
     /// The stream ended inside a frame.
@@ -32,15 +32,15 @@ pub(crate) enum Refused {
 #[derive(Debug)]
 pub(crate) struct FrameBudget {
     bytes_max: usize,
-    held: AtomicUsize,
+    used: AtomicUsize,
 }
 
 impl FrameBudget {
     /// Creates a budget of `bytes_max` bytes.
-    pub(crate) fn of(bytes_max: usize) -> Arc<Self> {
+    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
-            held: AtomicUsize::new(0),
+            used: AtomicUsize::new(0),
         })
     }
 }
@@ -48,13 +48,13 @@ impl FrameBudget {
 /// Tracks the frames of one stream.
 #[derive(Debug)]
 pub(crate) struct Frames {
-    at: ParseState,
+    state: ParseState,
     /// Also limits the payload of each non-DATA frame.
     budget: Arc<FrameBudget>,
     /// This stream's share of the budget, in bytes.
-    taken: usize,
+    budget_used: usize,
     /// The bytes received of an incomplete frame.
-    held: BytesMut,
+    buffer: BytesMut,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -71,120 +71,122 @@ impl Frames {
     /// Creates a tracker for a request stream.
     pub(crate) fn of_request(budget: &Arc<FrameBudget>) -> Self {
         Self {
-            at: ParseState::Data(0),
+            state: ParseState::Data(0),
             budget: Arc::clone(budget),
-            taken: 0,
-            held: BytesMut::new(),
+            budget_used: 0,
+            buffer: BytesMut::new(),
         }
     }
 
     /// Creates a tracker for a unidirectional stream, which starts with its type.
     pub(crate) fn of_unidirectional(budget: &Arc<FrameBudget>) -> Self {
         let mut frames = Self::of_request(budget);
-        frames.at = ParseState::Type;
+        frames.state = ParseState::Type;
         frames
     }
 
     /// Processes the next bytes of the stream. Returns those that can be passed on, possibly none.
-    pub(crate) fn pass(&mut self, chunk: Bytes) -> Result<Bytes, Refused> {
+    pub(crate) fn filter(&mut self, chunk: Bytes) -> Result<Bytes, FrameError> {
         let mut empty = Vec::new();
-        let passed = if self.held.is_empty() {
-            let whole = self.walk(&chunk, &mut empty)?;
-            self.held.extend_from_slice(&chunk[whole..]);
-            chunk.slice(..whole)
+        let passed = if self.buffer.is_empty() {
+            let complete = self.scan(&chunk, &mut empty)?;
+            self.buffer.extend_from_slice(&chunk[complete..]);
+            chunk.slice(..complete)
         } else {
-            self.held.extend_from_slice(&chunk);
-            let mut held = std::mem::take(&mut self.held);
-            let whole = self.walk(&held, &mut empty)?;
-            let passed = held.split_to(whole).freeze();
-            self.held = held;
+            self.buffer.extend_from_slice(&chunk);
+            let mut held = std::mem::take(&mut self.buffer);
+            let complete = self.scan(&held, &mut empty)?;
+            let passed = held.split_to(complete).freeze();
+            self.buffer = held;
             passed
         };
         self.update_budget()?;
-        Ok(without(passed, &empty))
+        Ok(remove_ranges(passed, &empty))
     }
 
     /// Adjusts this stream's share of the budget to the buffered bytes.
-    fn update_budget(&mut self) -> Result<(), Refused> {
-        let (before, now) = (self.taken, self.held.len());
+    fn update_budget(&mut self) -> Result<(), FrameError> {
+        let (before, now) = (self.budget_used, self.buffer.len());
         if before == now {
             return Ok(());
         }
-        self.taken = now;
+        self.budget_used = now;
         if now < before {
-            self.budget.held.fetch_sub(before - now, Ordering::Relaxed);
+            self.budget.used.fetch_sub(before - now, Ordering::Relaxed);
             return Ok(());
         }
-        let all = self.budget.held.fetch_add(now - before, Ordering::Relaxed) + (now - before);
-        if all > self.budget.bytes_max {
-            return Err(Refused::TooLong);
+        let total = self.budget.used.fetch_add(now - before, Ordering::Relaxed) + (now - before);
+        if total > self.budget.bytes_max {
+            return Err(FrameError::TooLong);
         }
         Ok(())
     }
 
     /// Checks that the stream ended at a frame boundary.
-    pub(crate) fn end(&self) -> Result<(), Refused> {
-        match self.at {
-            ParseState::Data(0) | ParseState::Type | ParseState::Opaque if self.held.is_empty() => Ok(()),
-            _ => Err(Refused::Truncated),
+    pub(crate) fn check_end(&self) -> Result<(), FrameError> {
+        match self.state {
+            ParseState::Data(0) | ParseState::Type | ParseState::Opaque if self.buffer.is_empty() => Ok(()),
+            _ => Err(FrameError::Truncated),
         }
     }
 
     /// Returns the number of bytes that can be passed on, and collects the empty DATA frames among them.
-    fn walk(&mut self, bytes: &[u8], empty: &mut Vec<Range<usize>>) -> Result<usize, Refused> {
-        let mut at = 0;
-        while at < bytes.len() {
-            let rest = &bytes[at..];
-            match &mut self.at {
+    fn scan(&mut self, bytes: &[u8], empty: &mut Vec<Range<usize>>) -> Result<usize, FrameError> {
+        let mut offset = 0;
+        while offset < bytes.len() {
+            let rest = &bytes[offset..];
+            match &mut self.state {
                 ParseState::Opaque => return Ok(bytes.len()),
                 ParseState::Type => {
-                    let Some((of, length)) = varint(rest) else { break };
-                    self.at = if of == CONTROL {
+                    let Some((kind, length)) = varint(rest) else { break };
+                    self.state = if kind == CONTROL {
                         ParseState::Data(0)
                     } else {
                         ParseState::Opaque
                     };
-                    at += length;
+                    offset += length;
                 }
                 ParseState::Data(0) => {
-                    let Some((of, payload, head)) = frame(rest) else { break };
-                    if of == DATA {
+                    let Some((kind, payload, head)) = parse_frame_header(rest) else {
+                        break;
+                    };
+                    if kind == DATA {
                         if payload == 0 {
-                            empty.push(at..at + head);
+                            empty.push(offset..offset + head);
                         }
-                        self.at = ParseState::Data(payload);
-                        at += head;
+                        self.state = ParseState::Data(payload);
+                        offset += head;
                         continue;
                     }
                     let payload = usize::try_from(payload).unwrap_or(usize::MAX);
                     if payload > self.budget.bytes_max {
-                        return Err(Refused::TooLong);
+                        return Err(FrameError::TooLong);
                     }
-                    let whole = payload.saturating_add(head);
-                    if rest.len() < whole {
+                    let frame_bytes = payload.saturating_add(head);
+                    if rest.len() < frame_bytes {
                         break;
                     }
-                    at += whole;
+                    offset += frame_bytes;
                 }
                 ParseState::Data(left) => {
-                    let here = usize::try_from(*left).unwrap_or(usize::MAX).min(rest.len());
-                    *left -= here as u64;
-                    at += here;
+                    let consumed = usize::try_from(*left).unwrap_or(usize::MAX).min(rest.len());
+                    *left -= consumed as u64;
+                    offset += consumed;
                 }
             }
         }
-        Ok(at)
+        Ok(offset)
     }
 }
 
 impl Drop for Frames {
     fn drop(&mut self) {
-        self.budget.held.fetch_sub(self.taken, Ordering::Relaxed);
+        self.budget.used.fetch_sub(self.budget_used, Ordering::Relaxed);
     }
 }
 
 /// Returns the bytes without the given sorted ranges.
-fn without(bytes: Bytes, ranges: &[Range<usize>]) -> Bytes {
+fn remove_ranges(bytes: Bytes, ranges: &[Range<usize>]) -> Bytes {
     if ranges.is_empty() {
         return bytes;
     }
@@ -210,10 +212,10 @@ fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
 }
 
 /// Parses a frame header: type, payload length and header size.
-fn frame(bytes: &[u8]) -> Option<(u64, u64, usize)> {
-    let (of, first) = varint(bytes)?;
+fn parse_frame_header(bytes: &[u8]) -> Option<(u64, u64, usize)> {
+    let (kind, first) = varint(bytes)?;
     let (payload, second) = varint(&bytes[first..])?;
-    Some((of, payload, first + second))
+    Some((kind, payload, first + second))
 }
 
 #[cfg(test)]
@@ -223,12 +225,12 @@ mod tests {
     const HEADERS: u8 = 0x1;
 
     /// Feeds bytes in pieces of one size, and returns the concatenated output.
-    fn through(frames: &mut Frames, bytes: &[u8], piece: usize) -> Result<Vec<u8>, Refused> {
+    fn through(frames: &mut Frames, bytes: &[u8], piece: usize) -> Result<Vec<u8>, FrameError> {
         let mut out = Vec::new();
         for piece in bytes.chunks(piece) {
-            out.extend_from_slice(&frames.pass(Bytes::copy_from_slice(piece))?);
+            out.extend_from_slice(&frames.filter(Bytes::copy_from_slice(piece))?);
         }
-        frames.end()?;
+        frames.check_end()?;
         Ok(out)
     }
 
@@ -240,7 +242,7 @@ mod tests {
         bytes.extend_from_slice(&[0x80, 0, 0x12, 0x34, 2, 9, 9, 0, 1, 5]);
         for piece in 1..=bytes.len() {
             assert_eq!(
-                through(&mut Frames::of_request(&FrameBudget::of(10)), &bytes, piece).unwrap(),
+                through(&mut Frames::of_request(&FrameBudget::new(10)), &bytes, piece).unwrap(),
                 bytes
             );
         }
@@ -248,22 +250,22 @@ mod tests {
 
     #[test]
     fn headers_come_out_in_one_piece() {
-        let mut frames = Frames::of_request(&FrameBudget::of(100));
+        let mut frames = Frames::of_request(&FrameBudget::new(100));
         for byte in [HEADERS, 3, 1, 2] {
-            assert!(frames.pass(Bytes::copy_from_slice(&[byte])).unwrap().is_empty());
+            assert!(frames.filter(Bytes::copy_from_slice(&[byte])).unwrap().is_empty());
         }
         assert_eq!(
-            frames.pass(Bytes::from_static(&[3, 0])).unwrap()[..],
+            frames.filter(Bytes::from_static(&[3, 0])).unwrap()[..],
             [HEADERS, 3, 1, 2, 3]
         );
-        assert_eq!(frames.end(), Err(Refused::Truncated));
+        assert_eq!(frames.check_end(), Err(FrameError::Truncated));
     }
 
     #[test]
     fn empty_data_is_left_out() {
         let bytes = [0, 0, HEADERS, 1, 8, 0, 0, 0, 2, 5, 6, 0, 0, 0, 0];
         for piece in 1..=bytes.len() {
-            let out = through(&mut Frames::of_request(&FrameBudget::of(10)), &bytes, piece).unwrap();
+            let out = through(&mut Frames::of_request(&FrameBudget::new(10)), &bytes, piece).unwrap();
             assert_eq!(out, [HEADERS, 1, 8, 0, 2, 5, 6], "pieces of {piece}");
         }
     }
@@ -273,7 +275,7 @@ mod tests {
         let bytes = [HEADERS, 3, 1, 2, 3, 0, 4, 1, 2, 3, 4];
         for (end, whole) in (1..=bytes.len()).map(|end| (end, end == 5 || end == bytes.len())) {
             for piece in 1..=end {
-                let out = through(&mut Frames::of_request(&FrameBudget::of(10)), &bytes[..end], piece);
+                let out = through(&mut Frames::of_request(&FrameBudget::new(10)), &bytes[..end], piece);
                 assert_eq!(out.is_ok(), whole, "{end} bytes");
             }
         }
@@ -283,40 +285,40 @@ mod tests {
     fn size_limit_applies_only_to_non_data_frames() {
         let long = [HEADERS, 0x80, 1, 0, 0];
         assert_eq!(
-            through(&mut Frames::of_request(&FrameBudget::of(0xffff)), &long, 5),
-            Err(Refused::TooLong)
+            through(&mut Frames::of_request(&FrameBudget::new(0xffff)), &long, 5),
+            Err(FrameError::TooLong)
         );
-        let mut frames = Frames::of_request(&FrameBudget::of(1));
+        let mut frames = Frames::of_request(&FrameBudget::new(1));
         assert!(
             frames
-                .pass(Bytes::from_static(&[0, 0xff, 0, 0, 0, 0, 0, 0, 0, 1]))
+                .filter(Bytes::from_static(&[0, 0xff, 0, 0, 0, 0, 0, 0, 0, 1]))
                 .is_ok()
         );
-        assert_eq!(frames.pass(Bytes::from(vec![1; 4096])).unwrap().len(), 4096);
+        assert_eq!(frames.filter(Bytes::from(vec![1; 4096])).unwrap().len(), 4096);
     }
 
     #[test]
     fn streams_share_the_buffer_budget() {
-        let budget = FrameBudget::of(10);
+        let budget = FrameBudget::new(10);
         let (mut one, mut other) = (Frames::of_request(&budget), Frames::of_request(&budget));
         assert!(
-            one.pass(Bytes::from_static(&[HEADERS, 8, 1, 2, 3, 4]))
+            one.filter(Bytes::from_static(&[HEADERS, 8, 1, 2, 3, 4]))
                 .unwrap()
                 .is_empty()
         );
         assert_eq!(
-            other.pass(Bytes::from_static(&[HEADERS, 8, 1, 2, 3])),
-            Err(Refused::TooLong)
+            other.filter(Bytes::from_static(&[HEADERS, 8, 1, 2, 3])),
+            Err(FrameError::TooLong)
         );
         drop(other);
         // Dropped streams and completed frames release their budget.
         let mut other = Frames::of_request(&budget);
-        assert!(other.pass(Bytes::from_static(&[HEADERS, 8, 1])).unwrap().is_empty());
-        assert_eq!(one.pass(Bytes::from_static(&[5, 6, 7, 8])).unwrap().len(), 10);
-        assert!(other.pass(Bytes::from_static(&[2, 3, 4, 5])).unwrap().is_empty());
-        assert_eq!(budget.held.load(Ordering::Relaxed), 7);
+        assert!(other.filter(Bytes::from_static(&[HEADERS, 8, 1])).unwrap().is_empty());
+        assert_eq!(one.filter(Bytes::from_static(&[5, 6, 7, 8])).unwrap().len(), 10);
+        assert!(other.filter(Bytes::from_static(&[2, 3, 4, 5])).unwrap().is_empty());
+        assert_eq!(budget.used.load(Ordering::Relaxed), 7);
         drop((one, other));
-        assert_eq!(budget.held.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.used.load(Ordering::Relaxed), 0);
     }
 
     #[test]
@@ -325,18 +327,18 @@ mod tests {
         let control = [0, 4, 2, 1, 5];
         for piece in 1..=5 {
             assert_eq!(
-                through(&mut Frames::of_unidirectional(&FrameBudget::of(10)), &control, piece).unwrap(),
+                through(&mut Frames::of_unidirectional(&FrameBudget::new(10)), &control, piece).unwrap(),
                 control
             );
         }
         let long = [0, 4, 0x7f, 0xff];
         assert_eq!(
-            through(&mut Frames::of_unidirectional(&FrameBudget::of(10)), &long, 4),
-            Err(Refused::TooLong)
+            through(&mut Frames::of_unidirectional(&FrameBudget::new(10)), &long, 4),
+            Err(FrameError::TooLong)
         );
         let encoder = [2, 4, 0x7f, 0xff, 0xff];
         assert_eq!(
-            through(&mut Frames::of_unidirectional(&FrameBudget::of(10)), &encoder, 2).unwrap(),
+            through(&mut Frames::of_unidirectional(&FrameBudget::new(10)), &encoder, 2).unwrap(),
             encoder
         );
     }

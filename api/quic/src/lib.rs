@@ -41,7 +41,7 @@ pub const ALPN: &[u8] = b"h3";
 /// Returns the peer's certificates, leaf first. Empty if it presented none.
 #[must_use]
 pub fn peer_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
-    let shown = connection.peer_identity();
-    let shown = shown.and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
-    shown.map_or_else(Vec::new, |shown| *shown)
+    let identity = connection.peer_identity();
+    let identity = identity.and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
+    identity.map_or_else(Vec::new, |identity| *identity)
 }

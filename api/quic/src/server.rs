@@ -83,7 +83,7 @@ impl<B: Buf> Requests<B> {
     ///
     /// # Errors
     /// The connection is closed.
-    pub async fn ask_to_leave(&mut self) -> Result<(), ConnectionError> {
+    pub async fn announce_shutdown(&mut self) -> Result<(), ConnectionError> {
         self.go_away(LAST_ID).await
     }
 
@@ -91,7 +91,7 @@ impl<B: Buf> Requests<B> {
     ///
     /// # Errors
     /// The connection is closed.
-    pub async fn refuse_further(&mut self) -> Result<(), ConnectionError> {
+    pub async fn reject_new_requests(&mut self) -> Result<(), ConnectionError> {
         self.end = Some(self.next);
         self.go_away(self.next).await
     }

@@ -30,7 +30,7 @@ pub enum SocketError {
 pub(crate) struct ConnectedSocket {
     io: tokio::net::UdpSocket,
     state: UdpSocketState,
-    heard: watch::Sender<Option<SocketError>>,
+    errors: watch::Sender<Option<SocketError>>,
 }
 
 impl ConnectedSocket {
@@ -43,18 +43,18 @@ impl ConnectedSocket {
         let socket = UdpSocket::bind(any)?;
         socket.connect(server)?;
         let state = UdpSocketState::new((&socket).into())?;
-        let (heard, hears) = watch::channel(None);
+        let (errors, receiver) = watch::channel(None);
         let socket = Self {
             // `UdpSocketState::new` has made it non-blocking.
             io: tokio::net::UdpSocket::from_std(socket)?,
             state,
-            heard,
+            errors,
         };
-        Ok((socket, hears))
+        Ok((socket, receiver))
     }
 
     /// Collects socket errors while nothing is sent, because they do not wake readers. Never returns.
-    pub(crate) async fn listen(&self) {
+    pub(crate) async fn collect_errors(&self) {
         loop {
             if self.io.ready(Interest::ERROR).await.is_err() {
                 // The runtime shuts down.
@@ -64,19 +64,19 @@ impl ConnectedSocket {
                 self.io.take_error()?.ok_or_else(|| io::ErrorKind::WouldBlock.into())
             });
             if let Ok(error) = taken {
-                self.note(&error);
+                self.publish_error(&error);
             }
         }
     }
 
     /// Publishes an error if it came from the network, and returns true in that case.
-    fn note(&self, error: &io::Error) -> bool {
-        let told = match error.kind() {
+    fn publish_error(&self, error: &io::Error) -> bool {
+        let socket_error = match error.kind() {
             io::ErrorKind::ConnectionRefused => SocketError::Refused,
             io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => SocketError::Unreachable,
             _ => return false,
         };
-        self.heard.send_replace(Some(told));
+        self.errors.send_replace(Some(socket_error));
         true
     }
 }
@@ -93,7 +93,7 @@ impl AsyncUdpSocket for ConnectedSocket {
         match sent {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
             Err(error) => {
-                self.note(&error);
+                self.publish_error(&error);
                 Ok(())
             }
             Ok(()) => Ok(()),
@@ -113,7 +113,7 @@ impl AsyncUdpSocket for ConnectedSocket {
                 .try_io(Interest::READABLE, || self.state.recv((&self.io).into(), bufs, meta));
             match received {
                 Ok(received) => return Poll::Ready(Ok(received)),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock || self.note(&error) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock || self.publish_error(&error) => {}
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }

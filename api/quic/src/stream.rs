@@ -14,8 +14,8 @@ use h3::{
 
 use crate::{
     connection::{Side, StopsInner},
-    error::{not_read, not_written, terminated, varint},
-    frames::{Frames, Refused},
+    error::{convert_read_error, convert_write_error, terminated, varint},
+    frames::{FrameError, Frames},
 };
 
 /// The sending half of a stream. Dropping it unfinished resets it, so that partial data does not look complete.
@@ -25,7 +25,7 @@ pub struct SendStream<B> {
     side: Side,
     writing: Option<WriteBuf<B>>,
     /// Finished or reset.
-    over: bool,
+    is_closed: bool,
     /// The registry of this stream's cancellation signal. The entry is removed on drop.
     stops: Option<Arc<StopsInner>>,
 }
@@ -36,15 +36,15 @@ pub struct RecvStream {
     id: StreamId,
     side: Side,
     frames: Frames,
-    state: Reading,
+    state: ReadState,
 }
 
 /// The read state of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reading {
+enum ReadState {
     Open,
     /// Read to a valid end.
-    Whole,
+    Complete,
     /// Failed or stopped.
     Broken,
 }
@@ -62,15 +62,15 @@ impl<B> SendStream<B> {
             id,
             side,
             writing: None,
-            over: false,
+            is_closed: false,
             stops,
         }
     }
 
     fn abandon(&mut self, code: u64) {
         self.writing = None;
-        if !self.over {
-            self.over = true;
+        if !self.is_closed {
+            self.is_closed = true;
             // Fails only if the stream is already closed, which is fine.
             let _ = self.stream.reset(varint(code));
         }
@@ -81,7 +81,8 @@ impl<B: Buf> quic::SendStream<B> for SendStream<B> {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
         while let Some(data) = &mut self.writing {
             if data.has_remaining() {
-                let written = ready!(Pin::new(&mut self.stream).poll_write(cx, data.chunk())).map_err(not_written)?;
+                let written =
+                    ready!(Pin::new(&mut self.stream).poll_write(cx, data.chunk())).map_err(convert_write_error)?;
                 data.advance(written);
             } else {
                 self.writing = None;
@@ -103,8 +104,8 @@ impl<B: Buf> quic::SendStream<B> for SendStream<B> {
 
     fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
         ready!(self.poll_ready(cx))?;
-        self.over = true;
-        Poll::Ready(self.stream.finish().map_err(|error| not_written(error.into())))
+        self.is_closed = true;
+        Poll::Ready(self.stream.finish().map_err(|error| convert_write_error(error.into())))
     }
 
     fn reset(&mut self, reset_code: u64) {
@@ -118,7 +119,7 @@ impl<B: Buf> quic::SendStream<B> for SendStream<B> {
 
 impl<B> Drop for SendStream<B> {
     fn drop(&mut self) {
-        self.abandon(self.side.unfinished().value());
+        self.abandon(self.side.reset_code().value());
         if let Some(stops) = &self.stops {
             stops.forget(self.id);
         }
@@ -132,13 +133,13 @@ impl RecvStream {
             id,
             side,
             frames,
-            state: Reading::Open,
+            state: ReadState::Open,
         }
     }
 
     fn stop(&mut self, code: u64) {
-        if self.state == Reading::Open {
-            self.state = Reading::Broken;
+        if self.state == ReadState::Open {
+            self.state = ReadState::Broken;
             // Fails only if the stream is already closed.
             let _ = self.stream.stop(varint(code));
         }
@@ -149,15 +150,18 @@ impl RecvStream {
         // `read_chunk` is cancel-safe and its waker outlives the future, so a new future per poll works.
         let read = ready!(pin!(self.stream.read_chunk(usize::MAX, true)).poll(cx));
         if read.is_err() {
-            self.state = Reading::Broken;
+            self.state = ReadState::Broken;
         }
-        Poll::Ready(read.map(|chunk| chunk.map(|chunk| chunk.bytes)).map_err(not_read))
+        Poll::Ready(
+            read.map(|chunk| chunk.map(|chunk| chunk.bytes))
+                .map_err(convert_read_error),
+        )
     }
 
-    fn refuse(&mut self, refused: Refused) -> StreamErrorIncoming {
+    fn refuse(&mut self, refused: FrameError) -> StreamErrorIncoming {
         let code = match refused {
-            Refused::TooLong => Code::H3_EXCESSIVE_LOAD,
-            Refused::Truncated => Code::H3_FRAME_ERROR,
+            FrameError::TooLong => Code::H3_EXCESSIVE_LOAD,
+            FrameError::Truncated => Code::H3_FRAME_ERROR,
         };
         self.stop(code.value());
         terminated(code)
@@ -169,22 +173,22 @@ impl quic::RecvStream for RecvStream {
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, StreamErrorIncoming>> {
         match self.state {
-            Reading::Open => {}
-            Reading::Whole => return Poll::Ready(Ok(None)),
-            Reading::Broken => return Poll::Ready(Err(terminated(Code::H3_REQUEST_CANCELLED))),
+            ReadState::Open => {}
+            ReadState::Complete => return Poll::Ready(Ok(None)),
+            ReadState::Broken => return Poll::Ready(Err(terminated(Code::H3_REQUEST_CANCELLED))),
         }
         loop {
             match ready!(self.poll_chunk(cx))? {
-                Some(chunk) => match self.frames.pass(chunk) {
+                Some(chunk) => match self.frames.filter(chunk) {
                     Ok(bytes) if bytes.is_empty() => {}
                     Ok(bytes) => return Poll::Ready(Ok(Some(bytes))),
                     Err(refused) => return Poll::Ready(Err(self.refuse(refused))),
                 },
                 None => {
-                    if let Err(refused) = self.frames.end() {
+                    if let Err(refused) = self.frames.check_end() {
                         return Poll::Ready(Err(self.refuse(refused)));
                     }
-                    self.state = Reading::Whole;
+                    self.state = ReadState::Complete;
                     return Poll::Ready(Ok(None));
                 }
             }
@@ -202,7 +206,7 @@ impl quic::RecvStream for RecvStream {
 
 impl Drop for RecvStream {
     fn drop(&mut self) {
-        self.stop(self.side.unread().value());
+        self.stop(self.side.stop_code().value());
     }
 }
 

@@ -30,7 +30,7 @@ pub fn approval(approval: &Approval) -> v1::Approval {
         ticket: approval.origin.ticket.clone(),
         approvers: approvers(approval.approvers).into(),
         needed: u32::try_from(approval.approvers.count()).unwrap_or(u32::MAX),
-        agreed: u32::try_from(approval.agreed()).unwrap_or(u32::MAX),
+        agreed: u32::try_from(approval.approval_count()).unwrap_or(u32::MAX),
         decisions: decisions.collect(),
         detail: approval.detail.clone(),
         hint: hint(approval),
@@ -88,7 +88,7 @@ fn hint(approval: &Approval) -> String {
         return String::new();
     }
     let (id, requester) = (&approval.id, approval.requester());
-    let left = approval.approvers.count().saturating_sub(approval.agreed());
+    let left = approval.approvers.count().saturating_sub(approval.approval_count());
     let run = match left {
         2.. => "run",
         _ => "runs",
@@ -96,7 +96,7 @@ fn hint(approval: &Approval) -> String {
     let who = match (approval.approvers.scope(), left) {
         (Scope::Operate, _) => format!("somebody other than {requester} with mesh.operate"),
         (Scope::Admin, 2..) => format!("two persons other than {requester} with mesh.admin"),
-        (Scope::Admin, _) if approval.agreed() > 0 => {
+        (Scope::Admin, _) if approval.approval_count() > 0 => {
             format!("a third person, other than {requester}, with mesh.admin")
         }
         (Scope::Admin, _) => format!("somebody other than {requester} with mesh.admin"),

@@ -19,8 +19,8 @@ const FIRST_RELEASE: u32 = 2;
 #[must_use]
 pub fn audit(recorded: &Recorded, previous: Hash, canonical: bool) -> v1::AuditRecord {
     let (shown, canonical) = match canonical {
-        true => (of_unit_to_verify(&recorded.unit), recorded.bytes.to_vec()),
-        false => (of_unit(&recorded.unit), Vec::new()),
+        true => (unit_record_to_verify(&recorded.unit), recorded.bytes.to_vec()),
+        false => (unit_record(&recorded.unit), Vec::new()),
     };
     v1::AuditRecord {
         hash: recorded.chain.to_string(),
@@ -35,9 +35,9 @@ pub fn audit(recorded: &Recorded, previous: Hash, canonical: bool) -> v1::AuditR
 /// The first release's `mesh audit verify` compares every sentence and setting with its own conversion of these bytes.
 /// Settings and namespace rules added later are shown only if they are set.
 #[must_use]
-pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
+pub fn unit_record_to_verify(unit: &Unit) -> v1::AuditRecord {
     use v1::audit_record::record::Record as Form;
-    let mut shown = of_unit(unit);
+    let mut shown = unit_record(unit);
     if let Outcome::Rejected(rejection) = &unit.outcome {
         shown.detail = rejection.detail_at(FIRST_RELEASE);
     }
@@ -66,19 +66,19 @@ pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
 
 /// Converts a unit to an audit record without hashes and canonical bytes.
 #[must_use]
-pub fn of_unit(unit: &Unit) -> v1::AuditRecord {
+pub fn unit_record(unit: &Unit) -> v1::AuditRecord {
     v1::AuditRecord {
         changes: unit.changes().iter().filter_map(change).collect(),
-        ..of_unit_without_changes(unit)
+        ..unit_record_without_changes(unit)
     }
 }
 
-/// Converts a unit like [`of_unit`], but skips the changed records, which are most of the work.
+/// Converts a unit like [`unit_record`], but skips the changed records, which are most of the work.
 #[must_use]
-pub fn of_unit_without_changes(unit: &Unit) -> v1::AuditRecord {
+pub fn unit_record_without_changes(unit: &Unit) -> v1::AuditRecord {
     let origin = &unit.origin;
     let (outcome, code, detail) = outcome(unit);
-    let (about, requester) = request(unit);
+    let (approval_id, requester) = approval_and_requester(unit);
     v1::AuditRecord {
         revision: unit.position.revision.0,
         timeline: unit.position.timeline.to_string(),
@@ -100,20 +100,20 @@ pub fn of_unit_without_changes(unit: &Unit) -> v1::AuditRecord {
         hash: String::new(),
         previous_hash: String::new(),
         canonical: Vec::new(),
-        approval: about,
+        approval: approval_id,
         requester,
     }
 }
 
 /// Returns the id and the requester of the approval request that a unit concerns.
-fn request(unit: &Unit) -> (String, String) {
-    let asked = unit.approval();
-    let requester = asked.map_or("", |approval| approval.requester()).to_owned();
+fn approval_and_requester(unit: &Unit) -> (String, String) {
+    let changed = unit.approval();
+    let requester = changed.map_or("", |approval| approval.requester()).to_owned();
     match &unit.outcome {
         // A repeated request is already pending, so the unit has no changed approval record.
         Outcome::Staged { approval, .. } => (approval.to_string(), unit.origin.actor.clone()),
         _ => (
-            asked.map_or_else(String::new, |approval| approval.id.to_string()),
+            changed.map_or_else(String::new, |approval| approval.id.to_string()),
             requester,
         ),
     }
@@ -137,7 +137,7 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
                 None if changes.is_empty() && events.is_empty() => "unchanged".to_owned(),
                 None => unit
                     .approval()
-                    .map(decided)
+                    .map(describe_decision)
                     .or_else(|| changes.iter().find_map(revocation::describe))
                     .unwrap_or_else(|| describe_events(events)),
             };
@@ -185,17 +185,17 @@ fn describe_events(events: &[Event]) -> String {
 }
 
 /// Describes the decision on an approval request.
-fn decided(approval: &Approval) -> String {
-    let (action, target, asked) = (&approval.action, &approval.target, approval.requester());
+fn describe_decision(approval: &Approval) -> String {
+    let (action, target, requester) = (&approval.action, &approval.target, approval.requester());
     match approval.state {
         ApprovalState::Pending => format!(
-            "{action} {target} for {asked}: {} of {} agreed",
-            approval.agreed(),
+            "{action} {target} for {requester}: {} of {} agreed",
+            approval.approval_count(),
             approval.approvers.count()
         ),
-        ApprovalState::Approved => format!("carried out {action} {target} for {asked}"),
+        ApprovalState::Approved => format!("carried out {action} {target} for {requester}"),
         ApprovalState::Rejected | ApprovalState::Expired | ApprovalState::Stale => {
-            format!("{action} {target} for {asked}: {}", approval.detail)
+            format!("{action} {target} for {requester}: {}", approval.detail)
         }
     }
 }
@@ -218,16 +218,16 @@ pub fn change(change: &Change) -> Option<v1::audit_record::Change> {
 pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
     use v1::audit_record::record::Record as Form;
     let form = match record {
-        Record::Peer(found) => Form::Peer(peer(found)),
-        Record::Operation(found) => Form::Operation(operation(found)),
-        Record::Cluster(found) => Form::Cluster(cluster(found)),
-        Record::Config(found) => Form::Config(config(found)),
-        Record::Approval(found) => Form::Approval(approval(found)),
-        Record::Namespace(found) => Form::Namespace(namespace(found)),
-        Record::Shard(found) => Form::Shard(shard(found)),
-        Record::Plan(found) => Form::RebalancePlan(plan_head(found)),
-        Record::Rebalancer(found) => Form::Rebalancer(rebalancer(found)),
-        Record::Topology(found) => Form::Topology(topology::topology(found)),
+        Record::Peer(stored) => Form::Peer(peer(stored)),
+        Record::Operation(stored) => Form::Operation(operation(stored)),
+        Record::Cluster(stored) => Form::Cluster(cluster(stored)),
+        Record::Config(stored) => Form::Config(config(stored)),
+        Record::Approval(stored) => Form::Approval(approval(stored)),
+        Record::Namespace(stored) => Form::Namespace(namespace(stored)),
+        Record::Shard(stored) => Form::Shard(shard(stored)),
+        Record::Plan(stored) => Form::RebalancePlan(plan_head(stored)),
+        Record::Rebalancer(stored) => Form::Rebalancer(rebalancer(stored)),
+        Record::Topology(stored) => Form::Topology(topology::topology(stored)),
         Record::Mesh(_)
         | Record::Checkpoint(_)
         | Record::Certificate(_)

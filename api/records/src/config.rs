@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_input::duration::spell;
+use api_input::duration::humanize;
 use proto::v1;
 use statemachine::record::{Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, FORMER_NAMES, SettingUnit};
 
@@ -11,11 +11,11 @@ use crate::time;
 /// Returns the name of a choice's value; empty if the setting is numeric.
 #[must_use]
 pub fn choice(definition: &Definition, value: u64) -> String {
-    let place = usize::try_from(value).unwrap_or(usize::MAX);
+    let index = usize::try_from(value).unwrap_or(usize::MAX);
     definition
         .unit
         .choices()
-        .get(place)
+        .get(index)
         .map_or_else(String::new, |&word| word.to_owned())
 }
 
@@ -23,7 +23,7 @@ pub fn choice(definition: &Definition, value: u64) -> String {
 #[must_use]
 pub fn setting_text(definition: &Definition, value: u64) -> String {
     match definition.unit {
-        SettingUnit::Milliseconds if value > 0 => spell(Duration::from_millis(value)),
+        SettingUnit::Milliseconds if value > 0 => humanize(Duration::from_millis(value)),
         SettingUnit::Percent => format!("{value} %"),
         SettingUnit::Permille if value.is_multiple_of(10) => format!("{} %", value / 10),
         SettingUnit::Permille => format!("{}.{} %", value / 10, value % 10),
@@ -58,7 +58,7 @@ fn unknown(name: &str, value: u64) -> v1::Setting {
     let is_rule = name.starts_with("approvals.");
     let (choice, effect) = match is_rule {
         true => (
-            Approvers::of(value).word(),
+            Approvers::from_setting(value).word(),
             "Every action that can take approval takes it until the rule is reset.",
         ),
         false => ("", "It has no effect."),
@@ -103,7 +103,7 @@ fn setting(name: &str, definition: &Definition, set: Option<u64>) -> v1::Setting
 #[must_use]
 pub fn config(config: &Config) -> v1::Config {
     let known = DEFINITIONS.iter().map(|definition| {
-        let set = config.overrides.get(definition.stored()).copied();
+        let set = config.overrides.get(definition.stored_name()).copied();
         setting(definition.name, definition, set)
     });
     let settings = config.settings();
@@ -111,11 +111,11 @@ pub fn config(config: &Config) -> v1::Config {
     let weights = weights.map(|(name, weight)| setting(name, &EXTRA_WEIGHT, Some(*weight)));
     let unknown = settings.unknown.iter().map(|(name, value)| unknown(name, *value));
     let mut items: Vec<v1::Setting> = known.chain([witness(config)]).chain(weights).chain(unknown).collect();
-    for (former, since) in FORMER_NAMES {
-        let renamed = items.iter().find(|item| item.name == *since).cloned();
+    for (former, current) in FORMER_NAMES {
+        let renamed = items.iter().find(|item| item.name == *current).cloned();
         items.extend(renamed.map(|item| v1::Setting {
             name: (*former).to_owned(),
-            doc: format!("The former name of `{since}`."),
+            doc: format!("The former name of `{current}`."),
             ..item
         }));
     }

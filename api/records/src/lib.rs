@@ -22,7 +22,7 @@ use prost_types::Timestamp;
 use statemachine::{MeshState, record::Checkpoint};
 
 pub use approval::{approval, approvers, has_status};
-pub use audit::{audit, change, of_unit, of_unit_to_verify, of_unit_without_changes, record};
+pub use audit::{audit, change, record, unit_record, unit_record_to_verify, unit_record_without_changes};
 pub use cluster::{cluster, cluster_phase};
 pub use config::{ADDRESS_UNIT, UNKNOWN_UNIT, choice, config, setting_text};
 pub use namespace::{hand_off, namespace, namespace_phase, ownership};
@@ -75,7 +75,7 @@ pub fn checkpoint(mesh: &MeshState, checkpoint: &Checkpoint) -> proto::v1::Audit
     }
 }
 
-/// Returns, for each cluster, the last sequence originated by it that the state contains.
+/// Returns, for each cluster, the sequence number of its last write that the state contains.
 #[must_use]
 pub fn version_vector(mesh: &MeshState) -> BTreeMap<String, u64> {
     mesh.version_vector()

@@ -1,7 +1,7 @@
 //! Operations.
 
 use proto::v1;
-use statemachine::record::{Operation, OperationKind, OperationState, Phase, Selected, SelectedState, Step};
+use statemachine::record::{Operation, OperationKind, OperationState, Phase, SelectedPeer, SelectedState, Step};
 
 use crate::time;
 
@@ -65,7 +65,7 @@ fn step(step: &Step) -> v1::operation::Step {
     }
 }
 
-fn item(selected: &Selected) -> v1::operation::Item {
+fn item(selected: &SelectedPeer) -> v1::operation::Item {
     let state = match selected.state {
         SelectedState::Waiting => v1::operation::item::State::Waiting,
         SelectedState::Draining => v1::operation::item::State::Draining,

@@ -58,12 +58,12 @@ pub fn plan_head(plan: &Plan) -> v1::RebalancePlan {
 /// Converts a plan with its moves and loads.
 #[must_use]
 pub fn plan(plan: &Plan, body: &PlanBody) -> v1::RebalancePlan {
-    let moves = (0..).zip(&body.moves).zip(body.whys());
+    let moves = (0..).zip(&body.moves).zip(body.move_reasons());
     let moves = moves.map(|((index, planned), why)| planned_move(body, planned, plan.move_state(index), why));
     v1::RebalancePlan {
         moves: moves.collect(),
         before: body.before.iter().map(peer_load).collect(),
-        after: body.after().iter().map(peer_load).collect(),
+        after: body.shares_after().iter().map(peer_load).collect(),
         not_moved: body.not_moved.iter().map(guardrail).collect(),
         ..plan_head(plan)
     }
@@ -149,7 +149,7 @@ pub fn guardrail(guardrail: &Guardrail) -> v1::Guardrail {
     }
 }
 
-/// Converts the controller's record. The modes are settings, and stay empty.
+/// Converts the controller's record. The mode fields stay empty, because they come from the settings.
 #[must_use]
 pub fn rebalancer(rebalancer: &Rebalancer) -> v1::Rebalancer {
     let (meta, findings) = (&rebalancer.meta, &rebalancer.findings);

@@ -1,7 +1,7 @@
 //! Shards.
 
 use proto::v1;
-use statemachine::record::{Cause, Move, MoveStep, Shard, ShardStatus};
+use statemachine::record::{Move, MoveCause, MoveStep, Shard, ShardStatus};
 
 use crate::{hand_off, time};
 
@@ -65,11 +65,11 @@ fn moving(moving: &Move) -> v1::shard::Move {
         MoveStep::Stopping => v1::shard::r#move::Step::Stopping,
     };
     let cause = match moving.cause {
-        Cause::Placed => v1::shard::r#move::Cause::Placed,
-        Cause::Asked => v1::shard::r#move::Cause::Asked,
-        Cause::Drained => v1::shard::r#move::Cause::Drained,
-        Cause::Died => v1::shard::r#move::Cause::Died,
-        Cause::Balanced => v1::shard::r#move::Cause::Balanced,
+        MoveCause::Placed => v1::shard::r#move::Cause::Placed,
+        MoveCause::Asked => v1::shard::r#move::Cause::Asked,
+        MoveCause::Drained => v1::shard::r#move::Cause::Drained,
+        MoveCause::Died => v1::shard::r#move::Cause::Died,
+        MoveCause::Balanced => v1::shard::r#move::Cause::Balanced,
     };
     v1::shard::Move {
         begun: moving.begun.0,

@@ -15,13 +15,13 @@ pub(crate) struct Call {
     /// The authenticated caller.
     pub(crate) principal: Arc<Principal>,
     /// The trust status of the connection's client certificate, if it has one.
-    pub(crate) standing: Option<IdentityStatus>,
+    pub(crate) certificate_trust: Option<IdentityStatus>,
     /// `h3`, `h2` or `h1`, as the caller's own connection negotiated it.
     pub(crate) transport: &'static str,
     /// The time at which the caller stops waiting.
     pub(crate) deadline: Instant,
     /// The time at which the request came in.
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
     /// This node's wall clock when the request came in, ms since 1970.
     pub(crate) received_wall_ms: u64,
     /// The RPC.

@@ -10,7 +10,7 @@ use proto::{
 };
 use statemachine::Rejection;
 
-pub use self::membership::{RULES, removed_for_good};
+pub use self::membership::{RULES, node_removed_error};
 
 /// The domain of `google.rpc.ErrorInfo`.
 pub const DOMAIN: &str = "meshkit";
@@ -21,7 +21,7 @@ pub const REPLAYED: &str = "mesh-replayed";
 pub const CODE: &str = "mesh-code";
 
 /// The hint for a failure after which the outcome of a change is unknown.
-const MAYBE_APPLIED: &str = "the request may have taken effect all the same: a retry with the same Idempotency-Key is \
+const MAYBE_APPLIED: &str = "the request may have taken effect: a retry with the same Idempotency-Key is \
                              safe, a retry without one may apply it twice";
 
 /// The reason why a request was rejected: a problem document, independent of the transport.
@@ -38,10 +38,10 @@ impl Error {
     /// Creates an error with one of the general codes.
     #[must_use]
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
-        Self::named(code, code.as_str(), detail)
+        Self::with_name(code, code.as_str(), detail)
     }
 
-    fn named(code: Code, name: &str, detail: impl Into<String>) -> Self {
+    fn with_name(code: Code, name: &str, detail: impl Into<String>) -> Self {
         let problem = Problem {
             code: name.to_owned(),
             detail: detail.into(),
@@ -70,10 +70,10 @@ impl Error {
         self.uncertain
     }
 
-    /// Adds retry advice to the error of a change. If the change may have been applied, it is retryable only with an
-    /// idempotency key (`keyed`). Without one, a retry may apply it twice.
+    /// Adds retry advice to the error of a mutation. If the mutation may have been applied, it is retryable only with
+    /// an idempotency key (`has_key`). Without one, a retry may apply it twice.
     #[must_use]
-    pub fn of_change(mut self, keyed: bool) -> Self {
+    pub fn with_retry_advice(mut self, has_key: bool) -> Self {
         if !self.uncertain {
             return self;
         }
@@ -81,7 +81,7 @@ impl Error {
         if !problem.hint.contains(MAYBE_APPLIED) {
             problem.hint = format!("{}; {MAYBE_APPLIED}", problem.hint);
         }
-        if !keyed {
+        if !has_key {
             (problem.retryable, problem.retry_after_ms) = (false, 0);
         }
         self
@@ -94,7 +94,7 @@ impl Error {
         detail: impl Into<String>,
         (measured, limit): (impl Into<String>, impl Into<String>),
     ) -> Self {
-        Self::named(Code::Rule, name, detail).measured(measured, limit)
+        Self::with_name(Code::Rule, name, detail).measured(measured, limit)
     }
 
     /// Sets the measured value and the limit.
@@ -166,12 +166,16 @@ impl Error {
     pub fn not_leader(leader: Option<&raft::error::Leader>) -> Self {
         let Some(leader) = leader else {
             return Self::new(Code::Unavailable, "the cluster has no leader at the moment").with(|problem| {
-                problem.hint = "try again in a moment; `mesh status` shows what the nodes see".to_owned();
+                problem.hint =
+                    "try again in a moment; if it persists, run `mesh status` to find unreachable nodes".to_owned();
                 problem.retry_after_ms = 500;
                 problem.unchanged = true;
             });
         };
-        let detail = format!("only the leader changes state, and node {} leads", leader.node);
+        let detail = format!(
+            "only the leader accepts changes, and the leader is node {}",
+            leader.node
+        );
         Self::new(Code::NotLeader, detail).with(|problem| {
             problem.hint = "send the request to the leader's endpoint. Most HTTP clients drop `Authorization` when they \
                             follow a redirect to another host or port: send it again, or send `Mesh-Route: forward` and \
@@ -255,8 +259,8 @@ pub fn endpoint(address: &str) -> String {
 impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
         let name = rejection.code();
-        let detail = api_input::milliseconds::respell(&rejection.detail());
-        let mut error = Self::named(Code::of(name), name, detail);
+        let detail = api_input::milliseconds::humanize_durations(&rejection.detail());
+        let mut error = Self::with_name(Code::of(name), name, detail);
         let problem = &mut error.problem;
         problem.hint = rejection.hint();
         problem.retryable = rejection.is_retryable();
@@ -325,7 +329,7 @@ impl From<raft::error::Error> for Error {
                 reason,
                 measured,
                 limit,
-            } => membership::refused(refusal, reason, (measured, limit)),
+            } => membership::refusal_error(refusal, reason, (measured, limit)),
             Raft::Compacted { oldest } => Self::new(Code::Compacted, text)
                 .with(|problem| problem.revision = oldest.0)
                 .hint(format!(
@@ -336,7 +340,7 @@ impl From<raft::error::Error> for Error {
                 Code::Unavailable,
                 format!("this node has stopped itself ({})", fatal.kind),
             )
-            .hint("use another node; this node's log says what has to be done"),
+            .hint("use another node; see this node's log for the cause and the repair"),
         };
         error.uncertain = uncertain;
         error
@@ -393,8 +397,8 @@ mod tests {
         ] {
             let error = Error::from(error);
             assert!(error.is_retryable(), "a failed read is retryable: {error}");
-            assert!(error.clone().of_change(true).is_retryable(), "{error}");
-            let change = error.of_change(false);
+            assert!(error.clone().with_retry_advice(true).is_retryable(), "{error}");
+            let change = error.with_retry_advice(false);
             let problem = change.problem();
             assert_eq!(problem.retryable, retryable, "{change}");
             assert_eq!(problem.hint.contains("may apply it twice"), !retryable, "{change}");

@@ -100,7 +100,8 @@ pub trait Rebalancer: Send + Sync + 'static {
     /// Plans moves from the latest load reports, for one namespace or for all. Stores nothing.
     ///
     /// # Errors
-    /// The outer error if this node does not lead or cannot plan by the deadline; the inner one if the policy is invalid.
+    /// The outer error if this node is not the leader or cannot plan by the deadline; the inner one if the policy is
+    /// invalid.
     fn draft(
         &self,
         namespace: Option<NamespaceId>,
@@ -110,7 +111,7 @@ pub trait Rebalancer: Send + Sync + 'static {
     /// Explains why the shards of one peer, or of all peers, move or stay.
     ///
     /// # Errors
-    /// This node does not lead, or cannot plan by the deadline.
+    /// This node is not the leader, or cannot plan by the deadline.
     fn explain(&self, peer: Option<PeerId>, deadline: Instant) -> BoxFuture<'_, Result<Explanation, raft::Error>>;
 
     /// Returns the latest load estimates; empty ones on a follower.
@@ -224,7 +225,7 @@ pub struct LogLevel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateExpiry {
     /// `node` for the node's own, `ca` for an authority's.
-    pub of: &'static str,
+    pub kind: &'static str,
     /// The first 16 hexadecimal digits of its SHA-256 fingerprint.
     pub fingerprint: String,
     /// The last valid second, since 1970.

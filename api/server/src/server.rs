@@ -17,7 +17,7 @@ use crate::{
     ports::{NodeFacts, Presence, QuicListen, Rebalancer, Refusals, Replication},
     read::{history::History, operation_hub::OperationHub, paging::Pager},
     telemetry::{
-        metrics::{Metrics, Shared},
+        metrics::{Metrics, SharedRegistry},
         moves,
     },
     watch::Hub as WatchHub,
@@ -46,7 +46,7 @@ pub struct Parts {
     /// Replication and failover.
     pub replication: Arc<dyn Replication>,
     /// The metrics registry that `/metrics` serves.
-    pub registry: Shared,
+    pub registry: SharedRegistry,
     /// The threads on which history reads run.
     pub threads: raft::Threads,
     /// Limits and deadlines.
@@ -86,11 +86,11 @@ impl Server {
         let (limits, deadlines) = (&config.limits, &config.deadlines);
         let operations = Arc::new(OperationHub::default());
         // Subscribes before taking the hub's initial view, so that no unit is missed.
-        let units = handle.units();
+        let units = handle.subscribe_units();
         let backlog_bytes_max = limits.watch_backlog_bytes_max;
         let watches = WatchHub::new(&handle.view(), backlog_bytes_max, metrics.watch_lag.clone());
         let watches = Arc::new(watches);
-        tokio::spawn(Arc::clone(&operations).run(handle.units(), stop.clone()));
+        tokio::spawn(Arc::clone(&operations).run(handle.subscribe_units(), stop.clone()));
         let aborted = cancel_after(stop.clone(), Duration::from_millis(deadlines.shutdown_ms));
         let history = History::new(threads, metrics.panics.clone());
         let pin_for = Duration::from_millis(deadlines.pinned_list_ms);
@@ -118,14 +118,14 @@ impl Server {
         };
         let core = Arc::new(core);
         let moves = core.metrics.moves.clone();
-        tokio::spawn(moves::count(moves, core.handle.units(), stop.clone()));
+        tokio::spawn(moves::count(moves, core.handle.subscribe_units(), stop.clone()));
         tokio::spawn(Arc::clone(&watches).run(Arc::clone(&core), units));
         let acceptor = Acceptor::new(Pipeline::new(Arc::clone(&core), watches, dial)?);
         Ok(Self { core, acceptor })
     }
 
     /// Aborts all requests in flight with an error. For a node that cannot wait for the shutdown deadline.
-    pub fn give_up(&self) {
+    pub fn abort_requests(&self) {
         self.core.aborted.cancel();
     }
 

@@ -32,7 +32,7 @@ fn mesh_command(mesh: &Mesh) -> Command {
     let mut command = processes.programs().command("mesh");
     command
         .args(["peers", "get"])
-        .arg(mesh::id(0))
+        .arg(mesh::peer_id(0))
         .env("MESH_CONTEXT", processes.context("read"))
         .current_dir(processes.scratch());
     command
@@ -52,7 +52,7 @@ fn etcdctl_command(cluster: &etcd::Cluster) -> Command {
         .arg("--cacert")
         .arg(cluster.ca_file())
         .arg("get")
-        .arg(String::from_utf8_lossy(&etcd::name(0)).into_owned());
+        .arg(String::from_utf8_lossy(&etcd::key_name(0)).into_owned());
     command
 }
 

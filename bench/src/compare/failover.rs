@@ -63,7 +63,7 @@ pub(super) async fn measure<T: Target>(cluster: &mut impl Members, target: &T) -
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(late(format!("the restarted member {leader} to serve a read")))
+    Err(timeout_error(format!("the restarted member {leader} to serve a read")))
 }
 
 /// Sends writes to the survivors in turns, until one is acknowledged.
@@ -80,7 +80,7 @@ async fn wait_for_write<T: Target>(target: &T, survivors: &[Link]) -> Result<()>
         }
         tokio::time::sleep_until(next).await;
     }
-    Err(late("a write after the leader was killed".to_owned()))
+    Err(timeout_error("a write after the leader was killed".to_owned()))
 }
 
 /// Returns true if a write is acknowledged within the attempt's timeout.
@@ -90,9 +90,9 @@ async fn try_write<T: Target>(target: T, link: Link) -> bool {
     matches!(outcome, Ok(Ok(())))
 }
 
-fn late(what: String) -> Error {
+fn timeout_error(what: String) -> Error {
     let seconds = DEADLINE.as_secs();
-    Error::Late { what, seconds }
+    Error::Timeout { what, seconds }
 }
 
 impl Members for Mesh {

@@ -28,15 +28,15 @@ pub struct Options {
 ///
 /// # Errors
 /// The mesh does not start, a call fails, or a plan is not of the kind that was to be timed.
-pub fn run(options: Options, say: impl Fn(&str)) -> Result<String> {
+pub fn run(options: Options, progress: impl Fn(&str)) -> Result<String> {
     let (peers, namespaces) = (options.peers.into(), options.namespaces.into());
-    let mut tables = vec![planning::run(peers, namespaces, &say)?];
+    let mut tables = vec![planning::run(peers, namespaces, &progress)?];
     if !options.no_writes {
         tables.push(writes::run(
             peers,
             namespaces,
             Duration::from_secs(options.seconds),
-            &say,
+            &progress,
         )?);
     }
     Ok(tables.join("\n\n"))

@@ -108,9 +108,9 @@ impl Scenario {
     }
 }
 
-pub fn run(peers: usize, namespaces: usize, say: impl Fn(&str)) -> Result<String> {
+pub fn run(peers: usize, namespaces: usize, progress: impl Fn(&str)) -> Result<String> {
     let [small, large] = SIZES.map(|shards| {
-        say(&format!("{namespaces} namespaces of {shards} shards"));
+        progress(&format!("{namespaces} namespaces of {shards} shards"));
         populate(peers, namespaces, shards)
     });
     let meshes = [small?.state.mesh, large?.state.mesh];
@@ -120,7 +120,7 @@ pub fn run(peers: usize, namespaces: usize, say: impl Fn(&str)) -> Result<String
         "|---|---|---|---|---|---|".to_owned(),
     ];
     for scenario in Scenario::ALL {
-        say(scenario.name());
+        progress(scenario.name());
         let [small, large] = medians(scenario, &meshes)?;
         let ratio = large.0.div_duration_f64(small.0);
         let [small, large] = [small, large].map(|(time, moves)| format!("{} | {moves}", time.as_millis()));
@@ -148,9 +148,9 @@ fn populate(peers: usize, namespaces: usize, shards: u32) -> Result<World> {
         ("rebalance.plan_moves", PlanBody::MOVES_MAX),
     ];
     let set = set.map(|(name, value)| (name.to_owned(), value as u64)).into();
-    world.run(SetConfig { set, reset: Vec::new() }.into())?;
+    world.apply(SetConfig { set, reset: Vec::new() }.into())?;
     for number in 0..peers {
-        world.run(
+        world.apply(
             ObservePeers {
                 seen: vec![(peer(number)?, Health::Unknown, Health::Alive)],
             }
@@ -171,7 +171,7 @@ fn populate(peers: usize, namespaces: usize, shards: u32) -> Result<World> {
         };
         for done in (0..shards).step_by(BATCH) {
             let placements = (done..shards).take(BATCH).map(place).collect::<Result<_>>()?;
-            world.run(
+            world.apply(
                 ShapeNamespace {
                     operation: operation.clone(),
                     done,

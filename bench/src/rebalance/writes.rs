@@ -23,10 +23,10 @@ const PACES: [(&str, Option<Duration>); 3] = [
     ("one plan after the other", Some(Duration::ZERO)),
 ];
 
-pub fn run(peers: usize, namespaces: usize, window: Duration, say: impl Fn(&str)) -> Result<String> {
+pub fn run(peers: usize, namespaces: usize, window: Duration, progress: impl Fn(&str)) -> Result<String> {
     let runtime = tokio::runtime::Runtime::new().map_err(Error::Runtime)?;
     runtime.block_on(async {
-        say("starting a mesh in which one peer in 10 owns nothing");
+        progress("starting a mesh in which one peer in 10 owns nothing");
         let (mesh, owners) = (Mesh::start()?, peers - peers / 10);
         mesh.register(owners).await?;
         shards::create_namespaces(&mesh, namespaces, SHARDS_PER_NAMESPACE).await?;
@@ -42,7 +42,7 @@ pub fn run(peers: usize, namespaces: usize, window: Duration, say: impl Fn(&str)
         let mut rows = PACES.map(|_| (Vec::new(), Vec::new()));
         for round in 1..=ROUNDS {
             for ((name, pause), (samples, plan_times)) in PACES.into_iter().zip(&mut rows) {
-                say(&format!("writes, round {round}: {name}"));
+                progress(&format!("writes, round {round}: {name}"));
                 let planning = plan_repeatedly(&mesh, pause, WARMUP + window);
                 let (sample, times) = tokio::try_join!(load::measure(&target, &leader, &pids, writes), planning)?;
                 samples.push(sample);

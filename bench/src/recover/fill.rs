@@ -8,7 +8,7 @@ use super::Plan;
 use crate::{Error, Result, etcd, link::Link, load::Target, mesh::Mesh};
 
 /// Number of concurrent writes, and of the connections that they share.
-const WIDTH: usize = 256;
+const CONCURRENCY: usize = 256;
 const LINKS: usize = 16;
 
 /// Registers the plan's peers, and patches them in turn until the plan's number of entries is reached.
@@ -16,7 +16,7 @@ pub(super) async fn mesh(mesh: &Mesh, plan: Plan) -> Result<()> {
     mesh.limit_peers(plan.peers).await?;
     mesh.register(plan.peers).await?;
     let (tls, leader) = mesh.leader().await?;
-    let links = open(&tls, &leader).await?;
+    let links = open_links(&tls, &leader).await?;
     let patches = plan.entries.saturating_sub(plan.peers);
     fill(&mesh.target()?, &links, plan.peers, patches).await
 }
@@ -26,13 +26,13 @@ pub(super) async fn etcd(mesh: &Mesh, plan: Plan) -> Result<etcd::Cluster> {
     let directory = mesh.processes().scratch().join("etcd");
     let cluster = etcd::Cluster::start(mesh.processes().programs(), &directory).await?;
     let (tls, leader) = cluster.leader().await?;
-    let links = open(&tls, &leader).await?;
+    let links = open_links(&tls, &leader).await?;
     let keys = plan.peers + plan.entries;
     fill(&etcd::Etcd, &links, keys, keys).await?;
     Ok(cluster)
 }
 
-async fn open(tls: &Arc<api_client::TlsConnect>, leader: &api_client::Endpoint) -> Result<Vec<Link>> {
+async fn open_links(tls: &Arc<api_client::TlsConnect>, leader: &api_client::Endpoint) -> Result<Vec<Link>> {
     let mut links = Vec::new();
     for _ in 0..LINKS {
         links.push(Link::open(tls, leader).await?);
@@ -56,7 +56,7 @@ async fn fill<T: Target>(target: &T, links: &[Link], keys: usize, writes: usize)
         }
     };
     futures::stream::iter((0..writes).zip(links.iter().cycle()).map(write))
-        .buffer_unordered(WIDTH)
+        .buffer_unordered(CONCURRENCY)
         .try_for_each(|()| async { Ok(()) })
         .await
 }

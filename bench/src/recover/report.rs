@@ -10,18 +10,18 @@ pub struct Memory {
     /// Right after the last write was acknowledged.
     pub loaded: u64,
     /// After an idle period.
-    pub rested: u64,
+    pub idle: u64,
 }
 
 /// The rebuild of a wiped node under write load.
 #[derive(Debug, Clone, Copy)]
-pub struct Rebuilt {
+pub struct RebuildResult {
     /// Time from the process start until it has a vote and has caught up.
-    pub took: Duration,
+    pub duration: Duration,
     /// Writes per second before.
-    pub before: f64,
+    pub rate_before: f64,
     /// Writes per second during the rebuild.
-    pub meanwhile: f64,
+    pub rate_during: f64,
     /// Writes that failed.
     pub errors: u64,
 }
@@ -30,19 +30,19 @@ pub struct Rebuilt {
 #[derive(Debug, Clone)]
 pub struct Report {
     pub(super) plan: Plan,
-    pub(super) filled: Option<Duration>,
+    pub(super) fill_time: Option<Duration>,
     pub(super) mesh: Option<Memory>,
     pub(super) etcd: Option<Memory>,
     pub(super) restart: Option<Duration>,
     pub(super) replay: Option<Duration>,
-    pub(super) rebuilt: Option<Rebuilt>,
+    pub(super) rebuilt: Option<RebuildResult>,
 }
 
 impl Report {
-    pub(super) fn of(plan: Plan) -> Self {
+    pub(super) fn new(plan: Plan) -> Self {
         Self {
             plan,
-            filled: None,
+            fill_time: None,
             mesh: None,
             etcd: None,
             restart: None,
@@ -53,28 +53,32 @@ impl Report {
 
     /// Returns the results as a table.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "for people")]
+    #[expect(clippy::cast_precision_loss, reason = "the figures are rounded for display")]
     pub fn markdown(&self) -> String {
         let Plan { peers, entries, .. } = self.plan;
         let mut table = format!("| {peers} peers, {entries} entries | |\n|---|---|\n");
-        let mut line = |what: &str, found: String| table.push_str(&format!("| {what} | {found} |\n"));
+        let mut line = |label: &str, value: String| table.push_str(&format!("| {label} | {value} |\n"));
         let mib = |bytes: u64| bytes as f64 / 1_048_576.0;
         let seconds = |took: Duration| format!("{:.2} s", took.as_secs_f64());
-        if let Some(took) = self.filled {
+        if let Some(took) = self.fill_time {
             line("filling took", seconds(took));
         }
         if let Some(mesh) = self.mesh {
-            for (when, of) in [
+            for (when, field) in [
                 ("right after the load", (|memory| memory.loaded) as fn(Memory) -> u64),
-                ("at rest", |memory| memory.rested),
+                ("at rest", |memory| memory.idle),
             ] {
-                let own = of(mesh);
-                let beside = self.etcd.map(of).map_or_else(String::new, |etcd| {
-                    format!("; etcd {:.0} MiB, ratio **{:.2}**", mib(etcd), own as f64 / etcd as f64)
+                let mesh_bytes = field(mesh);
+                let comparison = self.etcd.map(field).map_or_else(String::new, |etcd| {
+                    format!(
+                        "; etcd {:.0} MiB, ratio **{:.2}**",
+                        mib(etcd),
+                        mesh_bytes as f64 / etcd as f64
+                    )
                 });
                 line(
                     &format!("memory of three nodes, {when}"),
-                    format!("{:.0} MiB{beside}", mib(own)),
+                    format!("{:.0} MiB{comparison}", mib(mesh_bytes)),
                 );
             }
         }
@@ -84,19 +88,19 @@ impl Report {
         if let Some(took) = self.replay {
             line("restart, every entry replayed from the log: ready after", seconds(took));
         }
-        if let Some(Rebuilt {
-            took,
-            before,
-            meanwhile,
+        if let Some(RebuildResult {
+            duration: took,
+            rate_before: before,
+            rate_during: meanwhile,
             errors,
         }) = self.rebuilt
         {
             line(
-                "wiped node, rebuilt by snapshot under load: has caught up after",
+                "wiped node, rebuilt by snapshot under load: caught up after",
                 seconds(took),
             );
             line(
-                "writes per second meanwhile, and before",
+                "writes per second during the rebuild, and before it",
                 format!(
                     "{meanwhile:.0} of {before:.0} ({:.0} %), {errors} failed",
                     100.0 * meanwhile / before.max(1.0)

@@ -1,4 +1,4 @@
-//! The cost of a passive to the active cluster, and the passive's speed.
+//! Measures the CPU that a passive cluster costs the active one, and the passive's replay rate.
 
 use std::{
     panic::resume_unwind,
@@ -9,7 +9,7 @@ use std::{
 use node_harness::{RegionOptions, Regions, Usage, wait_until};
 use tokio::runtime::Handle;
 
-use super::{Options, PATIENCE, Report, applied_revision, writers::Writers};
+use super::{Options, Report, WAIT_TIMEOUT, applied_revision, writers::Writers};
 use crate::{Error, Result};
 
 const WRITERS: u32 = 32;
@@ -17,7 +17,7 @@ const ROUNDS: usize = 5;
 
 /// Loads a single cluster and a replicated one at the same time, and reports the round with the median ratio.
 ///
-/// In turns, only the replicated one would share its cores and caches with a busy passive.
+/// If they were loaded in turns, only the replicated one would share its cores and caches with a busy passive.
 pub fn measure_cpu(options: &Options, report: &mut Report) -> Result<()> {
     let alone = Regions::start(RegionOptions {
         regions: 1,
@@ -47,11 +47,11 @@ pub fn measure_cpu(options: &Options, report: &mut Report) -> Result<()> {
             rounds.push(((with / without - 1.0) * 100.0, without, with));
         }
         rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let ((growth, without, with), least, most) = (rounds[ROUNDS / 2], rounds[0].0, rounds[ROUNDS - 1].0);
+        let ((growth, without, with), min, max) = (rounds[ROUNDS / 2], rounds[0].0, rounds[ROUNDS - 1].0);
         let load = rate.map_or("full load".to_owned(), |rate| format!("{rate} writes/s"));
         report.check(
             &format!("CPU of the active per write at {load}: without, with a passive"),
-            format!("{without:.0} µs, {with:.0} µs: {growth:+.1} % (rounds: {least:+.1} to {most:+.1})"),
+            format!("{without:.0} µs, {with:.0} µs: {growth:+.1} % (rounds: {min:+.1} to {max:+.1})"),
             "≤ +10 %",
             growth <= 10.0,
         );
@@ -105,5 +105,5 @@ fn write_for(writers: &Writers, rate: Option<u32>, window: Duration) -> Result<(
 fn wait_for_revision(regions: &Regions, region: usize, head: u64) -> Result<()> {
     let client = regions.client(region, "admin")?;
     let has_all = || applied_revision(&client).is_ok_and(|revision| revision >= head);
-    Ok(wait_until(PATIENCE, "the passive to catch up", has_all)?)
+    Ok(wait_until(WAIT_TIMEOUT, "the passive to catch up", has_all)?)
 }

@@ -12,23 +12,23 @@ use proto::v1;
 use super::{Options, Report, call, promote, writers::Writers};
 use crate::Result;
 
-/// The time after which the lease and all promises are over.
-const LEASE_OVER: Duration = Duration::from_secs(7);
-/// The time that clients have to find the new region, before the old one wakes.
-const CLIENTS_WITHIN: Duration = Duration::from_secs(15);
+/// Time after which the active cluster's lease and the voters' promises have expired.
+const LEASE_EXPIRY: Duration = Duration::from_secs(7);
+/// Time for clients to find the new region, before the old one resumes.
+const REDIRECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let mut regions = options.start()?;
     let load = Writers::register(&regions, options.clients)?.start(Some(options.rate));
     sleep(options.window());
     regions.pause(0)?;
-    sleep(LEASE_OVER);
-    let command = Instant::now();
+    sleep(LEASE_EXPIRY);
+    let promoted_at = Instant::now();
     promote(&regions, 1, "--emergency --allow-data-loss")?;
-    sleep(CLIENTS_WITHIN.saturating_sub(command.elapsed()));
+    sleep(REDIRECT_TIMEOUT.saturating_sub(promoted_at.elapsed()));
     let newcomer = regions.client(0, "admin")?;
     regions.resume(0)?;
-    // A client that has never heard of the new region writes to the old one as it wakes.
+    // A client that does not know the new region writes to the old one as it resumes.
     let request = v1::RegisterPeerRequest {
         id: "straggler".to_owned(),
         endpoints: vec!["127.0.0.1:1".to_owned()],
@@ -39,19 +39,25 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let (writes, admin) = (load.stop(), regions.client(1, "admin")?);
 
     let epoch = call::<methods::GetReplication>(&admin, Default::default())?.epoch;
-    let later = writes.acks.iter().filter(|ack| ack.received > command);
+    let later = writes.acks.iter().filter(|ack| ack.received > promoted_at);
     let (new, old): (Vec<_>, Vec<_>) = later.partition(|ack| ack.epoch == epoch);
-    let firsts: BTreeMap<_, _> = new
+    let first_writes: BTreeMap<_, _> = new
         .iter()
         .rev()
-        .map(|ack| (ack.writer, ack.received - command))
+        .map(|ack| (ack.writer, ack.received - promoted_at))
         .collect();
-    let mut firsts: Vec<_> = firsts.into_values().collect();
-    firsts.sort_unstable();
-    report.within("emergency: first write after the command", firsts.first().copied(), 10);
-    let p99 = firsts.get((options.clients as usize * 99).div_ceil(100) - 1).copied();
+    let mut first_writes: Vec<_> = first_writes.into_values().collect();
+    first_writes.sort_unstable();
+    report.check_duration(
+        "emergency: first write after the command",
+        first_writes.first().copied(),
+        10,
+    );
+    let p99 = first_writes
+        .get((options.clients as usize * 99).div_ceil(100) - 1)
+        .copied();
     let figure = format!("emergency: 99 % of {} clients have written", options.clients);
-    report.within(&figure, p99, CLIENTS_WITHIN.as_secs());
+    report.check_duration(&figure, p99, REDIRECT_TIMEOUT.as_secs());
     let straggler = call::<methods::GetPeer>(
         &admin,
         v1::GetPeerRequest {
@@ -59,7 +65,7 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
         },
     );
     let by_old_side = old.len() + usize::from(straggler.is_err());
-    report.none(
+    report.check_zero(
         "emergency: writes that the old side acknowledged afterwards",
         by_old_side,
     );
@@ -78,6 +84,6 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let unlisted = lost
         .iter()
         .filter(|ack| ack.epoch == epoch || !tail.contains(&ack.revision));
-    report.none("emergency: cut writes that the tail lacks", unlisted.count());
+    report.check_zero("emergency: cut writes that the tail lacks", unlisted.count());
     Ok(())
 }

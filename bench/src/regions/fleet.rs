@@ -1,11 +1,11 @@
-//! Data-plane peers that serve shards during a measurement, played by `meshkit-fleet`.
+//! Data-plane peers that serve shards during a measurement, simulated by `meshkit-fleet`.
 
 use std::process::Stdio;
 
 use node_harness::{Regions, Running, wait_for};
 use serde_json::Value;
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 use crate::{Error, Result};
 
 pub struct Fleet {
@@ -32,15 +32,15 @@ impl Fleet {
             .stdout(Stdio::piped());
         let process = Running::start(command)?;
         let read = || serde_json::from_slice(&std::fs::read(&ready_file).ok()?).ok();
-        let ready = wait_for(PATIENCE, "every shard to be served", read)?;
+        let ready = wait_for(WAIT_TIMEOUT, "every shard to be served", read)?;
         Ok(Self { process, ready })
     }
 
     /// Ends the fleet. Returns the number of shard restarts, and the longest time that a shard was unserved, in ms.
     pub fn stop(mut self) -> Result<(u64, u64)> {
-        // The end of its input ends the fleet.
+        // The fleet exits when its stdin closes.
         let (_, output) = self.process.pipes()?;
-        self.process.wait(PATIENCE)?;
+        self.process.wait(WAIT_TIMEOUT)?;
         let reports = serde_json::Deserializer::from_reader(output).into_iter::<Value>();
         let report = reports.map_while(std::result::Result::ok).last().unwrap_or_default();
         let figures = || {

@@ -1,4 +1,4 @@
-//! The lag that the active cluster reports, beside an oracle.
+//! Compares the lag that the active cluster reports with an oracle.
 //!
 //! The oracle reads the passive's revision from the passive, and takes the time of each revision from the writers.
 
@@ -64,7 +64,7 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
         samples.push(Sample::take(&active, applied_revision(&passive)?)?);
     }
     let writes = load.stop();
-    let mean = |of: &dyn Fn(&Sample) -> f64| samples.iter().map(of).sum::<f64>() / samples.len() as f64;
+    let mean = |value: &dyn Fn(&Sample) -> f64| samples.iter().map(value).sum::<f64>() / samples.len() as f64;
     let (reported, oracle) = (mean(&|sample| sample.seconds), mean(&|sample| sample.oracle(&writes).0));
     compare_seconds(report, "mean lag while streaming", reported, oracle);
 

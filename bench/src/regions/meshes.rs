@@ -22,8 +22,8 @@ const ACTIONS: [&str; 4] = [
     "failover.hand_over",
     "failover.finish",
 ];
-/// The time that metrics have to show the end of the failover.
-const METRICS_WITHIN: Duration = Duration::from_secs(10);
+/// Timeout for the metrics to show the end of the failover.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let start = |_| {
@@ -47,7 +47,7 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
         };
         commands.into_iter().try_for_each(join)
     })?;
-    report.within(
+    report.check_duration(
         &format!("{} meshes at once: slowest failover", meshes.len()),
         Some(start.elapsed()),
         30,
@@ -63,7 +63,7 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
         operations += usize::from(ends.ne([(v1::operation::Kind::Failover, v1::operation::State::Succeeded)]));
         audits += usize::from(!is_audited(mesh)?);
         let mut wrong = Ok(Vec::new());
-        let settled = wait_until(METRICS_WITHIN, "healthy metrics", || {
+        let settled = wait_until(METRICS_TIMEOUT, "healthy metrics", || {
             wrong = wrong_metrics(mesh);
             wrong.as_ref().is_ok_and(Vec::is_empty)
         });
@@ -72,10 +72,10 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
             report.note("meshes: wrong metrics", wrong?.join(", "));
         }
     }
-    report.none("meshes: writes that failed or were lost", lost);
-    report.none("meshes without exactly one succeeded operation", operations);
-    report.none("meshes whose audit trail lacks a step or does not verify", audits);
-    report.none("meshes with a wrong value in a metric that alerts use", metrics);
+    report.check_zero("meshes: writes that failed or were lost", lost);
+    report.check_zero("meshes without exactly one succeeded operation", operations);
+    report.check_zero("meshes whose audit trail lacks a step or does not verify", audits);
+    report.check_zero("meshes with a wrong value in a metric that alerts use", metrics);
     Ok(())
 }
 
@@ -144,6 +144,6 @@ fn scrape(mesh: &Regions, region: usize) -> Result<String> {
         let response = link.get("/metrics", &format!("Bearer {}", info.tokens.observe)).await?;
         Ok::<_, Box<dyn std::error::Error>>(String::from_utf8(response.collect().await?.to_bytes().into())?)
     };
-    let page = Handle::current().block_on(async { tokio::time::timeout(METRICS_WITHIN, get).await? });
+    let page = Handle::current().block_on(async { tokio::time::timeout(METRICS_TIMEOUT, get).await? });
     page.map_err(|error| Error::Invalid(format!("cannot read the metrics of {api}: {error}")))
 }

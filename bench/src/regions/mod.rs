@@ -18,8 +18,8 @@ use tokio::runtime::{Handle, Runtime};
 
 use crate::{Error, Result, report::Report};
 
-/// The limit of waits that are not measured.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for waits that are not measured.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -81,7 +81,7 @@ impl Options {
 ///
 /// # Errors
 /// A mesh does not start, or a command of the operator fails.
-pub fn run(options: &Options, say: impl Fn(&str)) -> Result<Report> {
+pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
     let runtime = Runtime::new().map_err(Error::Runtime)?;
     // The harness blocks, so the parts are synchronous and only the load runs in tasks.
     let _entered = runtime.enter();
@@ -92,7 +92,7 @@ pub fn run(options: &Options, say: impl Fn(&str)) -> Result<Report> {
     };
     let mut report = Report::default();
     for part in parts {
-        say(&format!("measuring: {part:?}"));
+        progress(&format!("measuring: {part:?}"));
         let measure = match part {
             Part::Planned => planned::measure,
             Part::Emergency => emergency::measure,
@@ -101,7 +101,7 @@ pub fn run(options: &Options, say: impl Fn(&str)) -> Result<Report> {
             Part::Lag => lag::measure,
             Part::Meshes => meshes::measure,
         };
-        measure(options, &mut report).inspect_err(|_| say(&report.markdown()))?;
+        measure(options, &mut report).inspect_err(|_| progress(&report.markdown()))?;
     }
     Ok(report)
 }
@@ -111,8 +111,8 @@ fn call<M: Method>(client: &Client, request: M::Request) -> Result<M::Response> 
 }
 
 fn call_with<M: Method>(client: &Client, request: M::Request, options: CallOptions) -> Result<M::Response> {
-    let answer = Handle::current().block_on(client.call::<M>(request, options));
-    answer.map(|answer| answer.message).map_err(|error| Error::Call {
+    let response = Handle::current().block_on(client.call::<M>(request, options));
+    response.map(|response| response.message).map_err(|error| Error::Call {
         doing: M::PATH.to_owned(),
         error,
     })

@@ -1,4 +1,4 @@
-//! Planned failovers to and fro, under load.
+//! Planned failovers back and forth, under load.
 
 use std::{thread::sleep, time::Instant};
 
@@ -27,14 +27,14 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
         "planned: failovers, writes",
         format!("{}, {}", commands.len(), writes.acks.len()),
     );
-    report.within("planned: slowest `promote --wait`", commands.into_iter().max(), 30);
-    report.within("planned: longest pause of writes", writes.longest_pause(), 2);
-    report.within("planned: slowest SDK call", writes.slowest_call(), 4);
-    report.none("planned: failed calls", writes.failures.len());
+    report.check_duration("planned: slowest `promote --wait`", commands.into_iter().max(), 30);
+    report.check_duration("planned: longest pause of writes", writes.longest_pause(), 2);
+    report.check_duration("planned: slowest SDK call", writes.slowest_call(), 4);
+    report.check_zero("planned: failed calls", writes.failures.len());
     if let Some(error) = writes.failures.first() {
         report.note("planned: first failure", error.detail());
     }
-    report.none(
+    report.check_zero(
         "planned: writes lost or applied twice",
         writes.lost(&regions.client(0, "admin")?)?.len(),
     );

@@ -15,7 +15,7 @@ use proto::v1;
 use tokio::{runtime::Handle, task::JoinSet, time::MissedTickBehavior};
 
 use super::{call, each_audit_record};
-use crate::{Result, mesh::id};
+use crate::{Result, mesh::peer_id};
 
 /// The number of writers that share a steady load.
 pub const STEADY_WRITERS: u32 = 10;
@@ -75,7 +75,7 @@ impl Writers {
         let register = |writer| {
             let client = regions.client(0, "admin")?;
             let request = v1::RegisterPeerRequest {
-                id: id(writer),
+                id: peer_id(writer),
                 endpoints: vec!["127.0.0.1:1".to_owned()],
                 ..Default::default()
             };
@@ -84,7 +84,7 @@ impl Writers {
             call::<methods::CordonPeer>(
                 &client,
                 v1::CordonPeerRequest {
-                    id: id(writer),
+                    id: peer_id(writer),
                     ..Default::default()
                 },
             )?;
@@ -144,19 +144,19 @@ async fn write(
         }
         let tag = format!("{:016x}", rand::random::<u64>());
         let request = v1::PatchPeerRequest {
-            id: id(writer),
+            id: peer_id(writer),
             labels: [("payload".to_owned(), format!("{tag:x<256}"))].into_iter().collect(),
             reason: tag.clone(),
             ..Default::default()
         };
         let sent = Instant::now();
         match client.patch_peer(request).await {
-            Ok(answer) => writes.acks.push(Ack {
+            Ok(response) => writes.acks.push(Ack {
                 writer,
                 sent,
                 received: Instant::now(),
-                revision: answer.meta.revision.unwrap_or_default(),
-                epoch: answer.meta.epoch.unwrap_or_default(),
+                revision: response.meta.revision.unwrap_or_default(),
+                epoch: response.meta.epoch.unwrap_or_default(),
                 tag,
             }),
             Err(error) => writes.failures.push(error),

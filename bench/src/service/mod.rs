@@ -1,4 +1,4 @@
-//! The figures of a sharded service: router lookups, a router's start from its file, and many joins at once.
+//! Benchmarks of a sharded service: router lookups, a router's start from its file, and many joins at once.
 
 mod joins;
 mod router;
@@ -15,8 +15,8 @@ use proto::v1::CreateNamespaceRequest;
 use crate::{Error, Result, report::Report};
 
 const SERVICE: &str = "orders";
-/// The deadline of every wait.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Timeout for every wait.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The sizes of the measurements.
@@ -37,23 +37,23 @@ pub struct Options {
 ///
 /// # Errors
 /// A mesh does not start, or a call fails.
-pub fn run(options: Options, say: impl Fn(&str)) -> Result<Report> {
+pub fn run(options: Options, progress: impl Fn(&str)) -> Result<Report> {
     let runtime = tokio::runtime::Runtime::new().map_err(Error::Runtime)?;
     let mut report = Report::default();
     if options.shards > 0 {
-        say("measuring the router");
+        progress("measuring the router");
         let mut mesh = Mesh::start(node_harness::Options::default())?;
         runtime.block_on(router::measure(&mut mesh, options.shards, &mut report))?;
     }
     if options.joins > 0 {
-        say("measuring joins");
+        progress("measuring joins");
         let mesh = Mesh::start(node_harness::Options::default())?;
-        runtime.block_on(joins::measure(&mesh, options, &mut report, &say))?;
+        runtime.block_on(joins::measure(&mesh, options, &mut report, &progress))?;
     }
     Ok(report)
 }
 
-fn failed(doing: &str) -> impl Fn(api_client::Error) -> Error {
+fn call_error(doing: &str) -> impl Fn(api_client::Error) -> Error {
     move |error| Error::Call {
         doing: doing.to_owned(),
         error,
@@ -69,7 +69,7 @@ fn new_client(mesh: &Mesh) -> Result<Client> {
     let environment: Environment = std::iter::empty().collect();
     Context::load(&flags, &environment)
         .and_then(|context| Client::new(&context))
-        .map_err(failed("creating a client"))
+        .map_err(call_error("creating a client"))
 }
 
 /// Creates the namespace. With an empty `service`, registered peers hold its shards.
@@ -84,12 +84,12 @@ async fn create_namespace(admin: &Client, service: &str, shards: u32) -> Result<
         .create_namespace(request)
         .await
         .map(drop)
-        .map_err(failed("creating the namespace"))
+        .map_err(call_error("creating the namespace"))
 }
 
 /// Returns the time from `start` until `condition` holds, or `None` at the deadline.
 async fn time_until(start: Instant, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<Option<Duration>> {
-    while start.elapsed() < PATIENCE {
+    while start.elapsed() < WAIT_TIMEOUT {
         if condition().await? {
             return Ok(Some(start.elapsed()));
         }

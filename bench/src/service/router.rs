@@ -10,7 +10,7 @@ use api_client::Router;
 use node_harness::Mesh;
 use proto::v1::RegisterPeerRequest;
 
-use super::{PATIENCE, SERVICE, create_namespace, failed, new_client};
+use super::{SERVICE, WAIT_TIMEOUT, call_error, create_namespace, new_client};
 use crate::{Error, Result, report::Report};
 
 const PEERS: u32 = 100;
@@ -29,15 +29,15 @@ pub(super) async fn measure(mesh: &mut Mesh, shards: u32, report: &mut Report) -
         admin
             .register_peer(request)
             .await
-            .map_err(failed("registering a peer"))?;
+            .map_err(call_error("registering a peer"))?;
     }
     create_namespace(&admin, "", shards).await?;
     let file = mesh.scratch().join("orders.map");
     let connect = |client| Router::connect(SERVICE).client(client).cache(&file);
     let router = connect(admin)
-        .timeout(PATIENCE)
+        .timeout(WAIT_TIMEOUT)
         .await
-        .map_err(failed("loading the map"))?;
+        .map_err(call_error("loading the map"))?;
 
     let keys: Vec<_> = (0..KEYS_PER_SHARD * shards)
         .map(|number| format!("customer-{number}"))
@@ -65,8 +65,10 @@ pub(super) async fn measure(mesh: &mut Mesh, shards: u32, report: &mut Report) -
         let start = Instant::now();
         let router = connect(new_client(mesh)?)
             .await
-            .map_err(failed("starting from the file"))?;
-        router.owner("customer-17").map_err(failed("routing from the file"))?;
+            .map_err(call_error("starting from the file"))?;
+        router
+            .owner("customer-17")
+            .map_err(call_error("routing from the file"))?;
         *time = start.elapsed();
         router.close().await;
     }

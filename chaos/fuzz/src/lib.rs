@@ -71,13 +71,13 @@ impl Rng {
     }
 
     /// Returns a random element of a non-empty slice.
-    pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
-        &of[self.below(of.len())]
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len())]
     }
 }
 
 /// Returns a random sample with one to four mutations.
-pub fn changed(rng: &mut Rng, samples: &[Vec<u8>]) -> Vec<u8> {
+pub fn mutate_sample(rng: &mut Rng, samples: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = rng.pick(samples).clone();
     for _ in 0..1 + rng.below(4) {
         let at = rng.below(bytes.len() + 1);
@@ -138,7 +138,7 @@ impl<S> Target<S> {
 
 /// A guard that prints the input if the target panics.
 #[derive(Debug)]
-pub struct Shown<'a> {
+pub struct PanicReporter<'a> {
     /// The seed of the run.
     pub seed: u64,
     /// The target's name.
@@ -147,7 +147,7 @@ pub struct Shown<'a> {
     pub bytes: &'a [u8],
 }
 
-impl Drop for Shown<'_> {
+impl Drop for PanicReporter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
@@ -166,7 +166,7 @@ impl Drop for Shown<'_> {
 /// # Panics
 /// A variable is not a number.
 #[must_use]
-pub fn asked(inputs: u64) -> (u64, u64) {
+pub fn inputs_and_seed(inputs: u64) -> (u64, u64) {
     let number =
         |name: &str, otherwise| std::env::var(name).map_or(otherwise, |number| number.parse().expect("a number"));
     (number("MESHKIT_FUZZ_INPUTS", inputs), number("MESHKIT_FUZZ_SEED", 1))
@@ -177,16 +177,16 @@ pub fn asked(inputs: u64) -> (u64, u64) {
 /// # Panics
 /// A target panics.
 pub fn run<S>(samples: &S, targets: &[Target<S>], inputs: u64) {
-    let (inputs, seed) = asked(inputs);
+    let (inputs, seed) = inputs_and_seed(inputs);
     let mut rng = Rng::new(seed);
     for (_, target) in (0..inputs).zip(targets.iter().cycle()) {
-        let bytes = changed(&mut rng, (target.samples)(samples));
-        let shown = Shown {
+        let bytes = mutate_sample(&mut rng, (target.samples)(samples));
+        let guard = PanicReporter {
             seed,
             target: target.name,
             bytes: &bytes,
         };
-        (target.read)(samples, &mut rng, shown.bytes);
+        (target.read)(samples, &mut rng, guard.bytes);
     }
-    println!("{inputs} inputs to {} readers, seed {seed}", targets.len());
+    println!("{inputs} inputs to {} targets, seed {seed}", targets.len());
 }

@@ -15,8 +15,8 @@ fn main() -> ExitCode {
     let options = Options::parse();
     match run(&options) {
         Ok(report) => {
-            play::say(&report);
-            ExitCode::from(u8::from(!report.held()))
+            play::print_json(&report);
+            ExitCode::from(u8::from(!report.passed()))
         }
         Err(error) => {
             writeln!(io::stderr(), "meshkit-fleet: {error}").ok();

@@ -1,4 +1,4 @@
-//! The load that a fleet plays. It belongs to shards, so it follows a shard to its next owner.
+//! The simulated load of a fleet. It belongs to shards, so it follows a shard to its next owner.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,10 +12,10 @@ const RATE: u64 = 1_000;
 /// The cost of a heavy shard, per second. It puts one of six peers at 200 % of its share.
 const HEAVY_RATE: u64 = 2_500;
 /// The time for which [`LoadPattern::Shifting`] keeps the same shards heavy.
-const SHIFT_EVERY: Duration = Duration::from_secs(120);
+const SHIFT_INTERVAL: Duration = Duration::from_secs(120);
 /// Every peer's capacity, in cost per second.
 const CAPACITY: u64 = 1_000_000;
-/// Every peer's capacity in shards, if the fleet plays no load.
+/// Every peer's capacity in shards, if the fleet simulates no load.
 const CAPACITY_SHARDS: u64 = 1_000;
 
 /// The cost per second of every shard. All peers of a fleet share it.
@@ -67,7 +67,7 @@ impl Traffic {
         loads
     }
 
-    fn note_owner(&self, shard: &ShardKey, peer: &Arc<str>) {
+    fn record_owner(&self, shard: &ShardKey, peer: &Arc<str>) {
         self.phase
             .write()
             .first_owners
@@ -75,14 +75,14 @@ impl Traffic {
             .or_insert_with(|| Arc::clone(peer));
     }
 
-    /// Returns a shard's cost per second; `None` if the fleet plays no load.
+    /// Returns a shard's cost per second; `None` if the fleet simulates no load.
     fn rate(&self, shard: &ShardKey, now: Instant) -> Option<u64> {
         let phase = self.phase.read();
         let shifts = match phase.pattern? {
             LoadPattern::Steady => return Some(RATE),
             LoadPattern::Zipf => return Some(self.zipf_top / (u64::from(shard.shard) + 1)),
             LoadPattern::HotPeer => 0,
-            LoadPattern::Shifting => now.duration_since(phase.since).as_secs() / SHIFT_EVERY.as_secs(),
+            LoadPattern::Shifting => now.duration_since(phase.since).as_secs() / SHIFT_INTERVAL.as_secs(),
         };
         let hot = &self.peers[usize::try_from(shifts).ok()?.checked_rem(self.peers.len())?];
         Some(if phase.first_owners.get(shard) == Some(hot) {
@@ -111,7 +111,7 @@ impl Recorder {
     }
 
     pub(super) fn start(&self, shard: &ShardKey, peer: &Arc<str>) {
-        self.traffic.note_owner(shard, peer);
+        self.traffic.record_owner(shard, peer);
         self.recorded_until.lock().insert(shard.clone(), Instant::now());
     }
 
@@ -156,7 +156,7 @@ mod tests {
     fn traffic(pattern: LoadPattern) -> Traffic {
         let traffic = Traffic::new(Some(pattern), vec!["a".into(), "b".into()], 4);
         for (shard, peer) in (0..4).zip(traffic.peers.iter().cycle()) {
-            traffic.note_owner(&key(shard), peer);
+            traffic.record_owner(&key(shard), peer);
         }
         traffic
     }
@@ -169,9 +169,9 @@ mod tests {
     #[test]
     fn heavy_shards_stay_heavy_after_a_move_until_the_pattern_is_set_again() {
         let traffic = traffic(LoadPattern::HotPeer);
-        traffic.note_owner(&key(0), &"b".into());
-        traffic.note_owner(&key(1), &"a".into());
-        assert_eq!(rates(&traffic, SHIFT_EVERY), [2_500, 1_000, 2_500, 1_000]);
+        traffic.record_owner(&key(0), &"b".into());
+        traffic.record_owner(&key(1), &"a".into());
+        assert_eq!(rates(&traffic, SHIFT_INTERVAL), [2_500, 1_000, 2_500, 1_000]);
         traffic.set(
             LoadPattern::HotPeer,
             [(key(0), "b".into()), (key(1), "a".into())].into(),
@@ -182,9 +182,9 @@ mod tests {
     #[test]
     fn shifting_load_visits_the_peers_in_turn() {
         let traffic = traffic(LoadPattern::Shifting);
-        assert_eq!(rates(&traffic, SHIFT_EVERY / 2), [2_500, 1_000, 2_500, 1_000]);
-        assert_eq!(rates(&traffic, SHIFT_EVERY), [1_000, 2_500, 1_000, 2_500]);
-        assert_eq!(rates(&traffic, SHIFT_EVERY * 2), [2_500, 1_000, 2_500, 1_000]);
+        assert_eq!(rates(&traffic, SHIFT_INTERVAL / 2), [2_500, 1_000, 2_500, 1_000]);
+        assert_eq!(rates(&traffic, SHIFT_INTERVAL), [1_000, 2_500, 1_000, 2_500]);
+        assert_eq!(rates(&traffic, SHIFT_INTERVAL * 2), [2_500, 1_000, 2_500, 1_000]);
     }
 
     #[test]

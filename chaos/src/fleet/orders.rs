@@ -10,7 +10,7 @@
 //! | `mute PEER`, `unmute PEER` | stops or resumes acknowledgements |
 //! | `refuse PEER`, `accept PEER` | fails or accepts preparing shards |
 //! | `roll AT_ONCE DOWN_MS` | crashes and restarts all peers in batches; waits until all shards are served |
-//! | `load PATTERN` | plays a pattern of `--load`, starting from the current owners; waits until the leader has the new figures |
+//! | `load PATTERN` | applies a pattern of `--load`, starting from the current owners; waits until the leader has the new figures |
 //! | `served SECONDS` | waits until every shard is served |
 //! | `who` | lists the peer that serves each shard |
 //! | `report` | prints the report so far |
@@ -25,7 +25,7 @@ use node::LoadPattern;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
     /// An order for one peer.
-    Peer(String, ToPeer),
+    Peer(String, PeerOrder),
     /// A rolling restart.
     Roll {
         /// Number of peers restarted at once.
@@ -47,7 +47,7 @@ pub enum Order {
 
 /// An order for one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ToPeer {
+pub enum PeerOrder {
     /// Stop immediately.
     Crash,
     /// Stop gracefully.
@@ -81,16 +81,16 @@ impl FromStr for Order {
             ["who"] => return Ok(Self::Who),
             ["report"] => return Ok(Self::Report),
             ["end"] => return Ok(Self::End),
-            ["crash", peer] => (peer, ToPeer::Crash),
-            ["stop", peer] => (peer, ToPeer::Stop),
-            ["start", peer] => (peer, ToPeer::Start),
-            ["cut", peer] => (peer, ToPeer::CutOff(true)),
-            ["mend", peer] => (peer, ToPeer::CutOff(false)),
-            ["delay", peer, ms] => (peer, ToPeer::Delay(number(ms)?)),
-            ["mute", peer] => (peer, ToPeer::Mute(true)),
-            ["unmute", peer] => (peer, ToPeer::Mute(false)),
-            ["refuse", peer] => (peer, ToPeer::Refuse(true)),
-            ["accept", peer] => (peer, ToPeer::Refuse(false)),
+            ["crash", peer] => (peer, PeerOrder::Crash),
+            ["stop", peer] => (peer, PeerOrder::Stop),
+            ["start", peer] => (peer, PeerOrder::Start),
+            ["cut", peer] => (peer, PeerOrder::CutOff(true)),
+            ["mend", peer] => (peer, PeerOrder::CutOff(false)),
+            ["delay", peer, ms] => (peer, PeerOrder::Delay(number(ms)?)),
+            ["mute", peer] => (peer, PeerOrder::Mute(true)),
+            ["unmute", peer] => (peer, PeerOrder::Mute(false)),
+            ["refuse", peer] => (peer, PeerOrder::Refuse(true)),
+            ["accept", peer] => (peer, PeerOrder::Refuse(false)),
             _ => return Err(format!("`{line}` is not a valid order")),
         };
         Ok(Self::Peer(peer.to_owned(), order))
@@ -100,7 +100,7 @@ impl FromStr for Order {
 fn pattern(name: &str) -> Result<LoadPattern, String> {
     LoadPattern::from_str(name, false).map_err(|_| {
         let names: Vec<_> = LoadPattern::value_variants().iter().map(ToString::to_string).collect();
-        format!("cannot play load `{name}`: use one of {}", names.join(", "))
+        format!("cannot simulate load `{name}`: use one of {}", names.join(", "))
     })
 }
 
@@ -110,11 +110,11 @@ mod tests {
 
     #[test]
     fn valid_orders_parse_and_invalid_ones_do_not() {
-        let crash = Order::Peer("peer-01".into(), ToPeer::Crash);
+        let crash = Order::Peer("peer-01".into(), PeerOrder::Crash);
         assert_eq!("crash  peer-01".parse(), Ok(crash));
         let down = Duration::from_millis(200);
         assert_eq!("roll 5 200".parse(), Ok(Order::Roll { at_once: 5, down }));
-        assert_eq!("delay p 70".parse(), Ok(Order::Peer("p".into(), ToPeer::Delay(70))));
+        assert_eq!("delay p 70".parse(), Ok(Order::Peer("p".into(), PeerOrder::Delay(70))));
         assert_eq!("load hot-peer".parse(), Ok(Order::Load(LoadPattern::HotPeer)));
         for wrong in [
             "",

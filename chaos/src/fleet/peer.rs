@@ -23,13 +23,13 @@ use tokio::{
 
 use super::{
     load::{Recorder, Traffic},
-    watchman::{Serves, Watchman},
+    watchman::{OwnershipChecker, ServingProbe},
 };
 
 /// Time for which the planted peer keeps serving after it acknowledges a stop.
-const LIES_FOR: Duration = Duration::from_secs(3);
+const LINGER_TIME: Duration = Duration::from_secs(3);
 /// Maximum watch events queued while a peer is partitioned. Further events wait in the connection.
-const WAITING_MAX: usize = 64;
+const QUEUED_EVENTS_MAX: usize = 64;
 
 /// The injected behaviour of a peer. It can be changed at any time.
 #[derive(Debug)]
@@ -39,9 +39,9 @@ pub struct Behaviour {
     /// Sends no acknowledgements.
     pub mute: AtomicBool,
     /// Fails to prepare any shard.
-    pub refuses: AtomicBool,
+    pub fails_prepare: AtomicBool,
     /// Keeps serving after it acknowledges a stop.
-    pub lies: AtomicBool,
+    pub keeps_serving: AtomicBool,
     /// Neither sends nor receives anything.
     cut_off: watch::Sender<bool>,
 }
@@ -51,8 +51,8 @@ impl Default for Behaviour {
         Self {
             delay_ms: AtomicU64::new(0),
             mute: AtomicBool::new(false),
-            refuses: AtomicBool::new(false),
-            lies: AtomicBool::new(false),
+            fails_prepare: AtomicBool::new(false),
+            keeps_serving: AtomicBool::new(false),
             cut_off: watch::Sender::new(false),
         }
     }
@@ -60,11 +60,11 @@ impl Default for Behaviour {
 
 impl Behaviour {
     /// Partitions the peer, or heals it.
-    pub fn cut_off(&self, cut_off: bool) {
+    pub fn set_partitioned(&self, cut_off: bool) {
         self.cut_off.send_replace(cut_off);
     }
 
-    async fn take_time(delay_ms: u64) {
+    async fn delay(delay_ms: u64) {
         if delay_ms > 0 {
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
@@ -72,10 +72,10 @@ impl Behaviour {
 }
 
 /// One peer, running or not.
-pub struct Simulated {
+pub struct SimulatedPeer {
     id: Arc<str>,
     client: Client,
-    watchman: Arc<Watchman>,
+    checker: Arc<OwnershipChecker>,
     traffic: Arc<Traffic>,
     /// Its injected behaviour.
     pub behaviour: Arc<Behaviour>,
@@ -87,13 +87,13 @@ struct Running {
     stop: oneshot::Sender<()>,
 }
 
-impl Simulated {
+impl SimulatedPeer {
     /// Creates a stopped peer. `client` has its credential.
-    pub fn new(id: &str, client: Client, watchman: Arc<Watchman>, traffic: Arc<Traffic>) -> Self {
+    pub fn new(id: &str, client: Client, checker: Arc<OwnershipChecker>, traffic: Arc<Traffic>) -> Self {
         Self {
             id: Arc::from(id),
             client,
-            watchman,
+            checker,
             traffic,
             behaviour: Arc::default(),
             running: None,
@@ -118,7 +118,7 @@ impl Simulated {
         let duty = Arc::new(ReportingDuty {
             id: Arc::clone(&self.id),
             behaviour: Arc::clone(&self.behaviour),
-            watchman: Arc::clone(&self.watchman),
+            checker: Arc::clone(&self.checker),
             serving: Mutex::default(),
             load: Recorder::new(Arc::clone(&self.traffic)),
         });
@@ -144,7 +144,7 @@ impl Simulated {
             running.task.abort();
             // Wait until the task has really ended.
             let _ = running.task.await;
-            self.watchman.gone(&self.id);
+            self.checker.record_exit(&self.id);
         }
     }
 
@@ -153,16 +153,16 @@ impl Simulated {
         if let Some(Running { task, stop }) = self.running.take() {
             let _ = stop.send(());
             let _ = task.await;
-            self.watchman.gone(&self.id);
+            self.checker.record_exit(&self.id);
         }
     }
 }
 
-/// The peer's application. It reports to the watchman and applies the injected behaviour.
+/// The peer's application. It reports to the ownership checker and applies the injected behaviour.
 struct ReportingDuty {
     id: Arc<str>,
     behaviour: Arc<Behaviour>,
-    watchman: Arc<Watchman>,
+    checker: Arc<OwnershipChecker>,
     serving: Mutex<Serving>,
     load: Recorder,
 }
@@ -170,7 +170,7 @@ struct ReportingDuty {
 /// A faulty peer that serves regardless of its lease.
 struct IgnoresLease(Token);
 
-impl Serves for IgnoresLease {
+impl ServingProbe for IgnoresLease {
     fn token(&self, _: &ShardKey) -> Option<Token> {
         Some(self.0)
     }
@@ -178,10 +178,10 @@ impl Serves for IgnoresLease {
 
 impl Duty for ReportingDuty {
     fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
-        let (delay_ms, refuses) = (&self.behaviour.delay_ms, &self.behaviour.refuses);
+        let (delay_ms, refuses) = (&self.behaviour.delay_ms, &self.behaviour.fails_prepare);
         let (delay_ms, refuses) = (delay_ms.load(Ordering::Relaxed), refuses.load(Ordering::Relaxed));
         async move {
-            Behaviour::take_time(delay_ms).await;
+            Behaviour::delay(delay_ms).await;
             if refuses {
                 Err("injected failure".to_owned())
             } else {
@@ -194,27 +194,27 @@ impl Duty for ReportingDuty {
     fn abandon(&self, _: &ShardKey) {}
 
     fn start(&self, shard: &ShardKey, token: Token) {
-        let serves: Arc<dyn Serves> = match self.behaviour.lies.load(Ordering::Relaxed) {
+        let serves: Arc<dyn ServingProbe> = match self.behaviour.keeps_serving.load(Ordering::Relaxed) {
             true => Arc::new(IgnoresLease(token)),
             false => Arc::new(self.serving.lock().clone()),
         };
         self.load.start(shard, &self.id);
-        self.watchman.started(&self.id, shard, token, serves);
+        self.checker.record_start(&self.id, shard, token, serves);
     }
 
     fn stop(&self, shard: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, ()> {
         self.load.stop(shard);
         let delay_ms = self.behaviour.delay_ms.load(Ordering::Relaxed);
-        if self.behaviour.lies.load(Ordering::Relaxed) {
-            let (watchman, id, shard) = (Arc::clone(&self.watchman), Arc::clone(&self.id), shard.clone());
+        if self.behaviour.keeps_serving.load(Ordering::Relaxed) {
+            let (checker, id, shard) = (Arc::clone(&self.checker), Arc::clone(&self.id), shard.clone());
             tokio::spawn(async move {
-                tokio::time::sleep(LIES_FOR).await;
-                watchman.stopped(&id, &shard);
+                tokio::time::sleep(LINGER_TIME).await;
+                checker.record_stop(&id, &shard);
             });
         } else {
-            self.watchman.stopped(&self.id, shard);
+            self.checker.record_stop(&self.id, shard);
         }
-        Behaviour::take_time(delay_ms).boxed()
+        Behaviour::delay(delay_ms).boxed()
     }
 }
 
@@ -225,39 +225,39 @@ struct CuttableWire {
 }
 
 impl CuttableWire {
-    fn is_out(&self) -> bool {
+    fn is_partitioned(&self) -> bool {
         *self.behaviour.cut_off.borrow()
     }
 }
 
-fn cut_off() -> Error {
+fn partition_error() -> Error {
     Error::deadline("injected partition", "")
 }
 
 impl Wire for CuttableWire {
     fn heartbeat(&self, request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
-        if self.is_out() {
-            return async { Err(cut_off()) }.boxed();
+        if self.is_partitioned() {
+            return async { Err(partition_error()) }.boxed();
         }
         self.wire.heartbeat(request)
     }
 
     fn acknowledge(&self, request: AcknowledgeMoveRequest) -> BoxFuture<'static, Result<()>> {
-        if self.is_out() || self.behaviour.mute.load(Ordering::Relaxed) {
-            return async { Err(cut_off()) }.boxed();
+        if self.is_partitioned() || self.behaviour.mute.load(Ordering::Relaxed) {
+            return async { Err(partition_error()) }.boxed();
         }
         self.wire.acknowledge(request)
     }
 
     fn follow(&self, request: WatchShardsRequest, known: Known) -> mpsc::Receiver<Heard> {
-        let mut heard = self.wire.follow(request, known);
-        let mut out = self.behaviour.cut_off.subscribe();
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let mut events = self.wire.follow(request, known);
+        let mut is_cut = self.behaviour.cut_off.subscribe();
+        let (sender, receiver) = mpsc::channel(QUEUED_EVENTS_MAX);
         // The task ends with the watch, or when the receiver is dropped.
         tokio::spawn(async move {
-            while let Some(next) = heard.recv().await {
-                let mended = out.wait_for(|out| !*out).await.is_ok();
-                if !mended || sender.send(next).await.is_err() {
+            while let Some(next) = events.recv().await {
+                let healed = is_cut.wait_for(|is_cut| !*is_cut).await.is_ok();
+                if !healed || sender.send(next).await.is_err() {
                     return;
                 }
             }

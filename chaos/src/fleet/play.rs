@@ -15,21 +15,21 @@ use tokio::{
 
 use super::{
     options::Options,
-    orders::{Order, ToPeer},
-    peer::Simulated,
+    orders::{Order, PeerOrder},
+    peer::SimulatedPeer,
     report::Report,
     setup::{self, Failure, Fleet},
-    watchman::Watchman,
+    watchman::OwnershipChecker,
 };
 
-/// Interval between the watchman's checks.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Interval between ownership checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The peers' starts are spread over this time, to spread their heartbeats.
-const BEGIN_WITHIN: Duration = Duration::from_secs(1);
+const START_SPREAD: Duration = Duration::from_secs(1);
 /// Timeout for all shards to be served again after each batch of a rolling restart.
-const ROUND_WITHIN: Duration = Duration::from_secs(60);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a new load to reach the leader.
-const REPORTED_WITHIN: Duration = Duration::from_secs(60);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of queued orders.
 const ORDERS_MAX: usize = 64;
 
@@ -39,38 +39,38 @@ const ORDERS_MAX: usize = 64;
 /// The fleet does not become ready.
 pub async fn play(options: &Options, stop: impl Future<Output = ()>) -> Result<Report, Failure> {
     let deadline = Instant::now() + options.ready_within;
-    let fleet = setup::fleet(options).await?;
-    let mut playing = Runner {
-        began: Instant::now(),
+    let fleet = setup::create_fleet(options).await?;
+    let mut runner = Runner {
+        started: Instant::now(),
         options: options.clone(),
-        watchman: Arc::clone(&fleet.watchman),
+        checker: Arc::clone(&fleet.checker),
         fleet,
     };
-    let looking = tokio::spawn(look(Arc::clone(&playing.watchman)));
-    let outcome = playing.run(deadline, stop).await;
-    looking.abort();
+    let checks = tokio::spawn(check_periodically(Arc::clone(&runner.checker)));
+    let outcome = runner.run(deadline, stop).await;
+    checks.abort();
     outcome?;
-    playing.watchman.look();
-    let report = playing.report();
-    for peer in &mut playing.fleet.peers {
+    runner.checker.check();
+    let report = runner.report();
+    for peer in &mut runner.fleet.peers {
         peer.crash().await;
     }
     Ok(report)
 }
 
-async fn look(watchman: Arc<Watchman>) {
-    let mut tick = tokio::time::interval(LOOK_EVERY);
+async fn check_periodically(checker: Arc<OwnershipChecker>) {
+    let mut tick = tokio::time::interval(CHECK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        watchman.look();
+        checker.check();
     }
 }
 
 struct Runner {
-    began: Instant,
+    started: Instant,
     options: Options,
-    watchman: Arc<Watchman>,
+    checker: Arc<OwnershipChecker>,
     fleet: Fleet,
 }
 
@@ -86,32 +86,32 @@ struct Response<T> {
 
 impl Runner {
     async fn run(&mut self, deadline: Instant, stop: impl Future<Output = ()>) -> Result<(), Failure> {
-        let pause = BEGIN_WITHIN / self.options.peers.max(1);
+        let pause = START_SPREAD / self.options.peers.max(1);
         for peer in &mut self.fleet.peers {
             peer.start();
             tokio::time::sleep(pause).await;
         }
-        setup::all_alive(&self.fleet.admin, &self.options, deadline).await?;
-        setup::namespace(&self.fleet.admin, &self.options, deadline).await?;
-        self.served(deadline).await?;
-        self.watchman.all_are_to_be_served();
+        setup::wait_all_alive(&self.fleet.admin, &self.options, deadline).await?;
+        setup::ensure_namespace(&self.fleet.admin, &self.options, deadline).await?;
+        self.wait_served(deadline).await?;
+        self.checker.require_all_served();
         if self.options.load.is_some() {
-            setup::load_reported(&self.fleet, deadline).await?;
+            setup::wait_load_reported(&self.fleet, deadline).await?;
         }
         if let Some(file) = &self.options.ready_file {
-            write(file, &self.report())?;
+            write_report(file, &self.report())?;
         }
         if self.options.orders {
             respond::<()>(Ok(None));
         }
         let end = self.options.lasts.map(|lasts| Instant::now() + lasts);
         let mut stop = std::pin::pin!(stop);
-        let mut orders = self.options.orders.then(orders);
+        let mut orders = self.options.orders.then(read_orders);
         loop {
             tokio::select! {
                 () = &mut stop => return Ok(()),
                 () = sleep_until(end) => return Ok(()),
-                line = next(&mut orders) => match line {
+                line = next_order(&mut orders) => match line {
                     Some(line) => if !self.execute(&line).await { return Ok(()) },
                     None => return Ok(()),
                 },
@@ -126,7 +126,7 @@ impl Runner {
                 let peer = self.fleet.peers.iter_mut().find(|peer| **peer.id() == *id);
                 let done = match peer {
                     Some(peer) => {
-                        tell(peer, order).await;
+                        apply_order(peer, order).await;
                         Ok(None)
                     }
                     None => Err(format!("there is no peer {id}")),
@@ -138,19 +138,19 @@ impl Runner {
                 respond(rolled.map(|()| Some(self.report())));
             }
             Ok(Order::Load(pattern)) => {
-                self.fleet.traffic.set(pattern, self.watchman.serving());
-                let reported = setup::load_reported(&self.fleet, Instant::now() + REPORTED_WITHIN).await;
+                self.fleet.traffic.set(pattern, self.checker.serving());
+                let reported = setup::wait_load_reported(&self.fleet, Instant::now() + LOAD_TIMEOUT).await;
                 respond::<()>(reported.map(|()| None).map_err(|error| error.to_string()));
             }
             Ok(Order::Served(within)) => {
                 let served = self
-                    .served(Instant::now() + within)
+                    .wait_served(Instant::now() + within)
                     .await
                     .map_err(|error| error.to_string());
                 respond(served.map(|()| Some(self.report())));
             }
             Ok(Order::Who) => {
-                let serving = self.watchman.serving();
+                let serving = self.checker.serving();
                 let who = serving
                     .into_iter()
                     .map(|(shard, peer)| (shard.to_string(), peer.to_string()));
@@ -177,23 +177,23 @@ impl Runner {
             for peer in &mut self.fleet.peers[first..end] {
                 peer.start();
             }
-            self.served(Instant::now() + ROUND_WITHIN).await?;
+            self.wait_served(Instant::now() + BATCH_TIMEOUT).await?;
         }
         Ok(())
     }
 
     /// Waits until every shard is served.
-    async fn served(&self, deadline: Instant) -> Result<(), Failure> {
+    async fn wait_served(&self, deadline: Instant) -> Result<(), Failure> {
         loop {
-            self.watchman.look();
-            let served = self.watchman.seen().served;
+            self.checker.check();
+            let served = self.checker.observations().served;
             if served >= self.options.shards {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(format!("{served} of {} shards are served", self.options.shards).into());
+                return Err(format!("timed out: only {served} of {} shards are served", self.options.shards).into());
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -201,24 +201,30 @@ impl Runner {
         let running = self.fleet.peers.iter().filter(|peer| peer.is_running()).count();
         let running = u32::try_from(running).unwrap_or(u32::MAX);
         let Options { peers, shards, .. } = self.options;
-        Report::of(peers, running, shards, self.began.elapsed(), self.watchman.seen())
+        Report::new(
+            peers,
+            running,
+            shards,
+            self.started.elapsed(),
+            self.checker.observations(),
+        )
     }
 }
 
-async fn tell(peer: &mut Simulated, order: ToPeer) {
+async fn apply_order(peer: &mut SimulatedPeer, order: PeerOrder) {
     match order {
-        ToPeer::Crash => peer.crash().await,
-        ToPeer::Stop => peer.stop().await,
-        ToPeer::Start => peer.start(),
-        ToPeer::CutOff(out) => peer.behaviour.cut_off(out),
-        ToPeer::Delay(ms) => peer.behaviour.delay_ms.store(ms, Ordering::Relaxed),
-        ToPeer::Mute(mute) => peer.behaviour.mute.store(mute, Ordering::Relaxed),
-        ToPeer::Refuse(refuses) => peer.behaviour.refuses.store(refuses, Ordering::Relaxed),
+        PeerOrder::Crash => peer.crash().await,
+        PeerOrder::Stop => peer.stop().await,
+        PeerOrder::Start => peer.start(),
+        PeerOrder::CutOff(is_cut) => peer.behaviour.set_partitioned(is_cut),
+        PeerOrder::Delay(ms) => peer.behaviour.delay_ms.store(ms, Ordering::Relaxed),
+        PeerOrder::Mute(mute) => peer.behaviour.mute.store(mute, Ordering::Relaxed),
+        PeerOrder::Refuse(refuses) => peer.behaviour.fails_prepare.store(refuses, Ordering::Relaxed),
     }
 }
 
 fn respond<T: Serialize>(outcome: Result<Option<T>, String>) {
-    let respond = match outcome {
+    let response = match outcome {
         Ok(more) => Response {
             ok: true,
             error: None,
@@ -230,19 +236,19 @@ fn respond<T: Serialize>(outcome: Result<Option<T>, String>) {
             more: None,
         },
     };
-    say(&respond);
+    print_json(&response);
 }
 
 /// Writes a line of JSON. Ignores errors, which mean that the reader has exited.
-pub fn say(what: &impl Serialize) {
+pub fn print_json(message: &impl Serialize) {
     let mut out = io::stdout().lock();
-    if let Ok(line) = serde_json::to_string(what) {
+    if let Ok(line) = serde_json::to_string(message) {
         writeln!(out, "{line}").and_then(|()| out.flush()).ok();
     }
 }
 
 /// Returns a channel of the lines of stdin, which closes at the end of input.
-fn orders() -> mpsc::Receiver<String> {
+fn read_orders() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(ORDERS_MAX);
     // The thread ends with stdin, or with the process.
     std::thread::spawn(move || {
@@ -255,7 +261,7 @@ fn orders() -> mpsc::Receiver<String> {
     lines
 }
 
-async fn next(orders: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
+async fn next_order(orders: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
     match orders {
         Some(orders) => orders.recv().await,
         None => std::future::pending().await,
@@ -269,9 +275,9 @@ async fn sleep_until(at: Option<Instant>) {
     }
 }
 
-fn write(file: &Path, report: &Report) -> Result<(), Failure> {
-    let beside = file.with_extension("new");
-    std::fs::write(&beside, serde_json::to_vec(report)?)?;
-    std::fs::rename(&beside, file)?;
+fn write_report(file: &Path, report: &Report) -> Result<(), Failure> {
+    let temporary = file.with_extension("new");
+    std::fs::write(&temporary, serde_json::to_vec(report)?)?;
+    std::fs::rename(&temporary, file)?;
     Ok(())
 }

@@ -19,15 +19,15 @@ pub struct Report {
     pub ran_ms: u64,
     /// Hand-overs per second, in thousandths.
     pub handed_over_milli_per_s: u64,
-    /// The watchman's observations.
+    /// The ownership checker's observations.
     #[serde(flatten)]
     pub seen: Observations,
 }
 
 impl Report {
-    /// Creates a report from the observations made during `ran`.
-    pub fn of(peers: u32, running: u32, shards: u32, ran: Duration, seen: Observations) -> Self {
-        let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
+    /// Creates a report from the observations made during `elapsed`.
+    pub fn new(peers: u32, running: u32, shards: u32, elapsed: Duration, seen: Observations) -> Self {
+        let ran_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         Self {
             peers,
             running,
@@ -39,7 +39,7 @@ impl Report {
     }
 
     /// Returns true if there was no violation.
-    pub fn held(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.seen.violations == 0
     }
 }

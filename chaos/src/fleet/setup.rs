@@ -16,17 +16,17 @@ use proto::v1::{
 use secrecy::SecretString;
 use tokio::time::Instant;
 
-use super::{load::Traffic, options::Options, peer::Simulated, watchman::Watchman};
+use super::{load::Traffic, options::Options, peer::SimulatedPeer, watchman::OwnershipChecker};
 
 /// Number of concurrent registrations.
-const AT_ONCE: usize = 16;
+const REGISTER_CONCURRENCY: usize = 16;
 /// Lifetime of the peers' tokens.
 const TOKEN_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// Interval between polls of the mesh.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Page size of list requests.
 const PAGE: u32 = 1_000;
-/// A reported load counts as current if it is this close to the played one.
+/// A reported load counts as current if it is this close to the simulated one.
 const LOAD_TOLERANCE_PERCENT: u64 = 1;
 
 /// An error while setting up or running a fleet.
@@ -37,9 +37,9 @@ pub struct Fleet {
     /// The client that creates the namespace.
     pub admin: Client,
     /// In order of their ids.
-    pub peers: Vec<Simulated>,
+    pub peers: Vec<SimulatedPeer>,
     /// The ownership checker.
-    pub watchman: Arc<Watchman>,
+    pub checker: Arc<OwnershipChecker>,
     /// The load of the shards.
     pub traffic: Arc<Traffic>,
 }
@@ -68,18 +68,18 @@ fn client(context: &Path) -> Result<Client, Failure> {
 ///
 /// # Errors
 /// The mesh rejects a request, or the key cannot be used.
-pub async fn fleet(options: &Options) -> Result<Fleet, Failure> {
+pub async fn create_fleet(options: &Options) -> Result<Fleet, Failure> {
     let admin = client(&options.context)?;
     let shards = (0..options.shards).map(|shard| ShardKey {
         namespace: options.namespace.as_str().into(),
         shard,
     });
-    let watchman = Arc::new(Watchman::new(shards, options.unserved_max));
+    let checker = Arc::new(OwnershipChecker::new(shards, options.unserved_max));
     let ids = (1..=options.peers).map(|number| peer_id(options, number).into());
     let traffic = Arc::new(Traffic::new(options.load, ids.collect(), options.shards));
     let registered = (1..=options.peers).map(|number| register(&admin, options, number));
     stream::iter(registered)
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(REGISTER_CONCURRENCY)
         .try_collect::<()>()
         .await?;
     let mut peers = Vec::with_capacity(options.peers as usize);
@@ -89,22 +89,24 @@ pub async fn fleet(options: &Options) -> Result<Fleet, Failure> {
             shared = client(&options.context)?;
         }
         let id = peer_id(options, number);
-        let claims = Claims::of_peer(&options.mesh, &id, TOKEN_TTL);
+        let claims = Claims::for_peer(&options.mesh, &id, TOKEN_TTL);
         let token = SecretString::from(token::sign(&options.jwt_key, &claims)?);
-        let peer = Simulated::new(
+        let peer = SimulatedPeer::new(
             &id,
             shared.with_token(&token)?,
-            Arc::clone(&watchman),
+            Arc::clone(&checker),
             Arc::clone(&traffic),
         );
         let lies = options.plant.as_deref() == Some(&id);
-        peer.behaviour.lies.store(lies, std::sync::atomic::Ordering::Relaxed);
+        peer.behaviour
+            .keeps_serving
+            .store(lies, std::sync::atomic::Ordering::Relaxed);
         peers.push(peer);
     }
     Ok(Fleet {
         admin,
         peers,
-        watchman,
+        checker,
         traffic,
     })
 }
@@ -129,20 +131,20 @@ async fn register(admin: &Client, options: &Options, number: u32) -> Result<(), 
 ///
 /// # Errors
 /// `deadline` passes. The error has the number of live peers.
-pub async fn all_alive(admin: &Client, options: &Options, deadline: Instant) -> Result<(), Failure> {
+pub async fn wait_all_alive(admin: &Client, options: &Options, deadline: Instant) -> Result<(), Failure> {
     loop {
-        let alive = alive(admin, &options.prefix).await?;
+        let alive = count_alive(admin, &options.prefix).await?;
         if alive >= options.peers {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(format!("{alive} of {} peers are alive", options.peers).into());
+            return Err(format!("timed out: only {alive} of {} peers are alive", options.peers).into());
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn alive(admin: &Client, prefix: &str) -> Result<u32, Failure> {
+async fn count_alive(admin: &Client, prefix: &str) -> Result<u32, Failure> {
     let mut request = ListPeersRequest {
         limit: PAGE,
         ..ListPeersRequest::default()
@@ -164,21 +166,21 @@ async fn alive(admin: &Client, prefix: &str) -> Result<u32, Failure> {
 ///
 /// # Errors
 /// The presence list cannot be read, or the deadline passes.
-pub async fn load_reported(fleet: &Fleet, deadline: Instant) -> Result<(), Failure> {
+pub async fn wait_load_reported(fleet: &Fleet, deadline: Instant) -> Result<(), Failure> {
     loop {
         let outdated = outdated_reports(fleet).await?;
         if outdated == 0 {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(format!("the leader lacks the current load of {outdated} peers").into());
+            return Err(format!("timed out: the leader lacks the current load of {outdated} peers").into());
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn outdated_reports(fleet: &Fleet) -> Result<usize, Failure> {
-    let mut played = fleet.traffic.by_peer(fleet.watchman.serving());
+    let mut expected = fleet.traffic.by_peer(fleet.checker.serving());
     let mut request = ListPresenceRequest {
         limit: PAGE,
         ..ListPresenceRequest::default()
@@ -187,12 +189,12 @@ async fn outdated_reports(fleet: &Fleet) -> Result<usize, Failure> {
         let page = fleet.admin.list_presence(request.clone()).await?.message;
         for report in &page.items {
             let is_current = |load: &u64| report.load.abs_diff(*load) <= 1 + load * LOAD_TOLERANCE_PERCENT / 100;
-            if played.get(report.peer.as_str()).is_some_and(is_current) {
-                played.remove(report.peer.as_str());
+            if expected.get(report.peer.as_str()).is_some_and(is_current) {
+                expected.remove(report.peer.as_str());
             }
         }
         if page.next_cursor.is_empty() {
-            return Ok(played.len());
+            return Ok(expected.len());
         }
         request.cursor = page.next_cursor;
     }
@@ -202,7 +204,7 @@ async fn outdated_reports(fleet: &Fleet) -> Result<usize, Failure> {
 ///
 /// # Errors
 /// The mesh rejects a request, `deadline` passes, or the namespace exists with another number of shards.
-pub async fn namespace(admin: &Client, options: &Options, deadline: Instant) -> Result<Namespace, Failure> {
+pub async fn ensure_namespace(admin: &Client, options: &Options, deadline: Instant) -> Result<Namespace, Failure> {
     let request = CreateNamespaceRequest {
         id: options.namespace.clone(),
         shards: options.shards,
@@ -224,14 +226,23 @@ pub async fn namespace(admin: &Client, options: &Options, deadline: Instant) -> 
         };
         let namespace = admin.get_namespace(request).await?.message;
         if namespace.shards != options.shards {
-            return Err(format!("namespace {} has {} shards", namespace.id, namespace.shards).into());
+            return Err(format!(
+                "cannot use namespace {}: it has {} shards; set --shards to match",
+                namespace.id, namespace.shards
+            )
+            .into());
         }
         if namespace.phase() == namespace::Phase::Active {
             return Ok(namespace);
         }
         if Instant::now() >= deadline {
-            return Err(format!("namespace {} is {}", namespace.id, namespace.phase().as_str_name()).into());
+            return Err(format!(
+                "timed out: namespace {} is still {}",
+                namespace.id,
+                namespace.phase().as_str_name()
+            )
+            .into());
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

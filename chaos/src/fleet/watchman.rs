@@ -14,12 +14,12 @@ use tokio::time::Instant;
 const REPORTED_MAX: usize = 50;
 
 /// Reports whether a peer would serve a request for a shard right now.
-pub trait Serves: Send + Sync {
+pub trait ServingProbe: Send + Sync {
     /// Returns the token under which it would serve, or `None` if it would reject the request.
     fn token(&self, shard: &ShardKey) -> Option<Token>;
 }
 
-impl Serves for Serving {
+impl ServingProbe for Serving {
     fn token(&self, shard: &ShardKey) -> Option<Token> {
         Serving::token(self, shard)
     }
@@ -62,7 +62,7 @@ pub enum Violation {
     },
 }
 
-/// The watchman's counters and violations.
+/// The ownership checker's counters and violations.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Observations {
     /// Number of times that a peer started to serve a shard.
@@ -85,9 +85,9 @@ pub struct Observations {
 struct Span {
     peer: Arc<str>,
     token: Token,
-    serves: Arc<dyn Serves>,
+    probe: Arc<dyn ServingProbe>,
     /// True once its overlap with another peer was reported.
-    told: bool,
+    reported: bool,
 }
 
 #[derive(Default)]
@@ -96,14 +96,14 @@ struct ShardState {
     spans: Vec<Span>,
     last: Option<(Arc<str>, Token)>,
     unserved_since: Option<Duration>,
-    told: bool,
+    reported: bool,
 }
 
 /// Checks the ownership of all shards.
-pub struct Watchman {
-    began: Instant,
+pub struct OwnershipChecker {
+    started: Instant,
     unserved_max: Duration,
-    books: Mutex<Ledger>,
+    ledger: Mutex<Ledger>,
 }
 
 struct Ledger {
@@ -113,14 +113,14 @@ struct Ledger {
     seen: Observations,
 }
 
-impl Watchman {
+impl OwnershipChecker {
     /// Creates a checker for `shards`. A shard may be unserved for up to `unserved_max`.
     pub fn new(shards: impl IntoIterator<Item = ShardKey>, unserved_max: Duration) -> Self {
         let shards = shards.into_iter().map(|shard| (shard, ShardState::default()));
         Self {
-            began: Instant::now(),
+            started: Instant::now(),
             unserved_max,
-            books: Mutex::new(Ledger {
+            ledger: Mutex::new(Ledger {
                 shards: shards.collect(),
                 all_served: false,
                 seen: Observations::default(),
@@ -129,19 +129,19 @@ impl Watchman {
     }
 
     /// Records that a peer starts to serve a shard.
-    pub fn started(&self, peer: &Arc<str>, shard: &ShardKey, token: Token, serves: Arc<dyn Serves>) {
-        let at_ms = ms(self.began.elapsed());
-        let Ledger { shards, seen, .. } = &mut *self.books.lock();
-        let book = shards.entry(shard.clone()).or_default();
+    pub fn record_start(&self, peer: &Arc<str>, shard: &ShardKey, token: Token, serves: Arc<dyn ServingProbe>) {
+        let at_ms = ms(self.started.elapsed());
+        let Ledger { shards, seen, .. } = &mut *self.ledger.lock();
+        let state = shards.entry(shard.clone()).or_default();
         seen.starts += 1;
-        let another = book.last.as_ref().is_some_and(|(before, _)| before != peer);
-        seen.handed_over += u64::from(another);
-        if let Some((before, last)) = &book.last
-            && (token < *last || (another && token == *last))
+        let is_new_owner = state.last.as_ref().is_some_and(|(before, _)| before != peer);
+        seen.handed_over += u64::from(is_new_owner);
+        if let Some((before, last)) = &state.last
+            && (token < *last || (is_new_owner && token == *last))
         {
             let (before, now) = (format!("{before} {last}"), format!("{peer} {token}"));
             let shard = shard.to_string();
-            note(
+            record_violation(
                 seen,
                 Violation::TokenNotGrown {
                     shard,
@@ -151,58 +151,58 @@ impl Watchman {
                 },
             );
         }
-        let last = book.last.as_ref().map_or(token, |(_, last)| (*last).max(token));
-        book.last = Some((Arc::clone(peer), last));
-        book.spans.push(Span {
+        let last = state.last.as_ref().map_or(token, |(_, last)| (*last).max(token));
+        state.last = Some((Arc::clone(peer), last));
+        state.spans.push(Span {
             peer: Arc::clone(peer),
             token,
-            serves,
-            told: false,
+            probe: serves,
+            reported: false,
         });
-        check_overlap(shard, book, seen, at_ms);
+        check_overlap(shard, state, seen, at_ms);
     }
 
     /// Records that a peer has stopped serving a shard.
-    pub fn stopped(&self, peer: &str, shard: &ShardKey) {
-        if let Some(book) = self.books.lock().shards.get_mut(shard) {
-            book.spans.retain(|span| &*span.peer != peer);
+    pub fn record_stop(&self, peer: &str, shard: &ShardKey) {
+        if let Some(state) = self.ledger.lock().shards.get_mut(shard) {
+            state.spans.retain(|span| &*span.peer != peer);
         }
     }
 
     /// Records that a peer's process has ended, so it serves nothing.
-    pub fn gone(&self, peer: &str) {
-        for book in self.books.lock().shards.values_mut() {
-            book.spans.retain(|span| &*span.peer != peer);
+    pub fn record_exit(&self, peer: &str) {
+        for state in self.ledger.lock().shards.values_mut() {
+            state.spans.retain(|span| &*span.peer != peer);
         }
     }
 
     /// Checks all shards. Call this often: an overlap between two checks is detected only if a peer starts during it.
-    pub fn look(&self) {
-        let at = self.began.elapsed();
+    pub fn check(&self) {
+        let at = self.started.elapsed();
         let Ledger {
             shards,
             all_served,
             seen,
-        } = &mut *self.books.lock();
+        } = &mut *self.ledger.lock();
         let mut served = 0;
-        for (shard, book) in shards.iter_mut() {
-            check_overlap(shard, book, seen, ms(at));
-            let is_served = book.spans.iter().any(|span| span.serves.token(shard).is_some());
+        for (shard, state) in shards.iter_mut() {
+            check_overlap(shard, state, seen, ms(at));
+            let is_served = state.spans.iter().any(|span| span.probe.token(shard).is_some());
             served += u32::from(is_served);
             if !*all_served {
                 continue;
             }
-            match (is_served, book.unserved_since) {
-                (false, None) => book.unserved_since = Some(at),
+            match (is_served, state.unserved_since) {
+                (false, None) => state.unserved_since = Some(at),
                 (_, Some(since)) => {
                     let for_ms = ms(at.saturating_sub(since));
                     if for_ms > seen.unserved_longest_ms {
                         seen.unserved_longest_ms = for_ms;
                         seen.unserved_longest = Some(shard.to_string());
                     }
-                    if for_ms > ms(self.unserved_max) && !std::mem::replace(&mut book.told, true) {
+                    if for_ms > ms(self.unserved_max) && !std::mem::replace(&mut state.reported, true) {
                         let (shard, since_ms) = (shard.to_string(), ms(since));
-                        note(
+                        record_violation(
                             seen,
                             Violation::Unserved {
                                 shard,
@@ -212,8 +212,8 @@ impl Watchman {
                         );
                     }
                     if is_served {
-                        book.unserved_since = None;
-                        book.told = false;
+                        state.unserved_since = None;
+                        state.reported = false;
                     }
                 }
                 (true, None) => {}
@@ -223,20 +223,20 @@ impl Watchman {
     }
 
     /// Requires every shard to be served from now on.
-    pub fn all_are_to_be_served(&self) {
-        self.books.lock().all_served = true;
+    pub fn require_all_served(&self) {
+        self.ledger.lock().all_served = true;
     }
 
     /// Returns the observations so far.
-    pub fn seen(&self) -> Observations {
-        self.books.lock().seen.clone()
+    pub fn observations(&self) -> Observations {
+        self.ledger.lock().seen.clone()
     }
 
     /// Returns the peer that would serve each shard now.
     pub fn serving(&self) -> BTreeMap<ShardKey, Arc<str>> {
-        let books = self.books.lock();
-        let serving = books.shards.iter().filter_map(|(shard, book)| {
-            let span = book.spans.iter().find(|span| span.serves.token(shard).is_some())?;
+        let ledger = self.ledger.lock();
+        let serving = ledger.shards.iter().filter_map(|(shard, state)| {
+            let span = state.spans.iter().find(|span| span.probe.token(shard).is_some())?;
             Some((shard.clone(), Arc::clone(&span.peer)))
         });
         serving.collect()
@@ -244,28 +244,28 @@ impl Watchman {
 }
 
 /// Records a violation if more than one peer would serve the shard now.
-fn check_overlap(shard: &ShardKey, book: &mut ShardState, seen: &mut Observations, at_ms: u64) {
-    if book.spans.len() < 2 {
+fn check_overlap(shard: &ShardKey, state: &mut ShardState, seen: &mut Observations, at_ms: u64) {
+    if state.spans.len() < 2 {
         return;
     }
-    let serving: Vec<usize> = (0..book.spans.len())
-        .filter(|span| book.spans[*span].serves.token(shard).is_some())
+    let serving: Vec<usize> = (0..state.spans.len())
+        .filter(|span| state.spans[*span].probe.token(shard).is_some())
         .collect();
     if let [first, .., second] = serving[..]
-        && !std::mem::replace(&mut book.spans[first].told, true)
+        && !std::mem::replace(&mut state.spans[first].reported, true)
     {
-        let who = |span: &Span| format!("{} {}", span.peer, span.token);
+        let describe = |span: &Span| format!("{} {}", span.peer, span.token);
         let violation = Violation::ServedTwice {
             shard: shard.to_string(),
-            first: who(&book.spans[first]),
-            second: who(&book.spans[second]),
+            first: describe(&state.spans[first]),
+            second: describe(&state.spans[second]),
             at_ms,
         };
-        note(seen, violation);
+        record_violation(seen, violation);
     }
 }
 
-fn note(seen: &mut Observations, violation: Violation) {
+fn record_violation(seen: &mut Observations, violation: Violation) {
     seen.violations += 1;
     if seen.told.len() < REPORTED_MAX {
         seen.told.push(violation);
@@ -284,7 +284,7 @@ mod tests {
 
     struct FakePeer(AtomicBool, Token);
 
-    impl Serves for FakePeer {
+    impl ServingProbe for FakePeer {
         fn token(&self, _: &ShardKey) -> Option<Token> {
             self.0.load(Ordering::Relaxed).then_some(self.1)
         }
@@ -305,66 +305,66 @@ mod tests {
         Arc::new(FakePeer(AtomicBool::new(true), token))
     }
 
-    fn start(watchman: &Watchman, peer: &str, fake_peer: &Arc<FakePeer>) {
-        watchman.started(&Arc::from(peer), &key(), fake_peer.1, Arc::clone(fake_peer) as _);
+    fn start(checker: &OwnershipChecker, peer: &str, fake_peer: &Arc<FakePeer>) {
+        checker.record_start(&Arc::from(peer), &key(), fake_peer.1, Arc::clone(fake_peer) as _);
     }
 
     #[test]
     fn orderly_hand_over_is_no_violation() {
-        let watchman = Watchman::new([key()], Duration::from_secs(60));
+        let checker = OwnershipChecker::new([key()], Duration::from_secs(60));
         let (one, two) = (fake_peer(1), fake_peer(2));
-        start(&watchman, "a", &one);
-        watchman.look();
-        watchman.stopped("a", &key());
-        start(&watchman, "b", &two);
-        watchman.look();
-        let seen = watchman.seen();
+        start(&checker, "a", &one);
+        checker.check();
+        checker.record_stop("a", &key());
+        start(&checker, "b", &two);
+        checker.check();
+        let seen = checker.observations();
         assert_eq!(
             (seen.starts, seen.handed_over, seen.served, seen.violations),
             (2, 1, 1, 0)
         );
-        assert_eq!(&*watchman.serving()[&key()], "b");
+        assert_eq!(&*checker.serving()[&key()], "b");
     }
 
     #[test]
     fn overlap_is_detected_when_second_starts_or_first_resumes() {
-        let watchman = Watchman::new([key()], Duration::from_secs(60));
+        let checker = OwnershipChecker::new([key()], Duration::from_secs(60));
         let (one, two) = (fake_peer(1), fake_peer(2));
-        start(&watchman, "a", &one);
-        start(&watchman, "b", &two);
-        let told = watchman.seen().told;
+        start(&checker, "a", &one);
+        start(&checker, "b", &two);
+        let told = checker.observations().told;
         assert!(
             matches!(&told[..], [Violation::ServedTwice { first, .. }] if first == "a 1.1"),
             "{told:?}"
         );
 
-        let watchman = Watchman::new([key()], Duration::from_secs(60));
-        start(&watchman, "a", &one);
+        let checker = OwnershipChecker::new([key()], Duration::from_secs(60));
+        start(&checker, "a", &one);
         // Its lease has expired, but it has not acknowledged the stop yet.
         one.0.store(false, Ordering::Relaxed);
-        start(&watchman, "b", &two);
-        watchman.look();
-        assert_eq!(watchman.seen().violations, 0);
+        start(&checker, "b", &two);
+        checker.check();
+        assert_eq!(checker.observations().violations, 0);
         one.0.store(true, Ordering::Relaxed);
-        watchman.look();
-        watchman.look();
-        assert_eq!(watchman.seen().violations, 1, "reported once");
+        checker.check();
+        checker.check();
+        assert_eq!(checker.observations().violations, 1, "reported once");
     }
 
     #[test]
     fn token_that_does_not_increase_is_detected() {
-        let watchman = Watchman::new([key()], Duration::from_secs(60));
+        let checker = OwnershipChecker::new([key()], Duration::from_secs(60));
         let (one, same) = (fake_peer(2), fake_peer(2));
-        start(&watchman, "a", &one);
-        watchman.gone("a");
+        start(&checker, "a", &one);
+        checker.record_exit("a");
         // A peer may serve again under its own token, but no other peer may.
-        start(&watchman, "a", &one);
-        watchman.gone("a");
-        assert_eq!(watchman.seen().violations, 0);
-        start(&watchman, "b", &same);
-        watchman.gone("b");
-        start(&watchman, "b", &fake_peer(1));
-        let told = watchman.seen().told;
+        start(&checker, "a", &one);
+        checker.record_exit("a");
+        assert_eq!(checker.observations().violations, 0);
+        start(&checker, "b", &same);
+        checker.record_exit("b");
+        start(&checker, "b", &fake_peer(1));
+        let told = checker.observations().told;
         assert!(
             matches!(
                 &told[..],
@@ -376,17 +376,17 @@ mod tests {
 
     #[test]
     fn unserved_shard_is_detected_and_measured() {
-        let watchman = Watchman::new([key()], Duration::from_millis(20));
-        watchman.look();
-        assert_eq!(watchman.seen().violations, 0, "not before all were served");
-        watchman.all_are_to_be_served();
-        watchman.look();
+        let checker = OwnershipChecker::new([key()], Duration::from_millis(20));
+        checker.check();
+        assert_eq!(checker.observations().violations, 0, "not before all were served");
+        checker.require_all_served();
+        checker.check();
         std::thread::sleep(Duration::from_millis(40));
-        watchman.look();
-        watchman.look();
-        start(&watchman, "a", &fake_peer(1));
-        watchman.look();
-        let seen = watchman.seen();
+        checker.check();
+        checker.check();
+        start(&checker, "a", &fake_peer(1));
+        checker.check();
+        let seen = checker.observations();
         assert_eq!(seen.violations, 1);
         assert!(seen.unserved_longest_ms >= 40, "{seen:?}");
         assert_eq!(seen.unserved_longest.as_deref(), Some("demo/7"));

@@ -12,8 +12,8 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     for operation in &evidence.record.operations {
         for node in &evidence.nodes {
-            if let Some(holds) = kept(operation, node) {
-                findings.check(holds, || format!("n{} has lost: {}", node.id, operation.line()));
+            if let Some(holds) = has_write(operation, node) {
+                findings.check(holds, || format!("n{} has lost: {}", node.id, operation.describe()));
             }
         }
     }
@@ -21,8 +21,8 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
 }
 
 /// Returns true if the node has the acknowledged write. Returns `None` for reads and unacknowledged operations.
-fn kept(operation: &Operation, node: &Node) -> Option<bool> {
-    let own = |recorded: &Recorded| {
+fn has_write(operation: &Operation, node: &Node) -> Option<bool> {
+    let is_same_request = |recorded: &Recorded| {
         let origin = &recorded.unit.origin;
         let key = origin.idempotency.as_ref().map(|given| given.key.as_str());
         origin.actor == operation.client && key == Some(&operation.key)
@@ -30,7 +30,7 @@ fn kept(operation: &Operation, node: &Node) -> Option<bool> {
     let outcome = |revision| {
         Some(
             node.unit(revision)
-                .filter(|recorded| own(recorded))?
+                .filter(|recorded| is_same_request(recorded))?
                 .unit
                 .outcome
                 .clone(),

@@ -9,34 +9,37 @@ use crate::evidence::{Evidence, Node};
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     for node in &evidence.nodes {
-        walk(node, &mut findings);
+        check_chain(node, &mut findings);
     }
     findings
 }
 
-fn walk(node: &Node, findings: &mut Findings) {
+fn check_chain(node: &Node, findings: &mut Findings) {
     let mut parent = Position::default();
     let mut chain = Hash::default();
     for recorded in &node.units {
         let unit = &recorded.unit;
-        let here = unit.position;
-        findings.check(here.revision == parent.revision.next() && unit.parent == parent, || {
-            format!(
-                "n{}: {here} names {} as its parent, but comes after {parent}",
-                node.id, unit.parent
-            )
-        });
+        let position = unit.position;
+        findings.check(
+            position.revision == parent.revision.next() && unit.parent == parent,
+            || {
+                format!(
+                    "n{}: {position} names {} as its parent, but comes after {parent}",
+                    node.id, unit.parent
+                )
+            },
+        );
         chain = audit::extend(chain, &recorded.bytes);
         findings.check(chain == recorded.chain, || {
             format!(
-                "n{}: at {here} the computed chain is {chain}, but the stored one is {}",
+                "n{}: at {position} the computed chain is {chain}, but the stored one is {}",
                 node.id, recorded.chain
             )
         });
         findings.check(unit.encode() == *recorded.bytes, || {
-            format!("n{}: {here} is not canonical", node.id)
+            format!("n{}: {position} is not canonical", node.id)
         });
-        parent = here;
+        parent = position;
     }
     findings.check(parent == node.position && chain == node.chain, || {
         format!(

@@ -4,25 +4,28 @@
 use super::Findings;
 use crate::{
     evidence::{Evidence, Node},
-    restored::{BackupSummary, Restored},
+    restored::{BackupSummary, RestoreResult},
 };
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
-    let Some(node) = evidence.longest() else {
+    let Some(node) = evidence.reference_node() else {
         return findings;
     };
     for restored in &evidence.backups {
-        let name = format!("the backup of n{} after {}", restored.node, restored.seen.0);
+        let name = format!(
+            "the backup of n{} requested after revision {}",
+            restored.node, restored.seen.0
+        );
         match &restored.outcome {
-            Ok(summary) => holds(restored, summary, node, &name, &mut findings),
+            Ok(summary) => check_backup(restored, summary, node, &name, &mut findings),
             Err(why) => findings.check(false, || format!("{name}: {why}")),
         }
     }
     findings
 }
 
-fn holds(restored: &Restored, summary: &BackupSummary, node: &Node, name: &str, findings: &mut Findings) {
+fn check_backup(restored: &RestoreResult, summary: &BackupSummary, node: &Node, name: &str, findings: &mut Findings) {
     let (at, (seen, chain)) = (summary.position.revision, restored.seen);
     findings.check(at >= seen, || format!("{name} ends at {at}"));
     findings.check(node.chain_at(seen) == Some(chain), || {
@@ -35,14 +38,14 @@ fn holds(restored: &Restored, summary: &BackupSummary, node: &Node, name: &str, 
             && recorded.digest == summary.digest
     });
     findings.check(is_history, || format!("{name} holds {summary:?}, history {unit:?}"));
-    let (floor, whole) = (summary.floor.0.max(1), summary.revisions);
-    findings.check(floor + whole == at.0 + 1, || {
-        format!("{name} has {whole} revisions from {floor} to {at}")
+    let (floor, count) = (summary.floor.0.max(1), summary.revisions);
+    findings.check(floor + count == at.0 + 1, || {
+        format!("{name} has {count} revisions from {floor} to {at}")
     });
-    let goes_on = summary.from == summary.position
+    let continues = summary.from == summary.position
         && summary.to.revision == at.next()
         && summary.to.timeline != summary.position.timeline;
-    findings.check(goes_on, || {
+    findings.check(continues, || {
         format!("{name} is restored from {} to {}", summary.from, summary.to)
     });
 }

@@ -6,12 +6,12 @@ use crate::evidence::Evidence;
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
-    for missing in &evidence.missing {
+    for missing in &evidence.errors {
         findings.check(false, || missing.clone());
     }
     let members = evidence.voters.len();
     findings.check(evidence.nodes.len() == members && members > 1, || {
-        format!("{} of {members} nodes are there", evidence.nodes.len())
+        format!("{} of {members} nodes could be read", evidence.nodes.len())
     });
     for pair in evidence.nodes.windows(2) {
         let [a, b] = pair else { continue };

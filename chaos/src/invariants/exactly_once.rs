@@ -13,15 +13,15 @@ use crate::{
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
-    let Some(node) = evidence.longest() else {
+    let Some(node) = evidence.reference_node() else {
         return findings;
     };
-    keys(evidence, node, &mut findings);
-    versions(node, &mut findings);
+    check_keys(evidence, node, &mut findings);
+    check_versions(node, &mut findings);
     findings
 }
 
-fn keys(evidence: &Evidence, node: &Node, findings: &mut Findings) {
+fn check_keys(evidence: &Evidence, node: &Node, findings: &mut Findings) {
     let mut effects: BTreeMap<(&str, &str), Vec<Revision>> = BTreeMap::new();
     for recorded in &node.units {
         let unit = &recorded.unit;
@@ -38,7 +38,7 @@ fn keys(evidence: &Evidence, node: &Node, findings: &mut Findings) {
         match &operation.outcome {
             Outcome::Failed(_) | Outcome::Rejected(..) => {
                 findings.check(applied.is_none(), || {
-                    format!("took effect at {applied:?}: {}", operation.line())
+                    format!("took effect at {applied:?}: {}", operation.describe())
                 });
             }
             Outcome::Applied(..) | Outcome::Replayed { .. } | Outcome::Seen(..) | Outcome::Unknown(_) => {}
@@ -46,7 +46,7 @@ fn keys(evidence: &Evidence, node: &Node, findings: &mut Findings) {
     }
 }
 
-fn versions(node: &Node, findings: &mut Findings) {
+fn check_versions(node: &Node, findings: &mut Findings) {
     let mut records: BTreeMap<_, Record> = BTreeMap::new();
     for recorded in &node.units {
         for change in recorded.unit.changes() {

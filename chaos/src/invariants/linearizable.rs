@@ -11,28 +11,28 @@ use super::Findings;
 use crate::{
     evidence::{Evidence, Node},
     history::{Call, Operation, Outcome},
-    port::{self, PeerSeen},
+    port::{self, PeerSnapshot},
 };
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
-    let Some(node) = evidence.longest() else {
+    let Some(node) = evidence.reference_node() else {
         return findings;
     };
     let operations = &evidence.record.operations;
-    real_time(operations, node, &mut findings);
-    let peers = Peers::of(node);
+    check_real_time(operations, node, &mut findings);
+    let peers = PeerHistory::of(node);
     for operation in operations {
         match (&operation.call, &operation.outcome) {
             (Call::Read(peer) | Call::ReadLocal(peer), Outcome::Seen(revision, chain, seen)) => {
                 let recorded = node.chain_at(*revision);
                 findings.check(
                     recorded.is_some() && chain.is_none_or(|chain| recorded == Some(chain)),
-                    || format!("the read revision is not in history: {}", operation.line()),
+                    || format!("the read revision is not in history: {}", operation.describe()),
                 );
-                let was = peers.at(peer, *revision);
-                findings.check(was == seen.as_ref(), || {
-                    format!("history has {was:?}: {}", operation.line())
+                let expected = peers.at(peer, *revision);
+                findings.check(expected == seen.as_ref(), || {
+                    format!("history has {expected:?}: {}", operation.describe())
                 });
             }
             (
@@ -43,9 +43,9 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
                 Outcome::Applied(revision, _),
             ) => {
                 let before = Revision(revision.0.saturating_sub(1));
-                let was = peers.at(peer, before).map(|seen| seen.etag.as_str());
-                findings.check(was == Some(etag), || {
-                    format!("the ETag was {was:?}, not {etag}: {}", operation.line())
+                let expected = peers.at(peer, before).map(|seen| seen.etag.as_str());
+                findings.check(expected == Some(etag), || {
+                    format!("the ETag was {expected:?}, not {etag}: {}", operation.describe())
                 });
             }
             _ => {}
@@ -56,7 +56,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
 
 /// Checks real-time order: an operation's revision must not be below that of any operation that ended before it began.
 /// A write's must be strictly above.
-fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
+fn check_real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
     // The revision at which an operation took effect, and whether it made that revision itself.
     let effect = |operation: &Operation| match (&operation.call, &operation.outcome) {
         (Call::ReadLocal(_), _) => None,
@@ -64,7 +64,9 @@ fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
         (_, Outcome::Replayed { of, .. }) => Some((*of, true)),
         (_, Outcome::Seen(revision, ..)) => Some((*revision, false)),
         (_, Outcome::Rejected(None, _)) => None,
-        (_, Outcome::Failed(_) | Outcome::Unknown(_)) => hidden(operation, node).map(|revision| (revision, true)),
+        (_, Outcome::Failed(_) | Outcome::Unknown(_)) => {
+            applied_revision(operation, node).map(|revision| (revision, true))
+        }
     };
     let mut moments: Vec<(u64, &Operation)> = Vec::new();
     for operation in operations {
@@ -83,10 +85,10 @@ fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
         };
         if moment == operation.invoked {
             findings.check(if strictly { revision > floor } else { revision >= floor }, || {
-                let before = set_by.map_or_else(String::new, Operation::line);
+                let before = set_by.map_or_else(String::new, Operation::describe);
                 format!(
-                    "at {revision}: {}; but this had ended before it began: {before}",
-                    operation.line()
+                    "real-time order violated at revision {revision}: {}; completed before it began: {before}",
+                    operation.describe()
                 )
             });
         } else if revision > floor {
@@ -97,8 +99,8 @@ fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
 }
 
 /// Returns the revision at which an unacknowledged operation took effect, if it did.
-fn hidden(operation: &Operation, node: &Node) -> Option<Revision> {
-    let own = |recorded: &&Arc<Recorded>| {
+fn applied_revision(operation: &Operation, node: &Node) -> Option<Revision> {
+    let is_same_request = |recorded: &&Arc<Recorded>| {
         let unit = &recorded.unit;
         unit.origin.actor == operation.client
             && unit
@@ -110,14 +112,14 @@ fn hidden(operation: &Operation, node: &Node) -> Option<Revision> {
     };
     node.units
         .iter()
-        .find(own)
+        .find(is_same_request)
         .map(|recorded| recorded.unit.position.revision)
 }
 
 /// Every peer after every revision that changed it.
-struct Peers(BTreeMap<String, Vec<(Revision, Option<PeerSeen>)>>);
+struct PeerHistory(BTreeMap<String, Vec<(Revision, Option<PeerSnapshot>)>>);
 
-impl Peers {
+impl PeerHistory {
     fn of(node: &Node) -> Self {
         let mut peers: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for recorded in &node.units {
@@ -131,7 +133,7 @@ impl Peers {
         Self(peers)
     }
 
-    fn at(&self, peer: &str, revision: Revision) -> Option<&PeerSeen> {
+    fn at(&self, peer: &str, revision: Revision) -> Option<&PeerSnapshot> {
         let changes = self.0.get(peer)?;
         let after = changes.partition_point(|(changed, _)| *changed <= revision);
         changes.get(after.checked_sub(1)?)?.1.as_ref()

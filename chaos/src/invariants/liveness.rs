@@ -18,37 +18,37 @@ use crate::{
 /// It allows for an isolated leader to step down, a new election, and clients finding the new leader. `latency_max` is
 /// the maximum message latency.
 #[must_use]
-pub fn write_within(latency_max: Duration) -> Duration {
+pub fn write_timeout(latency_max: Duration) -> Duration {
     Duration::from_secs(7) + latency_max * 50
 }
 
 /// Returns the maximum time until a node with new disks votes again, once no other fault is active.
 #[must_use]
-pub fn rebuilt_within(latency_max: Duration) -> Duration {
+pub fn rebuild_timeout(latency_max: Duration) -> Duration {
     Duration::from_secs(30) + latency_max * 100
 }
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     for stopped in &evidence.record.stopped {
-        let had_to = evidence.removed.iter().any(|(gone, _)| stopped.is_removal_of(*gone));
-        findings.check(had_to, || stopped.line());
+        let was_removed = evidence.removed.iter().any(|(node, _)| stopped.is_removal_of(*node));
+        findings.check(was_removed, || stopped.describe());
     }
-    let within = write_within(evidence.latency_max);
-    for silence in silences(evidence) {
-        findings.check(silence.lasts <= within, || {
+    let within = write_timeout(evidence.latency_max);
+    for gap in write_gaps(evidence) {
+        findings.check(gap.duration <= within, || {
             format!(
                 "no write was acknowledged for {:?} from {:?} on, with a connected majority of healthy voters",
-                silence.lasts, silence.from
+                gap.duration, gap.from
             )
         });
     }
     for rebuilt in &evidence.rebuilt {
-        findings.check(rebuilt.took.is_some(), || {
+        findings.check(rebuilt.duration.is_some(), || {
             format!(
                 "n{} was not rebuilt within {:?} from {:?} on, when the other faults had ended",
                 rebuilt.node,
-                rebuilt_within(evidence.latency_max),
+                rebuild_timeout(evidence.latency_max),
                 rebuilt.from
             )
         });
@@ -64,7 +64,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     }
     for operation in last.values() {
         findings.check(operation.outcome.is_acknowledged(), || {
-            format!("after all faults were healed: {}", operation.line())
+            format!("after all faults were healed: {}", operation.describe())
         });
     }
     findings
@@ -72,15 +72,15 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
 
 /// An interval without an acknowledged write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Silence {
+pub struct WriteGap {
     /// Its duration.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// Its start.
     pub from: Duration,
 }
 
 /// Returns the gaps before, between and after acknowledged writes, within each interval that had a majority.
-pub fn silences(evidence: &Evidence) -> Vec<Silence> {
+pub fn write_gaps(evidence: &Evidence) -> Vec<WriteGap> {
     let operations = &evidence.record.operations;
     let committed = |operation: &&Operation| {
         is_write(operation)
@@ -96,12 +96,12 @@ pub fn silences(evidence: &Evidence) -> Vec<Silence> {
         .collect();
     written.sort_unstable();
     let mut silences = Vec::new();
-    for spell in &evidence.majorities {
-        let mut from = spell.from;
-        let within = written.iter().filter(|at| spell.from < **at && **at < spell.to);
-        for at in within.chain([&spell.to]) {
+    for interval in &evidence.majorities {
+        let mut from = interval.from;
+        let within = written.iter().filter(|at| interval.from < **at && **at < interval.to);
+        for at in within.chain([&interval.to]) {
             let lasts = *at - from;
-            silences.push(Silence { lasts, from });
+            silences.push(WriteGap { duration: lasts, from });
             from = *at;
         }
     }

@@ -14,19 +14,25 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
                 node.id, node.voters, evidence.voters
             )
         });
-        let gone: Vec<_> = evidence.removed.iter().map(|(gone, _)| *gone).collect();
-        findings.check(node.removed == gone, || {
-            format!("on n{} {:?} were removed, not {gone:?}", node.id, node.removed)
+        let removed: Vec<_> = evidence.removed.iter().map(|(removed, _)| *removed).collect();
+        findings.check(node.removed == removed, || {
+            format!(
+                "on n{} the removed nodes are {:?}, expected {removed:?}",
+                node.id, node.removed
+            )
         });
     }
-    for (gone, at) in &evidence.removed {
+    for (removed, at) in &evidence.removed {
         findings.check(
-            record.stopped.iter().any(|stopped| stopped.is_removal_of(*gone)),
-            || format!("n{gone} was removed but did not stop"),
+            record.stopped.iter().any(|stopped| stopped.is_removal_of(*removed)),
+            || format!("n{removed} was removed but did not stop"),
         );
-        for led in &record.led {
-            findings.check(led.node != *gone || led.at <= *at, || {
-                format!("n{gone}, removed at {at:?}, leads at {:?} in term {}", led.at, led.term)
+        for change in &record.leader_changes {
+            findings.check(change.node != *removed || change.at <= *at, || {
+                format!(
+                    "n{removed}, removed at {at:?}, leads at {:?} in term {}",
+                    change.at, change.term
+                )
             });
         }
     }

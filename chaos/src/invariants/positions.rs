@@ -12,10 +12,10 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     let mut known: BTreeMap<Revision, (Hash, String)> = BTreeMap::new();
     let mut last: BTreeMap<(NodeId, u64), Revision> = BTreeMap::new();
-    let mut observe = |findings: &mut Findings, revision, chain, by: String| {
-        let (first, who) = known.entry(revision).or_insert_with(|| (chain, by.clone()));
+    let mut observe = |findings: &mut Findings, revision, chain, source: String| {
+        let (first, first_source) = known.entry(revision).or_insert_with(|| (chain, source.clone()));
         findings.check(*first == chain, || {
-            format!("revision {revision} is {first} to {who}, and {chain} to {by}")
+            format!("revision {revision} has two audit chain hashes: {first} ({first_source}) and {chain} ({source})")
         });
     };
     for node in &evidence.nodes {
@@ -25,28 +25,28 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
                 &mut findings,
                 revision,
                 recorded.chain,
-                format!("n{} at the end", node.id),
+                format!("final history of n{}", node.id),
             );
         }
     }
     for published in &evidence.record.published {
-        let (node, life, revision) = (published.node, published.life, published.revision);
+        let (node, process, revision) = (published.node, published.process, published.revision);
         observe(
             &mut findings,
             revision,
             published.chain,
-            format!("n{node} in life {life}"),
+            format!("process {process} of n{node}"),
         );
-        if let Some(before) = last.insert((node, life), revision) {
+        if let Some(before) = last.insert((node, process), revision) {
             findings.check(revision > before, || {
-                format!("n{node} in life {life} published {revision} after {before}")
+                format!("process {process} of n{node} published {revision} after {before}")
             });
         }
     }
     for operation in &evidence.record.operations {
         match &operation.outcome {
             Outcome::Applied(revision, Some(chain)) | Outcome::Seen(revision, Some(chain), _) => {
-                observe(&mut findings, *revision, *chain, operation.line());
+                observe(&mut findings, *revision, *chain, operation.describe());
             }
             _ => {}
         }

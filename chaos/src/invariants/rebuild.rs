@@ -7,7 +7,7 @@ use crate::evidence::Evidence;
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
-    let Some(node) = evidence.longest() else {
+    let Some(node) = evidence.reference_node() else {
         return findings;
     };
     let mut state = State::default();
@@ -16,9 +16,9 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
             unit: recorded.bytes.to_vec(),
             chain: recorded.chain,
         });
-        let answer = apply(&mut state, &entry).outcome;
-        findings.check(matches!(answer, ApplyOutcome::Recorded(_)), || {
-            format!("{}: {answer:?}", recorded.unit.position)
+        let outcome = apply(&mut state, &entry).outcome;
+        findings.check(matches!(outcome, ApplyOutcome::Recorded(_)), || {
+            format!("cannot replay {}: {outcome:?}", recorded.unit.position)
         });
         findings.check(state.mesh.digest() == recorded.digest, || {
             format!(
@@ -30,7 +30,12 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
         });
     }
     findings.check(state.mesh.digest() == node.digest, || {
-        format!("rebuilt: {}, on n{}: {}", state.mesh.digest(), node.id, node.digest)
+        format!(
+            "the replayed digest is {}, but n{} has {}",
+            state.mesh.digest(),
+            node.id,
+            node.digest
+        )
     });
     findings
 }

@@ -6,8 +6,8 @@ use crate::evidence::Evidence;
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     for survivor in &evidence.survivors {
-        findings.check(survivor.failed.is_none(), || {
-            let why = survivor.failed.clone().unwrap_or_default();
+        findings.check(survivor.error.is_none(), || {
+            let why = survivor.error.clone().unwrap_or_default();
             format!(
                 "n{}, recovered alone as of {:?}, does not start: {why}",
                 survivor.node, survivor.at

@@ -8,14 +8,14 @@ use statemachine::{
     record::{Attributes, Overrides, PeerSpec},
 };
 
-use super::{ALL, Findings, write_within};
+use super::{ALL, Findings, write_timeout};
 use crate::{
-    evidence::{Evidence, Node, Rebuilt},
-    history::{Call, LeaderChange, Operation, Outcome, Published, Stopped},
+    evidence::{Evidence, Node, RebuildResult},
+    history::{Call, LeaderChange, NodeStop, Operation, Outcome, Publication},
     majority::Interval,
-    port::PeerSeen,
-    restored::{BackupSummary, Restored},
-    single::Survivor,
+    port::PeerSnapshot,
+    restored::{BackupSummary, RestoreResult},
+    single::RecoveryResult,
     workload::VALUE,
 };
 
@@ -93,7 +93,7 @@ impl HistoryBuilder {
 
     fn read(&mut self, key: &str) {
         let mesh = &self.state.mesh;
-        let seen = mesh.peer(&PeerId::new("r0").unwrap()).map(PeerSeen::from);
+        let seen = mesh.peer(&PeerId::new("r0").unwrap()).map(PeerSnapshot::from);
         let outcome = Outcome::Seen(mesh.position().revision, Some(mesh.chain()), seen);
         self.operation(key, Call::Read("r0".to_owned()), outcome);
     }
@@ -131,7 +131,7 @@ impl HistoryBuilder {
             nodes: (1..=3).map(node).collect(),
             voters: (1..=3).map(NodeId).collect(),
             removed: vec![(NodeId(4), Duration::from_secs(5))],
-            backups: vec![Restored {
+            backups: vec![RestoreResult {
                 node: NodeId(2),
                 seen: (position.revision, chain),
                 outcome: Ok(held),
@@ -140,21 +140,21 @@ impl HistoryBuilder {
                 from: Duration::ZERO,
                 to: Duration::from_secs(5),
             }],
-            rebuilt: vec![Rebuilt {
+            rebuilt: vec![RebuildResult {
                 node: NodeId(2),
                 from: Duration::ZERO,
-                took: Some(Duration::from_secs(3)),
+                duration: Some(Duration::from_secs(3)),
             }],
-            survivors: vec![Survivor {
+            survivors: vec![RecoveryResult {
                 node: NodeId(2),
                 at: Duration::ZERO,
-                failed: None,
+                error: None,
             }],
             ..Evidence::default()
         };
         evidence.record.operations = self.operations;
         evidence.record.leaders.insert(1, vec![NodeId(1)]);
-        evidence.record.led.push(led(1, 4));
+        evidence.record.leader_changes.push(led(1, 4));
         evidence.record.stopped.push(stopped(4, true));
         evidence
     }
@@ -168,8 +168,8 @@ fn led(seconds: u64, node: u64) -> LeaderChange {
     }
 }
 
-fn stopped(node: u64, removed: bool) -> Stopped {
-    Stopped {
+fn stopped(node: u64, removed: bool) -> NodeStop {
+    NodeStop {
         node: NodeId(node),
         why: "for a reason".to_owned(),
         removed,
@@ -337,7 +337,7 @@ fn a_node_that_stopped_and_a_last_write_without_answer_are_found() {
 #[test]
 fn a_connected_majority_without_writes_is_found() {
     let mut evidence = good();
-    let within = write_within(Duration::ZERO);
+    let within = write_timeout(Duration::ZERO);
     evidence.majorities[0].to = within + Duration::from_secs(1);
     assert_found(&evidence, "liveness");
     // Distant nodes have more time.
@@ -358,23 +358,23 @@ fn a_connected_majority_without_writes_is_found() {
 #[test]
 fn a_node_that_is_never_rebuilt_is_found() {
     let mut evidence = good();
-    evidence.rebuilt[0].took = None;
+    evidence.rebuilt[0].duration = None;
     assert_found(&evidence, "liveness");
 }
 
 #[test]
 fn a_last_copy_that_does_not_start_is_found() {
     let mut evidence = good();
-    evidence.survivors[0].failed = Some("entries are missing".to_owned());
+    evidence.survivors[0].error = Some("entries are missing".to_owned());
     assert_found(&evidence, "survivors");
 }
 
 #[test]
 fn revision_with_two_contents_is_found() {
     let mut evidence = good();
-    let published = Published {
+    let published = Publication {
         node: NodeId(2),
-        life: 1,
+        process: 1,
         revision: Revision(3),
         chain: Hash([9; 32]),
     };
@@ -416,7 +416,7 @@ fn extra_member_and_running_removed_node_are_found() {
     evidence.record.stopped.clear();
     assert_found(&evidence, "members");
     let mut evidence = good();
-    evidence.record.led.push(led(6, 4));
+    evidence.record.leader_changes.push(led(6, 4));
     assert_found(&evidence, "members");
 }
 

@@ -69,7 +69,7 @@ impl Evidence<'_> {
             .is_some_and(|unit| unit.origin.reason == promotion.reason())
     }
 
-    /// The responding cluster held the highest term at some moment of the call.
+    /// Checks that the responding cluster held the highest term at some moment of each call.
     fn only_from_active(&self, service: Service) -> Findings {
         let (mut findings, tenures) = (Findings::default(), &self.observer.tenures);
         for ack in self.acks_of(service) {

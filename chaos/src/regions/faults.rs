@@ -18,7 +18,7 @@ use super::{
     world::{PHASE_TIMEOUT, World},
 };
 
-/// Longer than a lease and the promises behind it.
+/// Longer than the active cluster's lease and the voters' promises.
 const BEYOND_LEASE: Duration = Duration::from_secs(7);
 const STORM_ROUNDS: usize = 5;
 const HOUR_MS: i64 = 3_600_000;
@@ -86,7 +86,7 @@ pub(super) fn play(world: &mut World, mut faults: Vec<Fault>) -> Result {
         let mut passives = world.layout.regions();
         passives.retain(|region| *region != active);
         let passive = *passives.choose(&mut world.rng).ok_or("there is no passive")?;
-        world.note(format!(
+        world.log_line(format!(
             "fault begins: {}; {active} is active, {passive} passive",
             fault.name()
         ));
@@ -94,12 +94,12 @@ pub(super) fn play(world: &mut World, mut faults: Vec<Fault>) -> Result {
             .inject(fault, active, passive)
             .and_then(|fired| world.settle().map(|()| fired));
         let fired = fired.map_err(|error| format!("{}: {error}", fault.name()))?;
-        world.count(&fault.name(), fired);
+        world.count_fault(&fault.name(), fired);
         // Otherwise the next fault hits while peers still wait for their leases.
         if world.rng.random() {
-            world.until_served()?;
+            world.wait_served()?;
         }
-        world.pass_up_to(1)?;
+        world.advance_up_to(1)?;
     }
     Ok(())
 }
@@ -110,13 +110,13 @@ impl World {
         match fault {
             Fault::ActiveLoss => {
                 let fired = self.lose_region(active);
-                self.pass_up_to(8)?;
+                self.advance_up_to(8)?;
                 self.take_over(passive).map(|()| fired)
             }
             Fault::PassiveLoss => {
                 let fired = self.lose_region(passive);
-                self.pass(BEYOND_LEASE)?;
-                self.until_writes(active).map(|()| fired)
+                self.advance(BEYOND_LEASE)?;
+                self.wait_for_write(active).map(|()| fired)
             }
             Fault::OneWayCuts => self.cut_at_random(active, passive),
             Fault::Pause(pause) => self.pause_and_wake(active, passive, pause),
@@ -124,7 +124,7 @@ impl World {
             Fault::ClockRates => self.race_lease(active, passive),
             Fault::WallClocks => self.skew_wall_clocks(active, passive),
             Fault::RivalPromotions => self.promote_all(active),
-            Fault::Storm => self.storm(passive),
+            Fault::Storm => self.run_storm(passive),
             Fault::PowerLoss(step) => self.lose_power_at(step, active, passive),
         }
     }
@@ -140,12 +140,12 @@ impl World {
             if self.rng.random_ratio(percent, 100) {
                 let (from, to) = if self.rng.random() { (one, other) } else { (other, one) };
                 self.cut_one_way(&sites[from], &sites[to]);
-                self.pass_up_to(2)?;
+                self.advance_up_to(2)?;
             }
         }
         let call = self.begin_promotion(passive, Promotion::Lossy)?;
-        self.pass(Duration::from_secs(2))?;
-        self.pass_up_to(10)?;
+        self.advance(Duration::from_secs(2))?;
+        self.advance_up_to(10)?;
         let fired = self.heal()?;
         self.join(call).map(|_| fired)
     }
@@ -153,8 +153,8 @@ impl World {
     /// Replaces a paused region. It wakes while it is cut off, so only its own clock can stop it from serving.
     fn pause_and_wake(&mut self, active: Region, passive: Region, pause: Pause) -> Result<bool> {
         let position = self.observer.position(active);
-        // Right after a commit, a response is on its way.
-        self.until(BEYOND_LEASE, "a commit", |world| {
+        // Right after a commit, a response is in flight.
+        self.run_until(BEYOND_LEASE, "a commit", |world| {
             world.observer.position(active) != position
         })?;
         let position = self.observer.position(active);
@@ -164,14 +164,14 @@ impl World {
         self.isolate(active);
         self.set_pause(active, None);
         takeover?;
-        self.pass_up_to(4).map(|()| stood_still)
+        self.advance_up_to(4).map(|()| stood_still)
     }
 
-    /// Restarts the witness while the lease rests on its promise, which the restart erases.
+    /// Restarts the witness while the lease depends on its promise, which the restart erases.
     fn restart_witness(&mut self, active: Region, passive: Region) -> Result<bool> {
         self.cut_link(active, passive);
-        self.pass(BEYOND_LEASE)?;
-        self.until_writes(active)?;
+        self.advance(BEYOND_LEASE)?;
+        self.wait_for_write(active)?;
         let fired = self.power_off(&[Host::Witness]);
         self.isolate(active);
         self.power_on(&[Host::Witness])?;
@@ -195,17 +195,18 @@ impl World {
         Ok(elapsed.iter().max().copied() > elapsed.iter().min().map(|least| least.mul_f64(1.019)))
     }
 
-    /// Sets a passive's wall clocks an hour off. That refuses a planned failover, but affects neither lag nor an emergency.
+    /// Sets a passive's wall clocks an hour off. A planned failover is then refused, but lag and emergency failovers
+    /// are unaffected.
     fn skew_wall_clocks(&mut self, active: Region, passive: Region) -> Result<bool> {
         let shift = |world: &Self, ms| {
             for machine in world.machines_of(passive) {
                 machine.clock.wall_ahead_ms.fetch_add(ms, Ordering::Relaxed);
             }
         };
-        self.until_preflight_passes(passive)?;
+        self.wait_for_preflight(passive)?;
         let skew_ms = if self.rng.random() { HOUR_MS } else { -HOUR_MS };
         shift(self, skew_ms);
-        self.pass(Duration::from_secs(2))?;
+        self.advance(Duration::from_secs(2))?;
         for region in [active, passive] {
             for cluster in self
                 .call::<methods::GetReplication>(region, Default::default())??
@@ -230,12 +231,12 @@ impl World {
     /// Promotes every cluster at once, and heals the network while they vote. Fires if a promotion was refused.
     fn promote_all(&mut self, active: Region) -> Result<bool> {
         self.isolate(active);
-        self.pass(BEYOND_LEASE)?;
+        self.advance(BEYOND_LEASE)?;
         let mut calls = Vec::new();
         for region in self.layout.regions() {
             calls.push(self.begin_promotion(region, Promotion::Lossy)?);
         }
-        self.pass_up_to(2)?;
+        self.advance_up_to(2)?;
         self.heal()?;
         calls
             .into_iter()
@@ -243,7 +244,7 @@ impl World {
     }
 
     /// Interrupts a failover with overlapping cuts, power losses and promotions. Any of the promotions may be refused.
-    fn storm(&mut self, target: Region) -> Result<bool> {
+    fn run_storm(&mut self, target: Region) -> Result<bool> {
         let step = Step::ALL[self.rng.random_range(0..Step::ALL.len())];
         let (mut calls, mut fired) = (vec![self.run_to(step, target)?], false);
         for _ in 0..STORM_ROUNDS {
@@ -265,10 +266,10 @@ impl World {
             ];
             let promotion = promotions[self.rng.random_range(0..promotions.len())];
             calls.push(self.begin_promotion(regions[1], promotion)?);
-            self.pass_up_to(10)?;
+            self.advance_up_to(10)?;
             if self.rng.random_ratio(2, 3) {
                 fired |= self.heal()?;
-                self.pass_up_to(1)?;
+                self.advance_up_to(1)?;
             }
         }
         fired |= self.heal()?;
@@ -299,17 +300,17 @@ impl World {
             _ => self.layout.servers(),
         };
         let fired = self.power_off(&victims);
-        // The operator gives up, or the SDK repeats the request under its key.
+        // The operator either aborts the call, or the SDK retries it with the same idempotency key.
         if self.rng.random() {
             call.abort();
         }
         // An isolated source may return first, and find the promotion abandoned.
         if self.rng.random() {
-            self.note(format!("{} cut links heal", self.network.heal()));
+            self.log_line(format!("{} cut links heal", self.network.heal()));
         }
-        self.pass_up_to(14)?;
+        self.advance_up_to(14)?;
         self.heal()?;
-        self.until(PHASE_TIMEOUT, "the promotion to end", |_| call.is_finished())
+        self.run_until(PHASE_TIMEOUT, "the promotion to end", |_| call.is_finished())
             .map(|()| fired)
     }
 }

@@ -38,7 +38,7 @@ impl fmt::Display for Region {
     }
 }
 
-/// An end of network links.
+/// A host on the simulated network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Host {
     Node(Region, u64),
@@ -112,7 +112,7 @@ impl Layout {
         nodes.chain([Host::Witness]).collect()
     }
 
-    /// Returns the hosts inside a region, and those outside but for the operator.
+    /// Returns the hosts inside a region, and those outside it except the operator.
     pub fn split(self, region: Region) -> (Vec<Host>, Vec<Host>) {
         let hosts = self.servers().into_iter().chain(Region::ALL.map(Host::Clients));
         hosts.partition(|host| host.region() == Some(region))

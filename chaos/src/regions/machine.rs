@@ -18,7 +18,7 @@ use raft::{
         memory::{Disk, Fault},
     },
     env::{Clock, Transport},
-    testing::{take_out, tamper},
+    testing::{disable_safeguard, tamper},
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use statemachine::{BatchItem, Entry, MeshId, NodeId, Revision, Unit, cluster::Incarnation, load::Scorers, seed};
@@ -45,7 +45,7 @@ pub(super) struct Instruments {
     pub handle: Option<Handle>,
     /// The reason why the process ended by itself.
     pub failure: Option<String>,
-    /// The steps of seedings that the node has applied.
+    /// The seeding steps that the node has applied.
     pub seed_steps: Vec<Step>,
     /// If set, the node finds a wrong digest on the replicated unit of this revision.
     pub wrong_digest_at: Option<Revision>,
@@ -139,7 +139,7 @@ impl Machine {
                 serving.map(|end| format!("{end:?}")).boxed()
             }
             Host::Clients(_) | Host::Operator => {
-                return Err(format!("cannot boot {}: it is no server", self.host).into());
+                return Err(format!("cannot boot {}: it is not a server", self.host).into());
             }
         };
         let process = Process::new(self.rng.random(), self.clock.monotonic())?;
@@ -203,7 +203,7 @@ async fn run_node(config: Config, env: Env, plant: Option<Plant>, instruments: A
         Err(failure) => return failure.message,
     };
     if let Some(plant) = plant {
-        take_out(node.handle(), plant.safeguard());
+        disable_safeguard(node.handle(), plant.safeguard());
     }
     instruments.lock().handle = Some(node.handle().clone());
     tamper(node.handle(), move |entry| instruments.lock().before_apply(entry));

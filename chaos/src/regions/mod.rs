@@ -117,7 +117,7 @@ pub fn run(options: Options) -> Result<Outcome> {
     let progress = verdict(&world, played.as_ref().err().map(AsRef::as_ref));
     let tails = world
         .settle()
-        .and_then(|()| world.until_served())
+        .and_then(|()| world.wait_served())
         .and_then(|()| world.list_tails());
     let convergence = verdict(&world, tails.as_ref().err().map(AsRef::as_ref));
     let tails = tails.unwrap_or_default();
@@ -137,7 +137,7 @@ pub fn run(options: Options) -> Result<Outcome> {
         tails: &tails,
     };
     let mut findings = evidence.check();
-    let tokens = one_owner(&world.workload.watchman.seen());
+    let tokens = one_owner(&world.workload.checker.observations());
     findings.extend([("tokens", tokens), ("progress", progress), ("convergence", convergence)]);
     let ((writes, cut), terms) = (evidence.write_counts(), world.observer.tenures.len());
     Ok(Outcome {
@@ -155,7 +155,9 @@ pub fn run(options: Options) -> Result<Outcome> {
 
 fn verdict(world: &World, error: Option<&(dyn Error + 'static)>) -> Findings {
     let violation = error.map(|error| format!("at {:?}: {error}", clock::now()));
-    violation.iter().for_each(|text| world.note(format!("FAILED {text}")));
+    violation
+        .iter()
+        .for_each(|text| world.log_line(format!("FAILED {text}")));
     Findings {
         checked: 1,
         violations: violation.into_iter().collect(),
@@ -170,7 +172,7 @@ fn ensure(holds: bool, otherwise: &str) -> Result {
 impl Outcome {
     /// Returns true if every invariant held.
     #[must_use]
-    pub fn held(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.findings.iter().all(|(_, findings)| findings.violations.is_empty())
     }
 
@@ -191,7 +193,7 @@ impl Outcome {
     /// The output could not be written.
     pub fn write(&self, out: &mut impl Write, trace: bool) -> io::Result<()> {
         let (seed, seconds, gaps) = (self.options.seed, self.simulated.as_secs_f64(), self.gaps());
-        let failed = !self.held() || !gaps.is_empty();
+        let failed = !self.passed() || !gaps.is_empty();
         write_log(out, &self.record.lines, trace, false)?;
         writeln!(
             out,

@@ -1,7 +1,7 @@
 //! The network between regions.
 //!
 //! A cut holds data back and delivers it after healing, as TCP's retransmission does: stale messages do arrive.
-//! A machine without power is silent, and its connections end only when it is back.
+//! A machine without power sends nothing, and its connections close only when it restarts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,9 +32,9 @@ const BACKLOG: usize = 1_024;
 pub(super) type Link = (Host, Host);
 
 #[derive(Clone)]
-pub(super) struct Network(Arc<Mutex<Wiring>>);
+pub(super) struct Network(Arc<Mutex<NetworkState>>);
 
-struct Wiring {
+struct NetworkState {
     /// The longest latency between two regions, each way. Inside a region, data takes one step.
     latency_max: Duration,
     rng: StdRng,
@@ -52,7 +52,7 @@ struct Binding {
     backlog: mpsc::Sender<(BoxStream, ConnInfo)>,
 }
 
-impl Wiring {
+impl NetworkState {
     fn latency(&mut self, (from, to): Link) -> Duration {
         if from.region() == to.region() {
             return Duration::ZERO;
@@ -62,8 +62,8 @@ impl Wiring {
 
     /// Returns true if the link carries traffic. Otherwise records that the cut had an effect.
     fn try_send(&mut self, link: Link) -> bool {
-        if let Some(felt) = self.cuts.get_mut(&link) {
-            *felt = true;
+        if let Some(had_effect) = self.cuts.get_mut(&link) {
+            *had_effect = true;
             return false;
         }
         !self.unpowered.contains(&link.0)
@@ -72,7 +72,7 @@ impl Wiring {
 
 impl Network {
     pub fn new(latency_max: Duration, rng: StdRng) -> Self {
-        Self(Arc::new(Mutex::new(Wiring {
+        Self(Arc::new(Mutex::new(NetworkState {
             latency_max,
             rng,
             listeners: BTreeMap::new(),
@@ -103,7 +103,7 @@ impl Network {
     /// Heals all cuts. Returns the number of them that held traffic back.
     pub fn heal(&self) -> usize {
         let cuts = std::mem::take(&mut self.0.lock().cuts);
-        cuts.into_values().filter(|felt| *felt).count()
+        cuts.into_values().filter(|had_effect| *had_effect).count()
     }
 
     pub fn power_off(&self, host: Host) {
@@ -175,7 +175,7 @@ impl Dialer {
         let Binding { transport, backlog, .. } = self.network.binding(address)?;
         let info = |host, uri: &str| ConnInfo {
             peer: socket_address(host),
-            identity: Some(PeerIdentity::stated(uri)),
+            identity: Some(PeerIdentity::without_certificate(uri)),
             transport: Some(transport),
             tls: false,
         };

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{clock, history::History, invariants::Findings};
 
-/// The start of a term that is higher than all before it. The next tenure ends it.
+/// A cluster's time as the active one. It starts with a term higher than all before, and the next tenure ends it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tenure {
     pub since: Duration,
@@ -97,7 +97,7 @@ impl Observer {
         // A deposed leader may not know of its cluster's hand-over, but it cannot commit either.
         serving.retain(|region| self.role(*region) == Role::Active);
         if serving != self.serving {
-            log.line(clock::now(), format!("serving: {serving:?}"));
+            log.add_line(clock::now(), format!("serving: {serving:?}"));
             self.one_active.check(serving.len() <= 1, || {
                 format!("{serving:?} all serve at {:?}", clock::now())
             });
@@ -114,7 +114,7 @@ impl Observer {
             let unit = &recorded.unit;
             let known = self.units.entry(unit.position).or_insert_with(|| {
                 let outcome = if unit.changes().is_empty() { ", no change" } else { "" };
-                log.line(
+                log.add_line(
                     clock::now(),
                     format!("{region} commits {revision}: {} {}{outcome}", unit.action, unit.target),
                 );
@@ -153,7 +153,7 @@ impl Observer {
             return;
         }
         if self.state(region).map(|state| (state.mesh.term(), state.role())) != Some((term, role)) {
-            log.line(
+            log.add_line(
                 since,
                 format!("{region} is {role:?} in epoch {}, turn {}", term.epoch, term.turn),
             );

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::clock;
 
-/// The longest time from a fault or a promotion to the next acknowledged write.
-pub(super) const WRITE_WITHIN: Duration = Duration::from_secs(15);
+/// Maximum time from a fault or a promotion to the next acknowledged write.
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// A running call.
@@ -45,33 +45,33 @@ impl Promotion {
 }
 
 impl World {
-    pub fn begin<M: Method>(&mut self, at: Region, request: M::Request) -> Result<Call<M::Response>> {
+    pub fn begin_call<M: Method>(&mut self, at: Region, request: M::Request) -> Result<Call<M::Response>> {
         let (client, log) = (self.client(Host::Operator, Host::Operator.uri(), at)?, self.log.clone());
         Ok(self.clients.spawn(async move {
-            let answer = client.call::<M>(request, CallOptions::default()).await;
-            if let Err(error) = &answer {
-                log.line(
+            let response = client.call::<M>(request, CallOptions::default()).await;
+            if let Err(error) = &response {
+                log.add_line(
                     clock::now(),
                     format!("the operator's call fails: {}: {}", error.code(), error.detail()),
                 );
             }
-            answer.map(|answer| answer.message)
+            response.map(|response| response.message)
         }))
     }
 
     /// Makes a call. The outer error is the simulation's, and the inner one the mesh's.
     pub fn call<M: Method>(&mut self, at: Region, request: M::Request) -> Result<api_client::Result<M::Response>> {
-        let call = self.begin::<M>(at, request)?;
+        let call = self.begin_call::<M>(at, request)?;
         self.join(call)
     }
 
     pub fn begin_promotion(&mut self, to: Region, promotion: Promotion) -> Result<Call<v1::Cluster>> {
-        self.note(format!("the operator promotes {to}: {}", promotion.reason()));
+        self.log_line(format!("the operator promotes {to}: {}", promotion.reason()));
         let request = v1::PromoteClusterRequest {
             idempotency_key: format!("promote-{:x}", self.rng.random::<u64>()),
             ..promote_request(to, promotion)
         };
-        self.begin::<methods::PromoteCluster>(to, request)
+        self.begin_call::<methods::PromoteCluster>(to, request)
     }
 
     pub fn promote(&mut self, to: Region, promotion: Promotion) -> Result<api_client::Result<v1::Cluster>> {
@@ -81,7 +81,7 @@ impl World {
 
     /// Runs a planned failover, which has to succeed.
     pub fn hand_over(&mut self, to: Region) -> Result {
-        self.until_preflight_passes(to)?;
+        self.wait_for_preflight(to)?;
         self.promote(to, Promotion::Planned)??;
         self.expect_failover(v1::operation::State::Succeeded, to)
     }
@@ -90,16 +90,16 @@ impl World {
     pub fn take_over(&mut self, to: Region) -> Result {
         match self.promote(to, Promotion::Lossless)? {
             Err(error) if error.code() == "data_loss_not_allowed" => self.promote(to, Promotion::Lossy)??,
-            answer => answer?,
+            response => response?,
         };
-        self.until_writes(to)
+        self.wait_for_write(to)
     }
 
     /// Waits until a cluster acknowledges a write.
-    pub fn until_writes(&mut self, region: Region) -> Result {
+    pub fn wait_for_write(&mut self, region: Region) -> Result {
         let start = clock::now();
         let known = self.observer.position(region).revision.0;
-        self.until(WRITE_WITHIN, &format!("{region} to acknowledge a write"), |world| {
+        self.run_until(WRITE_TIMEOUT, &format!("{region} to acknowledge a write"), |world| {
             world
                 .workload
                 .has_write(start, |ack| ack.region == Some(region) && ack.revision > known)
@@ -108,7 +108,7 @@ impl World {
 
     /// Waits until the last planned failover has ended, and returns its operation.
     pub fn failover_result(&mut self) -> Result<v1::Operation> {
-        self.until(WRITE_WITHIN, "the failover to end", |world| {
+        self.run_until(WRITE_TIMEOUT, "the failover to end", |world| {
             let active = world.observer.active();
             world.observer.is_serving(active) && world.failover_step(active).is_none()
         })?;
@@ -128,12 +128,12 @@ impl World {
         let end = format!("the failover ended as {:?}: {}", operation.state(), operation.detail);
         let is_explained = expected == v1::operation::State::Succeeded || !operation.detail.is_empty();
         ensure(operation.state() == expected && is_explained, &end)?;
-        self.note(end);
-        self.until_writes(active)
+        self.log_line(end);
+        self.wait_for_write(active)
     }
 
     /// Repeats a dry run until it passes. After an outage, peers need some time to report that they reach a cluster.
-    pub fn until_preflight_passes(&mut self, to: Region) -> Result {
+    pub fn wait_for_preflight(&mut self, to: Region) -> Result {
         let request = v1::PromoteClusterRequest {
             dry_run: true,
             ..promote_request(to, Promotion::Planned)
@@ -141,7 +141,7 @@ impl World {
         let end = clock::now() + PHASE_TIMEOUT;
         while let Err(error) = self.call::<methods::PromoteCluster>(to, request.clone())? {
             ensure(clock::now() < end, &format!("preflight keeps failing: {error}"))?;
-            self.pass(RETRY_PAUSE)?;
+            self.advance(RETRY_PAUSE)?;
         }
         Ok(())
     }
@@ -150,15 +150,17 @@ impl World {
     pub fn settle(&mut self) -> Result {
         self.heal()?;
         let start = clock::now();
-        self.until(
+        self.run_until(
             PHASE_TIMEOUT,
             "one cluster to serve and all others to follow",
             |world| world.is_settled(start),
         )?;
         for writer in self.layout.regions().into_iter().map(writer_in) {
-            self.until(WRITE_WITHIN, &format!("{writer} to find the active cluster"), |world| {
-                world.workload.has_write(start, |ack| ack.key.starts_with(&writer))
-            })?;
+            self.run_until(
+                WRITE_TIMEOUT,
+                &format!("{writer} to find the active cluster"),
+                |world| world.workload.has_write(start, |ack| ack.key.starts_with(&writer)),
+            )?;
         }
         Ok(())
     }

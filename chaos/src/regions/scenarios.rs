@@ -17,7 +17,7 @@ use super::{
         Host, Layout,
         Region::{self, East, South, West},
     },
-    operator::{Promotion, WRITE_WITHIN},
+    operator::{Promotion, WRITE_TIMEOUT},
     step::Step,
     workload::Service,
     world::World,
@@ -115,11 +115,11 @@ impl Scenario {
 }
 
 fn planned(world: &mut World) -> Result {
-    world.workload.watchman.all_are_to_be_served();
-    let starts = world.workload.watchman.seen().starts;
+    world.workload.checker.require_all_served();
+    let starts = world.workload.checker.observations().starts;
     world.hand_over(West)?;
     // Longer than a peer's lease, so west has to renew them all.
-    world.pass(Duration::from_secs(12))?;
+    world.advance(Duration::from_secs(12))?;
     let request = v1::FailbackClusterRequest {
         confirm: East.to_string(),
         ..Default::default()
@@ -127,7 +127,7 @@ fn planned(world: &mut World) -> Result {
     world.call::<methods::FailbackCluster>(West, request)??;
     world.expect_failover(Succeeded, East)?;
     world.settle()?;
-    let seen = world.workload.watchman.seen();
+    let seen = world.workload.checker.observations();
     ensure(
         seen.starts == starts && seen.unserved_longest_ms == 0,
         &format!("a shard stopped: {seen:?}"),
@@ -141,11 +141,11 @@ fn planned(world: &mut World) -> Result {
 
 fn emergency(world: &mut World) -> Result {
     // Every prober asks its node at least once while the mesh is healthy.
-    world.pass(Duration::from_secs(2))?;
+    world.advance(Duration::from_secs(2))?;
     world.isolate(East);
     let cut_at = clock::now();
     world.take_over(West)?;
-    world.pass(Duration::from_secs(5))?;
+    world.advance(Duration::from_secs(5))?;
     let has_tail = world
         .workload
         .has_write(cut_at, |ack| ack.sent > cut_at && ack.region == Some(East));
@@ -155,7 +155,7 @@ fn emergency(world: &mut World) -> Result {
 fn begun_target_lost(world: &mut World) -> Result {
     world.run_to(Step::Begun, West)?;
     world.lose_region(West);
-    world.until(WRITE_WITHIN, "the next step", |world| {
+    world.run_until(WRITE_TIMEOUT, "the next step", |world| {
         world.is_frozen(East) || world.failover_step(East).is_none()
     })?;
     ensure(!world.is_frozen(East), "east froze writes for a target that is down")?;
@@ -171,17 +171,17 @@ fn leader_lost(world: &mut World, step: Step, region: Region) -> Result {
 fn frozen_source_restarted(world: &mut World) -> Result {
     world.run_to(Step::Frozen, West)?;
     world.lose_region(East);
-    world.pass(FREEZE_MAX)?;
+    world.advance(FREEZE_MAX)?;
     world.heal()?;
     // Mesh time decides if the freeze has expired, so both ends are correct.
     world.failover_result()?;
-    world.until_writes(world.observer.active())
+    world.wait_for_write(world.observer.active())
 }
 
 fn freeze_lifted(world: &mut World, fault: impl FnOnce(&mut World)) -> Result {
     world.run_to(Step::Frozen, West)?;
     fault(world);
-    world.until(FREEZE_MAX, "the freeze to end", |world| !world.is_frozen(East))?;
+    world.run_until(FREEZE_MAX, "the freeze to end", |world| !world.is_frozen(East))?;
     world.expect_failover(Failed, East)
 }
 
@@ -192,7 +192,7 @@ fn frozen_digest_differs(world: &mut World) -> Result {
             machine.instruments.lock().wrong_digest_at = Some(world.observer.position(East).revision);
         }
     })?;
-    world.until(WRITE_WITHIN, "west to be seeded again", |world| {
+    world.run_until(WRITE_TIMEOUT, "west to be seeded again", |world| {
         world.observer.seeded_at(West) > seeded_at
     })
 }
@@ -203,7 +203,7 @@ fn proposed(world: &mut World, survives: bool) -> Result {
     world.workload.set_quiet(true);
     world.run_to(Step::FreezeReplicated, West)?;
     let (leader, before) = world.leader(East)?;
-    world.until(FREEZE_MAX, "the proposal of the hand-over", |world| {
+    world.run_until(FREEZE_MAX, "the proposal of the hand-over", |world| {
         world
             .leader(East)
             .is_ok_and(|(_, status)| status.last_log_index > before.last_log_index)
@@ -216,11 +216,11 @@ fn proposed(world: &mut World, survives: bool) -> Result {
     }
     // The next leader does not hear from west, so it cannot propose a hand-over of its own.
     world.cut_link(East, West);
-    world.pass(Duration::from_millis(50))?;
+    world.advance(Duration::from_millis(50))?;
     ensure(world.is_frozen(East), "the hand-over was committed before the fault")?;
     world.power_off(&[leader]);
     world.workload.set_quiet(false);
-    world.until(WRITE_WITHIN, "east's log to decide", |world| !world.is_frozen(East))?;
+    world.run_until(WRITE_TIMEOUT, "east's log to decide", |world| !world.is_frozen(East))?;
     let decision = world.observer.units.get(&world.observer.position(East));
     let proposer = decision
         .map(|unit| unit.recorded.unit.origin.node)
@@ -254,7 +254,7 @@ fn via_operator(world: &mut World) -> Result {
     world.isolate(East);
     let positions = |world: &World| [East, West].map(|region| world.observer.position(region));
     let before = positions(world);
-    world.pass(FREEZE_MAX)?;
+    world.advance(FREEZE_MAX)?;
     ensure(
         positions(world) == before,
         "a cluster committed before west had the hand-over",
@@ -290,13 +290,13 @@ fn replicated_source_lost(world: &mut World) -> Result {
 fn target_destroyed(world: &mut World, successor: Region) -> Result {
     world.run_to(Step::HandedOver, West)?;
     world.destroy(West);
-    world.pass(Duration::from_secs(2))?;
+    world.advance(Duration::from_secs(2))?;
     ensure(
         world.observer.role(East) == Role::Passive,
         "east took the hand-over back by itself",
     )?;
     world.promote(successor, Promotion::Lossy)??;
-    world.until_writes(successor)?;
+    world.wait_for_write(successor)?;
     world.settle()?;
     ensure(world.list_tails()?.is_empty(), "history was cut off")
 }
@@ -305,7 +305,7 @@ fn seized_target_lost(world: &mut World) -> Result {
     world.run_to(Step::Seized, West)?.abort();
     world.lose_region(West);
     world.network.heal();
-    world.until_writes(East)?;
+    world.wait_for_write(East)?;
     world.settle()?;
     ensure(
         world.observer.active() == East,

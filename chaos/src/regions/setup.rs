@@ -13,18 +13,18 @@ use super::{
     world::{PHASE_TIMEOUT, World},
 };
 use crate::{
-    fleet::{load::Traffic, peer::Simulated},
+    fleet::{load::Traffic, peer::SimulatedPeer},
     network::peer_uri,
 };
 
 /// The time between two checks of the shards that peers serve.
-const WATCHMAN_PERIOD: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl World {
     pub fn set_up(&mut self) -> Result {
         self.power_on(&self.layout.nodes(East))?;
         self.power_on(&[Host::Witness])?;
-        self.until(PHASE_TIMEOUT, "the mesh to begin", |world| {
+        self.run_until(PHASE_TIMEOUT, "the mesh to begin", |world| {
             world
                 .observer
                 .state(East)
@@ -52,7 +52,7 @@ impl World {
         };
         self.call::<methods::PatchConfig>(East, request)??;
         self.settle()?;
-        self.until_served()
+        self.wait_served()
     }
 
     fn descriptor_etag(&mut self, region: Region) -> Result<String> {
@@ -74,22 +74,22 @@ impl World {
     fn start_peers(&mut self) -> Result {
         let ids = Region::ALL.into_iter().map(|region| peer_in(region).into());
         let traffic = Arc::new(Traffic::new(None, ids.collect(), SHARDS));
-        let watchman = Arc::clone(&self.workload.watchman);
+        let checker = Arc::clone(&self.workload.checker);
         for region in Region::ALL {
             let id = peer_in(region);
             self.register(&id)?;
             let client = self.client(Host::Clients(region), peer_uri(&id), East)?;
-            let mut peer = Simulated::new(&id, client, Arc::clone(&watchman), Arc::clone(&traffic));
+            let mut peer = SimulatedPeer::new(&id, client, Arc::clone(&checker), Arc::clone(&traffic));
             self.clients.enter(|| peer.start());
             self.workload.peers.push(peer);
         }
         self.clients.spawn(async move {
             loop {
-                watchman.look();
-                tokio::time::sleep(WATCHMAN_PERIOD).await;
+                checker.check();
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         });
-        self.until(PHASE_TIMEOUT, "all peers to be alive", |world| {
+        self.run_until(PHASE_TIMEOUT, "all peers to be alive", |world| {
             let state = world.observer.state(East);
             state.is_some_and(|state| state.mesh.peers_after(None).all(|peer| peer.health == Health::Alive))
         })?;
@@ -131,9 +131,9 @@ impl World {
         Ok(())
     }
 
-    pub fn until_served(&mut self) -> Result {
-        self.until(PHASE_TIMEOUT, "every shard to be served", |world| {
-            world.workload.watchman.seen().served == SHARDS
+    pub fn wait_served(&mut self) -> Result {
+        self.run_until(PHASE_TIMEOUT, "every shard to be served", |world| {
+            world.workload.checker.observations().served == SHARDS
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The persisted steps of failovers and seedings, and the way to stop the world right after each.
+//! The persisted steps of failovers and seedings, and running the simulation up to each of them.
 
 use std::time::Duration;
 
@@ -75,18 +75,18 @@ impl World {
         matches!(self.failover_step(region), Some(FailoverStep::Frozen { .. }))
     }
 
-    /// Begins a failover to `target`, and returns after `step`, before any other host can have heard of it.
+    /// Begins a failover to `target`, and returns right after `step`, before any other host can learn of it.
     pub fn run_to(&mut self, step: Step, target: Region) -> Result<Call<v1::Cluster>> {
         let source = self.observer.active();
         let call = match step {
             Step::Begun | Step::Frozen | Step::FreezeReplicated | Step::HandedOver | Step::HandOverReplicated => {
-                self.until_preflight_passes(target)?;
+                self.wait_for_preflight(target)?;
                 self.begin_promotion(target, Promotion::Planned)?
             }
             Step::Voted | Step::WitnessVoted | Step::Seized => self.isolate_and_promote(source, target)?,
             Step::Fenced | Step::SeedBegun | Step::SeedStaged | Step::SeedFinished => {
                 let call = self.isolate_and_promote(source, target)?;
-                self.until_writes(target)?;
+                self.wait_for_write(target)?;
                 self.machines_of(source)
                     .for_each(|machine| machine.instruments.lock().seed_steps.clear());
                 self.heal()?;
@@ -101,7 +101,7 @@ impl World {
                 .find_map(|machine| machine.witness_file.0.lock().clone())
         };
         let (vote_before, file_before) = (vote(self), witness_file(self));
-        self.until(
+        self.run_until(
             PHASE_TIMEOUT,
             &format!("the step {}", step.name()),
             |world| match step {
@@ -118,13 +118,13 @@ impl World {
                     .any(|machine| machine.instruments.lock().seed_steps.contains(&step)),
             },
         )?;
-        self.note(format!("reached the step {}", step.name()));
+        self.log_line(format!("reached the step {}", step.name()));
         Ok(call)
     }
 
     fn isolate_and_promote(&mut self, source: Region, target: Region) -> Result<Call<v1::Cluster>> {
         self.isolate(source);
-        self.pass(Duration::from_secs(1))?;
+        self.advance(Duration::from_secs(1))?;
         self.begin_promotion(target, Promotion::Lossy)
     }
 }

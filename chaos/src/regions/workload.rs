@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::layout::Region;
 use crate::{
     clock,
-    fleet::{peer::Simulated, watchman::Watchman},
+    fleet::{peer::SimulatedPeer, watchman::OwnershipChecker},
 };
 
 pub(super) const NAMESPACE: &str = "demo";
@@ -32,7 +32,7 @@ const MOVE_PAUSE: Duration = Duration::from_secs(3);
 /// Longer than any pause, so that a prober gets the response that a node had prepared before it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A service that only the active cluster may give.
+/// A request that only the active cluster may serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Service {
     Write,
@@ -53,7 +53,7 @@ pub(super) struct Ack {
     pub key: String,
 }
 
-/// The record of all successful calls, and the switches of the clients.
+/// All successful calls, and the flag that pauses the writers.
 #[derive(Default)]
 pub(super) struct Ledger {
     pub acks: Mutex<Vec<Ack>>,
@@ -63,8 +63,8 @@ pub(super) struct Ledger {
 
 pub(super) struct Workload {
     pub ledger: Arc<Ledger>,
-    pub watchman: Arc<Watchman>,
-    pub peers: Vec<Simulated>,
+    pub checker: Arc<OwnershipChecker>,
+    pub peers: Vec<SimulatedPeer>,
 }
 
 impl Workload {
@@ -75,7 +75,7 @@ impl Workload {
         });
         Self {
             ledger: Arc::default(),
-            watchman: Arc::new(Watchman::new(shards, Duration::MAX)),
+            checker: Arc::new(OwnershipChecker::new(shards, Duration::MAX)),
             peers: Vec::new(),
         }
     }
@@ -116,8 +116,8 @@ impl Ledger {
             ..Default::default()
         };
         let sent = clock::now();
-        if let Ok(answer) = client.call::<methods::PatchPeer>(request, options).await {
-            self.record(Service::Write, sent, answer.meta);
+        if let Ok(response) = client.call::<methods::PatchPeer>(request, options).await {
+            self.record(Service::Write, sent, response.meta);
         }
     }
 
@@ -141,8 +141,8 @@ impl Ledger {
             let (sent, id) = (clock::now(), PROBE_PEER.to_owned());
             let read = async {
                 let request = v1::GetPeerRequest { id: id.clone() };
-                if let Ok(answer) = admin.call::<methods::GetPeer>(request, options.clone()).await {
-                    self.record(Service::LinearizableRead, sent, answer.meta);
+                if let Ok(response) = admin.call::<methods::GetPeer>(request, options.clone()).await {
+                    self.record(Service::LinearizableRead, sent, response.meta);
                 }
             };
             let heartbeat = async {
@@ -150,13 +150,13 @@ impl Ledger {
                     id: id.clone(),
                     ..Default::default()
                 };
-                if let Ok(answer) = peer.call::<methods::Heartbeat>(request, options.clone()).await
-                    && answer
+                if let Ok(response) = peer.call::<methods::Heartbeat>(request, options.clone()).await
+                    && response
                         .message
                         .lease
                         .is_some_and(|lease| lease.seconds > 0 || lease.nanos > 0)
                 {
-                    self.record(Service::PeerLease, sent, answer.meta);
+                    self.record(Service::PeerLease, sent, response.meta);
                 }
             };
             let key = format!("probe-{}-{number}", node.host());

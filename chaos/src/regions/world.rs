@@ -21,7 +21,7 @@ use crate::{clock, history::History, schedule::rng, sdk};
 
 /// The simulated time of one step. Data that is sent in a step arrives in the next at the earliest.
 const TICK: Duration = Duration::from_millis(5);
-/// The limit of a wait that has no limit of its own.
+/// Default timeout for a wait.
 pub(super) const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest error of a clock's rate that fencing has to tolerate.
 const DRIFT_PPM: i32 = 10_000;
@@ -30,7 +30,7 @@ pub(super) struct World {
     pub layout: Layout,
     pub machines: Vec<Machine>,
     pub network: Network,
-    /// Runs the operator, the writers and the peers, on a true clock.
+    /// Runs the operator, the writers and the peers, on a clock without drift.
     pub clients: Process,
     pub workload: Workload,
     pub observer: Observer,
@@ -44,7 +44,7 @@ pub(super) struct World {
 impl World {
     /// Returns a world whose machines are all off.
     pub fn new(seed: u64, layout: Layout, plant: Option<Plant>) -> Result<Self> {
-        clock::set_stepped(Duration::ZERO);
+        clock::set_stepped_time(Duration::ZERO);
         let mut rng = rng(seed, u64::from_be_bytes(*b"regions."));
         let machine = |host: Host| {
             // The worst case for a lease is a slow holder and fast voters. Even seeds give it to east, odd ones to west.
@@ -73,7 +73,7 @@ impl World {
     }
 
     fn step(&mut self) -> Result {
-        clock::set_stepped(clock::now() + TICK);
+        clock::set_stepped_time(clock::now() + TICK);
         self.network.step();
         for machine in &mut self.machines {
             if let Some(process) = &mut machine.process {
@@ -88,18 +88,18 @@ impl World {
         self.observer.observe(&self.machines, &self.log)
     }
 
-    pub fn pass(&mut self, time: Duration) -> Result {
+    pub fn advance(&mut self, time: Duration) -> Result {
         (0..time.as_millis() / TICK.as_millis()).try_for_each(|_| self.step())
     }
 
-    /// Lets a random time pass, up to this many seconds.
-    pub fn pass_up_to(&mut self, seconds: u64) -> Result {
+    /// Advances time by a random amount, up to this many seconds.
+    pub fn advance_up_to(&mut self, seconds: u64) -> Result {
         let ms = self.rng.random_range(0..=seconds * 1_000);
-        self.pass(Duration::from_millis(ms))
+        self.advance(Duration::from_millis(ms))
     }
 
-    /// Returns in the first step in which the condition holds.
-    pub fn until(&mut self, limit: Duration, label: &str, holds: impl Fn(&Self) -> bool) -> Result {
+    /// Advances time until the condition holds. Fails after `limit`.
+    pub fn run_until(&mut self, limit: Duration, label: &str, holds: impl Fn(&Self) -> bool) -> Result {
         let end = clock::now() + limit;
         while !holds(self) {
             if clock::now() >= end {
@@ -110,15 +110,15 @@ impl World {
         Ok(())
     }
 
-    /// Lets time pass until a client's task has ended.
+    /// Advances time until a client's task has ended.
     pub fn join<T>(&mut self, task: JoinHandle<T>) -> Result<T> {
-        self.until(PHASE_TIMEOUT, "a call to end", |_| task.is_finished())?;
+        self.run_until(PHASE_TIMEOUT, "a call to end", |_| task.is_finished())?;
         Ok(task.now_or_never().ok_or("a finished task has no result")??)
     }
 
     /// Returns a new SDK client that knows only one region's endpoints.
-    pub fn client(&mut self, from: Host, uri: String, knows: Region) -> Result<Client> {
-        let endpoints = self.layout.nodes(knows).into_iter().map(Host::endpoint);
+    pub fn client(&mut self, from: Host, uri: String, region: Region) -> Result<Client> {
+        let endpoints = self.layout.nodes(region).into_iter().map(Host::endpoint);
         let builder = Client::builder(endpoints.collect::<Result<_>>()?, self.network.dialer(from, uri));
         let builder = builder
             .entropy(sdk::entropy(&mut self.rng))
@@ -126,12 +126,12 @@ impl World {
         Ok(self.clients.enter(|| builder.build())?)
     }
 
-    pub fn note(&self, text: String) {
-        self.log.line(clock::now(), text);
+    pub fn log_line(&self, text: String) {
+        self.log.add_line(clock::now(), text);
     }
 
     /// Records a fault. One that never fires is reported as a gap.
-    pub fn count(&mut self, fault: &str, fired: bool) {
+    pub fn count_fault(&mut self, fault: &str, fired: bool) {
         *self.fired.entry(fault.to_owned()).or_default() += usize::from(fired);
     }
 
@@ -156,7 +156,7 @@ impl World {
     pub fn power_on(&mut self, hosts: &[Host]) -> Result {
         for machine in &mut self.machines {
             if hosts.contains(&machine.host) && machine.process.is_none() {
-                self.log.line(clock::now(), format!("{} starts", machine.host));
+                self.log.add_line(clock::now(), format!("{} starts", machine.host));
                 machine.boot(&self.network, self.layout, self.plant)?;
             }
         }
@@ -169,7 +169,7 @@ impl World {
         for machine in &mut self.machines {
             if hosts.contains(&machine.host) && machine.process.is_some() {
                 let lost = machine.power_off(&self.network);
-                self.log.line(
+                self.log.add_line(
                     clock::now(),
                     format!("{} loses power and {lost} unsynced writes", machine.host),
                 );
@@ -202,7 +202,7 @@ impl World {
 
     /// Pauses a region's nodes, or wakes them.
     pub fn set_pause(&mut self, region: Region, pause: Option<Pause>) {
-        self.note(format!("pause of {region}: {pause:?}"));
+        self.log_line(format!("pause of {region}: {pause:?}"));
         let machines = self
             .machines
             .iter_mut()
@@ -214,7 +214,7 @@ impl World {
 
     pub fn cut_one_way(&self, senders: &[Host], receivers: &[Host]) {
         let names = |hosts: &[Host]| hosts.iter().map(Host::to_string).collect::<Vec<_>>().join(" ");
-        self.note(format!("cut from {} to {}", names(senders), names(receivers)));
+        self.log_line(format!("cut from {} to {}", names(senders), names(receivers)));
         for from in senders {
             receivers.iter().for_each(|to| self.network.cut((*from, *to)));
         }
@@ -238,9 +238,9 @@ impl World {
 
     /// Ends all cuts and starts all machines. Returns true if a cut had held traffic back.
     pub fn heal(&mut self) -> Result<bool> {
-        let felt = self.network.heal();
-        self.note(format!("healing; {felt} cut links had held traffic back"));
+        let blocked = self.network.heal();
+        self.log_line(format!("healing; {blocked} cut links had held traffic back"));
         self.power_on(&self.layout.servers())?;
-        Ok(felt > 0)
+        Ok(blocked > 0)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{error::Error, sync::Arc, time::Duration};
 
-use raft::engine::memory::{Lost, Tail};
+use raft::engine::memory::{LostWrites, Tail};
 use rand::{Rng, rngs::StdRng, seq::SliceRandom};
 use statemachine::NodeId;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Maximum extension of a fault that has had no effect yet.
-const FELT_WITHIN: Duration = Duration::from_secs(2);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a fault: true if it fired, and a description of its effect.
 pub(super) type Effect = Result<(bool, String), Box<dyn Error>>;
@@ -28,35 +28,32 @@ impl World {
         running
     }
 
-    pub(super) fn kill(&mut self, node: NodeId, lasts: Duration) -> Effect {
+    pub(super) fn kill(&mut self, node: NodeId, duration: Duration) -> Effect {
         let Some(machine) = self.machine(node) else {
             return Ok((false, "no such node".to_owned()));
         };
         let running = self.stop(&machine);
         machine.log.process_death();
         machine.state.process_death();
-        self.pass(lasts)?;
+        self.advance(duration)?;
         self.sim.bounce(host(node));
-        Ok((
-            running,
-            if running { "it ran, and died" } else { "it did not run" }.to_owned(),
-        ))
+        Ok((running, if running { "killed" } else { "was not running" }.to_owned()))
     }
 
     /// Cuts the power of several machines at once. It counts as fired only if unsynced writes were lost.
-    pub(super) fn power_loss(&mut self, nodes: Vec<NodeId>, lasts: Duration) -> Effect {
+    pub(super) fn power_loss(&mut self, nodes: Vec<NodeId>, duration: Duration) -> Effect {
         let machines: Vec<_> = nodes.iter().filter_map(|node| self.machine(*node)).collect();
-        let at_stake = |machine: &Arc<Machine>| machine.state.unsynced() > 0 && machine.log.unsynced() > 0;
-        self.until(PHASE_TIMEOUT, |_| machines.iter().any(at_stake))?;
+        let has_unsynced = |machine: &Arc<Machine>| machine.state.unsynced() > 0 && machine.log.unsynced() > 0;
+        self.run_until(PHASE_TIMEOUT, |_| machines.iter().any(has_unsynced))?;
         let running = machines.iter().filter(|machine| self.stop(machine)).count();
         let pages_before = self.pages_lost;
         let lost: u64 = machines.iter().map(|machine| self.lose_unsynced(machine)).sum();
         let pages = self.pages_lost - pages_before;
-        self.pass(lasts)?;
+        self.advance(duration)?;
         for machine in &machines {
             self.sim.bounce(host(machine.id));
             let apart = Duration::from_millis(self.rng.random_range(0..150));
-            self.pass(apart)?;
+            self.advance(apart)?;
         }
         Ok((
             running == machines.len() && lost > 0,
@@ -72,13 +69,13 @@ impl World {
         let losses = [machine.log.power_loss_torn(tear), machine.state.power_loss(|_| 0)];
         losses
             .iter()
-            .map(|Lost { logged, unlogged }| (logged + unlogged) as u64)
+            .map(|LostWrites { logged, unlogged }| (logged + unlogged) as u64)
             .sum()
     }
 
     /// Cuts a node off from the others, both ways.
-    pub(super) fn partition(&mut self, node: NodeId, lasts: Duration) -> Effect {
-        self.cut(&self.links_of(node), lasts)
+    pub(super) fn partition(&mut self, node: NodeId, duration: Duration) -> Effect {
+        self.cut(&self.links_of(node), duration)
     }
 
     /// Returns the links between a node and all others, in both directions.
@@ -92,21 +89,21 @@ impl World {
     }
 
     /// Cuts a node off from the others in one direction.
-    pub(super) fn partition_one_way(&mut self, node: NodeId, way: CutDirection, lasts: Duration) -> Effect {
+    pub(super) fn partition_one_way(&mut self, node: NodeId, direction: CutDirection, duration: Duration) -> Effect {
         let others = self.topology.nodes().filter(|other| *other != node);
-        let link = |other| match way {
+        let link = |other| match direction {
             CutDirection::Out => (node, other),
             CutDirection::In => (other, node),
         };
         let links: Vec<_> = others.map(link).collect();
-        self.cut(&links, lasts)
+        self.cut(&links, duration)
     }
 
     /// Cuts links at random, in one direction or both, but leaves a majority of the voters connected.
     ///
     /// The other nodes usually keep a link to one node of that majority. The leader is usually outside it.
-    pub(super) fn partition_partly(&mut self, lasts: Duration) -> Effect {
-        self.until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
+    pub(super) fn partition_partly(&mut self, duration: Duration) -> Effect {
+        self.run_until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
         let mut nodes: Vec<_> = self.voters.iter().copied().collect();
         nodes.shuffle(&mut self.rng);
         if self.rng.random_ratio(3, 4) {
@@ -123,17 +120,17 @@ impl World {
                 links.extend((cut != 1).then_some((*b, *a)));
             }
         }
-        let (fired, effect) = self.cut(&links, lasts)?;
+        let (fired, effect) = self.cut(&links, duration)?;
         let names: Vec<_> = links.iter().map(|(from, to)| format!("n{from} to n{to}")).collect();
         Ok((fired, format!("{effect}, from {}", names.join(", "))))
     }
 
     /// Cuts links, each in one direction.
-    fn cut(&mut self, links: &[Direction], lasts: Duration) -> Effect {
+    fn cut(&mut self, links: &[Direction], duration: Duration) -> Effect {
         self.sever(links);
-        self.pass(lasts)?;
+        self.advance(duration)?;
         // The cut has no effect until a node has sent something over it.
-        self.until(FELT_WITHIN, |world| world.links.lost() > 0)?;
+        self.run_until(EFFECT_TIMEOUT, |world| world.links.lost() > 0)?;
         let lost = self.heal(links);
         Ok((lost > 0, format!("{lost} sends were lost")))
     }
@@ -156,20 +153,28 @@ impl World {
     }
 
     /// Makes a node's disk nearly full for a while.
-    pub(super) fn short(&mut self, node: NodeId, lasts: Duration) -> Effect {
+    pub(super) fn fill_disk(&mut self, node: NodeId, duration: Duration) -> Effect {
         let Some(machine) = self.machine(node) else {
             return Ok((false, "no such node".to_owned()));
         };
         let noticed = |machine: &Machine| {
             let handle = machine.handle.lock().clone();
-            handle.is_some_and(|handle| handle.health().is_short())
+            handle.is_some_and(|handle| handle.health().is_disk_low())
         };
-        machine.space.set_short(true);
-        self.pass(lasts)?;
-        self.until(FELT_WITHIN, |_| noticed(&machine))?;
+        machine.space.set_nearly_full(true);
+        self.advance(duration)?;
+        self.run_until(EFFECT_TIMEOUT, |_| noticed(&machine))?;
         let fired = noticed(&machine);
-        machine.space.set_short(false);
-        Ok((fired, if fired { "it noticed" } else { "it did not notice" }.to_owned()))
+        machine.space.set_nearly_full(false);
+        Ok((
+            fired,
+            if fired {
+                "low space detected"
+            } else {
+                "low space not detected"
+            }
+            .to_owned(),
+        ))
     }
 }
 

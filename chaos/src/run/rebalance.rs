@@ -31,7 +31,7 @@ use crate::{
 const TICK: Duration = Duration::from_millis(4);
 /// A run ends early if it makes no step for this long.
 const IDLE_MAX: Duration = Duration::from_secs(50);
-/// A run ends early beyond this many steps per shard: then each new leader causes the next step.
+/// A run ends early beyond this many steps per shard. So many steps mean that each failover itself causes a step.
 const STEPS_PER_SHARD_MAX: usize = 10;
 /// The invariants of consensus that apply to this scenario too.
 const CONSENSUS_INVARIANTS: [&str; 5] = ["audit-chain", "digests", "leaders", "positions", "rebuild"];
@@ -72,7 +72,7 @@ pub struct Outcome {
 impl Outcome {
     /// Returns true if every invariant held.
     #[must_use]
-    pub fn held(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.findings.iter().all(|(_, findings)| findings.violations.is_empty())
     }
 
@@ -122,7 +122,7 @@ pub fn run(options: Options) -> Result<Outcome, Box<dyn Error>> {
         world,
         steps: Vec::new(),
         failovers: Vec::new(),
-        read: Revision(0),
+        scanned: Revision(0),
     };
     scenario.play(&result)?;
     let result = result.lock().clone();
@@ -135,7 +135,7 @@ struct Scenario {
     steps: Vec<Step>,
     failovers: Vec<Failover>,
     /// The last revision that was searched for a step.
-    read: Revision,
+    scanned: Revision,
 }
 
 impl Scenario {
@@ -166,13 +166,13 @@ impl Scenario {
             let Some(view) = machine.handle.lock().as_ref().map(raft::Handle::view) else {
                 continue;
             };
-            while self.read < view.state().mesh.position().revision {
-                self.read = self.read.next();
+            while self.scanned < view.state().mesh.position().revision {
+                self.scanned = self.scanned.next();
                 let recorded = view
-                    .unit(self.read)?
+                    .unit(self.scanned)?
                     .ok_or("an applied revision is missing from history")?;
                 if let Some(step) = Step::of(&recorded.unit, self.world.sim.elapsed()) {
-                    self.world.note(step.to_string());
+                    self.world.log_line(step.to_string());
                     self.steps.push(step);
                 }
             }
@@ -183,7 +183,7 @@ impl Scenario {
     fn judge(mut self, script: &ScriptResult) -> Result<Outcome, Box<dyn Error>> {
         let simulated = self.world.sim.elapsed();
         // If the nodes never agree, the invariant `digests` reports it.
-        self.world.agree()?;
+        self.world.wait_converged()?;
         let evidence = self.world.evidence(Vec::new());
         let mut findings = checks::all(&self.steps, simulated);
         findings.push(("one-owner", checks::one_owner(&script.serving)));

@@ -10,29 +10,29 @@ use statemachine::NodeId;
 
 use super::{PHASE_TIMEOUT, World, faults::Effect};
 use crate::{
-    evidence::Rebuilt,
-    invariants::rebuilt_within,
+    evidence::RebuildResult,
+    invariants::rebuild_timeout,
     network::host,
     node::{LOG_ENTRIES, Machine},
-    schedule::Amid,
+    schedule::ConcurrentFault,
 };
 
 /// Number of entries by which the log must grow during a transfer. It exceeds the normal retention.
-const OUTGROWN: u64 = 2 * LOG_ENTRIES;
+const LOG_GROWTH_MIN: u64 = 2 * LOG_ENTRIES;
 /// Bandwidth for snapshots to the node, until the log has grown enough.
 const BYTES_PER_S: u64 = 6 << 10;
 /// Maximum delay from the start of the snapshot to the concurrent fault.
-const AMID_WITHIN_MS: u64 = 500;
+const FAULT_DELAY_MAX_MS: u64 = 500;
 
 /// The condition that ends the throttling of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Until {
+pub(super) enum ThrottleEnd {
     /// The log has outgrown the snapshot.
     Outgrown,
     /// The concurrent fault is over.
-    Mended,
+    FaultHealed,
     /// Throttling has ended.
-    Free,
+    Ended,
 }
 
 /// A snapshot transfer in progress.
@@ -48,79 +48,95 @@ struct Transfer {
 /// The snapshots that are sent to a node while it is rebuilt.
 pub(super) struct Transfers {
     node: NodeId,
-    until: Until,
-    under_way: Option<Transfer>,
+    until: ThrottleEnd,
+    current: Option<Transfer>,
     /// Number of snapshots that the log has outgrown.
     outgrown: u32,
 }
 
 impl World {
     /// Replaces the disks of a node, and waits until it votes again and follows.
-    pub(super) fn rebuild(&mut self, node: NodeId, others_down: bool, amid: Option<Amid>, lasts: Duration) -> Effect {
+    pub(super) fn rebuild(
+        &mut self,
+        node: NodeId,
+        others_down: bool,
+        concurrent: Option<ConcurrentFault>,
+        duration: Duration,
+    ) -> Effect {
         let Some(machine) = self.machine(node) else {
             return Ok((false, "no such node".to_owned()));
         };
         self.stop(&machine);
         machine.replace_disks();
-        self.until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
+        self.run_until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
         self.transfers = Some(Transfers {
             node,
             // The log cannot grow while other nodes are down, because there is no quorum.
-            until: if others_down { Until::Mended } else { Until::Outgrown },
-            under_way: None,
+            until: if others_down {
+                ThrottleEnd::FaultHealed
+            } else {
+                ThrottleEnd::Outgrown
+            },
+            current: None,
             outgrown: 0,
         });
-        self.tend_transfers();
+        self.throttle_transfers();
         self.sim.bounce(host(node));
-        let begun = self.until(PHASE_TIMEOUT, |world| {
+        let begun = self.run_until(PHASE_TIMEOUT, |world| {
             world
                 .transfers
                 .as_ref()
-                .is_some_and(|transfers| transfers.under_way.is_some())
+                .is_some_and(|transfers| transfers.current.is_some())
         })?;
-        let soon = Duration::from_millis(self.rng.random_range(0..AMID_WITHIN_MS));
-        self.pass(soon)?;
+        let delay = Duration::from_millis(self.rng.random_range(0..FAULT_DELAY_MAX_MS));
+        self.advance(delay)?;
         let down = if others_down {
             self.stop_others(node)
         } else {
             Vec::new()
         };
-        let felt = amid.map(|amid| self.amid(amid, Some(node), lasts)).transpose()?;
+        let fault_effect = concurrent
+            .map(|concurrent| self.inject_concurrent(concurrent, Some(node), duration))
+            .transpose()?;
         if let Some(transfers) = self.transfers.as_mut().filter(|_| others_down) {
-            transfers.until = Until::Free;
+            transfers.until = ThrottleEnd::Ended;
         }
 
         let from = self.sim.elapsed();
-        let back = self.until(rebuilt_within(self.topology.latency_max), |world| {
+        let caught_up = self.run_until(rebuild_timeout(self.topology.latency_max), |world| {
             let leader = world.leader().and_then(|leader| world.machine(leader));
-            leader.is_some_and(|leader| follows(&machine, last_index(&leader)))
+            leader.is_some_and(|leader| has_caught_up(&machine, last_index(&leader)))
         })?;
-        let took = back.then(|| self.sim.elapsed().saturating_sub(from));
-        self.rebuilt.push(Rebuilt { node, from, took });
-        self.links.set_thin(node, None);
+        let took = caught_up.then(|| self.sim.elapsed().saturating_sub(from));
+        self.rebuilt.push(RebuildResult {
+            node,
+            from,
+            duration: took,
+        });
+        self.links.limit_bandwidth(node, None);
         let outgrown = self.transfers.take().map_or(0, |transfers| transfers.outgrown);
         for other in &down {
             self.sim.bounce(host(*other));
         }
 
         let mut effect = match took {
-            Some(took) => format!("it follows again after {took:?}"),
-            None => "it does not follow".to_owned(),
+            Some(took) => format!("caught up after {took:?}"),
+            None => "did not catch up".to_owned(),
         };
         effect.push_str(&format!(", the log outgrew {outgrown} snapshots"));
         if others_down {
             effect.push_str(&format!(", {down:?} were down"));
         }
-        let (hit, what) = felt.unwrap_or((true, String::new()));
-        if !what.is_empty() {
-            effect = format!("{effect}; amid it: {what}");
+        let (fired, description) = fault_effect.unwrap_or((true, String::new()));
+        if !description.is_empty() {
+            effect = format!("{effect}; concurrent fault: {description}");
         }
         let slow = if others_down { !down.is_empty() } else { outgrown > 0 };
-        Ok((begun && hit && slow, effect))
+        Ok((begun && fired && slow, effect))
     }
 
     /// Throttles the snapshots that are sent to the node.
-    pub(super) fn tend_transfers(&mut self) {
+    pub(super) fn throttle_transfers(&mut self) {
         let leader = self.leader().and_then(|leader| self.machine(leader));
         let Some(transfers) = &mut self.transfers else { return };
         let status = leader.and_then(|leader| Some(leader.handle.lock().as_ref()?.status()));
@@ -133,12 +149,15 @@ impl World {
             .and_then(|member| member.rebuild)
             .filter(|rebuild| rebuild.total_bytes > 0);
         let is_slow = match (&status, sent) {
-            (Some(status), Some(rebuild)) if !rebuild.installed => transfers.note(status, rebuild.sent_bytes),
+            (Some(status), Some(rebuild)) if !rebuild.installed => {
+                transfers.record_progress(status, rebuild.sent_bytes)
+            }
             // Log entries for the node are not throttled.
             (_, Some(_)) => false,
-            (_, None) => transfers.until != Until::Free,
+            (_, None) => transfers.until != ThrottleEnd::Ended,
         };
-        self.links.set_thin(transfers.node, is_slow.then_some(BYTES_PER_S));
+        self.links
+            .limit_bandwidth(transfers.node, is_slow.then_some(BYTES_PER_S));
     }
 
     /// Kills voters other than the leader and `node`, leaving exactly a majority that includes `node`.
@@ -162,31 +181,31 @@ impl World {
 
 impl Transfers {
     /// Records the progress of the current transfer. Returns true if it must stay throttled.
-    fn note(&mut self, sender: &Status, sent_bytes: u64) -> bool {
+    fn record_progress(&mut self, sender: &Status, sent_bytes: u64) -> bool {
         let last = sender.last_log_index.unwrap_or(0);
         let before = self
-            .under_way
+            .current
             .filter(|before| before.sender == sender.node && before.sent_bytes <= sent_bytes);
         let (begun_at, was_outgrown) = before.map_or((last, false), |before| (before.begun_at, before.outgrown));
-        let outgrown = last >= begun_at + OUTGROWN;
+        let outgrown = last >= begun_at + LOG_GROWTH_MIN;
         self.outgrown += u32::from(outgrown && !was_outgrown);
-        self.under_way = Some(Transfer {
+        self.current = Some(Transfer {
             sender: sender.node,
             sent_bytes,
             begun_at,
             outgrown,
         });
         match self.until {
-            Until::Outgrown => !outgrown,
-            Until::Mended => true,
-            Until::Free => false,
+            ThrottleEnd::Outgrown => !outgrown,
+            ThrottleEnd::FaultHealed => true,
+            ThrottleEnd::Ended => false,
         }
     }
 }
 
 /// Returns true if a node votes and lacks only the last few entries. An outgrown snapshot alone does not get it that
 /// far.
-fn follows(machine: &Machine, last: u64) -> bool {
+fn has_caught_up(machine: &Machine, last: u64) -> bool {
     let handle = machine.handle.lock().clone();
     handle.is_some_and(|handle| {
         let status = handle.status();

@@ -9,7 +9,7 @@ use turmoil::Sim;
 use super::{Options, PHASE_TIMEOUT, rebuild::Transfers};
 use crate::{
     clock,
-    evidence::Rebuilt,
+    evidence::RebuildResult,
     history::History,
     majority,
     network::{Links, host},
@@ -17,19 +17,19 @@ use crate::{
     orders::TakenBackup,
     plant::Plant,
     schedule::{Target, rng},
-    single::{self, Survivor},
+    single::{self, RecoveryResult},
     topology::Topology,
     workload::{CLIENTS, Client, Signals},
 };
 
 /// Interval at which the disks' latency changes.
-const DISKS_CHANGE: Duration = Duration::from_millis(400);
+const DISK_CHANGE_INTERVAL: Duration = Duration::from_millis(400);
 /// Interval between checks for a majority.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum round trip between near nodes.
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
 /// A node whose applied index jumps by this much has installed a snapshot.
-const LEAP: u64 = 100;
+const SNAPSHOT_JUMP: u64 = 100;
 
 /// The machines of a world.
 pub(super) struct Layout {
@@ -52,21 +52,21 @@ pub(super) struct World {
     pub(super) signals: Signals,
     pub(super) rng: StdRng,
     pub(super) clients_ended: bool,
-    pub(super) disks_change: Duration,
+    pub(super) next_disk_change: Duration,
     /// The voters after the last acknowledged change.
     pub(super) voters: BTreeSet<NodeId>,
     /// The new voters, while a membership change is in progress.
     pub(super) voters_next: Option<BTreeSet<NodeId>>,
     pub(super) removed: Vec<(NodeId, Duration)>,
     pub(super) backups: Vec<TakenBackup>,
-    pub(super) rebuilt: Vec<Rebuilt>,
+    pub(super) rebuilt: Vec<RebuildResult>,
     /// Set while a node is rebuilt.
     pub(super) transfers: Option<Transfers>,
-    pub(super) majority: majority::Watch,
-    pub(super) look_next: Duration,
+    pub(super) majority: majority::Tracker,
+    pub(super) next_check: Duration,
     /// Per machine: the number of state store syncs, and the applied index at the last one.
     pub(super) flushed: Vec<(u64, u64)>,
-    pub(super) survivors: Vec<Survivor>,
+    pub(super) survivors: Vec<RecoveryResult>,
     /// Number of log pages lost in power cuts.
     pub(super) pages_lost: u64,
     plant: Option<Plant>,
@@ -137,15 +137,15 @@ impl World {
             signals,
             rng,
             clients_ended: false,
-            disks_change: Duration::ZERO,
+            next_disk_change: Duration::ZERO,
             voters: topology.founders().collect(),
             voters_next: None,
             removed: Vec::new(),
             backups: Vec::new(),
             rebuilt: Vec::new(),
             transfers: None,
-            majority: majority::Watch::default(),
-            look_next: Duration::ZERO,
+            majority: majority::Tracker::default(),
+            next_check: Duration::ZERO,
             survivors: Vec::new(),
             pages_lost: 0,
             plant,
@@ -153,16 +153,16 @@ impl World {
     }
 
     pub(super) fn step(&mut self) -> Result<(), Box<dyn Error>> {
-        if self.sim.elapsed() >= self.disks_change {
-            self.disks_change = self.sim.elapsed() + DISKS_CHANGE;
-            self.change_disks();
+        if self.sim.elapsed() >= self.next_disk_change {
+            self.next_disk_change = self.sim.elapsed() + DISK_CHANGE_INTERVAL;
+            self.vary_disk_latency();
         }
         self.clients_ended = self.sim.step()?;
-        if self.sim.elapsed() >= self.look_next {
-            self.look_next = self.sim.elapsed() + LOOK_EVERY;
-            let there = self.signals.ready.load(Ordering::Relaxed) && self.has_majority();
-            self.majority.note(self.sim.elapsed(), there);
-            self.tend_transfers();
+        if self.sim.elapsed() >= self.next_check {
+            self.next_check = self.sim.elapsed() + CHECK_INTERVAL;
+            let has_majority = self.signals.ready.load(Ordering::Relaxed) && self.has_majority();
+            self.majority.record(self.sim.elapsed(), has_majority);
+            self.throttle_transfers();
         }
         self.recover_copies();
         Ok(())
@@ -171,17 +171,17 @@ impl World {
     /// Returns true if a majority of the voters could serve: they are running, not recovering, not short of space, and
     /// connected.
     fn has_majority(&self) -> bool {
-        let fit = |machine: &&Arc<Machine>| {
+        let healthy = |machine: &&Arc<Machine>| {
             let handle = machine.handle.lock().clone();
             let status = handle.map(|handle| handle.status());
-            status.is_some_and(|status| !status.recovering) && !machine.space.is_short()
+            status.is_some_and(|status| !status.recovering) && !machine.space.is_nearly_full()
         };
-        let fit: Vec<_> = self.machines.iter().filter(fit).map(|machine| machine.id).collect();
+        let healthy: Vec<_> = self.machines.iter().filter(healthy).map(|machine| machine.id).collect();
         let voters: Vec<_> = std::iter::once(&self.voters)
             .chain(&self.voters_next)
             .cloned()
             .collect();
-        majority::exists(&voters, &fit, |a, b| self.links.connected(a, b))
+        majority::exists(&voters, &healthy, |a, b| self.links.connected(a, b))
     }
 
     /// The number of round trips between distant nodes that the nodes themselves measured.
@@ -207,11 +207,11 @@ impl World {
             *syncs = now;
             let handle = machine.handle.lock().clone();
             let index = handle.and_then(|handle| handle.view().applied_index()).unwrap_or(0);
-            let leapt = index > *applied + LEAP;
+            let installed_snapshot = index > *applied + SNAPSHOT_JUMP;
             *applied = index;
-            if leapt {
-                let copies = single::copies(&machine.log, &machine.state);
-                let survivor = single::recovered(machine.id, self.sim.elapsed(), &copies, self.plant);
+            if installed_snapshot {
+                let copies = single::copy_disks(&machine.log, &machine.state);
+                let survivor = single::check_recovery(machine.id, self.sim.elapsed(), &copies, self.plant);
                 self.survivors.extend(survivor);
             }
         }
@@ -219,7 +219,7 @@ impl World {
 
     /// Gives most disks a sync latency of a few milliseconds, and some a long one. A slow disk then often lacks writes
     /// that the others have acknowledged.
-    fn change_disks(&mut self) {
+    fn vary_disk_latency(&mut self) {
         for machine in &self.machines {
             let slow = self.rng.random_ratio(1, 6);
             let ms = if slow {
@@ -232,7 +232,7 @@ impl World {
     }
 
     /// Advances simulated time.
-    pub(super) fn pass(&mut self, time: Duration) -> Result<(), Box<dyn Error>> {
+    pub(super) fn advance(&mut self, time: Duration) -> Result<(), Box<dyn Error>> {
         let end = self.sim.elapsed() + time;
         while self.sim.elapsed() < end {
             self.step()?;
@@ -241,7 +241,7 @@ impl World {
     }
 
     /// Advances time until `holds` is true or `limit` has passed. Returns true in the first case.
-    pub(super) fn until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Result<bool, Box<dyn Error>> {
+    pub(super) fn run_until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Result<bool, Box<dyn Error>> {
         let end = self.sim.elapsed() + limit;
         while self.sim.elapsed() < end {
             if holds(self) {
@@ -252,8 +252,8 @@ impl World {
         Ok(false)
     }
 
-    pub(super) fn note(&self, text: String) {
-        self.history.line(self.sim.elapsed(), text);
+    pub(super) fn log_line(&self, text: String) {
+        self.history.add_line(self.sim.elapsed(), text);
     }
 
     /// Returns the node that considers itself leader in the highest term.
@@ -267,9 +267,9 @@ impl World {
 
     pub(super) fn resolve(&mut self, target: Target) -> Result<Option<NodeId>, Box<dyn Error>> {
         match target {
-            Target::Node(node) => Ok(Some(self.present(node))),
+            Target::Node(node) => Ok(Some(self.node_or_replacement(node))),
             Target::Leader => {
-                self.until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
+                self.run_until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
                 Ok(self.leader())
             }
         }
@@ -283,7 +283,7 @@ impl World {
     }
 
     /// Returns `node`, or its replacement if it was removed.
-    pub(super) fn present(&self, node: NodeId) -> NodeId {
+    pub(super) fn node_or_replacement(&self, node: NodeId) -> NodeId {
         if self.members().contains(&node) {
             node
         } else {

@@ -389,14 +389,14 @@ fn without_a_majority_of_equal_states_mutations_are_refused() {
 fn full_disk_transfers_leadership_and_three_full_disks_pause_mutations() {
     let mut world = World::new(6);
     let first = world.wait_for_leader();
-    world.on(first).space.set_short(true);
+    world.on(first).space.set_nearly_full(true);
     world.until("another to lead", |world| {
         world.alarm(first, AlarmKind::NoSpace) && world.leader().is_some_and(|leader| leader != first)
     });
     world.wait_for_writes();
 
     for node in (1..=NODES).map(NodeId) {
-        world.on(node).space.set_short(true);
+        world.on(node).space.set_nearly_full(true);
     }
     world.until("no_space", |world| world.observed.lock().write.contains("no_space"));
     world.pass(Duration::from_secs(5));
@@ -425,7 +425,7 @@ fn full_disk_transfers_leadership_and_three_full_disks_pause_mutations() {
     }
 
     for node in (1..=NODES).map(NodeId) {
-        world.on(node).space.set_short(false);
+        world.on(node).space.set_nearly_full(false);
     }
     world.until("the alarms to go", World::no_alarm);
     world.wait_for_writes();

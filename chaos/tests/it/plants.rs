@@ -1,7 +1,7 @@
 //! Each planted bug must be found by its invariant, on ordinary seeds.
 
 use meshkit_chaos::{
-    schedule::{Amid, Change, Kind, Schedule},
+    schedule::{Change, ConcurrentFault, Kind, Schedule},
     topology::Topology,
 };
 
@@ -35,7 +35,7 @@ fn any(_: Topology, _: &[Kind]) -> bool {
 }
 
 /// Returns true if the schedule has a rebuild with this concurrent fault and this setting of `others_down`.
-fn has_rebuild(kinds: &[Kind], while_others_down: bool, amid: Option<Amid>) -> bool {
+fn has_rebuild(kinds: &[Kind], while_others_down: bool, amid: Option<ConcurrentFault>) -> bool {
     kinds.iter().any(|kind| match kind {
         Kind::Change(Change::Rebuild { others_down, .. }, found) => *others_down == while_others_down && *found == amid,
         _ => false,
@@ -107,6 +107,6 @@ fn leader_that_keeps_a_connected_majority_from_electing_another_is_caught() {
 #[test]
 fn handover_to_a_node_that_is_being_rebuilt_is_caught() {
     caught("blind-handover", "liveness", "was not rebuilt", |_, kinds| {
-        has_rebuild(kinds, true, Some(Amid::ShortLeader))
+        has_rebuild(kinds, true, Some(ConcurrentFault::ShortLeader))
     });
 }

@@ -70,7 +70,7 @@ fn plans_survive_a_power_loss_at_every_step_and_bugs_planted_in_the_record_are_f
     let mut log = Vec::new();
     outcome.write(&mut log, true).unwrap();
     assert!(
-        outcome.held() && outcome.gaps().is_empty(),
+        outcome.passed() && outcome.gaps().is_empty(),
         "{}",
         String::from_utf8_lossy(&log)
     );

@@ -18,7 +18,7 @@ const PEER_KEY_BYTES: usize = 43;
 pub fn scrub(text: &str) -> (Cow<'_, str>, usize) {
     let mut out = String::new();
     let (mut rest, mut removed) = (text, 0);
-    while let Some((at, length)) = find(rest) {
+    while let Some((at, length)) = find_credential(rest) {
         let (before, found) = rest.split_at(at);
         out.push_str(before);
         out.push_str(REMOVED);
@@ -33,24 +33,29 @@ pub fn scrub(text: &str) -> (Cow<'_, str>, usize) {
 }
 
 /// Returns the offset and length of the first credential.
-fn find(text: &str) -> Option<(usize, usize)> {
-    [key(text), token(text), peer_secret(text), bearer(text)]
-        .into_iter()
-        .flatten()
-        .min()
+fn find_credential(text: &str) -> Option<(usize, usize)> {
+    [
+        find_private_key(text),
+        find_jwt(text),
+        find_peer_secret(text),
+        find_bearer_token(text),
+    ]
+    .into_iter()
+    .flatten()
+    .min()
 }
 
 /// Finds a PEM private key. If its end marker is missing, it extends to the end of the text.
-fn key(text: &str) -> Option<(usize, usize)> {
+fn find_private_key(text: &str) -> Option<(usize, usize)> {
     const LABEL: &str = "PRIVATE KEY-----";
     let mut from = 0;
     loop {
         let at = from + text[from..].find("-----BEGIN ")?;
-        let behind = &text[at + "-----BEGIN ".len()..];
-        let label = behind.split("-----").next().unwrap_or_default();
+        let rest = &text[at + "-----BEGIN ".len()..];
+        let label = rest.split("-----").next().unwrap_or_default();
         if label.ends_with("PRIVATE KEY") {
-            let end = behind.find("-----END ").and_then(|end| {
-                let last = behind[end..].find(LABEL)?;
+            let end = rest.find("-----END ").and_then(|end| {
+                let last = rest[end..].find(LABEL)?;
                 Some("-----BEGIN ".len() + end + last + LABEL.len())
             });
             return Some((at, end.unwrap_or(text.len() - at)));
@@ -59,16 +64,16 @@ fn key(text: &str) -> Option<(usize, usize)> {
     }
 }
 
-fn is_token(byte: u8) -> bool {
+fn is_token_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
 }
 
 /// Finds a JSON Web Token: three base64url parts, the first of which encodes `{"`.
-fn token(text: &str) -> Option<(usize, usize)> {
+fn find_jwt(text: &str) -> Option<(usize, usize)> {
     let mut from = 0;
     loop {
         let at = from + text[from..].find("eyJ")?;
-        let length = text[at..].bytes().take_while(|byte| is_token(*byte)).count();
+        let length = text[at..].bytes().take_while(|byte| is_token_byte(*byte)).count();
         let token = text[at..at + length].trim_end_matches('.');
         if token.len() >= TOKEN_BYTES_MIN && token.matches('.').count() == 2 {
             return Some((at, token.len()));
@@ -78,11 +83,11 @@ fn token(text: &str) -> Option<(usize, usize)> {
 }
 
 /// Finds a peer secret: `mkp_<peer id>.<key>`. The peer id may contain dots.
-fn peer_secret(text: &str) -> Option<(usize, usize)> {
+fn find_peer_secret(text: &str) -> Option<(usize, usize)> {
     let mut from = 0;
     loop {
         let at = from + text[from..].find("mkp_")?;
-        let length = text[at..].bytes().take_while(|byte| is_token(*byte)).count();
+        let length = text[at..].bytes().take_while(|byte| is_token_byte(*byte)).count();
         let secret = text[at..at + length].trim_end_matches('.');
         if secret.split('.').skip(1).any(|part| part.len() >= PEER_KEY_BYTES) {
             return Some((at, secret.len()));
@@ -92,13 +97,13 @@ fn peer_secret(text: &str) -> Option<(usize, usize)> {
 }
 
 /// Finds the token after `Bearer`, which is matched case-insensitively.
-fn bearer(text: &str) -> Option<(usize, usize)> {
+fn find_bearer_token(text: &str) -> Option<(usize, usize)> {
     const WORD: &str = "bearer ";
     let bytes = text.as_bytes();
     let starts = bytes.windows(WORD.len()).enumerate();
     for (at, _) in starts.filter(|(_, word)| word.eq_ignore_ascii_case(WORD.as_bytes())) {
         let start = at + WORD.len();
-        let is_part = |byte: &u8| is_token(*byte) || matches!(byte, b'+' | b'/' | b'=' | b'~');
+        let is_part = |byte: &u8| is_token_byte(*byte) || matches!(byte, b'+' | b'/' | b'=' | b'~');
         let length = bytes[start..].iter().take_while(|byte| is_part(byte)).count();
         if length >= BEARER_BYTES_MIN {
             return Some((start, length));

@@ -30,18 +30,18 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
 }
 
 /// Prints the active alarms.
-fn show(app: &mut App<'_>, answer: &ListAlarmsResponse) -> Result<(), Failure> {
-    let look = app.look();
+fn show(app: &mut App<'_>, response: &ListAlarmsResponse) -> Result<(), Failure> {
+    let display = app.display_options();
     let text = match app.format() {
-        Format::Json => json::pretty(answer)?,
-        Format::Yaml => json::yaml(answer)?,
-        Format::Jsonl => answer.items.iter().map(json::line).collect::<Result<_, _>>()?,
-        Format::Name => answer.items.iter().map(|alarm| alarms::name(alarm) + "\n").collect(),
-        Format::Table | Format::Wide if answer.items.is_empty() => {
-            app.remark("no alarms");
+        Format::Json => json::pretty(response)?,
+        Format::Yaml => json::yaml(response)?,
+        Format::Jsonl => response.items.iter().map(json::line).collect::<Result<_, _>>()?,
+        Format::Name => response.items.iter().map(|alarm| alarms::name(alarm) + "\n").collect(),
+        Format::Table | Format::Wide if response.items.is_empty() => {
+            app.eprint_unless_json("no alarms");
             return Ok(());
         }
-        Format::Table | Format::Wide => alarms::table(&answer.items, look),
+        Format::Table | Format::Wide => alarms::table(&response.items, display),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }

@@ -14,7 +14,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing, mutation,
-    output::{clean, time},
+    output::{sanitize, time},
     preview,
 };
 
@@ -47,19 +47,23 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
 }
 
 /// Shows the result of revoking or lifting. `verdict` is the new state of the credentials.
-fn show(app: &mut App<'_>, answer: &Answer<Revocation>, dry_run: bool, verdict: &str) -> Result<(), Failure> {
-    let Answer { message, meta } = answer;
+fn show(app: &mut App<'_>, response: &Answer<Revocation>, dry_run: bool, verdict: &str) -> Result<(), Failure> {
+    let Answer { message, meta } = response;
     if !app.format().is_table() {
-        let is_shown = dry_run && preview::document(app, message, meta)?;
-        return if is_shown { Ok(()) } else { listing::one(app, message) };
+        let is_shown = dry_run && preview::try_print_document(app, message, meta)?;
+        return if is_shown {
+            Ok(())
+        } else {
+            listing::show_record(app, message)
+        };
     }
-    let (subject, not_before) = (clean(&message.subject), time::rfc3339(message.not_before.as_ref()));
+    let (subject, not_before) = (sanitize(&message.subject), time::rfc3339(message.not_before.as_ref()));
     let credentials = format!("credentials of {subject} issued before {not_before}");
     if dry_run {
-        app.line(&format!(
+        app.print_line(&format!(
             "{credentials} would be {verdict} (dry run, nothing was changed)"
         ))?;
-        return mutation::after_preview(app, meta);
+        return mutation::finish_dry_run(app, meta);
     }
-    Ok(app.line(&format!("{credentials} are {verdict}"))?)
+    Ok(app.print_line(&format!("{credentials} are {verdict}"))?)
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, clean, json, style, table},
+    output::{Format, json, sanitize, style, table},
 };
 
 /// Subcommands of `mesh backup`.
@@ -93,9 +93,9 @@ impl Document {
 
     fn lines(&self) -> Vec<(&'static str, table::Text)> {
         let mut lines: Vec<(&str, table::Text)> = vec![
-            ("file", clean(&self.file).into()),
-            ("mesh", clean(&self.mesh).into()),
-            ("cluster", clean(&self.cluster).into()),
+            ("file", sanitize(&self.file).into()),
+            ("mesh", sanitize(&self.mesh).into()),
+            ("cluster", sanitize(&self.cluster).into()),
             ("revision", self.revision.to_string().into()),
             ("timeline", self.timeline.as_str().into()),
             ("epoch", self.epoch.to_string().into()),
@@ -155,11 +155,11 @@ fn show(app: &mut App<'_>, headline: &str, document: &Document) -> Result<(), Fa
             )
         }
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }
 
 /// Formats a size for the progress line: `12.3 MiB`.
-fn mebibytes(bytes: u64) -> String {
+fn format_mib(bytes: u64) -> String {
     let tenths = bytes.saturating_mul(10) / (1024 * 1024);
     format!("{}.{} MiB", tenths / 10, tenths % 10)
 }

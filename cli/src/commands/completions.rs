@@ -14,5 +14,5 @@ pub struct Args {
 pub fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut crate::command(), "mesh", &mut script);
-    Ok(app.text(&String::from_utf8_lossy(&script))?)
+    Ok(app.print(&String::from_utf8_lossy(&script))?)
 }

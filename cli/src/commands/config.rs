@@ -12,7 +12,7 @@ use proto::v1::{Config, Setting};
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, clean, config::in_words},
+    output::{Format, config::format_with_unit, sanitize},
 };
 
 /// Subcommands of `mesh config`.
@@ -31,10 +31,10 @@ pub enum Verb {
 }
 
 /// Prints the selected settings with their units, in table formats. This exposes a number given in the wrong unit.
-fn tell_values(app: &mut App<'_>, config: &Config, is_selected: impl Fn(&Setting) -> bool) -> Result<(), Failure> {
+fn print_values(app: &mut App<'_>, config: &Config, is_selected: impl Fn(&Setting) -> bool) -> Result<(), Failure> {
     if matches!(app.format(), Format::Table | Format::Wide) {
         for setting in config.items.iter().filter(|setting| is_selected(setting)) {
-            app.line(&format!("{} = {}", clean(&setting.name), in_words(setting)))?;
+            app.print_line(&format!("{} = {}", sanitize(&setting.name), format_with_unit(setting)))?;
         }
     }
     Ok(())

@@ -9,7 +9,7 @@ use proto::v1::Status;
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, clean, json, table},
+    output::{Format, json, sanitize, table},
 };
 
 /// Subcommands of `mesh leader`.
@@ -32,7 +32,7 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
 /// Prints the leader. Exits with code 1 if there is none.
 fn show(app: &mut App<'_>, status: &Status) -> Result<(), Failure> {
     let Some(leader) = &status.leader else {
-        return Err(Failure::found(
+        return Err(Failure::new(
             "unhealthy",
             format!("no leader, as node {} sees it", status.answered_by),
             "`mesh status` shows the state of each node",
@@ -44,7 +44,7 @@ fn show(app: &mut App<'_>, status: &Status) -> Result<(), Failure> {
     } else {
         format!(" of cluster {}", status.cluster)
     };
-    let look = app.look();
+    let display = app.display_options();
     let text = match app.format() {
         Format::Json => json::pretty(status)?,
         Format::Jsonl => json::line(status)?,
@@ -53,12 +53,12 @@ fn show(app: &mut App<'_>, status: &Status) -> Result<(), Failure> {
         Format::Table | Format::Wide => table::details(
             &[
                 ("leader", format!("node {}{cluster}", leader.id).into()),
-                ("api", table::Text::new(&clean(&leader.api))),
+                ("api", table::Text::new(&sanitize(&leader.api))),
                 ("term", status.term.into()),
                 ("answered by", format!("node {}", status.answered_by).into()),
             ],
-            look.colour,
+            display.colour,
         ),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }

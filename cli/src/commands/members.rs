@@ -44,36 +44,43 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
 }
 
 /// Prints all members.
-fn show(app: &mut App<'_>, answer: &ListMembersResponse) -> Result<(), Failure> {
-    let look = app.look();
+fn show(app: &mut App<'_>, response: &ListMembersResponse) -> Result<(), Failure> {
+    let display = app.display_options();
     let text = match app.format() {
-        Format::Json => json::pretty(answer)?,
-        Format::Yaml => json::yaml(answer)?,
+        Format::Json => json::pretty(response)?,
+        Format::Yaml => json::yaml(response)?,
         Format::Jsonl => {
-            let lines: Result<Vec<String>, Failure> = answer.items.iter().map(json::line).collect();
+            let lines: Result<Vec<String>, Failure> = response.items.iter().map(json::line).collect();
             lines?.concat()
         }
-        Format::Name => answer.items.iter().map(|node| format!("node/{}\n", node.id)).collect(),
-        Format::Table | Format::Wide => members::screen(answer, look),
+        Format::Name => response
+            .items
+            .iter()
+            .map(|node| format!("node/{}\n", node.id))
+            .collect(),
+        Format::Table | Format::Wide => members::render(response, display),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }
 
 /// Prints the result of a change: one line in the table format, otherwise the new member list.
-fn changed(
+fn show_change(
     app: &mut App<'_>,
-    answer: &Answer<ListMembersResponse>,
+    response: &Answer<ListMembersResponse>,
     node: u64,
     change: &ChangeArgs,
     (done, would): (&str, &str),
 ) -> Result<(), Failure> {
-    let members = &answer.message;
+    let members = &response.message;
     match app.format() {
         Format::Table => {
             let voters = members.items.iter().filter(|node| node.voter).count();
-            let said = change.said(answer, done, would);
-            let line = format!("node/{node} {said}; {} members, {voters} voting", members.items.len());
-            Ok(app.line(&line)?)
+            let outcome = change.describe_result(response, done, would);
+            let line = format!(
+                "node/{node} {outcome}; {} members, {voters} voting",
+                members.items.len()
+            );
+            Ok(app.print_line(&line)?)
         }
         Format::Wide | Format::Json | Format::Yaml | Format::Jsonl | Format::Name => show(app, members),
     }

@@ -21,7 +21,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, clean, count, namespaces, word},
+    output::{Format, enum_label, format_count, namespaces, sanitize},
     values,
     wait::{self, WaitArgs},
 };
@@ -76,7 +76,7 @@ pub struct PolicyArgs {
 
 impl PolicyArgs {
     /// Returns `policy` with the flags applied, or `None` if no flag is given.
-    fn over(&self, policy: Policy) -> Option<Policy> {
+    fn apply_to(&self, policy: Policy) -> Option<Policy> {
         let Self {
             hand_off,
             moves_max,
@@ -120,50 +120,55 @@ fn step(text: &str) -> Result<Duration, String> {
     match step.as_secs() {
         1..86_400 => Ok(step),
         86_400 if step.subsec_nanos() == 0 => Ok(step),
-        _ => Err("a step takes 1s to 24h".to_owned()),
+        _ => Err("the step timeout must be between 1s and 24h".to_owned()),
     }
 }
 
 /// Waits for the operation that a change started, if any, and prints the resulting namespace.
-async fn settled(app: &mut App<'_>, client: &Client, changed: &Namespace, wait: &WaitArgs) -> Result<(), Failure> {
+async fn wait_and_show(
+    app: &mut App<'_>,
+    client: &Client,
+    changed: &Namespace,
+    wait: &WaitArgs,
+) -> Result<(), Failure> {
     if !changed.operation.is_empty() {
-        let phase = word(changed.phase().as_str_name());
-        app.note_if_terminal(&format!("{} is {phase}, operation {}", changed.id, changed.operation));
+        let phase = enum_label(changed.phase().as_str_name());
+        app.eprint_if_terminal(&format!("{} is {phase}, operation {}", changed.id, changed.operation));
         let ended = wait::until_ended(app, client, &changed.operation, wait.timeout, |_, _| Ok(())).await?;
-        wait::goal(&ended)?;
+        wait::require_success(&ended)?;
     }
     let request = GetNamespaceRequest { id: changed.id.clone() };
-    let now = match client.get_namespace(request).await {
-        Ok(answer) => answer.message,
+    let current = match client.get_namespace(request).await {
+        Ok(response) => response.message,
         Err(error) if error.code() == "not_found" => {
             return match app.format() {
-                Format::Table => Ok(app.line(&format!("namespace/{} deleted", clean(&changed.id)))?),
+                Format::Table => Ok(app.print_line(&format!("namespace/{} deleted", sanitize(&changed.id)))?),
                 // Print its last state.
-                _ => listing::one(app, changed),
+                _ => listing::show_record(app, changed),
             };
         }
         Err(error) => return Err(error.into()),
     };
     match app.format() {
         Format::Table => {
-            let phase = namespaces::phase(now.phase()).paint(app.streams.colour);
+            let phase = namespaces::phase(current.phase()).paint(app.streams.colour);
             let line = format!(
                 "namespace/{} {phase}, {} (version {}, revision {})",
-                clean(&now.id),
-                count(now.shards.into(), "shard"),
-                now.version,
-                now.changed_revision
+                sanitize(&current.id),
+                format_count(current.shards.into(), "shard"),
+                current.version,
+                current.changed_revision
             );
-            Ok(app.line(&line)?)
+            Ok(app.print_line(&line)?)
         }
-        _ => listing::one(app, &now),
+        _ => listing::show_record(app, &current),
     }
 }
 
 /// Prints the command that follows the operation, if the change started one.
-fn tell_operation(app: &mut App<'_>, answer: &Answer<Namespace>) {
-    let operation = &answer.message.operation;
-    if !operation.is_empty() && !answer.meta.dry_run {
-        app.note_if_terminal(&format!("follow it with `mesh operations watch {operation}`"));
+fn print_watch_hint(app: &mut App<'_>, response: &Answer<Namespace>) {
+    let operation = &response.message.operation;
+    if !operation.is_empty() && !response.meta.dry_run {
+        app.eprint_if_terminal(&format!("follow it with `mesh operations watch {operation}`"));
     }
 }

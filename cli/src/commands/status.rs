@@ -9,11 +9,11 @@ use crate::{
     app::App,
     failure::Failure,
     nodes,
-    output::{Format, clean, json, status},
+    output::{Format, json, sanitize, status},
 };
 
 /// Timeout for fetching the other nodes' warnings.
-const WARNINGS_WITHIN: Duration = Duration::from_secs(1);
+const WARNINGS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the leader's view of the status if the leader responds, otherwise the contacted node's own view. Exits with
 /// code 1 if there is no quorum or no leader.
@@ -23,51 +23,47 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
         consistency: Some(app.freshness().into()),
         ..CallOptions::default()
     };
-    let answer = client.call::<GetStatus>(GetStatusRequest {}, options).await?;
-    let over = match answer.meta.downgrade {
-        None => answer.meta.transport.to_owned(),
+    let response = client.call::<GetStatus>(GetStatusRequest {}, options).await?;
+    let transport = match response.meta.downgrade {
+        None => response.meta.transport.to_owned(),
         Some(why) => format!(
             "{}, because HTTP/3 is unavailable: {}",
-            answer.meta.transport,
+            response.meta.transport,
             why.describe()
         ),
     };
-    let answer = answer.message;
-    let look = app.look();
+    let response = response.message;
+    let display = app.display_options();
     let text = match app.format() {
-        Format::Json => json::pretty(&answer)?,
-        Format::Jsonl => json::line(&answer)?,
-        Format::Yaml => json::yaml(&answer)?,
-        Format::Name => format!("mesh/{}\n", clean(&answer.mesh)),
+        Format::Json => json::pretty(&response)?,
+        Format::Jsonl => json::line(&response)?,
+        Format::Yaml => json::yaml(&response)?,
+        Format::Name => format!("mesh/{}\n", sanitize(&response.mesh)),
         Format::Table | Format::Wide => {
-            let warnings = warnings(&client, &answer).await;
-            status::screen(&answer, &warnings, &over, look)
+            let warnings = collect_warnings(&client, &response).await;
+            status::render(&response, &warnings, &transport, display)
         }
     };
-    app.text(&text)?;
-    match status::unhealthy(&answer) {
+    app.print(&text)?;
+    match status::unhealthy_reason(&response) {
         None => Ok(()),
-        Some((why, hint)) => Err(Failure::found(
-            "unhealthy",
-            format!("the mesh is unhealthy: {why}"),
-            hint,
-        )),
+        Some((why, hint)) => Err(Failure::new("unhealthy", format!("the mesh is unhealthy: {why}"), hint)),
     }
 }
 
 /// Collects the warnings of every node that responds in time, because only a node knows its own certificates. The
 /// status screen already shows unreachable nodes.
-async fn warnings(client: &Client, answer: &Status) -> Vec<(u64, String)> {
-    let others = answer.nodes.iter().filter(|node| node.id != answer.answered_by);
+async fn collect_warnings(client: &Client, response: &Status) -> Vec<(u64, String)> {
+    let others = response.nodes.iter().filter(|node| node.id != response.answered_by);
     let others = others
         .filter(|node| node.role() != Role::Unreachable)
         .cloned()
         .collect();
-    let responses = nodes::ask_all::<GetStatus>(client, others, GetStatusRequest {}, WARNINGS_WITHIN).await;
+    let responses = nodes::query_all::<GetStatus>(client, others, GetStatusRequest {}, WARNINGS_TIMEOUT).await;
     let responses = responses
         .into_iter()
         .filter_map(|(node, status)| Some((node.id, status.ok()?.warnings)));
-    let own = (answer.answered_by, answer.warnings.clone());
+    let own = (response.answered_by, response.warnings.clone());
     let mut warnings: Vec<(u64, String)> = std::iter::once(own)
         .chain(responses)
         .flat_map(|(node, lines)| lines.into_iter().map(move |line| (node, line)))

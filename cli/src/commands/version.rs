@@ -16,5 +16,5 @@ pub fn run(app: &mut App<'_>, _: &Args) -> Result<(), Failure> {
         Format::Yaml => format!("version: {version}"),
         Format::Name | Format::Table | Format::Wide => format!("mesh {version}"),
     };
-    Ok(app.line(&text)?)
+    Ok(app.print_line(&text)?)
 }

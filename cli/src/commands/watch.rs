@@ -44,14 +44,14 @@ fn note_unmatchable(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
     let includes =
         |kind: &str| args.kinds.is_empty() || args.kinds.iter().any(|given| given.eq_ignore_ascii_case(kind));
     if !args.selector.is_empty() && !includes("peer") {
-        app.note("--selector matches only peers, and --kind excludes them")?;
+        app.print_note("--selector matches only peers, and --kind excludes them")?;
     }
     if !args.cluster.is_empty() && !includes("peer") && !includes("cluster") {
-        app.note("--cluster matches only peers and clusters, and --kind excludes them")?;
+        app.print_note("--cluster matches only peers and clusters, and --kind excludes them")?;
     }
     // Only the id of a shard has a slash: `orders/12`.
     if let Some((kind, id)) = args.id.split_once('/').filter(|(_, id)| id.parse::<u32>().is_err()) {
-        app.note(&format!("--id takes no kind: write --kind {kind} --id {id}"))?;
+        app.print_note(&format!("--id takes no kind: write --kind {kind} --id {id}"))?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use proto::v1::Alarm;
 
 use super::{
-    DisplayOptions, clean, style,
+    DisplayOptions, sanitize, style,
     table::{self, Text},
     time,
 };
@@ -13,7 +13,7 @@ pub const MASS_SILENCE: &str = "MASS_SILENCE";
 
 /// `alarm/2/NOSPACE`
 pub fn name(alarm: &Alarm) -> String {
-    format!("alarm/{}/{}", alarm.node, clean(&alarm.name))
+    format!("alarm/{}/{}", alarm.node, sanitize(&alarm.name))
 }
 
 /// Returns the alarm's node, or `-` for a mesh-wide alarm.
@@ -25,12 +25,12 @@ pub fn node(alarm: &Alarm) -> Text {
 }
 
 /// Returns a table of alarms.
-pub fn table(alarms: &[Alarm], look: DisplayOptions) -> String {
+pub fn table(alarms: &[Alarm], display: DisplayOptions) -> String {
     let rows = alarms.iter().map(|alarm| {
-        let since = if look.wide {
+        let since = if display.wide {
             time::rfc3339(alarm.since.as_ref())
         } else {
-            time::relative(alarm.since.as_ref(), look.now)
+            time::relative(alarm.since.as_ref(), display.now)
         };
         vec![
             Text::new(&alarm.name).styled(style::RED),
@@ -39,5 +39,5 @@ pub fn table(alarms: &[Alarm], look: DisplayOptions) -> String {
             Text::new(&alarm.detail),
         ]
     });
-    table::rows(&["alarm", "node", "since", "detail"], rows, look)
+    table::rows(&["alarm", "node", "since", "detail"], rows, display)
 }

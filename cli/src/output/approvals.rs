@@ -5,16 +5,15 @@ use proto::v1::{Approval, approval};
 use super::{
     DisplayOptions, Show,
     diff::{self, Difference},
-    style,
+    enum_label, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
 
 /// The status as tables show it.
 pub fn status(status: approval::Status) -> Text {
     use approval::Status;
-    let text = Text::from(word(status.as_str_name()));
+    let text = Text::from(enum_label(status.as_str_name()));
     match status {
         Status::PendingApproval => text.styled(style::CYAN),
         Status::Approved => text.styled(style::GREEN),
@@ -26,8 +25,9 @@ pub fn status(status: approval::Status) -> Text {
 
 /// Returns the changes to one record, in the form that dry runs show.
 pub fn differences(effect: &approval::Effect) -> Vec<Difference> {
-    let some =
-        |field: &str, text: &String| (!text.is_empty()).then(|| diff::shown(field, super::clean(text).into_owned()));
+    let some = |field: &str, text: &String| {
+        (!text.is_empty()).then(|| diff::format_field(field, super::sanitize(text).into_owned()))
+    };
     let in_words = |text: &'_ String, words: &'_ String| if words.is_empty() { text.clone() } else { words.clone() };
     let differences = effect.differences.iter().map(|difference| Difference {
         field: difference.field.clone(),
@@ -42,7 +42,7 @@ pub fn differences(effect: &approval::Effect) -> Vec<Difference> {
 
 /// `1/2 two admins`
 fn approvers(approval: &Approval) -> String {
-    let word = word(approval.approvers().as_str_name());
+    let word = enum_label(approval.approvers().as_str_name());
     format!("{}/{} {word}", approval.agreed, approval.needed)
 }
 
@@ -80,10 +80,10 @@ impl Show for Approval {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
-        let time = |time: &Option<prost_types::Timestamp>| match look.wide {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
+        let time = |time: &Option<prost_types::Timestamp>| match display.wide {
             true => rfc3339(time.as_ref()),
-            false => relative(time.as_ref(), look.now),
+            false => relative(time.as_ref(), display.now),
         };
         let expires = match self.status() {
             approval::Status::PendingApproval => rfc3339(self.expires_at.as_ref()),
@@ -99,7 +99,7 @@ impl Show for Approval {
             time(&self.created_at).into(),
             Text::new(&expires),
         ];
-        if look.wide {
+        if display.wide {
             row.extend([
                 Text::new(&self.reason),
                 Text::new(&self.ticket),
@@ -111,9 +111,9 @@ impl Show for Approval {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
         let dependencies: Vec<&str> = self.dependencies.iter().map(|one| one.record.as_str()).collect();
-        let mut lines: Vec<_> = Self::header(false).into_iter().zip(self.row(look)).collect();
+        let mut lines: Vec<_> = Self::header(false).into_iter().zip(self.row(display)).collect();
         lines.extend([
             ("reason", Text::new(&self.reason)),
             ("ticket", Text::new(&self.ticket)),
@@ -125,7 +125,7 @@ impl Show for Approval {
             ("revision", self.changed_revision.into()),
             ("next", Text::new(&self.hint)),
         ]);
-        if look.wide {
+        if display.wide {
             lines.extend([
                 ("request hash", Text::new(&self.request_hash)),
                 ("effects hash", Text::new(&self.effects_hash)),

@@ -1,18 +1,17 @@
 //! The audit trail.
 
-use api_input::milliseconds::respell;
+use api_input::milliseconds::humanize_durations;
 use proto::v1::{AuditCheckpoint, AuditRecord, audit_record};
 
 use super::{
-    DisplayOptions, Show, style,
+    DisplayOptions, Show, enum_label, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
 
 /// Returns the record's outcome, coloured.
 pub fn outcome(record: &AuditRecord) -> Text {
-    let word = word(record.outcome().as_str_name());
+    let word = enum_label(record.outcome().as_str_name());
     match record.outcome() {
         audit_record::Outcome::Applied => Text::from(word).styled(style::GREEN),
         audit_record::Outcome::Rejected => Text::from(word).styled(style::RED),
@@ -45,14 +44,14 @@ impl Show for AuditRecord {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let at = self.proposed_at.as_ref();
         let mut row = vec![
             self.revision.into(),
-            if look.wide {
+            if display.wide {
                 rfc3339(at).into()
             } else {
-                relative(at, look.now).into()
+                relative(at, display.now).into()
             },
             Text::new(&self.actor),
             Text::new(&self.action),
@@ -62,10 +61,10 @@ impl Show for AuditRecord {
             Text::new(&self.ticket),
             Text::new(&self.reason),
         ];
-        if look.wide {
+        if display.wide {
             row.extend([
                 Text::new(&self.code),
-                Text::new(&respell(&self.detail)),
+                Text::new(&humanize_durations(&self.detail)),
                 Text::new(&self.approval),
                 Text::new(&self.request_id),
                 Text::new(&self.transport),
@@ -76,10 +75,10 @@ impl Show for AuditRecord {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(DisplayOptions { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..display }))
             .collect()
     }
 }
@@ -102,7 +101,7 @@ impl Show for AuditCheckpoint {
         ]
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        Self::header(true).into_iter().zip(self.row(look)).collect()
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        Self::header(true).into_iter().zip(self.row(display)).collect()
     }
 }

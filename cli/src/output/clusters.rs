@@ -3,15 +3,14 @@
 use proto::v1::{Cluster, cluster};
 
 use super::{
-    DisplayOptions, Show, list, pairs, style,
+    DisplayOptions, Show, enum_label, format_pairs, join_quoted, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
-use crate::mutation::Subject;
+use crate::mutation::MutableRecord;
 
 fn state(state: cluster::State) -> Text {
-    let text = Text::from(word(state.as_str_name()));
+    let text = Text::from(enum_label(state.as_str_name()));
     match state {
         cluster::State::Active => text.styled(style::GREEN),
         cluster::State::Draining => text.styled(style::CYAN),
@@ -21,7 +20,7 @@ fn state(state: cluster::State) -> Text {
 }
 
 fn readiness(readiness: cluster::Readiness) -> Text {
-    let text = Text::from(word(readiness.as_str_name()));
+    let text = Text::from(enum_label(readiness.as_str_name()));
     match readiness {
         cluster::Readiness::Ready => text.styled(style::GREEN),
         cluster::Readiness::NotReady => text.styled(style::YELLOW),
@@ -29,9 +28,9 @@ fn readiness(readiness: cluster::Readiness) -> Text {
     }
 }
 
-impl Subject for Cluster {
+impl MutableRecord for Cluster {
     fn standing(&self) -> String {
-        word(self.state().as_str_name())
+        enum_label(self.state().as_str_name())
     }
     fn version(&self) -> u64 {
         self.version
@@ -54,7 +53,7 @@ impl Show for Cluster {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let changed = self.changed_at.as_ref();
         let mut row = vec![
             Text::new(&self.id),
@@ -62,18 +61,18 @@ impl Show for Cluster {
             readiness(self.readiness()),
             Text::new(&self.region),
             self.priority.into(),
-            Text::new(&list(&self.owners, ",")),
-            if look.wide {
+            Text::new(&join_quoted(&self.owners, ",")),
+            if display.wide {
                 rfc3339(changed).into()
             } else {
-                relative(changed, look.now).into()
+                relative(changed, display.now).into()
             },
         ];
-        if look.wide {
+        if display.wide {
             row.extend([
-                Text::from(word(self.fencing().as_str_name())),
+                Text::from(enum_label(self.fencing().as_str_name())),
                 Text::new(&self.replication_endpoints.join(",")),
-                Text::new(&pairs(&self.annotations)),
+                Text::new(&format_pairs(&self.annotations)),
                 Text::new(&self.ticket),
                 self.version.into(),
                 self.changed_revision.into(),
@@ -82,10 +81,10 @@ impl Show for Cluster {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let time = |time: &Option<prost_types::Timestamp>| match look.wide {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let time = |time: &Option<prost_types::Timestamp>| match display.wide {
             true => rfc3339(time.as_ref()),
-            false => relative(time.as_ref(), look.now),
+            false => relative(time.as_ref(), display.now),
         };
         vec![
             ("id", Text::new(&self.id)),
@@ -93,12 +92,12 @@ impl Show for Cluster {
             ("readiness", readiness(self.readiness())),
             ("region", Text::new(&self.region)),
             ("priority", self.priority.into()),
-            ("fencing", Text::from(word(self.fencing().as_str_name()))),
+            ("fencing", Text::from(enum_label(self.fencing().as_str_name()))),
             ("replication", Text::new(&self.replication_endpoints.join(", "))),
             ("api", Text::new(&self.api_endpoints.join(", "))),
             ("failover", Text::new(&self.operation)),
-            ("owners", Text::new(&list(&self.owners, ", "))),
-            ("annotations", Text::new(&pairs(&self.annotations))),
+            ("owners", Text::new(&join_quoted(&self.owners, ", "))),
+            ("annotations", Text::new(&format_pairs(&self.annotations))),
             ("ticket", Text::new(&self.ticket)),
             ("version", self.version.into()),
             ("etag", Text::new(&self.etag)),

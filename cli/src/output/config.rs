@@ -5,20 +5,19 @@ use std::time::Duration;
 use proto::v1::{Config, ConfigVersion, Setting, setting::Source};
 
 use super::{
-    DisplayOptions, Show, clean,
+    DisplayOptions, Show,
     diff::Difference,
-    style,
+    enum_label, sanitize, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
-use crate::{failure::Failure, mutation::Subject};
+use crate::{failure::Failure, mutation::MutableRecord};
 
 /// The unit of a setting whose value is its text.
 const ADDRESS: &str = "address";
 
 /// Returns a value as `mesh config set` takes it: `15m`, `20%`, `0.5%`.
-fn value(value: u64, unit: &str) -> String {
+fn format_value(value: u64, unit: &str) -> String {
     match (unit, value) {
         ("ms", 1..) => api_client::duration::format(Duration::from_millis(value)),
         (ADDRESS, _) => String::new(),
@@ -28,25 +27,26 @@ fn value(value: u64, unit: &str) -> String {
     }
 }
 
-/// Returns a setting's value with its unit: `3.6 s`. Falls back to [`shown`] for older nodes, which do not send it.
-pub fn in_words(setting: &Setting) -> String {
+/// Returns a setting's value with its unit: `3.6 s`. Falls back to [`format_setting`] for older nodes, which do not
+/// send it.
+pub fn format_with_unit(setting: &Setting) -> String {
     match setting.text.as_str() {
-        "" => shown(setting),
-        text => clean(text).into_owned(),
+        "" => format_setting(setting),
+        text => sanitize(text).into_owned(),
     }
 }
 
 /// Returns a setting's value as users write it: a choice's name, a duration or a number.
-pub fn shown(setting: &Setting) -> String {
+pub fn format_setting(setting: &Setting) -> String {
     match setting.choice.as_str() {
-        "" if setting.unit == ADDRESS => clean(&setting.text).into_owned(),
-        "" => value(setting.value, &setting.unit),
+        "" if setting.unit == ADDRESS => sanitize(&setting.text).into_owned(),
+        "" => format_value(setting.value, &setting.unit),
         word => word.to_owned(),
     }
 }
 
 fn source(setting: &Setting) -> Text {
-    let text = Text::from(word(setting.source().as_str_name()));
+    let text = Text::from(enum_label(setting.source().as_str_name()));
     match setting.source() {
         Source::Set => text.styled(style::CYAN),
         Source::Default | Source::Unspecified => text,
@@ -66,28 +66,28 @@ impl Show for Setting {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
-        let number = |number| Text::from(value(number, &self.unit));
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
+        let number = |number| Text::from(format_value(number, &self.unit));
         let (default, min, max) = match (self.choices.first(), self.choices.last()) {
             (Some(first), Some(last)) => (Text::new(&self.default_choice), Text::new(first), Text::new(last)),
             _ => (number(self.default), number(self.min), number(self.max)),
         };
         let mut row = vec![
             Text::new(&self.name),
-            Text::from(shown(self)),
+            Text::from(format_setting(self)),
             source(self),
             default,
             min,
             max,
         ];
-        if look.wide {
+        if display.wide {
             row.push(Text::new(&self.doc));
         }
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let mut lines: Vec<_> = Self::header(false).into_iter().zip(self.row(look)).collect();
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let mut lines: Vec<_> = Self::header(false).into_iter().zip(self.row(display)).collect();
         lines.push(("unit", Text::new(&self.unit)));
         lines.push(("choices", Text::new(&self.choices.join(", "))));
         lines.push(("doc", Text::new(&self.doc)));
@@ -95,7 +95,7 @@ impl Show for Setting {
     }
 }
 
-impl Subject for Config {
+impl MutableRecord for Config {
     fn standing(&self) -> String {
         String::new()
     }
@@ -114,11 +114,11 @@ impl Subject for Config {
         );
         let differences = after.iter().filter_map(|after| {
             let before = before.iter().find(|before| before.name == after.name);
-            let differs = before.is_none_or(|before| shown(before) != shown(after));
+            let differs = before.is_none_or(|before| format_setting(before) != format_setting(after));
             differs.then(|| Difference {
                 field: after.name.clone(),
-                before: before.map(shown),
-                after: Some(shown(after)),
+                before: before.map(format_setting),
+                after: Some(format_setting(after)),
             })
         });
         // A setting that the mesh's release does not know is gone once it is reset.
@@ -127,7 +127,7 @@ impl Subject for Config {
             .filter(|before| after.iter().all(|left| left.name != before.name));
         let gone = gone.map(|before| Difference {
             field: before.name.clone(),
-            before: Some(shown(before)),
+            before: Some(format_setting(before)),
             after: None,
         });
         Ok(differences.chain(gone).collect())
@@ -143,25 +143,25 @@ impl Show for Config {
         vec!["version", "revision", "changed", "set"]
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let set = self.items.iter().filter(|setting| setting.source() == Source::Set);
         let set: Vec<String> = set
-            .map(|setting| format!("{}={}", setting.name, shown(setting)))
+            .map(|setting| format!("{}={}", setting.name, format_setting(setting)))
             .collect();
         vec![
             self.version.into(),
             self.changed_revision.into(),
-            if look.wide {
+            if display.wide {
                 rfc3339(self.changed_at.as_ref()).into()
             } else {
-                relative(self.changed_at.as_ref(), look.now).into()
+                relative(self.changed_at.as_ref(), display.now).into()
             },
             Text::new(&set.join(", ")),
         ]
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let mut lines: Vec<_> = Self::header(true).into_iter().zip(self.row(look)).collect();
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let mut lines: Vec<_> = Self::header(true).into_iter().zip(self.row(display)).collect();
         lines.push(("etag", Text::new(&self.etag)));
         if self.rollback_of != 0 {
             lines.push(("rollback of", format!("revision {}", self.rollback_of).into()));
@@ -183,12 +183,15 @@ impl Show for ConfigVersion {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let changes = self.changes.iter();
         let changes: Vec<String> = changes
             .map(|change| {
                 let (before, after) = match change.after_choice.as_str() {
-                    "" => (value(change.before, &change.unit), value(change.after, &change.unit)),
+                    "" => (
+                        format_value(change.before, &change.unit),
+                        format_value(change.after, &change.unit),
+                    ),
                     word => (change.before_choice.clone(), word.to_owned()),
                 };
                 format!("{} {before} -> {after}", change.name)
@@ -198,17 +201,17 @@ impl Show for ConfigVersion {
         let mut row = vec![
             self.revision.into(),
             self.version.into(),
-            if look.wide {
+            if display.wide {
                 rfc3339(at).into()
             } else {
-                relative(at, look.now).into()
+                relative(at, display.now).into()
             },
             Text::new(&self.actor),
             Text::new(&changes.join(", ")),
             Text::new(&self.ticket),
             Text::new(&self.reason),
         ];
-        if look.wide {
+        if display.wide {
             row.push(match self.rollback_of {
                 0 => Text::new(""),
                 revision => revision.into(),
@@ -217,10 +220,10 @@ impl Show for ConfigVersion {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(DisplayOptions { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..display }))
             .collect()
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use prost::{Message, Name};
 use serde_json::Value;
 
-use super::{clean, style};
+use super::{sanitize, style};
 use crate::failure::Failure;
 
 /// Metadata fields that change with every mutation and are left out of a diff.
-const BOOKKEEPING: [&str; 5] = ["etag", "changedAt", "changedRevision", "createdAt", "createdRevision"];
+const IGNORED_FIELDS: [&str; 5] = ["etag", "changedAt", "changedRevision", "createdAt", "createdRevision"];
 /// Enum fields, whose values are shown in lower case.
-const WORDS: [&str; 10] = [
+const ENUM_FIELDS: [&str; 10] = [
     "status",
     "health",
     "state",
@@ -37,7 +37,7 @@ pub struct Difference {
 
 /// Returns the fields that differ between two states of a record. An absent record differs in every non-empty field.
 pub fn between<M: Message + Name>(before: Option<&M>, after: Option<&M>) -> Result<Vec<Difference>, Failure> {
-    let (before, after) = (flat(before)?, flat(after)?);
+    let (before, after) = (flatten(before)?, flatten(after)?);
     let fields: std::collections::BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     Ok(fields
         .into_iter()
@@ -54,7 +54,7 @@ pub fn between<M: Message + Name>(before: Option<&M>, after: Option<&M>) -> Resu
 pub fn render(differences: &[Difference], colour: bool) -> String {
     let mut out = String::new();
     for difference in differences {
-        let field = clean(&difference.field);
+        let field = sanitize(&difference.field);
         let line = match (&difference.before, &difference.after) {
             (Some(before), Some(after)) => {
                 style::paint(colour, style::YELLOW, &format!("  ~ {field}: {before} -> {after}"))
@@ -70,14 +70,13 @@ pub fn render(differences: &[Difference], colour: bool) -> String {
 }
 
 /// Flattens a message into its leaf values by path. Empty fields are omitted.
-fn flat<M: Message + Name>(message: Option<&M>) -> Result<BTreeMap<String, String>, Failure> {
+fn flatten<M: Message + Name>(message: Option<&M>) -> Result<BTreeMap<String, String>, Failure> {
     let mut leaves = BTreeMap::new();
     if let Some(message) = message {
-        let value = proto::json::to_value(message).map_err(|error| {
-            Failure::found("internal", format!("cannot compare the record: {error}"), "use -o json")
-        })?;
+        let value = proto::json::to_value(message)
+            .map_err(|error| Failure::new("internal", format!("cannot compare the record: {error}"), "use -o json"))?;
         collect(&value, String::new(), &mut leaves);
-        leaves.retain(|field, _| !BOOKKEEPING.contains(&field.as_str()));
+        leaves.retain(|field, _| !IGNORED_FIELDS.contains(&field.as_str()));
     }
     Ok(leaves)
 }
@@ -96,24 +95,24 @@ fn collect(value: &Value, path: String, leaves: &mut BTreeMap<String, String>) {
             }
             return;
         }
-        Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
-        Value::Bool(_) | Value::Number(_) | Value::String(_) => plain(value),
+        Value::Array(items) => items.iter().map(to_text).collect::<Vec<_>>().join(", "),
+        Value::Bool(_) | Value::Number(_) | Value::String(_) => to_text(value),
     };
-    let text = shown(&path, text);
+    let text = format_field(&path, text);
     if !text.is_empty() {
-        leaves.insert(path, clean(&text).into_owned());
+        leaves.insert(path, sanitize(&text).into_owned());
     }
 }
 
 /// Formats a field's value for display.
-pub fn shown(field: &str, text: String) -> String {
-    match WORDS.contains(&field) {
-        true => super::word(&text),
+pub fn format_field(field: &str, text: String) -> String {
+    match ENUM_FIELDS.contains(&field) {
+        true => super::enum_label(&text),
         false => text,
     }
 }
 
-fn plain(value: &Value) -> String {
+fn to_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::v1::{ShardLoad, shard};
 
 use super::{
-    DisplayOptions, count, style,
+    DisplayOptions, format_count, style,
     table::{self, Text},
 };
-use crate::{peers::Peers, weights::Weights};
+use crate::{peers::PeerSummary, weights::Weights};
 
 /// Width of the longest bar, in columns.
-const BAR: u64 = 32;
+const BAR_WIDTH: u64 = 32;
 /// With more peers than this, only those with the most and the fewest shards are shown.
 const PEERS_MAX: usize = 40;
 /// Number of peers shown at each end.
-const ENDS: usize = 15;
+const PEERS_PER_END: usize = 15;
 
 /// One peer's shard counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,11 +66,11 @@ impl ShardCounts {
     }
 
     /// Returns a summary line, then one row per peer, compared with its weighted share.
-    pub fn render(&self, known: &Peers, look: DisplayOptions) -> String {
+    pub fn render(&self, known: &PeerSummary, display: DisplayOptions) -> String {
         let mut parts = Vec::new();
         for (status, number) in &self.statuses {
             let status = shard::Status::try_from(*status).unwrap_or_default();
-            parts.push(format!("{number} {}", super::word(status.as_str_name())));
+            parts.push(format!("{number} {}", super::enum_label(status.as_str_name())));
         }
         let parts = match parts.is_empty() {
             true => String::new(),
@@ -80,29 +80,29 @@ impl ShardCounts {
             peer: peer.clone(),
             owned: *owned,
             replicas: *replicas,
-            weight: known.weights.of(peer),
+            weight: known.weights.get(peer),
             before: None,
         });
-        let of_silent = match self.unowned == self.shards {
+        let silent_shards = match self.unowned == self.shards {
             true => Some(0),
             false => known.silent.as_ref().map(|silent| self.owned_by(silent)),
         };
         let all = format!(
             "{}{parts}; {}{}\n",
-            count(self.shards, "shard"),
+            format_count(self.shards, "shard"),
             match self.unowned {
                 0 => "all have an owner".to_owned(),
                 1 => "1 has no owner".to_owned(),
                 more => format!("{more} have no owner"),
             },
-            owned_by_silent(of_silent).map_or_else(String::new, |said| format!("; {said}")),
+            describe_silent_owners(silent_shards).map_or_else(String::new, |text| format!("; {text}")),
         );
-        all + &render(rows.collect(), look)
+        all + &render(rows.collect(), display)
     }
 }
 
 /// Describes the number of shards that silent peers own; `None` as input means unknown. Returns `None` for zero.
-pub fn owned_by_silent(shards: Option<u64>) -> Option<String> {
+pub fn describe_silent_owners(shards: Option<u64>) -> Option<String> {
     match shards {
         Some(0) => None,
         Some(1) => Some("1 owned by a silent peer: mesh presence list".to_owned()),
@@ -112,27 +112,27 @@ pub fn owned_by_silent(shards: Option<u64>) -> Option<String> {
 }
 
 /// Renders each peer's current shards, compared with its weighted share.
-pub fn now(loads: &[ShardLoad], weights: &Weights, look: DisplayOptions) -> String {
+pub fn render_current(loads: &[ShardLoad], weights: &Weights, display: DisplayOptions) -> String {
     let rows = loads.iter().map(|load| Row {
         peer: load.peer.clone(),
         owned: load.owned_after.into(),
         replicas: load.replicas_after.into(),
-        weight: weights.of(&load.peer),
+        weight: weights.get(&load.peer),
         before: None,
     });
-    render(rows.collect(), look)
+    render(rows.collect(), display)
 }
 
 /// Renders each peer's shards before and after a change, compared with its weighted share.
-pub fn change(loads: &[ShardLoad], weights: &Weights, look: DisplayOptions) -> String {
+pub fn render_change(loads: &[ShardLoad], weights: &Weights, display: DisplayOptions) -> String {
     let rows = loads.iter().map(|load| Row {
         peer: load.peer.clone(),
         owned: load.owned_after.into(),
         replicas: load.replicas_after.into(),
-        weight: weights.of(&load.peer),
+        weight: weights.get(&load.peer),
         before: Some((load.owned_before.into(), load.replicas_before.into())),
     });
-    render(rows.collect(), look)
+    render(rows.collect(), display)
 }
 
 /// Totals that each row is compared with.
@@ -141,40 +141,40 @@ struct Scale {
     /// Number of owned shards.
     total: u64,
     /// Number of peers that own a shard.
-    holding: u64,
+    owners: u64,
     /// Total weight of those peers.
     weight: u64,
     /// True if the weights differ, so that a peer's fair share is not the mean.
-    weighed: bool,
+    is_weighted: bool,
     /// The highest number of shards that one peer owns.
-    most: u64,
+    max_owned: u64,
 }
 
 impl Scale {
     /// Divides `part` by `whole` and rounds. Returns 0 if `whole` is 0.
-    fn share(part: u64, whole: u64) -> u64 {
+    fn div_round(part: u64, whole: u64) -> u64 {
         (part + whole / 2).checked_div(whole).unwrap_or_default()
     }
 
     /// The mean, in tenths.
     fn mean(self) -> u64 {
-        Self::share(self.total * 10, self.holding)
+        Self::div_round(self.total * 10, self.owners)
     }
 
     /// Returns the peer's shards as a percentage of its fair share.
     fn percent(self, row: &Row) -> Text {
         match self.total * row.weight {
             0 => Text::new(""),
-            due => Text::from(format!("{} %", Self::share(row.owned * 100 * self.weight, due))),
+            due => Text::from(format!("{} %", Self::div_round(row.owned * 100 * self.weight, due))),
         }
     }
 
     /// Draws `########|##` for a peer above its fair share, and `####....|` for one below. With equal weights, `|`
     /// marks the mean.
     fn bar(self, row: &Row) -> Text {
-        let filled = Self::share(row.owned * BAR, self.most);
+        let filled = Self::div_round(row.owned * BAR_WIDTH, self.max_owned);
         // Cap the marker at the longest bar, for a peer far below its fair share.
-        let mark = Self::share(self.total * row.weight * BAR, self.most * self.weight).min(BAR);
+        let mark = Self::div_round(self.total * row.weight * BAR_WIDTH, self.max_owned * self.weight).min(BAR_WIDTH);
         let mut bar = String::new();
         for column in 0..filled.max(mark) {
             if column == mark {
@@ -189,26 +189,26 @@ impl Scale {
     }
 }
 
-fn render(mut rows: Vec<Row>, look: DisplayOptions) -> String {
+fn render(mut rows: Vec<Row>, display: DisplayOptions) -> String {
     let owning = || rows.iter().map(|row| row.owned).filter(|owned| *owned > 0);
     let scale = Scale {
         total: owning().sum(),
-        holding: owning().count() as u64,
+        owners: owning().count() as u64,
         weight: rows.iter().filter(|row| row.owned > 0).map(|row| row.weight).sum(),
-        weighed: rows
+        is_weighted: rows
             .iter()
             .any(|row| rows.first().is_some_and(|first| first.weight != row.weight)),
-        most: owning().max().unwrap_or_default(),
+        max_owned: owning().max().unwrap_or_default(),
     };
     let mut text = String::new();
-    if let Some(least) = owning().min() {
-        let peers = count(scale.holding, "peer");
-        let (most, mean) = (scale.most, scale.mean());
-        let own = match (scale.holding, least == most) {
-            (1, _) => format!("1 peer owns {most}"),
-            (_, true) => format!("{peers} own {most} each"),
+    if let Some(min) = owning().min() {
+        let peers = format_count(scale.owners, "peer");
+        let (max, mean) = (scale.max_owned, scale.mean());
+        let own = match (scale.owners, min == max) {
+            (1, _) => format!("1 peer owns {max}"),
+            (_, true) => format!("{peers} own {max} each"),
             (_, false) => format!(
-                "{peers} own {least} to {most} each, {}.{} on average",
+                "{peers} own {min} to {max} each, {}.{} on average",
                 mean / 10,
                 mean % 10
             ),
@@ -221,15 +221,15 @@ fn render(mut rows: Vec<Row>, look: DisplayOptions) -> String {
     } else if rows.iter().all(|row| row.before.is_none()) {
         return text;
     }
-    let between = match !look.wide && rows.len() > PEERS_MAX {
-        true => rows.len() - 2 * ENDS,
+    let between = match !display.wide && rows.len() > PEERS_MAX {
+        true => rows.len() - 2 * PEERS_PER_END,
         false => 0,
     };
     if between > 0 {
         rows.sort_by(|a, b| b.owned.cmp(&a.owned).then_with(|| a.peer.cmp(&b.peer)));
-        rows.drain(ENDS..ENDS + between);
+        rows.drain(PEERS_PER_END..PEERS_PER_END + between);
     }
-    text.push_str(&table_of(&rows, scale, look));
+    text.push_str(&table_of(&rows, scale, display));
     if between > 0 {
         text.push_str(&format!(
             "showing the peers with the most and the fewest shards; {between} between them: -o wide shows all\n"
@@ -238,7 +238,7 @@ fn render(mut rows: Vec<Row>, look: DisplayOptions) -> String {
     text
 }
 
-fn table_of(rows: &[Row], scale: Scale, look: DisplayOptions) -> String {
+fn table_of(rows: &[Row], scale: Scale, display: DisplayOptions) -> String {
     let changes = rows.iter().any(|row| row.before.is_some());
     let copies = rows
         .iter()
@@ -253,7 +253,7 @@ fn table_of(rows: &[Row], scale: Scale, look: DisplayOptions) -> String {
         (true, false) => header.push("replicas"),
         (false, _) => {}
     }
-    header.extend(match scale.weighed {
+    header.extend(match scale.is_weighted {
         true => ["of share", "|share"],
         false => ["of mean", "|mean"],
     });
@@ -261,19 +261,19 @@ fn table_of(rows: &[Row], scale: Scale, look: DisplayOptions) -> String {
         let mut cells = vec![Text::new(&row.peer)];
         cells.extend(row.before.map(|(before, _)| before.into()));
         cells.push(row.owned.into());
-        cells.extend(row.before.map(|(before, _)| signed(before, row.owned)));
+        cells.extend(row.before.map(|(before, _)| format_delta(before, row.owned)));
         if copies {
             cells.push(row.replicas.into());
-            cells.extend(row.before.map(|(_, before)| signed(before, row.replicas)));
+            cells.extend(row.before.map(|(_, before)| format_delta(before, row.replicas)));
         }
         cells.extend([scale.percent(row), scale.bar(row)]);
         cells
     });
-    table::rows(&header, cells, look)
+    table::rows(&header, cells, display)
 }
 
 /// `+3`, `-2`, `0`
-fn signed(before: u64, after: u64) -> Text {
+fn format_delta(before: u64, after: u64) -> Text {
     match after.cmp(&before) {
         std::cmp::Ordering::Greater => Text::from(format!("+{}", after - before)).styled(style::CYAN),
         std::cmp::Ordering::Less => Text::from(format!("-{}", before - after)).styled(style::YELLOW),
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn mean_marker_is_aligned() {
-        let text = now(
+        let text = render_current(
             &[load("p1", 0, 40), load("p2", 0, 20), load("p3", 0, 0)],
             &Weights::default(),
             LOOK,
@@ -325,8 +325,8 @@ mod tests {
             weight: Some(300),
             ..Default::default()
         };
-        let weights = Weights::default().with(&[node]);
-        let text = now(&[load("p1", 0, 10), load("p2", 0, 30)], &weights, LOOK);
+        let weights = Weights::default().with_overrides(&[node]);
+        let text = render_current(&[load("p1", 0, 10), load("p2", 0, 30)], &weights, LOOK);
         assert_eq!(
             text,
             "2 peers own 10 to 30 each, 20.0 on average\n\
@@ -342,13 +342,13 @@ mod tests {
             };
             (0..shards).for_each(|_| counted.add(&shard));
         }
-        let known = Peers { weights, silent: None };
+        let known = PeerSummary { weights, silent: None };
         assert!(counted.render(&known, LOOK).ends_with(&text));
     }
 
     #[test]
     fn a_change_is_signed() {
-        let text = change(
+        let text = render_change(
             &[load("p1", 4, 2), load("p2", 0, 2), load("p3", 2, 0)],
             &Weights::default(),
             LOOK,
@@ -361,22 +361,22 @@ mod tests {
         assert_eq!(cells[0][..6], ["p1", "4", "2", "-2", "100", "%"]);
         assert_eq!(cells[1][..6], ["p2", "0", "2", "+2", "100", "%"]);
         assert_eq!(cells[2][..6], ["p3", "2", "0", "-2", "0", "%"]);
-        let gone = change(&[load("p1", 4, 0)], &Weights::default(), LOOK);
+        let gone = render_change(&[load("p1", 4, 0)], &Weights::default(), LOOK);
         assert!(gone.starts_with("PEER") && gone.contains("-4"), "{gone}");
-        assert_eq!(now(&[], &Weights::default(), LOOK), "");
+        assert_eq!(render_current(&[], &Weights::default(), LOOK), "");
     }
 
     #[test]
     fn long_table_shows_only_top_and_bottom_peers() {
         let loads: Vec<ShardLoad> = (0..1_000).map(|at| load(&format!("p{at:03}"), 0, 1 + at)).collect();
-        let text = now(&loads, &Weights::default(), LOOK);
+        let text = render_current(&loads, &Weights::default(), LOOK);
         assert_eq!(text.lines().count(), 1 + 1 + 30 + 1, "{text}");
         assert!(
             text.contains("p999") && text.contains("p000") && !text.contains("p500"),
             "{text}"
         );
         assert!(text.contains("970 between them"), "{text}");
-        let wide = now(&loads, &Weights::default(), DisplayOptions { wide: true, ..LOOK });
+        let wide = render_current(&loads, &Weights::default(), DisplayOptions { wide: true, ..LOOK });
         assert_eq!(wide.lines().count(), 1 + 1 + 1_000);
     }
 }

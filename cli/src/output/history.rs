@@ -26,8 +26,8 @@ impl Show for History {
         ]
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        Self::header(true).into_iter().zip(self.row(look)).collect()
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        Self::header(true).into_iter().zip(self.row(display)).collect()
     }
 }
 
@@ -44,7 +44,7 @@ impl Show for Compaction {
         vec![self.oldest_revision.into(), Text::new(&self.etag)]
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        Self::header(true).into_iter().zip(self.row(look)).collect()
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        Self::header(true).into_iter().zip(self.row(display)).collect()
     }
 }

@@ -12,38 +12,38 @@ use crate::failure::Failure;
 
 /// Formats a message as indented JSON, with a final newline.
 pub fn pretty<M: Message + Name>(message: &M) -> Result<String, Failure> {
-    let message = proto::json::dynamic(message).map_err(unshowable)?;
+    let message = proto::json::dynamic(message).map_err(format_failure)?;
     document(&Json(&message))
 }
 
 /// Formats a message as one line of JSON, with a final newline.
 pub fn line<M: Message + Name>(message: &M) -> Result<String, Failure> {
-    let message = proto::json::dynamic(message).map_err(unshowable)?;
+    let message = proto::json::dynamic(message).map_err(format_failure)?;
     document_line(&Json(&message))
 }
 
 /// Formats any serializable value as indented JSON, with a final newline.
 pub fn document(document: &impl Serialize) -> Result<String, Failure> {
-    let text = serde_json::to_string_pretty(document).map_err(unshowable)?;
+    let text = serde_json::to_string_pretty(document).map_err(format_failure)?;
     Ok(escape(text) + "\n")
 }
 
 /// Formats any serializable value as one line of JSON, with a final newline.
 pub fn document_line(document: &impl Serialize) -> Result<String, Failure> {
-    let text = serde_json::to_string(document).map_err(unshowable)?;
+    let text = serde_json::to_string(document).map_err(format_failure)?;
     Ok(escape(text) + "\n")
 }
 
 /// Replaces terminal-unsafe characters with JSON escapes. They occur only inside strings. Raw newlines are indentation,
 /// because those in strings are already escaped.
 fn escape(json: String) -> String {
-    let acts = |character: char| character != '\n' && is_unsafe(character);
-    if !json.chars().any(acts) {
+    let needs_escape = |character: char| character != '\n' && is_unsafe(character);
+    if !json.chars().any(needs_escape) {
         return json;
     }
     let mut out = String::with_capacity(json.len() + 16);
     for character in json.chars() {
-        if acts(character) {
+        if needs_escape(character) {
             out.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
             out.push(character);
@@ -54,13 +54,13 @@ fn escape(json: String) -> String {
 
 /// Formats a message as YAML, with a final newline.
 pub fn yaml<M: Message + Name>(message: &M) -> Result<String, Failure> {
-    let message = proto::json::dynamic(message).map_err(unshowable)?;
+    let message = proto::json::dynamic(message).map_err(format_failure)?;
     document_yaml(&Json(&message))
 }
 
 /// Formats any serializable value as YAML, with a final newline. The library escapes control characters itself.
 pub fn document_yaml(document: &impl Serialize) -> Result<String, Failure> {
-    let mut text = serde_saphyr::to_string(document).map_err(unshowable)?;
+    let mut text = serde_saphyr::to_string(document).map_err(format_failure)?;
     if !text.ends_with('\n') {
         text.push('\n');
     }
@@ -83,8 +83,8 @@ pub fn problem(problem: &Problem) -> String {
     escape(value.to_string())
 }
 
-fn unshowable(error: impl std::fmt::Display) -> Failure {
-    Failure::found(
+fn format_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::new(
         "internal",
         format!("cannot format the response: {error}"),
         "use -o table",

@@ -8,11 +8,11 @@ use super::{
     time::{relative, rfc3339},
 };
 
-fn until(level: &LogLevel, look: DisplayOptions) -> String {
-    if look.wide {
+fn until(level: &LogLevel, display: DisplayOptions) -> String {
+    if display.wide {
         rfc3339(level.until.as_ref())
     } else {
-        relative(level.until.as_ref(), look.now)
+        relative(level.until.as_ref(), display.now)
     }
 }
 
@@ -34,20 +34,20 @@ impl Show for LogLevel {
         vec!["node", "filter", "ends", "then"]
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         vec![
             self.node.into(),
             filter(self),
-            until(self, look).into(),
+            until(self, display).into(),
             Text::new(&self.configured),
         ]
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
         vec![
             ("node", self.node.into()),
             ("filter", filter(self)),
-            ("ends", until(self, look).into()),
+            ("ends", until(self, display).into()),
             ("then", Text::new(&self.configured)),
         ]
     }

@@ -2,56 +2,58 @@
 
 use proto::v1::{DiffShardsResponse, ShardChange, SimulateShardsResponse, simulate_shards_response::Guardrail};
 
-use super::{DisplayOptions, Show as _, clean, count, distribution, namespaces::duration, percent, style, table};
+use super::{
+    DisplayOptions, Show as _, distribution, format_count, namespaces::duration, percent, sanitize, style, table,
+};
 use crate::weights::Weights;
 
 /// Maximum number of changes in a table. `wide` shows all that the mesh sent.
 const CHANGES_MAX: usize = 20;
 
 /// Lays out the result of a simulation.
-pub fn simulation(answer: &SimulateShardsResponse, weights: &Weights, look: DisplayOptions) -> String {
+pub fn render_simulation(response: &SimulateShardsResponse, weights: &Weights, display: DisplayOptions) -> String {
     let mut text = format!(
         "{} of {} would move ({}), {} of them unavoidably",
-        answer.moved,
-        count(answer.shards.into(), "shard"),
-        percent(answer.moved_permille),
-        answer.unavoidable,
+        response.moved,
+        format_count(response.shards.into(), "shard"),
+        percent(response.moved_permille),
+        response.unavoidable,
     );
-    if answer.copied > 0 {
+    if response.copied > 0 {
         text.push_str(&format!(
             "; data would be copied {}",
-            count(answer.copied.into(), "time")
+            format_count(response.copied.into(), "time")
         ));
     }
-    if answer.unowned > 0 {
+    if response.unowned > 0 {
         text.push_str(&format!(
             "; {} would have no owner",
-            count(answer.unowned.into(), "shard")
+            format_count(response.unowned.into(), "shard")
         ));
     }
     text.push_str(&format!(
         " (simulated at revision {}, nothing was changed)\n",
-        answer.revision
+        response.revision
     ));
-    if answer.rounds > 0 {
+    if response.rounds > 0 {
         text.push_str(&format!(
             "it would take about {}, in {}; at most {}\n",
-            duration(answer.estimated.as_ref()),
-            count(answer.rounds.into(), "round"),
-            duration(answer.at_most.as_ref()),
+            duration(response.estimated.as_ref()),
+            format_count(response.rounds.into(), "round"),
+            duration(response.at_most.as_ref()),
         ));
     }
-    for guardrail in &answer.guardrails {
-        text.push_str(&line(guardrail, look.colour));
+    for guardrail in &response.guardrails {
+        text.push_str(&guardrail_line(guardrail, display.colour));
     }
-    if !answer.loads.is_empty() {
+    if !response.loads.is_empty() {
         text.push('\n');
-        text.push_str(&distribution::change(&answer.loads, weights, look));
+        text.push_str(&distribution::render_change(&response.loads, weights, display));
     }
-    text + &changes(&answer.changes, answer.truncated, look)
+    text + &render_changes(&response.changes, response.truncated, display)
 }
 
-fn line(guardrail: &Guardrail, colour: bool) -> String {
+fn guardrail_line(guardrail: &Guardrail, colour: bool) -> String {
     let (word, paint) = match guardrail.passed {
         true => ("passed", style::GREEN),
         false => ("FAILED", style::RED),
@@ -59,34 +61,38 @@ fn line(guardrail: &Guardrail, colour: bool) -> String {
     format!(
         "  {} {}: {}, limit {}\n",
         style::paint(colour, paint, word),
-        clean(&guardrail.rule),
-        clean(&guardrail.measured),
-        clean(&guardrail.limit)
+        sanitize(&guardrail.rule),
+        sanitize(&guardrail.measured),
+        sanitize(&guardrail.limit)
     )
 }
 
 /// Lays out the diff between two revisions.
-pub fn difference(answer: &DiffShardsResponse, look: DisplayOptions) -> String {
-    let (from, to) = (answer.from_revision, answer.to_revision);
-    if answer.changes.is_empty() {
+pub fn render_diff(response: &DiffShardsResponse, display: DisplayOptions) -> String {
+    let (from, to) = (response.from_revision, response.to_revision);
+    if response.changes.is_empty() {
         return format!("no shard differs between revision {from} and {to}\n");
     }
     let mut text = format!(
         "between revision {from} and {to}: {} of {} went to another owner ({}){}\n\n",
-        answer.moved,
-        count(answer.shards.into(), "shard"),
-        percent(answer.moved_permille),
-        others(answer),
+        response.moved,
+        format_count(response.shards.into(), "shard"),
+        percent(response.moved_permille),
+        describe_other_changes(response),
     );
     // Past weights are unknown, so all peers are weighted equally.
-    text.push_str(&distribution::change(&answer.loads, &Weights::default(), look));
-    text + &changes(&answer.changes, answer.truncated, look)
+    text.push_str(&distribution::render_change(
+        &response.loads,
+        &Weights::default(),
+        display,
+    ));
+    text + &render_changes(&response.changes, response.truncated, display)
 }
 
 /// Describes the changes other than moves: `; 12 are new, 1 is gone`. If the list is truncated, counts only those sent.
-fn others(answer: &DiffShardsResponse) -> String {
+fn describe_other_changes(response: &DiffShardsResponse) -> String {
     let (mut new, mut gone, mut token) = (0_u64, 0_u64, 0_u64);
-    for change in &answer.changes {
+    for change in &response.changes {
         match (change.epoch_before > 0, change.epoch_after > 0) {
             (false, _) => new += 1,
             (true, false) => gone += 1,
@@ -94,7 +100,7 @@ fn others(answer: &DiffShardsResponse) -> String {
             (true, true) => {}
         }
     }
-    let least = if answer.truncated { "at least " } else { "" };
+    let least = if response.truncated { "at least " } else { "" };
     let is = |number| if number == 1 { "is" } else { "are" };
     let has = if token == 1 { "has" } else { "have" };
     let parts = [
@@ -113,21 +119,21 @@ fn others(answer: &DiffShardsResponse) -> String {
     }
 }
 
-fn changes(changes: &[ShardChange], truncated: bool, look: DisplayOptions) -> String {
+fn render_changes(changes: &[ShardChange], truncated: bool, display: DisplayOptions) -> String {
     if changes.is_empty() {
         return String::new();
     }
-    let shown = match look.wide {
+    let shown = match display.wide {
         true => changes,
         false => changes.get(..CHANGES_MAX).unwrap_or(changes),
     };
-    let rows = shown.iter().map(|change| change.row(look));
-    let mut text = format!("\n{}", table::rows(&ShardChange::header(look.wide), rows, look));
+    let rows = shown.iter().map(|change| change.row(display));
+    let mut text = format!("\n{}", table::rows(&ShardChange::header(display.wide), rows, display));
     let more = changes.len() - shown.len();
     if more > 0 {
         text.push_str(&format!("and {more} more: -o wide shows them\n"));
     }
-    if truncated && (look.wide || more == 0) {
+    if truncated && (display.wide || more == 0) {
         text.push_str("the list is truncated, but the totals count all changes\n");
     }
     text

@@ -5,16 +5,15 @@ use std::time::Duration;
 use proto::v1::{Namespace, namespace};
 
 use super::{
-    DisplayOptions, Show, percent, style,
+    DisplayOptions, Show, enum_label, percent, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
-use crate::mutation::Subject;
+use crate::mutation::MutableRecord;
 
 /// The phase as tables show it.
 pub fn phase(phase: namespace::Phase) -> Text {
-    let text = Text::from(word(phase.as_str_name()));
+    let text = Text::from(enum_label(phase.as_str_name()));
     match phase {
         namespace::Phase::Active => text.styled(style::GREEN),
         namespace::Phase::Creating | namespace::Phase::Reshaping => text.styled(style::CYAN),
@@ -47,7 +46,7 @@ fn policy(namespace: &Namespace) -> [String; 4] {
     };
     let number = |number: Option<u32>| number.map_or_else(String::new, |number| number.to_string());
     [
-        word(policy.hand_off().as_str_name()),
+        enum_label(policy.hand_off().as_str_name()),
         number(policy.moves_max),
         duration(policy.step.as_ref()),
         policy.moved_permille_max.map_or_else(String::new, percent),
@@ -76,9 +75,9 @@ fn rebalance(namespace: &Namespace) -> Vec<(&'static str, Text)> {
     ]
 }
 
-impl Subject for Namespace {
+impl MutableRecord for Namespace {
     fn standing(&self) -> String {
-        word(self.phase().as_str_name())
+        enum_label(self.phase().as_str_name())
     }
     fn version(&self) -> u64 {
         self.version
@@ -121,25 +120,25 @@ impl Show for Namespace {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let changed = self.changed_at.as_ref();
         let mut row = vec![
             Text::new(&self.id),
             phase(self.phase()),
             self.shards.into(),
             self.replicas.into(),
-            Text::from(word(self.strategy().as_str_name())),
+            Text::from(enum_label(self.strategy().as_str_name())),
             Text::new(&self.region),
             Text::new(&self.selector),
             Text::new(&self.service),
             ownership(self),
-            if look.wide {
+            if display.wide {
                 rfc3339(changed).into()
             } else {
-                relative(changed, look.now).into()
+                relative(changed, display.now).into()
             },
         ];
-        if look.wide {
+        if display.wide {
             row.extend(policy(self).map(|text| Text::new(&text)));
             row.extend([
                 Text::new(&self.operation),
@@ -151,10 +150,10 @@ impl Show for Namespace {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let time = |time: &Option<prost_types::Timestamp>| match look.wide {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let time = |time: &Option<prost_types::Timestamp>| match display.wide {
             true => rfc3339(time.as_ref()),
-            false => relative(time.as_ref(), look.now),
+            false => relative(time.as_ref(), display.now),
         };
         let [hand_off, moves_max, step, max_moved] = policy(self);
         let mut lines = vec![
@@ -163,7 +162,7 @@ impl Show for Namespace {
             ("operation", Text::new(&self.operation)),
             ("shards", self.shards.into()),
             ("replicas", self.replicas.into()),
-            ("strategy", Text::from(word(self.strategy().as_str_name()))),
+            ("strategy", Text::from(enum_label(self.strategy().as_str_name()))),
             ("region", Text::new(&self.region)),
             ("selector", Text::new(&self.selector)),
             ("service", Text::new(&self.service)),

@@ -3,15 +3,14 @@
 use proto::v1::{Operation, operation};
 
 use super::{
-    DisplayOptions, Show, style,
+    DisplayOptions, Show, enum_label, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
 
 /// The state as tables show it.
 pub fn state(state: operation::State) -> Text {
-    let text = Text::from(word(state.as_str_name()));
+    let text = Text::from(enum_label(state.as_str_name()));
     match state {
         operation::State::Running => text.styled(style::CYAN),
         operation::State::Succeeded => text.styled(style::GREEN),
@@ -47,13 +46,13 @@ pub fn step(operation: &Operation) -> String {
 }
 
 fn steps(operation: &Operation) -> String {
-    let one = |step: &operation::Step| format!("{} ({})", step.name, word(step.phase().as_str_name()));
+    let one = |step: &operation::Step| format!("{} ({})", step.name, enum_label(step.phase().as_str_name()));
     operation.steps.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
 /// Lists each peer with its state: `edge-1 (drained), edge-2 (draining)`.
 fn items(operation: &Operation) -> String {
-    let one = |item: &operation::Item| format!("{} ({})", item.peer, word(item.state().as_str_name()));
+    let one = |item: &operation::Item| format!("{} ({})", item.peer, enum_label(item.state().as_str_name()));
     operation.items.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
@@ -70,22 +69,22 @@ impl Show for Operation {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let started = self.created_at.as_ref();
         let mut row = vec![
             Text::new(&self.id),
-            word(self.kind().as_str_name()).into(),
+            enum_label(self.kind().as_str_name()).into(),
             Text::new(&self.target),
             state(self.state()),
             progress_cell(self),
             Text::new(&self.actor),
-            if look.wide {
+            if display.wide {
                 rfc3339(started).into()
             } else {
-                relative(started, look.now).into()
+                relative(started, display.now).into()
             },
         ];
-        if look.wide {
+        if display.wide {
             row.extend([
                 rfc3339(self.finished_at.as_ref()).into(),
                 Text::new(&step(self)),
@@ -98,14 +97,14 @@ impl Show for Operation {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let time = |time: &Option<prost_types::Timestamp>| match look.wide {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let time = |time: &Option<prost_types::Timestamp>| match display.wide {
             true => rfc3339(time.as_ref()),
-            false => relative(time.as_ref(), look.now),
+            false => relative(time.as_ref(), display.now),
         };
         vec![
             ("id", Text::new(&self.id)),
-            ("kind", word(self.kind().as_str_name()).into()),
+            ("kind", enum_label(self.kind().as_str_name()).into()),
             ("target", Text::new(&self.target)),
             ("state", state(self.state())),
             ("detail", Text::new(&self.detail)),

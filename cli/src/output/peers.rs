@@ -3,15 +3,14 @@
 use proto::v1::{Peer, peer};
 
 use super::{
-    DisplayOptions, Show, pairs, style,
+    DisplayOptions, Show, enum_label, format_pairs, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
 
 /// The status as tables show it.
 pub fn status(status: peer::Status) -> Text {
-    let text = Text::from(word(status.as_str_name()));
+    let text = Text::from(enum_label(status.as_str_name()));
     match status {
         peer::Status::Active => text.styled(style::GREEN),
         peer::Status::Cordoned => text.styled(style::YELLOW),
@@ -23,7 +22,7 @@ pub fn status(status: peer::Status) -> Text {
 
 /// The health as tables show it.
 pub fn health(health: peer::Health) -> Text {
-    let text = Text::from(word(health.as_str_name()));
+    let text = Text::from(enum_label(health.as_str_name()));
     match health {
         peer::Health::Alive => text.styled(style::GREEN),
         peer::Health::Suspect => text.styled(style::YELLOW),
@@ -54,7 +53,7 @@ impl Show for Peer {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let changed = self.changed_at.as_ref();
         let mut row = vec![
             Text::new(&self.id),
@@ -64,17 +63,17 @@ impl Show for Peer {
             Text::new(&self.region),
             Text::new(&self.zone),
             self.weight.into(),
-            if look.wide {
+            if display.wide {
                 rfc3339(changed).into()
             } else {
-                relative(changed, look.now).into()
+                relative(changed, display.now).into()
             },
         ];
-        if look.wide {
+        if display.wide {
             row.extend([
                 Text::new(&self.cluster),
                 Text::new(&self.endpoints.join(",")),
-                Text::new(&pairs(&self.labels)),
+                Text::new(&format_pairs(&self.labels)),
                 self.version.into(),
                 self.changed_revision.into(),
                 Text::new(&self.operation),
@@ -85,10 +84,10 @@ impl Show for Peer {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let time = |time: &Option<prost_types::Timestamp>| match look.wide {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let time = |time: &Option<prost_types::Timestamp>| match display.wide {
             true => rfc3339(time.as_ref()),
-            false => relative(time.as_ref(), look.now),
+            false => relative(time.as_ref(), display.now),
         };
         vec![
             ("id", Text::new(&self.id)),
@@ -102,8 +101,8 @@ impl Show for Peer {
             ("zone", Text::new(&self.zone)),
             ("endpoints", Text::new(&self.endpoints.join(", "))),
             ("weight", self.weight.into()),
-            ("labels", Text::new(&pairs(&self.labels))),
-            ("metadata", Text::new(&pairs(&self.metadata))),
+            ("labels", Text::new(&format_pairs(&self.labels))),
+            ("metadata", Text::new(&format_pairs(&self.metadata))),
             ("operation", Text::new(&self.operation)),
             ("version", self.version.into()),
             ("etag", Text::new(&self.etag)),

@@ -3,17 +3,16 @@
 use proto::v1::{Presence, presence};
 
 use super::{
-    DisplayOptions, Show, peers, style,
+    DisplayOptions, Show, enum_label, peers, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
 
 /// The number of hot shards that a table names, unless the format is `wide`.
 const HOTTEST_MAX: usize = 2;
 
 fn condition(condition: presence::Condition) -> Text {
-    let text = Text::from(word(condition.as_str_name()));
+    let text = Text::from(enum_label(condition.as_str_name()));
     match condition {
         presence::Condition::Ready => text.styled(style::GREEN),
         presence::Condition::Busy => text.styled(style::YELLOW),
@@ -23,17 +22,17 @@ fn condition(condition: presence::Condition) -> Text {
 }
 
 /// Returns the load in percent of the capacity.
-fn used(presence: &Presence) -> Text {
+fn utilization(presence: &Presence) -> Text {
     let percent = (u128::from(presence.load) * 100).checked_div(presence.capacity.into());
     percent.map_or_else(String::new, |percent| format!("{percent}%")).into()
 }
 
 /// Returns the hottest shards with their load, and the number of those left out: `orders/3=80,orders/7=12,+14`.
-fn hottest(presence: &Presence, look: DisplayOptions) -> Text {
+fn hottest(presence: &Presence, display: DisplayOptions) -> Text {
     let shards = presence
         .hottest
         .iter()
-        .take(if look.wide { usize::MAX } else { HOTTEST_MAX });
+        .take(if display.wide { usize::MAX } else { HOTTEST_MAX });
     let mut parts: Vec<String> = shards
         .map(|hot| format!("{}/{}={}", hot.namespace, hot.shard, hot.load))
         .collect();
@@ -67,7 +66,7 @@ impl Show for Presence {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let heard = self.heard_at.as_ref();
         let figure = |figure: u64| match heard {
             Some(_) => Text::from(figure),
@@ -77,29 +76,29 @@ impl Show for Presence {
             Text::new(&self.peer),
             peers::health(self.health()),
             condition(self.condition()),
-            if look.wide {
+            if display.wide {
                 rfc3339(heard).into()
             } else {
-                relative(heard, look.now).into()
+                relative(heard, display.now).into()
             },
             figure(self.load),
             figure(self.capacity),
             figure(self.seen_revision),
-            used(self),
+            utilization(self),
             self.shards.into(),
-            hottest(self, look),
+            hottest(self, display),
         ];
-        if look.wide {
+        if display.wide {
             let figures = self.telemetry.iter().map(|(name, figure)| format!("{name}={figure}"));
             row.push(Text::new(&figures.collect::<Vec<_>>().join(",")));
         }
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(DisplayOptions { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..display }))
             .collect()
     }
 }

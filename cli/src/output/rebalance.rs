@@ -1,4 +1,4 @@
-//! The rebalancer for people: plans, their progress, guardrails, and the controller's state.
+//! Table output for the rebalancer: plans, their progress, guardrails, and the controller's state.
 
 pub mod controller;
 pub mod events;
@@ -10,19 +10,19 @@ pub mod progress;
 
 use super::DisplayOptions;
 
-/// The most rows of a table, unless the format is `wide`.
+/// Maximum number of rows in a table, unless the format is `wide`.
 const ROWS_MAX: usize = 20;
 
 /// Removes the rows that a table has no room for, and returns them.
-fn cut<T>(rows: &mut Vec<T>, look: DisplayOptions) -> Vec<T> {
-    match look.wide {
+fn truncate_rows<T>(rows: &mut Vec<T>, display: DisplayOptions) -> Vec<T> {
+    match display.wide {
         true => Vec::new(),
         false => rows.split_off(rows.len().min(ROWS_MAX)),
     }
 }
 
 /// Joins the sections that are not empty, with a blank line between them.
-fn sections(parts: impl IntoIterator<Item = String>) -> String {
+fn join_sections(parts: impl IntoIterator<Item = String>) -> String {
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     parts.join("\n")
 }

@@ -6,7 +6,7 @@ pub mod tails;
 use proto::v1::{ReplicationStatus, replication_status::Cluster};
 
 use super::{
-    DisplayOptions, clean, count, style,
+    DisplayOptions, format_count, sanitize, style,
     table::{self, Text},
     time,
 };
@@ -15,35 +15,38 @@ use super::{
 const FRESH_CONTACT_S: i64 = 3;
 
 /// Lays out a status, without the next command.
-pub fn screen(status: &ReplicationStatus, look: DisplayOptions) -> String {
+pub fn render(status: &ReplicationStatus, display: DisplayOptions) -> String {
     let role = find(status, &status.answered_by).map_or("unknown", |own| &own.role);
     let title = format!(
         "mesh {}, epoch {} · answered by {}, which is {role}",
         status.mesh, status.epoch, status.answered_by
     );
     let mut header = vec!["cluster", "role", "revision", "behind", "can take over"];
-    if look.wide {
+    if display.wide {
         header.extend(["region", "link", "transport", "last contact", "endpoints"]);
     }
     let mut clusters: Vec<&Cluster> = status.clusters.iter().collect();
     clusters.sort_by_key(|cluster| cluster.id != status.active);
-    let rows = clusters.into_iter().map(|cluster| row(status, cluster, look));
-    let mut text = format!("{}\n{}", clean(&title), table::rows(&header, rows, look));
-    for note in notes(status, look) {
-        text.push_str(&format!("{}\n", clean(&note)));
+    let rows = clusters.into_iter().map(|cluster| row(status, cluster, display));
+    let mut text = format!("{}\n{}", sanitize(&title), table::rows(&header, rows, display));
+    for note in notes(status, display) {
+        text.push_str(&format!("{}\n", sanitize(&note)));
     }
     text
 }
 
 /// Summarises the topology record, for a watch.
 pub fn topology(topology: &proto::v1::Topology) -> String {
-    let clusters = count(topology.clusters.len() as u64, "cluster");
+    let clusters = format_count(topology.clusters.len() as u64, "cluster");
     match &topology.failover {
         Some(failover) => format!(
             "{clusters}, failover from {} to {}: {}",
             failover.from, failover.to, failover.step
         ),
-        None => format!("{clusters}, {}", count(topology.voters.len() as u64, "lease voter")),
+        None => format!(
+            "{clusters}, {}",
+            format_count(topology.voters.len() as u64, "lease voter")
+        ),
     }
 }
 
@@ -57,7 +60,7 @@ pub fn role(role: &str) -> Text {
 }
 
 /// Formats seconds: `0 s`, `0.25 s`, `41 s`.
-pub fn seconds(seconds: f64) -> String {
+pub fn format_seconds(seconds: f64) -> String {
     let scale = if seconds < 10.0 { 100.0 } else { 1.0 };
     format!("{} s", (seconds * scale).round() / scale)
 }
@@ -70,7 +73,7 @@ fn last_contact(cluster: &Cluster) -> Option<&prost_types::Timestamp> {
     cluster.last_contact.as_ref().filter(|time| time.seconds > 0)
 }
 
-fn row(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -> Vec<Text> {
+fn row(status: &ReplicationStatus, cluster: &Cluster, display: DisplayOptions) -> Vec<Text> {
     let is_active = cluster.id == status.active;
     let is_cut_off = find(status, &status.answered_by).is_some_and(|own| own.lag_is_bound);
     let may_have_more = cluster.id != status.answered_by && (cluster.lag_is_bound || is_active && is_cut_off);
@@ -81,7 +84,7 @@ fn row(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -> V
         if is_active {
             Text::new("–")
         } else {
-            behind(status, cluster, look)
+            lag_cell(status, cluster, display)
         },
         if is_active {
             Text::new(&cluster.why)
@@ -89,7 +92,7 @@ fn row(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -> V
             can_take_over(cluster)
         },
     ];
-    if look.wide {
+    if display.wide {
         row.extend([
             Text::new(&cluster.region),
             Text::new(&cluster.link),
@@ -101,10 +104,14 @@ fn row(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -> V
     row
 }
 
-fn behind(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -> Text {
+fn lag_cell(status: &ReplicationStatus, cluster: &Cluster, display: DisplayOptions) -> Text {
     let lag = match cluster.lag_revisions {
-        0 => seconds(cluster.lag_seconds),
-        revisions => format!("{} ({})", seconds(cluster.lag_seconds), count(revisions, "revision")),
+        0 => format_seconds(cluster.lag_seconds),
+        revisions => format!(
+            "{} ({})",
+            format_seconds(cluster.lag_seconds),
+            format_count(revisions, "revision")
+        ),
     };
     if !cluster.lag_is_bound {
         return lag.into();
@@ -117,7 +124,7 @@ fn behind(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -
     } else {
         "at least"
     };
-    // A cluster's own lag has been unknown since it last heard from the active one.
+    // A cluster's own lag is unknown since its last contact with the active cluster.
     let silent = if cluster.id == status.answered_by {
         find(status, &status.active)
     } else {
@@ -125,7 +132,7 @@ fn behind(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -
     };
     let text = match silent.and_then(last_contact) {
         None => "unknown, no contact yet".to_owned(),
-        since => format!("{bound} {lag}, unknown since {}", time::clock(since, look.now)),
+        since => format!("{bound} {lag}, unknown since {}", time::time_of_day(since, display.now)),
     };
     Text::from(text).styled(style::YELLOW)
 }
@@ -154,9 +161,9 @@ fn can_take_over(cluster: &Cluster) -> Text {
 }
 
 /// Returns the lines below the table. Healthy fencing is shown only in the wide format.
-fn notes(status: &ReplicationStatus, look: DisplayOptions) -> Vec<String> {
+fn notes(status: &ReplicationStatus, display: DisplayOptions) -> Vec<String> {
     let with_reason = |line: String, why: &str| match why {
-        "" => look.wide.then_some(line),
+        "" => display.wide.then_some(line),
         why => Some(format!("{line} ({why})")),
     };
     let mut notes = Vec::from_iter(with_reason(
@@ -172,12 +179,12 @@ fn notes(status: &ReplicationStatus, look: DisplayOptions) -> Vec<String> {
             failover.from,
             failover.to,
             failover.step.replace('_', " "),
-            time::clock(failover.since.as_ref(), look.now),
+            time::time_of_day(failover.since.as_ref(), display.now),
             failover.operation
         ));
     }
     for cluster in status.clusters.iter().filter(|cluster| cluster.tails > 0) {
-        let tails = count(cluster.tails.into(), "cut tail");
+        let tails = format_count(cluster.tails.into(), "cut tail");
         notes.push(format!("{} keeps {tails}: see `mesh replication tail`", cluster.id));
     }
     notes

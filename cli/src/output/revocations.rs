@@ -22,7 +22,7 @@ impl Show for Revocation {
         ]
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        Self::header(look.wide).into_iter().zip(self.row(look)).collect()
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        Self::header(display.wide).into_iter().zip(self.row(display)).collect()
     }
 }

@@ -3,12 +3,11 @@
 use proto::v1::{FencingToken, Shard, ShardChange, list_shard_history_response::Entry, shard};
 
 use super::{
-    DisplayOptions, Show, style,
+    DisplayOptions, Show, enum_label, style,
     table::Text,
     time::{relative, rfc3339},
-    word,
 };
-use crate::mutation::Subject;
+use crate::mutation::MutableRecord;
 
 /// `orders/12`
 pub fn id(shard: &Shard) -> String {
@@ -17,7 +16,7 @@ pub fn id(shard: &Shard) -> String {
 
 /// The status as tables show it.
 pub fn status(status: shard::Status) -> Text {
-    let text = Text::from(word(status.as_str_name()));
+    let text = Text::from(enum_label(status.as_str_name()));
     match status {
         shard::Status::Active => text.styled(style::GREEN),
         shard::Status::Moving => text.styled(style::CYAN),
@@ -35,14 +34,14 @@ pub fn token(token: Option<&FencingToken>) -> String {
 }
 
 /// Describes a move's target and step: `to p2, preparing`.
-fn moving(shard: &Shard) -> String {
+fn describe_move(shard: &Shard) -> String {
     shard.moving.as_ref().map_or_else(String::new, |moving| {
-        format!("to {}, {}", moving.to, word(moving.step().as_str_name()))
+        format!("to {}, {}", moving.to, enum_label(moving.step().as_str_name()))
     })
 }
 
 /// Describes one change to a shard, on one line.
-pub fn difference(before: &Shard, after: &Shard) -> String {
+pub fn describe_change(before: &Shard, after: &Shard) -> String {
     let mut parts = Vec::new();
     let or_none = |peer: &str| {
         if peer.is_empty() {
@@ -52,14 +51,14 @@ pub fn difference(before: &Shard, after: &Shard) -> String {
         }
     };
     if before.status != after.status {
-        let word = |shard: &Shard| word(shard.status().as_str_name());
+        let word = |shard: &Shard| enum_label(shard.status().as_str_name());
         parts.push(format!("{} -> {}", word(before), word(after)));
     }
     if before.owner != after.owner {
         parts.push(format!("owner {} -> {}", or_none(&before.owner), or_none(&after.owner)));
     }
     if before.moving != after.moving && after.moving.is_some() {
-        parts.push(moving(after));
+        parts.push(describe_move(after));
     }
     if before.replicas != after.replicas {
         let listed = |shard: &Shard| or_none(&shard.replicas.join(","));
@@ -73,21 +72,21 @@ pub fn difference(before: &Shard, after: &Shard) -> String {
 }
 
 /// Describes a shard that was added, or that existed when a watch began.
-pub fn standing(shard: &Shard) -> String {
-    let word = word(shard.status().as_str_name());
+pub fn describe_state(shard: &Shard) -> String {
+    let word = enum_label(shard.status().as_str_name());
     let owner = match shard.owner.as_str() {
         "" => "no owner".to_owned(),
         owner => format!("owner {owner}"),
     };
-    match moving(shard).as_str() {
+    match describe_move(shard).as_str() {
         "" => format!("{word}, {owner}"),
         moving => format!("{word}, {owner}, {moving}"),
     }
 }
 
-impl Subject for Shard {
+impl MutableRecord for Shard {
     fn standing(&self) -> String {
-        word(self.status().as_str_name())
+        enum_label(self.status().as_str_name())
     }
     fn version(&self) -> u64 {
         self.version
@@ -110,7 +109,7 @@ impl Show for Shard {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let changed = self.changed_at.as_ref();
         let mut row = vec![
             Text::from(id(self)),
@@ -118,19 +117,19 @@ impl Show for Shard {
             status(self.status()),
             Text::from(token(self.token.as_ref())),
             Text::new(&self.replicas.join(",")),
-            Text::new(&moving(self)),
-            if look.wide {
+            Text::new(&describe_move(self)),
+            if display.wide {
                 rfc3339(changed).into()
             } else {
-                relative(changed, look.now).into()
+                relative(changed, display.now).into()
             },
         ];
-        if look.wide {
+        if display.wide {
             let moving = self.moving.as_ref();
             let of_move = |text: &dyn Fn(&shard::Move) -> String| moving.map_or_else(String::new, text);
             row.extend([
-                Text::new(&of_move(&|moving| word(moving.cause().as_str_name()))),
-                Text::new(&of_move(&|moving| word(moving.hand_off().as_str_name()))),
+                Text::new(&of_move(&|moving| enum_label(moving.cause().as_str_name()))),
+                Text::new(&of_move(&|moving| enum_label(moving.hand_off().as_str_name()))),
                 Text::new(&of_move(&|moving| moving.operation.clone())),
                 Text::new(&self.ticket),
                 self.version.into(),
@@ -140,10 +139,10 @@ impl Show for Shard {
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let time = |time: &Option<prost_types::Timestamp>| match look.wide {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let time = |time: &Option<prost_types::Timestamp>| match display.wide {
             true => rfc3339(time.as_ref()),
-            false => relative(time.as_ref(), look.now),
+            false => relative(time.as_ref(), display.now),
         };
         let moving_of =
             |text: &dyn Fn(&shard::Move) -> String| Text::new(&self.moving.as_ref().map_or_else(String::new, text));
@@ -151,15 +150,18 @@ impl Show for Shard {
             ("shard", Text::from(id(self))),
             ("status", status(self.status())),
             ("owner", owner(&self.owner)),
-            ("endpoints", super::list(&self.owner_endpoints, ", ").into()),
+            ("endpoints", super::join_quoted(&self.owner_endpoints, ", ").into()),
             ("replicas", Text::new(&self.replicas.join(", "))),
             ("token", Text::from(token(self.token.as_ref()))),
-            ("moving", Text::new(&moving(self))),
+            ("moving", Text::new(&describe_move(self))),
             ("move began", moving_of(&|moving| format!("revision {}", moving.begun))),
-            ("cause", moving_of(&|moving| word(moving.cause().as_str_name()))),
+            ("cause", moving_of(&|moving| enum_label(moving.cause().as_str_name()))),
             ("asked by", moving_of(&|moving| moving.actor.clone())),
             ("operation", moving_of(&|moving| moving.operation.clone())),
-            ("hand-off", moving_of(&|moving| word(moving.hand_off().as_str_name()))),
+            (
+                "hand-off",
+                moving_of(&|moving| enum_label(moving.hand_off().as_str_name())),
+            ),
             ("ticket", Text::new(&self.ticket)),
             ("version", self.version.into()),
             ("etag", Text::new(&self.etag)),
@@ -201,44 +203,44 @@ impl Show for Entry {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let at = self.at.as_ref();
         let shard = self.shard.as_ref();
-        let of = |text: &dyn Fn(&Shard) -> Text| shard.map_or_else(|| Text::new(""), text);
+        let cell = |text: &dyn Fn(&Shard) -> Text| shard.map_or_else(|| Text::new(""), text);
         let mut row = vec![
             self.revision.into(),
-            if look.wide {
+            if display.wide {
                 rfc3339(at).into()
             } else {
-                relative(at, look.now).into()
+                relative(at, display.now).into()
             },
             Text::new(&self.action),
             match self.asked_by.as_str() {
                 "" => Text::new(&self.actor),
-                asked if asked == self.actor => Text::new(asked),
-                asked => Text::new(&format!("{} for {asked}", self.actor)),
+                requester if requester == self.actor => Text::new(requester),
+                requester => Text::new(&format!("{} for {requester}", self.actor)),
             },
             owner_change(&self.previous_owner, shard.map(|shard| shard.owner.as_str())),
             shard.map_or_else(
                 || Text::from("removed").styled(style::RED),
                 |shard| status(shard.status()),
             ),
-            of(&|shard| Text::from(token(shard.token.as_ref()))),
-            of(&|shard| Text::new(&moving(shard))),
+            cell(&|shard| Text::from(token(shard.token.as_ref()))),
+            cell(&|shard| Text::new(&describe_move(shard))),
             Text::new(&self.ticket),
             reason(self),
         ];
-        if look.wide {
-            row.push(of(&|shard| Text::new(&shard.replicas.join(","))));
+        if display.wide {
+            row.push(cell(&|shard| Text::new(&shard.replicas.join(","))));
             row.push(Text::new(&self.operation));
         }
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(DisplayOptions { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..display }))
             .collect()
     }
 }
@@ -276,17 +278,17 @@ impl Show for ShardChange {
     }
 
     fn row(&self, _: DisplayOptions) -> Vec<Text> {
-        let side = |owner: &str, there: bool| match (owner, there) {
+        let side = |owner: &str, exists: bool| match (owner, exists) {
             (_, false) => Text::new(""),
             ("", true) => Text::from("none").styled(style::RED),
             (owner, true) => Text::new(owner),
         };
-        let (was, is) = (self.epoch_before > 0, self.epoch_after > 0);
+        let (existed, exists_now) = (self.epoch_before > 0, self.epoch_after > 0);
         let epoch = match (self.epoch_before, self.epoch_after) {
             (before, after) if before == after => after.to_string(),
             (before, after) => format!("{before} -> {after}"),
         };
-        let why = match (was, is) {
+        let why = match (existed, exists_now) {
             (false, _) => "new",
             (_, false) => "removed",
             (true, true) if self.unavoidable => "unavoidable",
@@ -295,14 +297,14 @@ impl Show for ShardChange {
         };
         vec![
             Text::from(format!("{}/{}", self.namespace, self.shard)),
-            side(&self.owner_before, was),
-            side(&self.owner_after, is),
+            side(&self.owner_before, existed),
+            side(&self.owner_after, exists_now),
             Text::from(epoch),
             Text::new(why),
         ]
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        Self::header(true).into_iter().zip(self.row(look)).collect()
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        Self::header(true).into_iter().zip(self.row(display)).collect()
     }
 }

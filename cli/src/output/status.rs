@@ -3,14 +3,13 @@
 use proto::v1::{Node, Status, node};
 
 use super::{
-    DisplayOptions, alarms, clean, distribution, style,
+    DisplayOptions, alarms, distribution, enum_label, sanitize, style,
     table::{self, Text},
     time::{relative, rfc3339},
-    word,
 };
 
 /// Returns why the mesh is unhealthy, and what to do. `None` if it is healthy.
-pub fn unhealthy(status: &Status) -> Option<(String, String)> {
+pub fn unhealthy_reason(status: &Status) -> Option<(String, String)> {
     let seen_by = format!("as node {} sees it", status.answered_by);
     if !status.unhealthy_reason.is_empty() {
         let hint = format!(
@@ -22,11 +21,11 @@ pub fn unhealthy(status: &Status) -> Option<(String, String)> {
     // A node of an older release does not say why.
     let mut reasons = Vec::new();
     if !status.quorum {
-        let (voters, needed) = (voters(status), status.voters_needed);
+        let (voters, needed) = (voter_count(status), status.voters_needed);
         reasons.push(match status.voters_reachable {
             // Only the leader knows how many voters respond.
             0 => format!("no quorum ({needed} of {voters} voters are needed)"),
-            answer => format!("no quorum ({answer} of {voters} voters respond, {needed} are needed)"),
+            reachable => format!("no quorum ({reachable} of {voters} voters respond, {needed} are needed)"),
         });
     }
     if status.leader.is_none() {
@@ -41,39 +40,39 @@ pub fn unhealthy(status: &Status) -> Option<(String, String)> {
 }
 
 /// Describes the problems of a mesh that still has quorum.
-fn degraded(status: &Status) -> Option<String> {
+fn describe_degradation(status: &Status) -> Option<String> {
     let silent = status.alarms.iter().any(|alarm| alarm.name == alarms::MASS_SILENCE);
     let silent = silent.then(|| "too many peers are silent".to_owned());
-    let reasons: Vec<String> = missing(status)
+    let reasons: Vec<String> = describe_missing_voters(status)
         .into_iter()
-        .chain(status.nodes.iter().filter_map(rebuilt))
+        .chain(status.nodes.iter().filter_map(describe_rebuild))
         .chain(silent)
-        .chain(unserved(status))
+        .chain(describe_unserved(status))
         .collect();
     (!reasons.is_empty()).then(|| format!("degraded: {}", reasons.join(", ")))
 }
 
 /// Describes the unreachable voters while quorum holds. One more failure may lose quorum.
-fn missing(status: &Status) -> Option<String> {
-    let gone = status
+fn describe_missing_voters(status: &Status) -> Option<String> {
+    let unreachable = status
         .nodes
         .iter()
         .filter(|node| node.voter && node.role() == node::Role::Unreachable);
-    let gone: Vec<String> = gone.map(|node| node.id.to_string()).collect();
-    match gone.as_slice() {
+    let unreachable: Vec<String> = unreachable.map(|node| node.id.to_string()).collect();
+    match unreachable.as_slice() {
         // The unreachable voters are not identified yet.
-        [] => (1..voters(status))
+        [] => (1..voter_count(status))
             .contains(&(status.voters_reachable as usize))
-            .then(|| format!("{} of {} voters respond", status.voters_reachable, voters(status))),
+            .then(|| format!("{} of {} voters respond", status.voters_reachable, voter_count(status))),
         [one] => Some(format!("node {one} does not respond")),
         several => Some(format!("nodes {} do not respond", several.join(", "))),
     }
 }
 
 /// Describes the progress of a voter that is being rebuilt. It cannot vote until the rebuild is done.
-fn rebuilt(node: &Node) -> Option<String> {
-    let is_there = node.voter && node.role() != node::Role::Unreachable;
-    let rebuild = node.rebuild.as_ref().filter(|_| is_there)?;
+fn describe_rebuild(node: &Node) -> Option<String> {
+    let is_reachable = node.voter && node.role() != node::Role::Unreachable;
+    let rebuild = node.rebuild.as_ref().filter(|_| is_reachable)?;
     let progress = match (snapshot_percent(node), node.lag_entries) {
         (Some(percent), _) => format!(": {} MiB of the snapshot sent, {percent}%", rebuild.sent_bytes >> 20),
         (None, Some(lag)) if rebuild.installed => format!(": it has the snapshot, and is {lag} entries behind"),
@@ -95,43 +94,43 @@ fn snapshot_percent(node: &Node) -> Option<u64> {
 }
 
 /// Describes the shards that have no owner or a silent one. Disabled shards are intentional and not counted.
-fn unserved(status: &Status) -> Option<String> {
+fn describe_unserved(status: &Status) -> Option<String> {
     let shards = status.shards?;
     let without = (shards.unowned > 0).then(|| format!("{} shards without an owner", shards.unowned));
     let silent = (shards.owned_by_silent > 0).then(|| format!("{} shards of silent peers", shards.owned_by_silent));
-    let said: Vec<String> = without.into_iter().chain(silent).collect();
-    (!said.is_empty()).then(|| said.join(", "))
+    let parts: Vec<String> = without.into_iter().chain(silent).collect();
+    (!parts.is_empty()).then(|| parts.join(", "))
 }
 
-fn voters(status: &Status) -> usize {
+fn voter_count(status: &Status) -> usize {
     status.nodes.iter().filter(|node| node.voter).count()
 }
 
-/// Lays out the whole screen. Each warning is paired with its node. `over` is the protocol of the response.
-pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: DisplayOptions) -> String {
-    let besides = match (status.alarms.is_empty(), warnings.is_empty()) {
+/// Lays out the whole screen. Each warning is paired with its node. `transport` is the protocol of the response.
+pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, display: DisplayOptions) -> String {
+    let suffix = match (status.alarms.is_empty(), warnings.is_empty()) {
         (false, _) => ", with alarms",
         (true, false) => ", with warnings",
         (true, true) => "",
     };
-    let (colour, health) = match (unhealthy(status), degraded(status)) {
+    let (colour, health) = match (unhealthy_reason(status), describe_degradation(status)) {
         (Some(_), _) => (style::RED, "UNHEALTHY".to_owned()),
-        (None, Some(degraded)) => (style::YELLOW, format!("{degraded}{besides}")),
-        (None, None) if besides.is_empty() => (style::GREEN, "healthy".to_owned()),
-        (None, None) => (style::YELLOW, format!("healthy{besides}")),
+        (None, Some(degraded)) => (style::YELLOW, format!("{degraded}{suffix}")),
+        (None, None) if suffix.is_empty() => (style::GREEN, "healthy".to_owned()),
+        (None, None) => (style::YELLOW, format!("healthy{suffix}")),
     };
-    let health = style::paint(look.colour, colour, &health);
+    let health = style::paint(display.colour, colour, &health);
     let mut out = format!(
         "mesh {}, cluster {}: {health}\n\n",
-        clean(&status.mesh),
-        clean(&status.cluster)
+        sanitize(&status.mesh),
+        sanitize(&status.cluster)
     );
-    out.push_str(&table::details(&summary(status, over, look), look.colour));
+    out.push_str(&table::details(&summary(status, transport, display), display.colour));
     out.push('\n');
     out.push_str(&table::rows(
-        &header(look),
-        status.nodes.iter().map(|node| row(node, look)),
-        look,
+        &header(display),
+        status.nodes.iter().map(|node| row(node, display)),
+        display,
     ));
     if !status.alarms.is_empty() {
         out.push('\n');
@@ -139,11 +138,11 @@ pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Dis
             vec![
                 Text::new(&alarm.name).styled(style::RED),
                 alarms::node(alarm),
-                since(alarm.since.as_ref(), look),
+                since(alarm.since.as_ref(), display),
                 Text::new(&alarm.detail),
             ]
         });
-        out.push_str(&table::rows(&["alarm", "node", "since", "detail"], alarms, look));
+        out.push_str(&table::rows(&["alarm", "node", "since", "detail"], alarms, display));
     }
     if !warnings.is_empty() {
         out.push('\n');
@@ -151,16 +150,16 @@ pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Dis
             let line = Text::new(line);
             vec![(*node).into(), line.styled(style::YELLOW)]
         });
-        out.push_str(&table::rows(&["node", "warning"], warnings, look));
+        out.push_str(&table::rows(&["node", "warning"], warnings, display));
     }
     out
 }
 
-fn since(time: Option<&prost_types::Timestamp>, look: DisplayOptions) -> Text {
-    let text = if look.wide {
+fn since(time: Option<&prost_types::Timestamp>, display: DisplayOptions) -> Text {
+    let text = if display.wide {
         rfc3339(time)
     } else {
-        relative(time, look.now)
+        relative(time, display.now)
     };
     text.into()
 }
@@ -173,13 +172,13 @@ fn cluster_role(status: &Status) -> Text {
     Text::from(format!("{role}; {active} is active")).styled(style::YELLOW)
 }
 
-fn summary(status: &Status, over: &str, look: DisplayOptions) -> Vec<(&'static str, Text)> {
+fn summary(status: &Status, transport: &str, display: DisplayOptions) -> Vec<(&'static str, Text)> {
     let leader = match &status.leader {
         Some(leader) if leader.api.is_empty() => format!("node {}, term {}", leader.id, status.term).into(),
         Some(leader) => Text::from(format!("node {} at {}, term {}", leader.id, leader.api, status.term)),
         None => Text::from(format!("none, term {}", status.term)).styled(style::RED),
     };
-    let voters = voters(status);
+    let voters = voter_count(status);
     let quorum = match (status.quorum, status.voters_reachable) {
         // A follower has contact only with its leader.
         (false, 0) => format!(
@@ -187,12 +186,15 @@ fn summary(status: &Status, over: &str, look: DisplayOptions) -> Vec<(&'static s
             status.voters_needed
         ),
         (true, 0) => format!("in contact with the leader; only it knows how many of {voters} voters respond"),
-        (false, answer) if answer >= status.voters_needed => {
-            let causes = status.nodes.iter().filter_map(rebuilt);
-            let verdict = format!("none: nothing can be committed, although {answer} of {voters} voters respond");
+        (false, reachable) if reachable >= status.voters_needed => {
+            let causes = status.nodes.iter().filter_map(describe_rebuild);
+            let verdict = format!("none: nothing can be committed, although {reachable} of {voters} voters respond");
             std::iter::once(verdict).chain(causes).collect::<Vec<_>>().join("; ")
         }
-        (_, answer) => format!("{answer} of {voters} voters respond, {} needed", status.voters_needed),
+        (_, reachable) => format!(
+            "{reachable} of {voters} voters respond, {} needed",
+            status.voters_needed
+        ),
     };
     let quorum = Text::from(quorum).styled(if status.quorum { style::GREEN } else { style::RED });
     let alarms = match status.alarms.len() {
@@ -217,16 +219,16 @@ fn summary(status: &Status, over: &str, look: DisplayOptions) -> Vec<(&'static s
     if !status.role.is_empty() {
         lines.insert(0, ("role", cluster_role(status)));
     }
-    if look.wide {
-        lines.push(("transport", Text::new(over)));
+    if display.wide {
+        lines.push(("transport", Text::new(transport)));
     }
-    if look.wide && status.certificate_expires_at.is_some() {
+    if display.wide && status.certificate_expires_at.is_some() {
         lines.push((
             "certificates expire",
-            since(status.certificate_expires_at.as_ref(), look),
+            since(status.certificate_expires_at.as_ref(), display),
         ));
     }
-    if look.wide {
+    if display.wide {
         lines.extend([
             ("timeline", Text::new(&status.timeline)),
             ("digest", Text::new(&status.digest)),
@@ -258,8 +260,8 @@ fn peers(status: &Status) -> Text {
         (by_health.dead, "dead"),
         (never_heard, "never heard"),
     ];
-    let mut text = counted(&by_status);
-    let silent = listed(&silent);
+    let mut text = format_with_total(&by_status);
+    let silent = format_counts(&silent);
     if !silent.is_empty() {
         text = format!("{text}; {silent}");
     }
@@ -282,43 +284,43 @@ fn shards(status: &Status) -> Option<Text> {
         0 => String::new(),
         unowned => format!("; {unowned} without an owner"),
     };
-    let silent = distribution::owned_by_silent(Some(shards.owned_by_silent.into()));
-    let silent = silent.map_or_else(String::new, |said| format!("; {said}"));
-    let is_well = unowned.is_empty() && silent.is_empty();
-    let text = Text::from(format!("{}{unowned}{silent}", counted(&by_status)));
-    Some(if is_well { text } else { text.styled(style::YELLOW) })
+    let silent = distribution::describe_silent_owners(Some(shards.owned_by_silent.into()));
+    let silent = silent.map_or_else(String::new, |parts| format!("; {parts}"));
+    let is_healthy = unowned.is_empty() && silent.is_empty();
+    let text = Text::from(format!("{}{unowned}{silent}", format_with_total(&by_status)));
+    Some(if is_healthy { text } else { text.styled(style::YELLOW) })
 }
 
 /// Formats the total, followed by the count of each kind.
-fn counted(kinds: &[(u32, &str)]) -> String {
+fn format_with_total(kinds: &[(u32, &str)]) -> String {
     let total = kinds
         .iter()
         .fold(0_u32, |total, (count, _)| total.saturating_add(*count));
-    match listed(kinds).as_str() {
+    match format_counts(kinds).as_str() {
         "" => total.to_string(),
         kinds => format!("{total}: {kinds}"),
     }
 }
 
 /// Formats the non-zero counts: `3 active, 1 cordoned`.
-fn listed(kinds: &[(u32, &str)]) -> String {
-    let there = kinds.iter().filter(|(count, _)| *count > 0);
-    let parts: Vec<String> = there.map(|(count, kind)| format!("{count} {kind}")).collect();
+fn format_counts(kinds: &[(u32, &str)]) -> String {
+    let nonzero = kinds.iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<String> = nonzero.map(|(count, kind)| format!("{count} {kind}")).collect();
     parts.join(", ")
 }
 
 /// The columns of a table of nodes.
-pub fn header(look: DisplayOptions) -> Vec<&'static str> {
+pub fn header(display: DisplayOptions) -> Vec<&'static str> {
     let mut header = vec!["node", "role", "voter", "lag", "last contact", "api"];
-    if look.wide {
+    if display.wide {
         header.extend(["raft", "version", "level"]);
     }
     header
 }
 
 /// One node, a cell for each column.
-pub fn row(node: &Node, look: DisplayOptions) -> Vec<Text> {
-    let role = Text::from(word(node.role().as_str_name()));
+pub fn row(node: &Node, display: DisplayOptions) -> Vec<Text> {
+    let role = Text::from(enum_label(node.role().as_str_name()));
     let role = match node.role() {
         node::Role::Leader => role.styled(style::GREEN),
         node::Role::Unreachable => role.styled(style::RED),
@@ -326,7 +328,7 @@ pub fn row(node: &Node, look: DisplayOptions) -> Vec<Text> {
         node::Role::Follower | node::Role::Unspecified => role,
     };
     let contact = match node.last_contact_ms {
-        Some(ms) if ms >= 10_000 => format!("{} ago", super::time::span(ms / 1_000)),
+        Some(ms) if ms >= 10_000 => format!("{} ago", super::time::format_duration(ms / 1_000)),
         Some(ms) => format!("{ms}ms ago"),
         None => "-".to_owned(),
     };
@@ -343,7 +345,7 @@ pub fn row(node: &Node, look: DisplayOptions) -> Vec<Text> {
         contact.into(),
         Text::new(&node.api),
     ];
-    if look.wide {
+    if display.wide {
         row.extend([
             Text::new(&node.raft),
             Text::new(&node.version),

@@ -8,7 +8,7 @@ use anstyle::Style;
 use comfy_table::{Cell, ContentArrangement, Table, presets};
 
 use self::fit::Layout;
-use super::{DisplayOptions, clean, style::paint};
+use super::{DisplayOptions, sanitize, style::paint};
 
 /// Text and its style. The style is applied only if colour is enabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Text {
         let text = if text.is_empty() {
             Cow::Borrowed("-")
         } else {
-            clean(text)
+            sanitize(text)
         };
         Self {
             text: text.into_owned(),
@@ -52,7 +52,7 @@ impl Text {
     }
 
     /// Returns the text cut to `width`, with an ellipsis if it was longer.
-    fn shortened(&self, width: usize) -> Self {
+    fn truncate_to(&self, width: usize) -> Self {
         if self.width() <= width {
             return self.clone();
         }
@@ -68,7 +68,7 @@ impl Text {
     }
 
     /// Returns true if the cell is empty.
-    pub fn is_absent(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.text == "-"
     }
 }
@@ -85,18 +85,18 @@ fn display_width(text: &str) -> usize {
         return text.len();
     }
     // The table library knows wide and combining characters, but only measures cells.
-    let widths = plain().add_row([text]).column_max_content_widths();
+    let widths = borderless_table().add_row([text]).column_max_content_widths();
     widths.into_iter().map(usize::from).sum()
 }
 
 /// Lays out a header and rows. Every line ends with a newline and has no trailing spaces.
-pub fn rows(header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: DisplayOptions) -> String {
-    Pages::default().next(header, rows, look)
+pub fn rows(header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, display: DisplayOptions) -> String {
+    PagedTable::default().next(header, rows, display)
 }
 
 /// A table that is written in parts, as pages or events arrive. Its columns grow with their content.
 #[derive(Debug, Default)]
-pub struct Pages {
+pub struct PagedTable {
     /// The widest cell of each column so far.
     widths: Vec<usize>,
     /// The layout of the last part, if it had to be narrowed.
@@ -104,7 +104,7 @@ pub struct Pages {
     has_header: bool,
 }
 
-impl Pages {
+impl PagedTable {
     /// Starts with room for cells of these widths.
     pub fn with_widths(widths: &[usize]) -> Self {
         Self {
@@ -114,20 +114,27 @@ impl Pages {
     }
 
     /// Lays out the next rows. The header comes first, and again if the layout for a narrow terminal changes.
-    pub fn next(&mut self, header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: DisplayOptions) -> String {
+    pub fn next(
+        &mut self,
+        header: &[&str],
+        rows: impl IntoIterator<Item = Vec<Text>>,
+        display: DisplayOptions,
+    ) -> String {
         let rows: Vec<Vec<Text>> = rows.into_iter().collect();
         self.widths.resize(header.len(), 0);
         for row in &rows {
-            for (width, cell) in self.widths.iter_mut().zip(row).filter(|(_, cell)| !cell.is_absent()) {
+            for (width, cell) in self.widths.iter_mut().zip(row).filter(|(_, cell)| !cell.is_empty()) {
                 *width = (*width).max(cell.width());
             }
         }
-        let narrowed = look.width.and_then(|width| Layout::narrow(header, &self.widths, width));
+        let narrowed = display
+            .width
+            .and_then(|width| Layout::narrow(header, &self.widths, width));
         let mut text = match &narrowed {
             Some(layout) => rows.iter().fold(layout.header(header), |text, row| {
-                text + &layout.row(header, row, look.colour)
+                text + &layout.row(header, row, display.colour)
             }),
-            None => at_full_width(header, &rows, &self.widths, look.colour),
+            None => render_full_width(header, &rows, &self.widths, display.colour),
         };
         if self.has_header && narrowed == self.narrowed {
             text.drain(..text.find('\n').map_or(0, |end| end + 1));
@@ -137,13 +144,13 @@ impl Pages {
     }
 }
 
-fn at_full_width(header: &[&str], rows: &[Vec<Text>], widths: &[usize], colour: bool) -> String {
+fn render_full_width(header: &[&str], rows: &[Vec<Text>], widths: &[usize], colour: bool) -> String {
     let header: Vec<String> = header
         .iter()
         .zip(widths)
         .map(|(column, width)| format!("{:<width$}", column.to_uppercase(), width = *width))
         .collect();
-    let mut table = plain();
+    let mut table = borderless_table();
     table.set_header(header.iter().map(Cell::new));
     for row in rows {
         table.add_row(row.iter().map(|cell| Cell::new(&cell.text)));
@@ -153,7 +160,7 @@ fn at_full_width(header: &[&str], rows: &[Vec<Text>], widths: &[usize], colour: 
 
 /// Names and values, one pair on a line, aligned.
 pub fn details(lines: &[(&str, Text)], colour: bool) -> String {
-    let mut table = plain();
+    let mut table = borderless_table();
     let mut cells = Vec::with_capacity(lines.len());
     for (name, value) in lines {
         table.add_row([Cell::new(format!("{name}:")), Cell::new(&value.text)]);
@@ -163,12 +170,12 @@ pub fn details(lines: &[(&str, Text)], colour: bool) -> String {
 }
 
 /// Lays out the details of a record. Lines without a value are left out, unless the format is `wide`.
-pub fn record(mut lines: Vec<(&str, Text)>, look: DisplayOptions) -> String {
-    lines.retain(|(_, value)| look.wide || !value.is_absent());
-    details(&lines, look.colour)
+pub fn record(mut lines: Vec<(&str, Text)>, display: DisplayOptions) -> String {
+    lines.retain(|(_, value)| display.wide || !value.is_empty());
+    details(&lines, display.colour)
 }
 
-fn plain() -> Table {
+fn borderless_table() -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Disabled);
@@ -243,7 +250,7 @@ mod tests {
 
     #[test]
     fn column_widths_carry_over_to_the_next_page() {
-        let mut pages = Pages::default();
+        let mut pages = PagedTable::default();
         let row = |id: &str| vec![vec![Text::new(id), Text::new("active")]];
         pages.next(&["id", "status"], row("a-long-one"), LOOK);
         let second = pages.next(&["id", "status"], row("p1"), LOOK);
@@ -252,14 +259,14 @@ mod tests {
 
     #[test]
     fn header_is_repeated_if_a_later_page_needs_a_narrower_layout() {
-        let (mut pages, look) = (
-            Pages::default(),
+        let (mut pages, display) = (
+            PagedTable::default(),
             DisplayOptions {
                 width: Some(20),
                 ..LOOK
             },
         );
-        let mut next = |owner| pages.next(&["id", "owner"], [vec![Text::new("p1"), Text::new(owner)]], look);
+        let mut next = |owner| pages.next(&["id", "owner"], [vec![Text::new("p1"), Text::new(owner)]], display);
         assert_eq!(next("sre"), "ID  OWNER\np1  sre\n");
         assert_eq!(
             next("日本日本日 本日本日本"),

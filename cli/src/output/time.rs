@@ -6,10 +6,10 @@ use prost_types::Timestamp as ProtoTimestamp;
 use super::DisplayOptions;
 
 /// Returns a time for a table: in full if it is wide, relative otherwise.
-pub fn shown(time: Option<&ProtoTimestamp>, look: DisplayOptions) -> String {
-    match look.wide {
+pub fn format_time(time: Option<&ProtoTimestamp>, display: DisplayOptions) -> String {
+    match display.wide {
         true => rfc3339(time),
-        false => relative(time, look.now),
+        false => relative(time, display.now),
     }
 }
 
@@ -26,15 +26,15 @@ pub fn relative(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
     };
     let seconds = now.as_second().saturating_sub(time.as_second());
     match seconds {
-        ..=-2 => format!("in {}", span(seconds.unsigned_abs())),
+        ..=-2 => format!("in {}", format_duration(seconds.unsigned_abs())),
         -1..=0 => "now".to_owned(),
-        _ => format!("{} ago", span(seconds.unsigned_abs())),
+        _ => format!("{} ago", format_duration(seconds.unsigned_abs())),
     }
 }
 
 /// Formats the UTC time of day, with the date unless it is today. Suits lines that stay on screen, where a relative
 /// time goes stale.
-pub fn clock(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
+pub fn time_of_day(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
     let Some(time) = time.and_then(convert) else {
         return "-".to_owned();
     };
@@ -46,7 +46,7 @@ pub fn clock(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
 }
 
 /// Formats a duration in its largest whole unit: `90s` is `1m`.
-pub fn span(seconds: u64) -> String {
+pub fn format_duration(seconds: u64) -> String {
     match seconds {
         0..=59 => format!("{seconds}s"),
         60..=3_599 => format!("{}m", seconds / 60),
@@ -77,10 +77,10 @@ mod tests {
         ] {
             assert_eq!(relative(Some(&at(seconds)), now), shown);
         }
-        assert_eq!(clock(Some(&at(3_723)), now), "01:02:03Z");
-        assert_eq!(clock(Some(&at(90_123)), now), "1970-01-02T01:02:03Z");
-        assert_eq!(clock(Some(&at(-1)), now), "1969-12-31T23:59:59Z");
-        assert_eq!(clock(None, now), "-");
+        assert_eq!(time_of_day(Some(&at(3_723)), now), "01:02:03Z");
+        assert_eq!(time_of_day(Some(&at(90_123)), now), "1970-01-02T01:02:03Z");
+        assert_eq!(time_of_day(Some(&at(-1)), now), "1969-12-31T23:59:59Z");
+        assert_eq!(time_of_day(None, now), "-");
         assert_eq!(rfc3339(Some(&at(1_800_000_000))), "2027-01-15T08:00:00Z");
         assert_eq!(rfc3339(Some(&at(i64::MAX))), "-");
         assert_eq!(relative(None, now), "-");

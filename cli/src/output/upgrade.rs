@@ -3,7 +3,7 @@
 use proto::v1::Upgrade;
 
 use super::{
-    DisplayOptions, clean, style,
+    DisplayOptions, sanitize, style,
     table::{self, Text},
 };
 
@@ -13,7 +13,7 @@ pub fn name(level: u32) -> String {
 }
 
 /// Lays out the current feature level, each node's release, and the blockers of an upgrade.
-pub fn screen(upgrade: &Upgrade, look: DisplayOptions) -> String {
+pub fn render(upgrade: &Upgrade, display: DisplayOptions) -> String {
     let highest = upgrade.nodes.iter().map(|node| node.feature_level).max();
     let next = match highest {
         Some(highest) if highest > upgrade.feature_level && upgrade.blockers.is_empty() => {
@@ -26,7 +26,7 @@ pub fn screen(upgrade: &Upgrade, look: DisplayOptions) -> String {
     };
     let mut out = table::details(
         &[("feature level", upgrade.feature_level.into()), ("next", next)],
-        look.colour,
+        display.colour,
     );
     out.push('\n');
     let rows = upgrade.nodes.iter().map(|node| {
@@ -37,11 +37,11 @@ pub fn screen(upgrade: &Upgrade, look: DisplayOptions) -> String {
         };
         vec![node.node.into(), Text::new(&node.version), level]
     });
-    out.push_str(&table::rows(&["node", "version", "up to level"], rows, look));
+    out.push_str(&table::rows(&["node", "version", "up to level"], rows, display));
     if !upgrade.blockers.is_empty() {
         out.push('\n');
         for blocker in &upgrade.blockers {
-            out.push_str(&format!("{}\n", clean(blocker)));
+            out.push_str(&format!("{}\n", sanitize(blocker)));
         }
     }
     out

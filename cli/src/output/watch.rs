@@ -13,62 +13,62 @@ use super::{
     config, diff, operations,
     rebalance::{self, controller, events},
     shards, style,
-    table::{Pages, Text},
-    time::{clock, rfc3339},
+    table::{PagedTable, Text},
+    time::{rfc3339, time_of_day},
 };
 use crate::failure::Failure;
 
 /// A table of watch events, aligned as far as the events so far allow.
-pub struct Lines {
+pub struct EventTable {
     columns: &'static [&'static str],
-    pages: Pages,
+    pages: PagedTable,
 }
 
-const RECORDS: &[&str] = &["revision", "time", "change", "record", "actor", "action", "what"];
-const TRAIL: &[&str] = &[
+const RECORD_COLUMNS: &[&str] = &["revision", "time", "change", "record", "actor", "action", "what"];
+const AUDIT_COLUMNS: &[&str] = &[
     "revision", "time", "actor", "action", "target", "outcome", "ticket", "reason",
 ];
 
-impl Lines {
+impl EventTable {
     /// Creates the table for record changes.
-    pub fn of_records() -> Self {
-        Self::new(RECORDS, &[8, 8, 8, 16, 12, 16, 0])
+    pub fn for_records() -> Self {
+        Self::new(RECORD_COLUMNS, &[8, 8, 8, 16, 12, 16, 0])
     }
 
     /// Creates the table for audit records.
-    pub fn of_trail() -> Self {
-        Self::new(TRAIL, &[8, 8, 12, 16, 16, 8, 8, 0])
+    pub fn for_audit() -> Self {
+        Self::new(AUDIT_COLUMNS, &[8, 8, 12, 16, 16, 8, 8, 0])
     }
 
     fn new(columns: &'static [&'static str], widths: &[usize]) -> Self {
         Self {
             columns,
-            pages: Pages::with_widths(widths),
+            pages: PagedTable::with_widths(widths),
         }
     }
 
     /// Returns the lines for one message of a record watch.
-    pub fn records(&mut self, message: &WatchMessage, look: DisplayOptions) -> Result<String, Failure> {
+    pub fn render_changes(&mut self, message: &WatchMessage, display: DisplayOptions) -> Result<String, Failure> {
         let revision = message.revision;
         let rows = match &message.message {
             Some(Part::Snapshot(snapshot)) => {
                 let items = snapshot.items.iter().filter_map(|item| item.record.as_ref());
-                items.map(|item| snapshot_row(revision, item, look)).collect()
+                items.map(|item| snapshot_row(revision, item, display)).collect()
             }
             Some(Part::Unit(unit)) => {
                 let changes = unit.changes.iter();
-                changes.map(|change| row(revision, unit, change, look)).collect()
+                changes.map(|change| row(revision, unit, change, display)).collect()
             }
             Some(Part::Begun(_) | Part::Progress(_)) | None => Ok(Vec::new()),
         };
-        Ok(self.lines(rows?, look))
+        Ok(self.lines(rows?, display))
     }
 
     /// Returns the line for one audit record.
-    pub fn trail(&mut self, record: &AuditRecord, look: DisplayOptions) -> String {
+    pub fn render_audit_record(&mut self, record: &AuditRecord, display: DisplayOptions) -> String {
         let cells = [
             record.revision.into(),
-            at(record.proposed_at.as_ref(), look),
+            time_cell(record.proposed_at.as_ref(), display),
             Text::new(&record.actor),
             Text::new(&record.action),
             Text::new(&record.target),
@@ -76,20 +76,20 @@ impl Lines {
             Text::new(&record.ticket),
             Text::new(&record.reason),
         ];
-        self.lines(vec![cells], look)
+        self.lines(vec![cells], display)
     }
 
     /// Lays out rows together, so that they align with the header.
-    fn lines<const N: usize>(&mut self, rows: Vec<[Text; N]>, look: DisplayOptions) -> String {
+    fn lines<const N: usize>(&mut self, rows: Vec<[Text; N]>, display: DisplayOptions) -> String {
         if rows.is_empty() {
             return String::new();
         }
-        self.pages.next(self.columns, rows.into_iter().map(Vec::from), look)
+        self.pages.next(self.columns, rows.into_iter().map(Vec::from), display)
     }
 }
 
 /// Returns the row for a record of the initial snapshot.
-fn snapshot_row(revision: u64, item: &Record, look: DisplayOptions) -> Result<[Text; 7], Failure> {
+fn snapshot_row(revision: u64, item: &Record, display: DisplayOptions) -> Result<[Text; 7], Failure> {
     Ok([
         revision.into(),
         Text::new(""),
@@ -97,12 +97,15 @@ fn snapshot_row(revision: u64, item: &Record, look: DisplayOptions) -> Result<[T
         Text::new(&name_of(item)),
         Text::new(""),
         Text::new(""),
-        Text::new(&describe_change(None, Some(item), look)?),
+        Text::new(&describe_change(None, Some(item), display)?),
     ])
 }
 
-fn row(revision: u64, unit: &Unit, change: &Change, look: DisplayOptions) -> Result<[Text; 7], Failure> {
-    let (before, after) = (side(change.before.as_ref()), side(change.after.as_ref()));
+fn row(revision: u64, unit: &Unit, change: &Change, display: DisplayOptions) -> Result<[Text; 7], Failure> {
+    let (before, after) = (
+        inner_record(change.before.as_ref()),
+        inner_record(change.after.as_ref()),
+    );
     let word = match change.r#type() {
         change::Type::Added => Text::from("added").styled(style::GREEN),
         change::Type::Changed => Text::from("changed").styled(style::YELLOW),
@@ -111,24 +114,24 @@ fn row(revision: u64, unit: &Unit, change: &Change, look: DisplayOptions) -> Res
     };
     Ok([
         revision.into(),
-        at(unit.proposed_at.as_ref(), look),
+        time_cell(unit.proposed_at.as_ref(), display),
         word,
         Text::new(&format!("{}/{}", change.kind, change.id)),
         Text::new(&unit.actor),
         Text::new(&unit.action),
-        Text::new(&describe_change(before, after, look)?),
+        Text::new(&describe_change(before, after, display)?),
     ])
 }
 
-fn at(time: Option<&prost_types::Timestamp>, look: DisplayOptions) -> Text {
-    if look.wide {
+fn time_cell(time: Option<&prost_types::Timestamp>, display: DisplayOptions) -> Text {
+    if display.wide {
         rfc3339(time).into()
     } else {
-        clock(time, look.now).into()
+        time_of_day(time, display.now).into()
     }
 }
 
-fn side(record: Option<&audit_record::Record>) -> Option<&Record> {
+fn inner_record(record: Option<&audit_record::Record>) -> Option<&Record> {
     record.and_then(|record| record.record.as_ref())
 }
 
@@ -149,15 +152,19 @@ pub fn name_of(record: &Record) -> String {
 }
 
 /// Describes a change on one line. For an added or removed record it gives only the status.
-fn describe_change(before: Option<&Record>, after: Option<&Record>, look: DisplayOptions) -> Result<String, Failure> {
+fn describe_change(
+    before: Option<&Record>,
+    after: Option<&Record>,
+    display: DisplayOptions,
+) -> Result<String, Failure> {
     match (before, after) {
         (Some(Record::Peer(before)), Some(Record::Peer(after))) => differences(before, after),
         (Some(Record::Operation(before)), Some(Record::Operation(after))) => Ok(progress(before, after)),
         (Some(Record::Cluster(before)), Some(Record::Cluster(after))) => differences(before, after),
         (Some(Record::Namespace(before)), Some(Record::Namespace(after))) => differences(before, after),
-        (Some(Record::Shard(before)), Some(Record::Shard(after))) => Ok(shards::difference(before, after)),
+        (Some(Record::Shard(before)), Some(Record::Shard(after))) => Ok(shards::describe_change(before, after)),
         (Some(Record::Approval(before)), Some(Record::Approval(after))) => {
-            let word = |approval: &Approval| super::word(approval.status().as_str_name());
+            let word = |approval: &Approval| super::enum_label(approval.status().as_str_name());
             let agreed = format!("{} of {} agreed", after.agreed, after.needed);
             Ok(match before.status == after.status {
                 true => agreed,
@@ -167,15 +174,21 @@ fn describe_change(before: Option<&Record>, after: Option<&Record>, look: Displa
         (Some(Record::Config(before)), Some(Record::Config(after))) => {
             let changed = after.items.iter().filter_map(|after| {
                 let before = before.items.iter().find(|before| before.name == after.name)?;
-                (config::shown(before) != config::shown(after))
-                    .then(|| format!("{} {} -> {}", after.name, config::shown(before), config::shown(after)))
+                (config::format_setting(before) != config::format_setting(after)).then(|| {
+                    format!(
+                        "{} {} -> {}",
+                        after.name,
+                        config::format_setting(before),
+                        config::format_setting(after)
+                    )
+                })
             });
             Ok(changed.collect::<Vec<_>>().join(", "))
         }
         (Some(Record::Rebalancer(before)), Some(Record::Rebalancer(after))) => {
-            Ok(events::controller_changes(Some(before), after, look).join("; "))
+            Ok(events::controller_changes(Some(before), after, display).join("; "))
         }
-        (_, Some(record)) | (Some(record), None) => Ok(standing(record, look)),
+        (_, Some(record)) | (Some(record), None) => Ok(describe_state(record, display)),
         (None, None) => Ok(String::new()),
     }
 }
@@ -184,27 +197,27 @@ fn describe_change(before: Option<&Record>, after: Option<&Record>, look: Displa
 fn progress(before: &Operation, after: &Operation) -> String {
     let mut parts = Vec::new();
     if before.state != after.state {
-        let word = |operation: &Operation| super::word(operation.state().as_str_name());
+        let word = |operation: &Operation| super::enum_label(operation.state().as_str_name());
         parts.push(format!("{} -> {}", word(before), word(after)));
     }
     parts.extend(operations::summary(after));
     parts.join(", ")
 }
 
-fn standing(record: &Record, look: DisplayOptions) -> String {
+fn describe_state(record: &Record, display: DisplayOptions) -> String {
     let word = match record {
         Record::Peer(peer) => peer.status().as_str_name(),
         Record::Operation(operation) => operation.state().as_str_name(),
         Record::Cluster(cluster) => cluster.state().as_str_name(),
         Record::Approval(approval) => approval.status().as_str_name(),
         Record::Namespace(namespace) => namespace.phase().as_str_name(),
-        Record::Shard(shard) => return shards::standing(shard),
+        Record::Shard(shard) => return shards::describe_state(shard),
         Record::Topology(topology) => return super::replication::topology(topology),
         Record::Config(config) => return format!("version {}", config.version),
-        Record::RebalancePlan(plan) => return rebalance::progress::summary(plan, look),
-        Record::Rebalancer(rebalancer) => return events::controller_changes(None, rebalancer, look).join("; "),
+        Record::RebalancePlan(plan) => return rebalance::progress::summary(plan, display),
+        Record::Rebalancer(rebalancer) => return events::controller_changes(None, rebalancer, display).join("; "),
     };
-    super::word(word)
+    super::enum_label(word)
 }
 
 fn differences<M: Message + Name>(before: &M, after: &M) -> Result<String, Failure> {
@@ -245,13 +258,13 @@ mod tests {
             })),
             ..WatchMessage::default()
         };
-        let look = DisplayOptions {
+        let display = DisplayOptions {
             wide: false,
             colour: false,
             now: jiff::Timestamp::UNIX_EPOCH,
             width: None,
         };
-        let text = Lines::of_records().records(&message, look).unwrap();
+        let text = EventTable::for_records().render_changes(&message, display).unwrap();
         let at = text.lines().next().unwrap().find("WHAT").unwrap();
         assert_eq!(text.lines().count(), 3);
         for line in text.lines().skip(1) {

@@ -87,7 +87,7 @@ async fn failed_save_leaves_no_file() {
     let refusing = Fake::default();
     refusing.says("SaveBackup", [Reply::Problem(Code::PermissionDenied, denied)]);
     for (fake, exit, said) in [
-        (node(cut), 1, "breaks off"),
+        (node(cut), 1, "is truncated"),
         (node(flipped), 1, "checksum"),
         (node(b"something else altogether".to_vec()), 1, "no backup"),
         (broken, 3, "broke"),

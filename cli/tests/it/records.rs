@@ -231,7 +231,7 @@ pub fn status() -> Status {
         voters_needed: 2,
         oldest_revision: 1,
         certificate_expires_at: ago(-20 * 86_400),
-        warnings: vec!["the node certificate 8f3a2b1c00000000 runs out in 20 days: plan to renew it".into()],
+        warnings: vec!["the node certificate 8f3a2b1c00000000 expires in 20 days: plan to renew it".into()],
         peers_by_health: Some(status::PeersByHealth {
             unknown: 0,
             alive: 3,

@@ -860,11 +860,11 @@ async fn bad_input_is_refused_before_the_wire() {
         ("namespaces create orders --shards 65537", "65537 is not in 1..=65536"),
         (
             "namespaces create orders --shards 4 --step 100ms",
-            "a step takes 1s to 24h",
+            "the step timeout must be between 1s and 24h",
         ),
         (
             "namespaces create orders --shards 4 --step 25h",
-            "a step takes 1s to 24h",
+            "the step timeout must be between 1s and 24h",
         ),
         (
             "namespaces create orders --shards 4 --strategy hash",

@@ -19,41 +19,41 @@ pub(crate) struct MemberReport {
 
 /// The result of comparing digests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Digests {
+pub(crate) enum DigestVerdict {
     /// All reported digests are equal, or fewer than two were reported.
     Same,
     /// A majority of the voters agrees, and these nodes differ from it.
-    Odd { nodes: Vec<(NodeId, Hash)>, majority: Hash },
+    Outliers { nodes: Vec<(NodeId, Hash)>, majority: Hash },
     /// They differ, and no majority of the voters agrees.
-    Divided(Vec<(NodeId, Hash)>),
+    NoMajority(Vec<(NodeId, Hash)>),
 }
 
 /// Compares digests at one revision. `voters` counts all voters, including those that did not respond.
-pub(crate) fn digests(answers: &[MemberReport], voters: usize) -> Digests {
-    let known = || answers.iter().filter_map(|answer| Some((answer, answer.digest?)));
+pub(crate) fn compare_digests(reports: &[MemberReport], voters: usize) -> DigestVerdict {
+    let known = || reports.iter().filter_map(|report| Some((report, report.digest?)));
     let mut votes: BTreeMap<Hash, usize> = BTreeMap::new();
-    for (answer, digest) in known() {
-        *votes.entry(digest).or_default() += usize::from(answer.voter);
+    for (report, digest) in known() {
+        *votes.entry(digest).or_default() += usize::from(report.voter);
     }
     if votes.len() < 2 {
-        return Digests::Same;
+        return DigestVerdict::Same;
     }
     let majority = votes.iter().find(|(_, count)| **count > voters / 2);
     match majority {
-        Some((majority, _)) => Digests::Odd {
+        Some((majority, _)) => DigestVerdict::Outliers {
             nodes: known()
                 .filter(|(_, digest)| digest != majority)
-                .map(|(answer, digest)| (answer.node, digest))
+                .map(|(report, digest)| (report.node, digest))
                 .collect(),
             majority: *majority,
         },
-        None => Digests::Divided(known().map(|(answer, digest)| (answer.node, digest)).collect()),
+        None => DigestVerdict::NoMajority(known().map(|(report, digest)| (report.node, digest)).collect()),
     }
 }
 
 /// A clock, compared with those of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Offset {
+pub(crate) struct ClockOffset {
     pub node: NodeId,
     /// Its offset from the median of the voters' clocks, in ms. Positive if it is ahead.
     pub offset_ms: i64,
@@ -61,22 +61,22 @@ pub(crate) struct Offset {
     pub uncertainty_ms: u64,
 }
 
-impl Offset {
+impl ClockOffset {
     /// Returns true if the offset exceeds the limit even after allowing for the error.
-    pub fn is_over(&self, limit_ms: u64) -> bool {
+    pub fn exceeds(&self, limit_ms: u64) -> bool {
         self.offset_ms.unsigned_abs() > limit_ms.saturating_add(self.uncertainty_ms)
     }
 
     /// Returns true if the offset plus its error is at most 80 % of the limit. The margin keeps the alarm from
     /// flapping.
-    pub fn is_back(&self, limit_ms: u64) -> bool {
+    pub fn has_recovered(&self, limit_ms: u64) -> bool {
         self.offset_ms.unsigned_abs().saturating_add(self.uncertainty_ms) <= limit_ms - limit_ms / 5
     }
 }
 
 /// Compares every clock with the median of the voters' clocks. One outlier barely moves the median.
-pub(crate) fn clocks(answers: &[MemberReport]) -> Vec<Offset> {
-    let mut voters: Vec<i64> = answers.iter().filter(|a| a.voter).map(|a| a.offset_ms).collect();
+pub(crate) fn clock_offsets(reports: &[MemberReport]) -> Vec<ClockOffset> {
+    let mut voters: Vec<i64> = reports.iter().filter(|a| a.voter).map(|a| a.offset_ms).collect();
     voters.sort_unstable();
     let middle = voters.len() / 2;
     let median = match (
@@ -86,12 +86,12 @@ pub(crate) fn clocks(answers: &[MemberReport]) -> Vec<Offset> {
         (Some(low), Some(high)) => low.midpoint(*high),
         _ => return Vec::new(),
     };
-    let offset = |answer: &MemberReport| Offset {
-        node: answer.node,
-        offset_ms: answer.offset_ms.saturating_sub(median),
-        uncertainty_ms: answer.uncertainty_ms,
+    let offset = |report: &MemberReport| ClockOffset {
+        node: report.node,
+        offset_ms: report.offset_ms.saturating_sub(median),
+        uncertainty_ms: report.uncertainty_ms,
     };
-    answers.iter().map(offset).collect()
+    reports.iter().map(offset).collect()
 }
 
 #[cfg(test)]
@@ -112,21 +112,21 @@ mod tests {
         }
     }
 
-    fn compare(answers: &[(bool, Option<Hash>)], voters: usize) -> Digests {
+    fn compare(answers: &[(bool, Option<Hash>)], voters: usize) -> DigestVerdict {
         let answers: Vec<_> = (1..)
             .zip(answers)
             .map(|(node, (voter, digest))| answer(node, *voter, *digest, 0))
             .collect();
-        digests(&answers, voters)
+        compare_digests(&answers, voters)
     }
 
     #[test]
     fn nodes_that_differ_from_majority_are_reported() {
         let v = |digest| (true, Some(digest));
-        assert_eq!(compare(&[v(A), v(A), v(A)], 3), Digests::Same);
-        assert_eq!(compare(&[v(A), (true, None), v(A)], 3), Digests::Same);
-        assert_eq!(compare(&[], 3), Digests::Same);
-        let odd = |node, digest, majority| Digests::Odd {
+        assert_eq!(compare(&[v(A), v(A), v(A)], 3), DigestVerdict::Same);
+        assert_eq!(compare(&[v(A), (true, None), v(A)], 3), DigestVerdict::Same);
+        assert_eq!(compare(&[], 3), DigestVerdict::Same);
+        let odd = |node, digest, majority| DigestVerdict::Outliers {
             nodes: vec![(NodeId(node), digest)],
             majority,
         };
@@ -138,7 +138,7 @@ mod tests {
             compare(&[v(A), v(A), (false, Some(B)), (false, Some(A))], 3),
             odd(3, B, A)
         );
-        assert_eq!(compare(&[v(A)], 1), Digests::Same);
+        assert_eq!(compare(&[v(A)], 1), DigestVerdict::Same);
         assert_eq!(compare(&[v(A), (false, Some(C))], 1), odd(2, C, A));
     }
 
@@ -146,7 +146,7 @@ mod tests {
     fn digests_without_majority_are_divided() {
         let v = |digest| (true, Some(digest));
         let divided =
-            |answers: &[(bool, Option<Hash>)], voters| matches!(compare(answers, voters), Digests::Divided(_));
+            |answers: &[(bool, Option<Hash>)], voters| matches!(compare(answers, voters), DigestVerdict::NoMajority(_));
         assert!(divided(&[v(A), v(B), v(C)], 3));
         assert!(
             divided(&[v(A), v(B), (true, None)], 3),
@@ -161,34 +161,34 @@ mod tests {
     fn only_the_skewed_clock_exceeds_the_limit() {
         let year = 365 * 86_400_000;
         // The leader is a year ahead, so it measures all others as a year behind.
-        let seen = clocks(&[
+        let seen = clock_offsets(&[
             answer(1, true, None, 0),
             answer(2, true, None, -year),
             answer(3, true, None, 10 - year),
         ]);
         assert_eq!(
-            seen.iter().map(|o| o.is_over(1_000)).collect::<Vec<_>>(),
+            seen.iter().map(|o| o.exceeds(1_000)).collect::<Vec<_>>(),
             [true, false, false]
         );
         // A learner's clock is checked but does not affect the median.
-        let seen = clocks(&[
+        let seen = clock_offsets(&[
             answer(1, true, None, 0),
             answer(2, true, None, 40),
             answer(3, false, None, 5_000),
         ]);
         assert_eq!(seen.iter().map(|o| o.offset_ms).collect::<Vec<_>>(), [-20, 20, 4_980]);
-        assert_eq!(clocks(&[]), []);
+        assert_eq!(clock_offsets(&[]), []);
     }
 
     #[test]
     fn uncertain_offset_neither_raises_nor_clears_alarm() {
-        let at = |offset_ms| Offset {
+        let at = |offset_ms| ClockOffset {
             node: NodeId(1),
             offset_ms,
             uncertainty_ms: 100,
         };
-        assert!(at(1_101).is_over(1_000) && at(-1_101).is_over(1_000));
-        assert!(!at(1_100).is_over(1_000) && !at(1_100).is_back(1_000));
-        assert!(!at(701).is_back(1_000) && at(-700).is_back(1_000));
+        assert!(at(1_101).exceeds(1_000) && at(-1_101).exceeds(1_000));
+        assert!(!at(1_100).exceeds(1_000) && !at(1_100).has_recovered(1_000));
+        assert!(!at(701).has_recovered(1_000) && at(-700).has_recovered(1_000));
     }
 }

@@ -155,7 +155,7 @@ impl Fixture {
             })
             .await;
         fixture.hold(None).await;
-        let spec = World::of(1).mesh().peer(&peer(0)).unwrap().spec.clone();
+        let spec = World::with_peers(1).mesh().peer(&peer(0)).unwrap().spec.clone();
         fixture.commit(RegisterPeer { id: peer(0), spec }).await;
         assert_eq!(fixture.lease_after(4).await, Some(10_000));
         fixture
@@ -192,7 +192,10 @@ impl Fixture {
                 ReplicatedHealth::of(self.mesh().peer(&peer(0)).unwrap()),
                 self.node.handle.mesh_time_ms().unwrap(),
             );
-            answer = self.loops.heartbeats().beat(&peer(0), known, now_ms, Report::default());
+            answer = self
+                .loops
+                .heartbeats()
+                .record_heartbeat(&peer(0), known, now_ms, Report::default());
         }
         answer.map(|answer| answer.lease_ms)
     }
@@ -254,7 +257,7 @@ async fn mesh_loops_pause_in_a_freeze_stop_on_a_passive_and_resume_after_failbac
     fixture.freeze().await;
     sleep(Duration::from_millis(100)).await;
     let applied = *handle.watch_applied().borrow();
-    fixture.refusals.note(Refusal {
+    fixture.refusals.record(Refusal {
         actor: "alice".into(),
         action: "peers.drain".into(),
         target: String::new(),

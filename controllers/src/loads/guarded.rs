@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn panicking_scorer_hides_no_condition_and_is_retried_once_a_minute() {
-        let mut world = World::of(1);
+        let mut world = World::with_peers(1);
         world.create(0, 4, 0);
         let (set, reset) = ([("rebalance.weight.faulty".to_owned(), 100)].into(), Vec::new());
         assert!(world.run(SetConfig { set, reset }.into()));

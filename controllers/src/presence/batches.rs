@@ -31,7 +31,7 @@ pub(super) type Transition = (PeerId, Health, Health);
 pub(super) struct RejectionBackoff {
     peers: BTreeMap<PeerId, Pause>,
     /// Maximum number of peers in the next command.
-    pub(super) most: usize,
+    pub(super) batch_max: usize,
 }
 
 /// One peer's backoff.
@@ -39,58 +39,58 @@ pub(super) struct RejectionBackoff {
 struct Pause {
     until: Instant,
     /// Number of consecutive rejections.
-    times: u32,
+    rejections: u32,
 }
 
 impl Default for RejectionBackoff {
     fn default() -> Self {
         Self {
             peers: BTreeMap::new(),
-            most: BATCH_MAX,
+            batch_max: BATCH_MAX,
         }
     }
 }
 
 impl RejectionBackoff {
-    /// Removes peers that are in backoff from `seen`. Forgets peers that are no longer in `seen`.
-    pub(super) fn leave_out(&mut self, seen: &mut Vec<Transition>, now: Instant) {
-        let found: BTreeSet<&PeerId> = seen.iter().map(|(peer, ..)| peer).collect();
+    /// Removes peers that are in backoff from `transitions`. Forgets peers that have no transition.
+    pub(super) fn filter_transitions(&mut self, transitions: &mut Vec<Transition>, now: Instant) {
+        let found: BTreeSet<&PeerId> = transitions.iter().map(|(peer, ..)| peer).collect();
         self.peers.retain(|peer, _| found.contains(peer));
-        seen.retain(|(peer, ..)| self.peers.get(peer).is_none_or(|pause| pause.until <= now));
+        transitions.retain(|(peer, ..)| self.peers.get(peer).is_none_or(|pause| pause.until <= now));
     }
 
     /// Records a command's outcome. Returns the number of its leading peers that the next command must skip.
-    pub(super) fn note(&mut self, proposed: &[Transition], recorded: bool, now: Instant) -> usize {
+    pub(super) fn record_outcome(&mut self, proposed: &[Transition], recorded: bool, now: Instant) -> usize {
         match proposed {
-            _ if recorded => self.most = self.most.saturating_mul(2).min(BATCH_MAX),
-            [(peer, ..)] => self.set_aside(peer, now),
+            _ if recorded => self.batch_max = self.batch_max.saturating_mul(2).min(BATCH_MAX),
+            [(peer, ..)] => self.back_off(peer, now),
             several => {
-                self.most = (several.len() / 2).max(1);
+                self.batch_max = (several.len() / 2).max(1);
                 return 0;
             }
         }
         proposed.len()
     }
 
-    fn set_aside(&mut self, peer: &PeerId, now: Instant) {
-        let times = self.peers.get(peer).map_or(0, |before| before.times);
+    fn back_off(&mut self, peer: &PeerId, now: Instant) {
+        let times = self.peers.get(peer).map_or(0, |before| before.rejections);
         let pause = PAUSE.saturating_mul(1_u32.checked_shl(times).unwrap_or(u32::MAX));
         let pause = Pause {
             until: now + pause.min(PAUSE_MAX),
-            times: times.saturating_add(1),
+            rejections: times.saturating_add(1),
         };
         self.peers.insert(peer.clone(), pause);
     }
 }
 
-/// Returns the number of transitions for the next command: at most `most`, and at least one unless `seen` is empty.
-pub(super) fn batch(seen: &[Transition], most: usize, bytes_of: impl Fn(&PeerId) -> usize) -> usize {
+/// Returns the number of transitions for the next command: at most `max`, and at least one if there are any.
+pub(super) fn batch_len(transitions: &[Transition], max: usize, bytes_of: impl Fn(&PeerId) -> usize) -> usize {
     let mut bytes = 0_usize;
-    let fits = seen.iter().take(most).take_while(|(peer, ..)| {
+    let fits = transitions.iter().take(max).take_while(|(peer, ..)| {
         bytes = bytes.saturating_add(bytes_of(peer).saturating_mul(2));
         bytes <= BATCH_BYTES_MAX
     });
-    fits.count().max(1).min(seen.len())
+    fits.count().max(1).min(transitions.len())
 }
 
 /// Returns the encoded size of a peer's record.
@@ -117,17 +117,17 @@ mod tests {
 
     #[test]
     fn a_command_is_bounded_by_number_and_by_bytes() {
-        assert_eq!(batch(&seen(1_000), BATCH_MAX, |_| 100), BATCH_MAX);
-        assert_eq!(batch(&seen(3), BATCH_MAX, |_| 100), 3);
-        assert_eq!(batch(&[], BATCH_MAX, |_| 100), 0);
+        assert_eq!(batch_len(&seen(1_000), BATCH_MAX, |_| 100), BATCH_MAX);
+        assert_eq!(batch_len(&seen(3), BATCH_MAX, |_| 100), 3);
+        assert_eq!(batch_len(&[], BATCH_MAX, |_| 100), 0);
         // Each record counts twice.
-        assert_eq!(batch(&seen(1_000), BATCH_MAX, |_| BATCH_BYTES_MAX / 8), 4);
+        assert_eq!(batch_len(&seen(1_000), BATCH_MAX, |_| BATCH_BYTES_MAX / 8), 4);
         // A batch always holds at least one peer, so all peers are eventually sent.
-        assert_eq!(batch(&seen(1_000), BATCH_MAX, |_| BATCH_BYTES_MAX), 1);
+        assert_eq!(batch_len(&seen(1_000), BATCH_MAX, |_| BATCH_BYTES_MAX), 1);
         let all = seen(1_000);
         let (mut rest, mut commands) = (all.as_slice(), 0);
         while !rest.is_empty() {
-            rest = &rest[batch(rest, BATCH_MAX, |_| 70_000)..];
+            rest = &rest[batch_len(rest, BATCH_MAX, |_| 70_000)..];
             commands += 1;
         }
         assert_eq!(commands, 1_000);
@@ -140,9 +140,9 @@ mod tests {
         let (all, odd) = (seen(1_000), id(700));
         let (mut rest, mut commands, mut recorded) = (all.as_slice(), 0, 0);
         while !rest.is_empty() {
-            let next = &rest[..batch(rest, refused.most, |_| 100)];
+            let next = &rest[..batch_len(rest, refused.batch_max, |_| 100)];
             let goes = next.iter().all(|(peer, ..)| *peer != odd);
-            let gone = refused.note(next, goes, now);
+            let gone = refused.record_outcome(next, goes, now);
             recorded += if goes { gone } else { 0 };
             rest = &rest[gone..];
             commands += 1;
@@ -150,7 +150,7 @@ mod tests {
         }
         assert_eq!(recorded, 999);
         assert_eq!(refused.peers.keys().collect::<Vec<_>>(), [&odd]);
-        assert_eq!(refused.most, BATCH_MAX, "the batch size recovers");
+        assert_eq!(refused.batch_max, BATCH_MAX, "the batch size recovers");
     }
 
     #[test]
@@ -160,13 +160,13 @@ mod tests {
         let alone = |number| [(id(number), Health::Alive, Health::Suspect)];
         let left = |refused: &mut RejectionBackoff, now| {
             let mut all = seen(3);
-            refused.leave_out(&mut all, now);
+            refused.filter_transitions(&mut all, now);
             all.len()
         };
         let mut pauses = Vec::new();
         for _ in 0..40 {
             assert_eq!(left(&mut refused, now), 3);
-            assert_eq!(refused.note(&alone(1), false, now), 1);
+            assert_eq!(refused.record_outcome(&alone(1), false, now), 1);
             assert_eq!(left(&mut refused, now), 2);
             let until = refused.peers[&id(1)].until;
             pauses.push(until - now);
@@ -176,12 +176,12 @@ mod tests {
         assert_eq!(pauses[..7], expected);
         assert_eq!(pauses.last(), Some(&PAUSE_MAX));
         // Each peer has its own backoff.
-        assert_eq!(refused.note(&alone(2), false, now), 1);
+        assert_eq!(refused.record_outcome(&alone(2), false, now), 1);
         assert_eq!(refused.peers[&id(2)].until, now + PAUSE);
         assert_eq!(left(&mut refused, now), 2);
         // The backoff resets once the peer has no pending transition.
-        refused.leave_out(&mut Vec::new(), now);
-        refused.note(&alone(1), false, now);
+        refused.filter_transitions(&mut Vec::new(), now);
+        refused.record_outcome(&alone(1), false, now);
         assert_eq!(refused.peers[&id(1)].until, now + PAUSE);
     }
 }

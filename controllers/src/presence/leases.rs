@@ -13,7 +13,7 @@ const CHANGES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     /// The settings version for which the cached value is valid, and its expiry in mesh time.
-    good_for: Option<(u64, u64)>,
+    valid_for: Option<(u64, u64)>,
     longest_ms: u64,
 }
 
@@ -25,10 +25,13 @@ impl Leases {
     pub fn longest_ms(&mut self, view: &View, now_ms: u64) -> Result<u64, Error> {
         let mesh = &view.state().mesh;
         let version = mesh.config().map_or(0, |config| config.meta.version);
-        if self.good_for.is_none_or(|(of, until)| of != version || until <= now_ms) {
-            let most_ms = definition("presence.lease").map_or(u64::MAX, |lease| lease.max);
-            let since_ms = now_ms.saturating_sub(looked_back_ms(most_ms, mesh.settings().presence_drift_ms));
-            self.longest_ms = longest_since(view, since_ms, most_ms)?;
+        if self
+            .valid_for
+            .is_none_or(|(cached, until)| cached != version || until <= now_ms)
+        {
+            let max_ms = definition("presence.lease").map_or(u64::MAX, |lease| lease.max);
+            let since_ms = now_ms.saturating_sub(lookback_ms(max_ms, mesh.settings().presence_drift_ms));
+            self.longest_ms = longest_since(view, since_ms, max_ms)?;
             let now_in_force = self.longest_ms == mesh.settings().presence_lease_ms;
             // An older, longer lease is rechecked every second until it is too old to matter.
             let until_ms = if now_in_force {
@@ -36,7 +39,7 @@ impl Leases {
             } else {
                 now_ms.saturating_add(1_000)
             };
-            self.good_for = Some((version, until_ms));
+            self.valid_for = Some((version, until_ms));
         }
         Ok(self.longest_ms)
     }
@@ -44,8 +47,8 @@ impl Leases {
 
 /// Returns how far back a settings change matters: twice the maximum validity of a lease. Mesh time may run ahead of
 /// the peers' drifting clocks, and old terms apply until the leader's next pass.
-fn looked_back_ms(most_ms: u64, drift_ms: u64) -> u64 {
-    most_ms.saturating_add(drift_ms).saturating_mul(2)
+fn lookback_ms(max_ms: u64, drift_ms: u64) -> u64 {
+    max_ms.saturating_add(drift_ms).saturating_mul(2)
 }
 
 /// Cache of the mesh time at which history was last cut: by a restore, a recovery or an emergency promotion.
@@ -54,7 +57,7 @@ fn looked_back_ms(most_ms: u64, drift_ms: u64) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct ForkTime {
     /// The last timeline that was looked up, and its beginning.
-    known: Option<(TimelineId, Option<u64>)>,
+    cached: Option<(TimelineId, Option<u64>)>,
 }
 
 impl ForkTime {
@@ -64,7 +67,7 @@ impl ForkTime {
         let Some(last) = view.state().mesh.last_cut() else {
             return Ok(None);
         };
-        if let Some((_, at_ms)) = self.known.filter(|(of, _)| *of == last.id) {
+        if let Some((_, at_ms)) = self.cached.filter(|(cached, _)| *cached == last.id) {
             return Ok(at_ms);
         }
         // The timeline starts with the first revision after the fork.
@@ -74,7 +77,7 @@ impl ForkTime {
         } else {
             view.time_ms(first)?
         };
-        self.known = Some((last.id, at_ms));
+        self.cached = Some((last.id, at_ms));
         Ok(at_ms)
     }
 }
@@ -119,7 +122,7 @@ impl SettingsHistory for View {
 
     fn lease_ms_at(&self, revision: Revision) -> Result<Option<u64>, Error> {
         let settings = match self.record_at(Kind::Config, Config::ID, revision) {
-            Ok(Some(Record::Config(config))) => Settings::of(&config.overrides),
+            Ok(Some(Record::Config(config))) => Settings::from_overrides(&config.overrides),
             Ok(Some(_) | None) => Settings::default(),
             Err(Error::Compacted { .. }) => return Ok(None),
             Err(error) => return Err(error),
@@ -128,19 +131,19 @@ impl SettingsHistory for View {
     }
 }
 
-/// Returns the longest lease length in force since `since_ms`, or `most_ms` if history cannot determine it.
-fn longest_since(past: &impl SettingsHistory, since_ms: u64, most_ms: u64) -> Result<u64, Error> {
-    let mut longest_ms = past.lease_ms();
-    let Some(last) = past.last_change() else {
+/// Returns the longest lease length in force since `since_ms`, or `max_ms` if history cannot determine it.
+fn longest_since(history: &impl SettingsHistory, since_ms: u64, max_ms: u64) -> Result<u64, Error> {
+    let mut longest_ms = history.lease_ms();
+    let Some(last) = history.last_change() else {
         return Ok(longest_ms);
     };
-    let oldest = past.oldest();
-    let earlier = past.changes_before(last)?;
-    let more = earlier.len() >= CHANGES_MAX;
+    let oldest = history.oldest();
+    let earlier = history.changes_before(last)?;
+    let is_truncated = earlier.len() >= CHANGES_MAX;
     let changes = std::iter::once(last).chain(earlier);
     for revision in changes.filter(|revision| *revision >= oldest) {
-        let Some(changed_ms) = past.time_ms(revision)? else {
-            return Ok(most_ms);
+        let Some(changed_ms) = history.time_ms(revision)? else {
+            return Ok(max_ms);
         };
         if changed_ms < since_ms {
             return Ok(longest_ms);
@@ -150,14 +153,18 @@ fn longest_since(past: &impl SettingsHistory, since_ms: u64, most_ms: u64) -> Re
             // The mesh was created with these settings.
             return Ok(longest_ms);
         }
-        let Some(lease_ms) = past.lease_ms_at(Revision(before))? else {
-            return Ok(most_ms);
+        let Some(lease_ms) = history.lease_ms_at(Revision(before))? else {
+            return Ok(max_ms);
         };
         longest_ms = longest_ms.max(lease_ms);
     }
     // Changes before the oldest retained revision are unknown. They matter if that revision is recent.
-    let all = oldest.0 <= 1 || past.time_ms(oldest)?.is_some_and(|oldest_ms| oldest_ms < since_ms);
-    Ok(if all && !more { longest_ms } else { most_ms })
+    let is_complete = oldest.0 <= 1 || history.time_ms(oldest)?.is_some_and(|oldest_ms| oldest_ms < since_ms);
+    Ok(if is_complete && !is_truncated {
+        longest_ms
+    } else {
+        max_ms
+    })
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use proto::v1::{
 use rand::Rng as _;
 
 use super::{
-    stage::{self, Batch, EDITED, Pending},
+    stage::{self, BatchState, EDITED_SETTING, PendingApproval},
     work::Operator,
 };
 
@@ -32,12 +32,12 @@ const DECIDERS: u32 = 2;
 
 impl Operator {
     /// Randomly makes a request or decides on one. Returns false if it did neither.
-    pub(super) async fn approvals(&mut self) -> bool {
-        if !self.stage.full.load(std::sync::atomic::Ordering::Relaxed) {
+    pub(super) async fn request_or_decide(&mut self) -> bool {
+        if !self.shared.full.load(std::sync::atomic::Ordering::Relaxed) {
             return false;
         }
         if self.rng.random_range(0..1_000) < REQUESTS_PER_MILLE {
-            return self.request().await;
+            return self.request_change().await;
         }
         if self.rng.random_range(0..100) < DECIDED_PERCENT {
             return self.decide().await;
@@ -45,12 +45,12 @@ impl Operator {
         false
     }
 
-    async fn request(&mut self) -> bool {
+    async fn request_change(&mut self) -> bool {
         match self.rng.random_range(0..100_u32) {
-            0..40 if self.person.admin => self.edit_settings().await,
-            40..80 if self.person.admin => self.edit_cluster().await,
+            0..40 if self.principal.admin => self.edit_settings().await,
+            40..80 if self.principal.admin => self.edit_cluster().await,
             // No operator decides on this request, so it expires.
-            80..90 if self.person.admin => self.announce_cluster().await,
+            80..90 if self.principal.admin => self.announce_cluster().await,
             _ => return self.drain_many().await,
         }
         true
@@ -58,88 +58,88 @@ impl Operator {
 
     async fn drain_many(&mut self) -> bool {
         let from = self.rng.random_range(0..1_000);
-        let Some(batch) = self.stage.take_batch(from) else {
+        let Some(batch) = self.shared.claim_batch(from) else {
             return false;
         };
         let selector = stage::selector(batch);
-        let mut ask = self.ask("peers.drain_many", "peers/".to_owned() + &selector);
-        ask.mark = Some(format!("drain/{}", ask.number));
+        let mut intent = self.new_intent("peers.drain_many", "peers/".to_owned() + &selector);
+        intent.mark = Some(format!("drain/{}", intent.number));
         let request = DrainPeersRequest {
             selector,
             at_once: AT_ONCE,
             ..DrainPeersRequest::default()
         };
-        let answer = self.send::<DrainPeers>(ask, request).await;
-        if !self.queue_if_staged(&answer, false, Some(batch)) {
-            self.stage.put_batch(batch, Batch::Free);
+        let response = self.send::<DrainPeers>(intent, request).await;
+        if !self.queue_if_staged(&response, false, Some(batch)) {
+            self.shared.set_batch(batch, BatchState::Free);
         }
         true
     }
 
     async fn edit_settings(&mut self) {
-        let value = self.stage.edit();
-        let mut ask = self.ask("config.set", "config/mesh".to_owned());
-        ask.mark = Some(format!("config/{value}"));
+        let value = self.shared.next_setting_value();
+        let mut intent = self.new_intent("config.set", "config/mesh".to_owned());
+        intent.mark = Some(format!("config/{value}"));
         let request = PatchConfigRequest {
-            settings: BTreeMap::from([(EDITED.to_owned(), stage::value(&value.to_string()))]),
+            settings: BTreeMap::from([(EDITED_SETTING.to_owned(), stage::value(&value.to_string()))]),
             ..PatchConfigRequest::default()
         };
-        let answer = self.send::<PatchConfig>(ask, request).await;
-        self.queue_if_staged(&answer, true, None);
+        let response = self.send::<PatchConfig>(intent, request).await;
+        self.queue_if_staged(&response, true, None);
     }
 
     async fn edit_cluster(&mut self) {
-        let index = self.rng.random_range(0..self.stage.clusters.len());
-        let known = self.stage.clusters[index].lock().clone();
-        let mut ask = self.ask("clusters.apply", format!("cluster/{}", known.id));
-        ask.mark = Some(format!("cluster/{}", ask.number));
+        let index = self.rng.random_range(0..self.shared.clusters.len());
+        let known = self.shared.clusters[index].lock().clone();
+        let mut intent = self.new_intent("clusters.apply", format!("cluster/{}", known.id));
+        intent.mark = Some(format!("cluster/{}", intent.number));
         let request = ApplyClusterRequest {
             id: known.id.clone(),
             region: known.region,
             owners: known.owners,
-            annotations: BTreeMap::from([("by".to_owned(), ask.number.to_string())]),
+            annotations: BTreeMap::from([("by".to_owned(), intent.number.to_string())]),
             if_match: known.etag,
             ..ApplyClusterRequest::default()
         };
-        let answer = self.send::<ApplyCluster>(ask, request).await;
-        if !self.queue_if_staged(&answer, true, None) {
+        let response = self.send::<ApplyCluster>(intent, request).await;
+        if !self.queue_if_staged(&response, true, None) {
             self.refresh_cluster(index).await;
         }
     }
 
     async fn announce_cluster(&mut self) {
-        let mut ask = self.ask("clusters.apply", String::new());
-        let id = format!("later-{}", ask.number);
-        ask.target = format!("cluster/{id}");
-        ask.mark = Some(format!("cluster/{}", ask.number));
+        let mut intent = self.new_intent("clusters.apply", String::new());
+        let id = format!("later-{}", intent.number);
+        intent.target = format!("cluster/{id}");
+        intent.mark = Some(format!("cluster/{}", intent.number));
         let request = ApplyClusterRequest {
             id,
             region: "r0".into(),
             owners: vec!["sre".into()],
-            annotations: BTreeMap::from([("by".to_owned(), ask.number.to_string())]),
+            annotations: BTreeMap::from([("by".to_owned(), intent.number.to_string())]),
             ..ApplyClusterRequest::default()
         };
         // The request is not added to the pending queue.
-        let _ = self.send::<ApplyCluster>(ask, request).await;
+        let _ = self.send::<ApplyCluster>(intent, request).await;
     }
 
     async fn refresh_cluster(&self, index: usize) {
-        let id = self.stage.clusters[index].lock().id.clone();
-        if let Ok(answer) = self.person.client.get_cluster(GetClusterRequest { id }).await {
-            let mut known = self.stage.clusters[index].lock();
-            if answer.message.changed_revision > known.changed_revision {
-                *known = answer.message;
+        let id = self.shared.clusters[index].lock().id.clone();
+        if let Ok(response) = self.principal.client.get_cluster(GetClusterRequest { id }).await {
+            let mut known = self.shared.clusters[index].lock();
+            if response.message.changed_revision > known.changed_revision {
+                *known = response.message;
             }
         }
     }
 
     /// Adds a staged request to the pending queue. Returns true if the request was staged.
-    fn queue_if_staged<T>(&self, answer: &Result<Answer<T>, Error>, admin: bool, batch: Option<usize>) -> bool {
-        let approval = answer.as_ref().err().and_then(Error::approval);
+    fn queue_if_staged<T>(&self, response: &Result<Answer<T>, Error>, admin: bool, batch: Option<usize>) -> bool {
+        let approval = response.as_ref().err().and_then(Error::approval);
         if let Some(approval) = approval {
-            self.stage.pending.lock().push_back(Pending {
+            self.shared.pending.lock().push_back(PendingApproval {
                 id: approval.id.clone(),
-                requester: Arc::clone(&self.person.name),
+                requester: Arc::clone(&self.principal.name),
                 admin,
                 batch,
                 deciders: DECIDERS,
@@ -150,71 +150,73 @@ impl Operator {
 
     /// Takes a request from the pending queue and decides on it. Another operator may decide on it concurrently.
     async fn decide(&mut self) -> bool {
-        let Some(mut pending) = self.stage.pending.lock().pop_front() else {
+        let Some(mut pending) = self.shared.pending.lock().pop_front() else {
             return false;
         };
         // Occasionally an operator tries to decide without permission.
-        let tries = self.rng.random_range(0..50) == 0;
-        let may = pending.requester != self.person.name && (self.person.admin || !pending.admin);
-        if !may && !tries {
-            self.stage.pending.lock().push_back(pending);
+        let tries_anyway = self.rng.random_range(0..50) == 0;
+        let is_allowed = pending.requester != self.principal.name && (self.principal.admin || !pending.admin);
+        if !is_allowed && !tries_anyway {
+            self.shared.pending.lock().push_back(pending);
             return false;
         }
-        if may {
+        if is_allowed {
             pending.deciders -= 1;
         }
         if pending.deciders > 0 {
-            self.stage.pending.lock().push_front(pending.clone());
+            self.shared.pending.lock().push_front(pending.clone());
         }
-        let agrees = self.rng.random_range(0..100) < 85;
-        let answer = self.send_decision(&pending, agrees || !may).await;
-        if may && let Some(batch) = pending.batch {
-            self.settle(batch, &answer);
+        let approves = self.rng.random_range(0..100) < 85;
+        let response = self.send_decision(&pending, approves || !is_allowed).await;
+        if is_allowed && let Some(batch) = pending.batch {
+            self.update_batch(batch, &response);
         }
-        if answer.is_ok()
-            && let Some(index) = self.cluster_of(&answer)
+        if response.is_ok()
+            && let Some(index) = self.cluster_of(&response)
         {
             self.refresh_cluster(index).await;
         }
         true
     }
 
-    async fn send_decision(&mut self, pending: &Pending, agrees: bool) -> Result<Answer<Approval>, Error> {
+    async fn send_decision(&mut self, pending: &PendingApproval, approves: bool) -> Result<Answer<Approval>, Error> {
         let target = format!("approval/{}", pending.id);
         let id = pending.id.clone();
-        if agrees {
-            let ask = self.ask("approvals.approve", target);
+        if approves {
+            let intent = self.new_intent("approvals.approve", target);
             let request = ApproveApprovalRequest {
                 id,
                 ..ApproveApprovalRequest::default()
             };
-            self.send::<ApproveApproval>(ask, request).await
+            self.send::<ApproveApproval>(intent, request).await
         } else {
-            let ask = self.ask("approvals.reject", target);
+            let intent = self.new_intent("approvals.reject", target);
             let request = RejectApprovalRequest {
                 id,
                 ..RejectApprovalRequest::default()
             };
-            self.send::<RejectApproval>(ask, request).await
+            self.send::<RejectApproval>(intent, request).await
         }
     }
 
     /// Updates the state of the batch after a decision on its drain.
-    fn settle(&self, batch: usize, answer: &Result<Answer<Approval>, Error>) {
-        let now = match answer {
-            Ok(answer) if answer.message.status() == approval::Status::Approved => Batch::Runs(Instant::now()),
-            Ok(_) => Batch::Free,
+    fn update_batch(&self, batch: usize, response: &Result<Answer<Approval>, Error>) {
+        let state = match response {
+            Ok(response) if response.message.status() == approval::Status::Approved => {
+                BatchState::Running(Instant::now())
+            }
+            Ok(_) => BatchState::Free,
             // The operator that decided first has already updated the batch.
             Err(error) if error.code() == "approval_finished" => return,
-            Err(_) => Batch::Free,
+            Err(_) => BatchState::Free,
         };
-        self.stage.put_batch(batch, now);
+        self.shared.set_batch(batch, state);
     }
 
     /// Returns the index of the cluster that an approved request changed.
-    fn cluster_of(&self, answer: &Result<Answer<Approval>, Error>) -> Option<usize> {
-        let approval = &answer.as_ref().ok()?.message;
+    fn cluster_of(&self, response: &Result<Answer<Approval>, Error>) -> Option<usize> {
+        let approval = &response.as_ref().ok()?.message;
         let id = approval.target.strip_prefix("cluster/")?;
-        self.stage.clusters.iter().position(|known| known.lock().id == id)
+        self.shared.clusters.iter().position(|known| known.lock().id == id)
     }
 }

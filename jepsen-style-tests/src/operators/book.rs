@@ -16,12 +16,12 @@ use proto::v1::{
 use super::{
     drains::Drains,
     journal,
-    stage::{self, EDITED},
+    stage::{self, EDITED_SETTING},
 };
 use crate::{Result, error::Doing as _};
 
 /// Maximum number of recorded violations of the trail's own consistency.
-const COMPLAINTS_MAX: usize = 50;
+const VIOLATIONS_MAX: usize = 50;
 
 /// One record of the trail.
 #[derive(Debug, Clone)]
@@ -81,7 +81,7 @@ pub struct TrailIndex {
     /// Drains, including the parts of mass drains.
     pub drains: Drains,
     /// Violations of the trail's own consistency.
-    pub complaints: Vec<String>,
+    pub violations: Vec<String>,
     hash: String,
 }
 
@@ -130,11 +130,11 @@ fn unit_of(record: &AuditRecord) -> Option<Unit> {
     })
 }
 
-/// Reads the whole trail page by page, and passes each record to `take`.
+/// Reads the whole trail page by page, and passes each record to `visit`.
 ///
 /// # Errors
 /// The trail cannot be read.
-pub async fn read(client: &Client, mut take: impl FnMut(AuditRecord)) -> Result<()> {
+pub async fn read(client: &Client, mut visit: impl FnMut(AuditRecord)) -> Result<()> {
     let mut cursor = String::new();
     loop {
         let request = ListAuditRecordsRequest {
@@ -144,7 +144,7 @@ pub async fn read(client: &Client, mut take: impl FnMut(AuditRecord)) -> Result<
         };
         let page = client.list_audit_records(request).await;
         let page = page.doing("reading the audit trail")?.message;
-        page.items.into_iter().for_each(&mut take);
+        page.items.into_iter().for_each(&mut visit);
         if page.next_cursor.is_empty() {
             return Ok(());
         }
@@ -154,20 +154,20 @@ pub async fn read(client: &Client, mut take: impl FnMut(AuditRecord)) -> Result<
 
 impl TrailIndex {
     /// Adds the next record.
-    pub fn take(&mut self, record: &AuditRecord) {
+    pub fn add(&mut self, record: &AuditRecord) {
         let revision = record.revision;
         if revision != self.last + 1 {
-            self.complain(format!("revision {revision} follows {} in the trail", self.last));
+            self.add_violation(format!("revision {revision} follows {} in the trail", self.last));
         }
         if record.previous_hash != self.hash && self.last > 0 {
-            self.complain(format!("revision {revision} does not continue the chain"));
+            self.add_violation(format!("revision {revision} does not continue the chain"));
         }
         (self.last, self.hash) = (revision, record.hash.clone());
         self.trail.push((revision, journal::digest(record)));
         if let Some(unit) = unit_of(record) {
             self.units.push((revision, journal::digest(&unit)));
         }
-        if let Some(number) = journal::number(&record.ticket) {
+        if let Some(number) = journal::parse_ticket(&record.ticket) {
             self.rows.entry(number).or_default().push(Row {
                 revision,
                 actor: record.actor.clone(),
@@ -179,31 +179,31 @@ impl TrailIndex {
             });
         }
         if record.action == "audit.refusals" {
-            self.refused(&record.detail);
+            self.count_refusals(&record.detail);
         }
         let quiet = matches!(record.outcome(), Outcome::Rejected | Outcome::Replayed);
         if quiet && !record.changes.is_empty() {
-            self.complain(format!(
+            self.add_violation(format!(
                 "revision {revision} is {:?}, and changed something",
                 record.outcome()
             ));
         }
         for change in &record.changes {
-            self.change(revision, change);
+            self.add_change(revision, change);
         }
-        for complaint in self.drains.at_end_of(revision) {
-            self.complain(complaint);
+        for violation in self.drains.check_revision(revision) {
+            self.add_violation(violation);
         }
     }
 
-    fn complain(&mut self, complaint: String) {
-        if self.complaints.len() < COMPLAINTS_MAX {
-            self.complaints.push(complaint);
+    fn add_violation(&mut self, violation: String) {
+        if self.violations.len() < VIOLATIONS_MAX {
+            self.violations.push(violation);
         }
     }
 
     /// Counts the refusals in a detail such as `reader peers.cordon peer/p1: scope_missing; and 3 more`.
-    fn refused(&mut self, detail: &str) {
+    fn count_refusals(&mut self, detail: &str) {
         for line in detail.split("; ") {
             let more = line.strip_prefix("and ").and_then(|line| line.strip_suffix(" more"));
             match (
@@ -217,7 +217,7 @@ impl TrailIndex {
         }
     }
 
-    fn change(&mut self, revision: u64, change: &audit_record::Change) {
+    fn add_change(&mut self, revision: u64, change: &audit_record::Change) {
         let form = |record: &Option<audit_record::Record>| record.as_ref().and_then(|record| record.record.clone());
         let (before, after) = (form(&change.before), form(&change.after));
         if before.is_none() && after.is_none() {
@@ -230,41 +230,44 @@ impl TrailIndex {
             .or_default();
         let last = versions.last().cloned();
         versions.push(next.clone());
-        let was = version(revision, before.as_ref());
-        let broken = match (&last, &was.content) {
+        let previous = version(revision, before.as_ref());
+        let broken = match (&last, &previous.content) {
             (None, None) => next.version != 1,
             (Some(last), Some(_)) => {
-                (last.content, last.version, &last.etag) != (was.content, was.version, &was.etag)
-                    || (next.content.is_some() && next.version != was.version + 1)
+                (last.content, last.version, &last.etag) != (previous.content, previous.version, &previous.etag)
+                    || (next.content.is_some() && next.version != previous.version + 1)
             }
             (Some(last), None) => last.content.is_some(),
             (None, Some(_)) => true,
         };
         if broken {
             let (kind, id) = (&change.kind, &change.id);
-            self.complain(format!(
+            self.add_violation(format!(
                 "revision {revision} does not start from the last version of {kind}/{id}"
             ));
         }
         if let (Some(Form::Peer(before)), Some(Form::Peer(after))) = (&before, &after)
-            && changed(&before.labels, &after.labels).is_some()
+            && new_mark(&before.labels, &after.labels).is_some()
             && stage::count(after) != stage::count(before) + 1
         {
-            self.complain(format!("revision {revision} does not count {} up by one", after.id));
+            self.add_violation(format!(
+                "revision {revision} does not increment the counter of {} by one",
+                after.id
+            ));
         }
-        self.marks_of(revision, before.as_ref(), after.as_ref());
+        self.record_marks(revision, before.as_ref(), after.as_ref());
         match after {
             Some(Form::Approval(approval)) => {
                 let states = self.approvals.entry(approval.id.clone()).or_default();
                 states.push((revision, approval.status()));
             }
-            Some(Form::Operation(operation)) => self.drains.take(revision, &operation),
+            Some(Form::Operation(operation)) => self.drains.record(revision, &operation),
             _ => {}
         }
     }
 
     /// Records the unique marks that a change left.
-    fn marks_of(&mut self, revision: u64, before: Option<&Form>, after: Option<&Form>) {
+    fn record_marks(&mut self, revision: u64, before: Option<&Form>, after: Option<&Form>) {
         let mut mark = |mark: String| self.marks.entry(mark).or_default().push(revision);
         match (before, after) {
             (before, Some(Form::Peer(after))) => {
@@ -272,11 +275,11 @@ impl TrailIndex {
                     Some(Form::Peer(peer)) => peer,
                     _ => &v1::Peer::default(),
                 };
-                if let Some(by) = changed(&before.labels, &after.labels) {
+                if let Some(by) = new_mark(&before.labels, &after.labels) {
                     mark(format!("label/{by}"));
                     *self.counts.entry(after.id.clone()).or_default() += 1;
                 }
-                if let Some(by) = changed(&before.metadata, &after.metadata) {
+                if let Some(by) = new_mark(&before.metadata, &after.metadata) {
                     mark(format!("metadata/{by}"));
                 }
             }
@@ -285,7 +288,7 @@ impl TrailIndex {
                     Some(Form::Cluster(cluster)) => cluster,
                     _ => &v1::Cluster::default(),
                 };
-                if let Some(by) = changed(&before.annotations, &after.annotations) {
+                if let Some(by) = new_mark(&before.annotations, &after.annotations) {
                     mark(format!("cluster/{by}"));
                 }
             }
@@ -294,7 +297,7 @@ impl TrailIndex {
                     config
                         .items
                         .iter()
-                        .find(|item| item.name == EDITED)
+                        .find(|item| item.name == EDITED_SETTING)
                         .map(|item| item.value)
                 };
                 if value(before) != value(after) {
@@ -303,7 +306,7 @@ impl TrailIndex {
             }
             (None, Some(Form::Operation(after))) => {
                 if after.kind() == v1::operation::Kind::DrainPeers
-                    && let Some(number) = journal::number(&after.ticket)
+                    && let Some(number) = journal::parse_ticket(&after.ticket)
                 {
                     mark(format!("drain/{number}"));
                 }
@@ -313,7 +316,7 @@ impl TrailIndex {
     }
 }
 
-fn changed<'m>(before: &BTreeMap<String, String>, after: &'m BTreeMap<String, String>) -> Option<&'m String> {
+fn new_mark<'m>(before: &BTreeMap<String, String>, after: &'m BTreeMap<String, String>) -> Option<&'m String> {
     let by = after.get("by")?;
     (before.get("by") != Some(by)).then_some(by)
 }

@@ -9,7 +9,7 @@ use proto::v1::{
 
 /// A mass drain.
 #[derive(Debug, Clone, Default)]
-struct Mass {
+struct MassDrain {
     at_once: usize,
     /// The running drains of its peers.
     running: BTreeSet<String>,
@@ -23,17 +23,17 @@ struct Mass {
 /// All drains.
 #[derive(Debug, Clone, Default)]
 pub struct Drains {
-    masses: BTreeMap<String, Mass>,
+    masses: BTreeMap<String, MassDrain>,
     /// Running drains that are not part of a mass drain.
     running: BTreeSet<String>,
     /// The single-peer drains that succeeded.
     succeeded: BTreeSet<String>,
-    complaints: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Drains {
     /// Records the state of an operation after a revision.
-    pub fn take(&mut self, revision: u64, operation: &Operation) {
+    pub fn record(&mut self, revision: u64, operation: &Operation) {
         let running = operation.state() == State::Running;
         if operation.kind() == Kind::DrainPeers {
             let mass = self.masses.entry(operation.id.clone()).or_default();
@@ -54,7 +54,7 @@ impl Drains {
         let other = mass.begun.insert(operation.target.clone(), operation.id.clone());
         if other.is_some_and(|other| other != operation.id) {
             let (parent, target) = (&operation.parent, &operation.target);
-            self.complaints
+            self.violations
                 .push(format!("revision {revision}: {parent} drains {target} a second time"));
         }
         if running {
@@ -66,16 +66,16 @@ impl Drains {
     }
 
     /// Returns the violations after all changes of a revision have been recorded.
-    pub fn at_end_of(&mut self, revision: u64) -> Vec<String> {
+    pub fn check_revision(&mut self, revision: u64) -> Vec<String> {
         for (id, mass) in &self.masses {
             if mass.running.len() > mass.at_once {
-                let (running, most) = (mass.running.len(), mass.at_once);
-                self.complaints.push(format!(
-                    "revision {revision}: {id} drains {running} peers at once, not {most}"
+                let (running, max) = (mass.running.len(), mass.at_once);
+                self.violations.push(format!(
+                    "revision {revision}: {id} drains {running} peers at once, not {max}"
                 ));
             }
         }
-        std::mem::take(&mut self.complaints)
+        std::mem::take(&mut self.violations)
     }
 
     /// Returns the number of successful mass drains, and of the peers that they drained.
@@ -88,13 +88,13 @@ impl Drains {
     }
 
     /// Returns the violations at the end of the run.
-    pub fn at_the_end(&self) -> Vec<String> {
-        let mut complaints: Vec<_> = self.running.iter().map(|id| format!("{id} has not ended")).collect();
+    pub fn check_final(&self) -> Vec<String> {
+        let mut violations: Vec<_> = self.running.iter().map(|id| format!("{id} has not ended")).collect();
         for (id, mass) in &self.masses {
             if mass.last.state() == State::Running {
-                complaints.push(format!("{id} has not ended: {}", mass.last.detail));
+                violations.push(format!("{id} has not ended: {}", mass.last.detail));
             }
-            complaints.extend(
+            violations.extend(
                 mass.running
                     .iter()
                     .map(|child| format!("{child} of {id} has not ended")),
@@ -110,12 +110,12 @@ impl Drains {
                 };
                 if !fits {
                     let (peer, state) = (&item.peer, item.state());
-                    complaints.push(format!(
-                        "{id} says that {peer} is {state:?}; its drain succeeded: {succeeded}"
+                    violations.push(format!(
+                        "{id} reports that {peer} is {state:?}; its drain succeeded: {succeeded}"
                     ));
                 }
             }
         }
-        complaints
+        violations
     }
 }

@@ -11,7 +11,7 @@ use proto::v1;
 
 /// The outcome of a call, as the operator saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum CallOutcome {
     /// It took effect.
     Done {
         /// The revision of the change.
@@ -65,7 +65,7 @@ pub struct Entry {
     /// The unique mark that the change leaves in a record.
     pub mark: Option<String>,
     /// The outcome.
-    pub end: End,
+    pub outcome: CallOutcome,
 }
 
 /// Returns the ticket for a request number.
@@ -74,17 +74,17 @@ pub fn ticket(number: u64) -> String {
 }
 
 /// Returns the request number of a ticket, or `None` if this workload did not issue it.
-pub fn number(ticket: &str) -> Option<u64> {
+pub fn parse_ticket(ticket: &str) -> Option<u64> {
     ticket.strip_prefix("W-")?.parse().ok()
 }
 
 /// Hashes a message. Maps are sorted, so equal messages have equal bytes.
 pub fn digest(message: &impl Message) -> u64 {
-    of_bytes(&message.encode_to_vec())
+    digest_bytes(&message.encode_to_vec())
 }
 
 /// Hashes bytes.
-pub fn of_bytes(bytes: &[u8]) -> u64 {
+pub fn digest_bytes(bytes: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     bytes.hash(&mut hasher);
     hasher.finish()
@@ -121,17 +121,17 @@ records! {
 /// The id of the one record of settings.
 pub const CONFIG: &str = "mesh";
 
-impl End {
+impl CallOutcome {
     /// Classifies a response. `decides` is true for a decision on an approval request, whose scope the command itself
     /// checks.
-    pub fn of<R: Record>(answer: &Result<Answer<R>, Error>, decides: bool) -> Self {
-        let error = match answer {
-            Ok(answer) => {
+    pub fn of<R: Record>(response: &Result<Answer<R>, Error>, decides: bool) -> Self {
+        let error = match response {
+            Ok(response) => {
                 return Self::Done {
-                    revision: answer.meta.revision.unwrap_or(0),
-                    replayed: answer.meta.replayed,
-                    attempts: answer.meta.attempts,
-                    record: (R::KIND, answer.message.name().to_owned(), digest(&answer.message)),
+                    revision: response.meta.revision.unwrap_or(0),
+                    replayed: response.meta.replayed,
+                    attempts: response.meta.attempts,
+                    record: (R::KIND, response.message.name().to_owned(), digest(&response.message)),
                 };
             }
             Err(error) => error,

@@ -12,7 +12,7 @@ use tokio::{runtime::Runtime, task::JoinHandle};
 
 use super::{
     journal::Entry,
-    people::{People, Person},
+    people::{Principal, Principals},
     stage::SharedState,
     tracker,
     watchers::{WatchLog, Watchers},
@@ -31,7 +31,7 @@ pub const KILLED: &str = "full, leader killed";
 const WARM_UP_SHARE: u32 = 8;
 
 /// Timeout for drains to end after a phase, and for a killed node to return.
-const ENDED_WITHIN: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The measurements of one phase.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ pub struct Phase {
     /// The phase's name.
     pub name: &'static str,
     /// The measured duration.
-    pub counted: Duration,
+    pub duration: Duration,
     /// Changes that were acknowledged to operators, requests and decisions included.
     pub acknowledged: u64,
     /// New revisions of the mesh, including its own changes, rejections and retries.
@@ -53,7 +53,7 @@ pub struct Phase {
 impl Phase {
     /// Returns the acknowledged changes per second.
     pub fn rate(&self) -> f64 {
-        self.acknowledged as f64 / self.counted.as_secs_f64().max(f64::EPSILON)
+        self.acknowledged as f64 / self.duration.as_secs_f64().max(f64::EPSILON)
     }
 
     /// Returns the processor time per acknowledged change in microseconds: of the nodes, and of operators and watchers.
@@ -64,17 +64,17 @@ impl Phase {
 }
 
 /// The operators, between phases.
-pub struct Work {
-    stage: Arc<SharedState>,
+pub struct PhaseRunner {
+    shared: Arc<SharedState>,
     operators: Vec<Operator>,
     reader: Option<Operator>,
     /// The operator that cleans up between phases.
     helper: Operator,
-    root: Person,
+    root: Principal,
 }
 
 /// The operators' tasks during a phase.
-struct Running {
+struct PhaseTasks {
     operators: Vec<JoinHandle<Operator>>,
     tracker: JoinHandle<()>,
     reader: Option<JoinHandle<Operator>>,
@@ -89,16 +89,16 @@ struct Sample {
     own_cpu: Duration,
 }
 
-impl Work {
+impl PhaseRunner {
     /// Creates idle operators.
-    pub fn new(stage: Arc<SharedState>, people: People, seed: u64) -> Self {
-        let operator = |(person, index)| Operator::new(person, Arc::clone(&stage), seed.wrapping_add(index));
+    pub fn new(shared: Arc<SharedState>, people: Principals, seed: u64) -> Self {
+        let operator = |(person, index)| Operator::new(person, Arc::clone(&shared), seed.wrapping_add(index));
         Self {
             operators: people.operators.into_iter().zip(1..).map(operator).collect(),
             reader: Some(operator((people.reader, 0))),
             helper: operator((people.root.clone(), u64::MAX)),
             root: people.root,
-            stage,
+            shared,
         }
     }
 
@@ -112,27 +112,28 @@ impl Work {
     ///
     /// # Errors
     /// The mesh does not respond.
-    pub async fn plain(&mut self, mesh: &Mesh, length: Duration) -> Result<Phase> {
+    pub async fn run_plain(&mut self, mesh: &Mesh, length: Duration) -> Result<Phase> {
         let running = self.begin(false);
-        let phase = self.count(mesh, PLAIN, length).await;
+        let phase = self.measure(mesh, PLAIN, length).await;
         self.end(running).await?;
         phase
     }
 
-    /// Runs a full phase, and returns it with the watchers' events. If `at_each`, every node is watched in every form.
+    /// Runs a full phase, and returns it with the watchers' events. If `watch_all`, every node is watched in every
+    /// form.
     ///
     /// # Errors
     /// The mesh does not respond, or a watcher times out.
-    pub async fn full(
+    pub async fn run_full(
         &mut self,
         mesh: &Mesh,
         cluster: &Cluster,
-        at_each: bool,
+        watch_all: bool,
         length: Duration,
     ) -> Result<(Phase, Vec<WatchLog>)> {
-        let watchers = Watchers::start(mesh, cluster, at_each).await?;
+        let watchers = Watchers::start(mesh, cluster, watch_all).await?;
         let running = self.begin(true);
-        let phase = self.count(mesh, FULL, length).await;
+        let phase = self.measure(mesh, FULL, length).await;
         let revision = self.end(running).await?;
         Ok((phase?, watchers.end(revision).await?))
     }
@@ -140,8 +141,8 @@ impl Work {
     /// Runs a full phase in which the leader is killed and restarted. Every node is watched in every form.
     ///
     /// # Errors
-    /// As [`Work::full`], or a node cannot be killed or started.
-    pub fn killed(
+    /// As [`PhaseRunner::run_full`], or a node cannot be killed or started.
+    pub fn run_with_kill(
         &mut self,
         mesh: &mut Mesh,
         cluster: &Cluster,
@@ -154,23 +155,23 @@ impl Work {
             let _within = runtime.enter();
             self.begin(true)
         };
-        let struck = (|| {
+        let phase = (|| {
             std::thread::sleep(length / 3);
-            let leader = runtime.block_on(cluster.wait_leader(&client, 0, ENDED_WITHIN))?;
+            let leader = runtime.block_on(cluster.wait_leader(&client, 0, WAIT_TIMEOUT))?;
             mesh.kill(leader.node)?;
-            runtime.block_on(cluster.wait_leader(&client, leader.term, ENDED_WITHIN))?;
+            runtime.block_on(cluster.wait_leader(&client, leader.term, WAIT_TIMEOUT))?;
             std::thread::sleep(length / 6);
             mesh.restart(leader.node)?;
-            mesh.wait_ready(leader.node, ENDED_WITHIN)?;
-            runtime.block_on(self.count(mesh, KILLED, length / 3))
+            mesh.wait_ready(leader.node, WAIT_TIMEOUT)?;
+            runtime.block_on(self.measure(mesh, KILLED, length / 3))
         })();
         let revision = runtime.block_on(self.end(running))?;
-        Ok((struck?, runtime.block_on(watchers.end(revision))?))
+        Ok((phase?, runtime.block_on(watchers.end(revision))?))
     }
 
-    fn begin(&mut self, full: bool) -> Running {
-        self.stage.full.store(full, Ordering::Relaxed);
-        self.stage.stop.store(false, Ordering::Relaxed);
+    fn begin(&mut self, full: bool) -> PhaseTasks {
+        self.shared.full.store(full, Ordering::Relaxed);
+        self.shared.stop.store(false, Ordering::Relaxed);
         let operators = std::mem::take(&mut self.operators).into_iter().map(|mut operator| {
             tokio::spawn(async move {
                 operator.work().await;
@@ -178,14 +179,14 @@ impl Work {
             })
         });
         let operators = operators.collect();
-        let tracker = tokio::spawn(tracker::track(self.root.client.clone(), Arc::clone(&self.stage)));
+        let tracker = tokio::spawn(tracker::track(self.root.client.clone(), Arc::clone(&self.shared)));
         let reader = self.reader.take_if(|_| full).map(|mut reader| {
             tokio::spawn(async move {
                 reader.attempt_forbidden().await;
                 reader
             })
         });
-        Running {
+        PhaseTasks {
             operators,
             tracker,
             reader,
@@ -193,14 +194,14 @@ impl Work {
     }
 
     /// Measures the running workload for `length`.
-    async fn count(&self, mesh: &Mesh, name: &'static str, length: Duration) -> Result<Phase> {
+    async fn measure(&self, mesh: &Mesh, name: &'static str, length: Duration) -> Result<Phase> {
         tokio::time::sleep(length / WARM_UP_SHARE).await;
         let from = self.sample(mesh).await?;
         tokio::time::sleep(length - length / WARM_UP_SHARE).await;
         let to = self.sample(mesh).await?;
         Ok(Phase {
             name,
-            counted: to.at - from.at,
+            duration: to.at - from.at,
             acknowledged: to.acknowledged - from.acknowledged,
             revisions: to.revision.saturating_sub(from.revision),
             cpu: to.cpu.saturating_sub(from.cpu),
@@ -214,7 +215,7 @@ impl Work {
         let revision = revision(&self.root.client).await?;
         Ok(Sample {
             at: Instant::now(),
-            acknowledged: self.stage.acknowledged.load(Ordering::Relaxed),
+            acknowledged: self.shared.acknowledged.load(Ordering::Relaxed),
             revision,
             cpu: Usage::of(&pids)?.cpu,
             own_cpu: Usage::of(&[std::process::id()])?.cpu,
@@ -222,25 +223,25 @@ impl Work {
     }
 
     /// Stops all operators, and waits until all drains have ended. Returns the revision at that point.
-    async fn end(&mut self, running: Running) -> Result<u64> {
-        self.stage.stop.store(true, Ordering::Relaxed);
-        let gone = |_| Error::Late {
+    async fn end(&mut self, running: PhaseTasks) -> Result<u64> {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        let task_failed = |_| Error::Timeout {
             what: "an operator's task, which failed".to_owned(),
             seconds: 0,
         };
         for operator in running.operators {
-            self.operators.push(operator.await.map_err(gone)?);
+            self.operators.push(operator.await.map_err(task_failed)?);
         }
         if let Some(reader) = running.reader {
-            self.reader = Some(reader.await.map_err(gone)?);
+            self.reader = Some(reader.await.map_err(task_failed)?);
         }
-        running.tracker.await.map_err(gone)?;
-        tracker::until_nothing_runs(&self.root.client, &mut self.helper, ENDED_WITHIN).await?;
+        running.tracker.await.map_err(task_failed)?;
+        tracker::wait_for_operations(&self.root.client, &mut self.helper, WAIT_TIMEOUT).await?;
         revision(&self.root.client).await
     }
 }
 
 async fn revision(client: &Client) -> Result<u64> {
     let status = client.get_status(GetStatusRequest {}).await;
-    Ok(status.doing("asking for the revision")?.message.revision)
+    Ok(status.doing("reading the revision")?.message.revision)
 }

@@ -9,10 +9,10 @@ use hyper::{body::Incoming, client::conn::http2, client::conn::http2::SendReques
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
 /// Timeout for opening a stream.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum silence on a stream, which reports progress every second.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The endpoints and credential for reading events.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub struct Source {
 /// A stream of events that is open.
 pub struct Events {
     body: Incoming,
-    arrived: BytesMut,
+    buffer: BytesMut,
     /// Dropping this ends the stream.
     _send: SendRequest<Empty<Bytes>>,
 }
@@ -43,8 +43,8 @@ impl Events {
     ///
     /// # Errors
     /// The connection or the request fails.
-    pub async fn open(source: &Source, at: usize, token: &str) -> Result<Self, String> {
-        let endpoint = source.endpoints.get(at % source.endpoints.len().max(1));
+    pub async fn open(source: &Source, index: usize, token: &str) -> Result<Self, String> {
+        let endpoint = source.endpoints.get(index % source.endpoints.len().max(1));
         let endpoint = endpoint.ok_or("no endpoint")?.clone();
         let opening = async {
             let stream = source.tls.connect(&endpoint).await.map_err(|error| error.to_string())?;
@@ -66,11 +66,11 @@ impl Events {
             }
             Ok(Self {
                 body: response.into_body(),
-                arrived: BytesMut::new(),
+                buffer: BytesMut::new(),
                 _send: send,
             })
         };
-        match tokio::time::timeout(OPEN_WITHIN, opening).await {
+        match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
             Ok(opened) => opened,
             Err(_) => Err("timed out opening the stream".to_owned()),
         }
@@ -82,14 +82,14 @@ impl Events {
     /// The stream ended or timed out.
     pub async fn next(&mut self) -> Result<Event, String> {
         loop {
-            if let Some(end) = end_of_event(&self.arrived) {
-                let text = self.arrived.split_to(end).freeze();
+            if let Some(end) = end_of_event(&self.buffer) {
+                let text = self.buffer.split_to(end).freeze();
                 return Ok(Event { text });
             }
-            match tokio::time::timeout(SILENCE_MAX, self.body.frame()).await {
+            match tokio::time::timeout(IDLE_TIMEOUT, self.body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     if let Ok(data) = frame.into_data() {
-                        self.arrived.extend_from_slice(&data);
+                        self.buffer.extend_from_slice(&data);
                     }
                 }
                 Ok(Some(Err(error))) => return Err(error.to_string()),

@@ -18,10 +18,10 @@ use crate::{Result, error::Doing as _};
 const BATCH: usize = 25;
 
 /// Number of concurrent calls while the mesh is populated.
-const WIDTH: usize = 32;
+const CONCURRENCY: usize = 32;
 
 /// The setting that operators edit: it has no effect on a cluster whose members stay as they are.
-pub const EDITED: &str = "policy.learner_lag";
+pub const EDITED_SETTING: &str = "policy.learner_lag";
 
 /// The last known state of a peer.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ impl KnownPeer {
     }
 
     /// Updates the state if `peer` is newer.
-    pub fn learn(&mut self, peer: &Peer) {
+    pub fn update(&mut self, peer: &Peer) {
         if peer.id == self.id && peer.changed_revision > self.revision {
             *self = Self::of(peer, self.batch);
         }
@@ -70,18 +70,18 @@ pub fn count(peer: &Peer) -> u64 {
 
 /// The drain state of the peers that one selector selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Batch {
+pub enum BatchState {
     /// No drain is requested or running.
     Free,
     /// An operator has requested their drain.
-    Asked,
+    Requested,
     /// Their drain was approved at this time.
-    Runs(Instant),
+    Running(Instant),
 }
 
 /// A request that waits for approval.
 #[derive(Debug, Clone)]
-pub struct Pending {
+pub struct PendingApproval {
     /// Its id.
     pub id: String,
     /// The requesting operator.
@@ -101,11 +101,11 @@ pub struct SharedState {
     /// The clusters' descriptors, and their ETags.
     pub clusters: Vec<Mutex<Cluster>>,
     /// The batches.
-    pub batches: Mutex<Vec<Batch>>,
+    pub batches: Mutex<Vec<BatchState>>,
     /// Maximum number of batches drained at once.
     pub batches_at_once: usize,
     /// The requests that wait for approval.
-    pub pending: Mutex<VecDeque<Pending>>,
+    pub pending: Mutex<VecDeque<PendingApproval>>,
     /// True during a full phase, which has approvals and mass drains.
     pub full: AtomicBool,
     /// Set to make all operators stop.
@@ -121,9 +121,9 @@ impl SharedState {
     ///
     /// # Errors
     /// The mesh rejects a request.
-    pub async fn set(root: &Client, peers: usize, clusters: usize, batches_at_once: usize) -> Result<Self> {
-        settings(root, &[("limits.clusters", "1000"), ("approvals.ttl", "60000")]).await?;
-        let made = (0..clusters).map(|index| async move {
+    pub async fn populate(root: &Client, peers: usize, clusters: usize, batches_at_once: usize) -> Result<Self> {
+        apply_settings(root, &[("limits.clusters", "1000"), ("approvals.ttl", "60000")]).await?;
+        let requests = (0..clusters).map(|index| async move {
             let request = ApplyClusterRequest {
                 id: format!("region-{index}"),
                 region: format!("r{}", index % 6),
@@ -133,13 +133,16 @@ impl SharedState {
             let applied = root.apply_cluster(request).await;
             applied
                 .doing("adding a cluster")
-                .map(|answer| Mutex::new(answer.message))
+                .map(|response| Mutex::new(response.message))
         });
-        let clusters: Vec<_> = futures::stream::iter(made).buffered(WIDTH).try_collect().await?;
+        let clusters: Vec<_> = futures::stream::iter(requests)
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await?;
         // Two fifths of the peers belong to batches.
         let batches = (peers * 2 / 5 / BATCH).max(1);
         let cluster_count = clusters.len().max(1);
-        let made = (0..peers).map(|index| async move {
+        let requests = (0..peers).map(|index| async move {
             let batch = Some(index / BATCH).filter(|batch| *batch < batches);
             let mut labels = BTreeMap::from([("count".to_owned(), "0".to_owned())]);
             if let Some(batch) = batch {
@@ -156,17 +159,20 @@ impl SharedState {
             let registered = root.register_peer(request).await.doing("registering a peer")?;
             Ok::<_, crate::Error>(Mutex::new(KnownPeer::of(&registered.message, batch)))
         });
-        let peers = futures::stream::iter(made).buffered(WIDTH).try_collect().await?;
+        let peers = futures::stream::iter(requests)
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await?;
         let rules = [
             ("approvals.peers.drain_many", "operator"),
             ("approvals.clusters.apply", "admin"),
             ("approvals.config.set", "admin"),
         ];
-        settings(root, &rules).await?;
+        apply_settings(root, &rules).await?;
         Ok(Self {
             peers,
             clusters,
-            batches: Mutex::new(vec![Batch::Free; batches]),
+            batches: Mutex::new(vec![BatchState::Free; batches]),
             batches_at_once,
             pending: Mutex::default(),
             full: AtomicBool::new(false),
@@ -178,52 +184,54 @@ impl SharedState {
     }
 
     /// Returns a new request number.
-    pub fn number(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns a new value for [`EDITED`].
-    pub fn edit(&self) -> u64 {
+    /// Returns a new value for [`EDITED_SETTING`].
+    pub fn next_setting_value(&self) -> u64 {
         self.edits.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns true if the operators must stop.
-    pub fn is_over(&self) -> bool {
+    pub fn should_stop(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
     /// Updates the known state of a shared peer. Ignores other peers.
-    pub fn learn(&self, peer: &Peer) {
+    pub fn update_peer(&self, peer: &Peer) {
         let index = peer.id.strip_prefix('p').and_then(|index| index.parse::<usize>().ok());
         if let Some(known) = index.and_then(|index| self.peers.get(index)) {
-            known.lock().learn(peer);
+            known.lock().update(peer);
         }
     }
 
     /// Claims the first free batch at or after index `from`. Returns `None` if the maximum number of batches is busy.
-    pub fn take_batch(&self, from: usize) -> Option<usize> {
+    pub fn claim_batch(&self, from: usize) -> Option<usize> {
         let mut batches = self.batches.lock();
-        let busy = batches.iter().filter(|batch| **batch != Batch::Free).count();
+        let busy = batches.iter().filter(|batch| **batch != BatchState::Free).count();
         let all = batches.len();
         let mut turns = (0..all).map(|turn| (from + turn) % all);
-        let free = turns.find(|index| batches.get(*index) == Some(&Batch::Free))?;
+        let free = turns.find(|index| batches.get(*index) == Some(&BatchState::Free))?;
         if busy >= self.batches_at_once {
             return None;
         }
-        *batches.get_mut(free)? = Batch::Asked;
+        *batches.get_mut(free)? = BatchState::Requested;
         Some(free)
     }
 
     /// Returns true if the peer has no batch, or its batch is free.
     pub fn is_free(&self, known: &KnownPeer) -> bool {
         let batches = self.batches.lock();
-        known.batch.is_none_or(|batch| batches.get(batch) == Some(&Batch::Free))
+        known
+            .batch
+            .is_none_or(|batch| batches.get(batch) == Some(&BatchState::Free))
     }
 
     /// Sets the state of a batch.
-    pub fn put_batch(&self, index: usize, now: Batch) {
+    pub fn set_batch(&self, index: usize, state: BatchState) {
         if let Some(batch) = self.batches.lock().get_mut(index) {
-            *batch = now;
+            *batch = state;
         }
     }
 }
@@ -240,7 +248,7 @@ pub fn value(text: &str) -> prost_types::Value {
     }
 }
 
-async fn settings(root: &Client, wanted: &[(&str, &str)]) -> Result<()> {
+async fn apply_settings(root: &Client, wanted: &[(&str, &str)]) -> Result<()> {
     let settings = wanted
         .iter()
         .map(|(name, to)| ((*name).to_owned(), value(to)))

@@ -40,7 +40,7 @@ pub struct WatchLog {
     /// The watcher's name.
     pub name: String,
     /// The subject of its watch.
-    pub what: WatchSubject,
+    pub subject: WatchSubject,
     /// The revision after which it started.
     pub from: u64,
     /// The received revisions, each with a digest of its content.
@@ -69,12 +69,12 @@ pub struct Watchers {
 impl Watchers {
     /// Starts a gRPC watch, a server-sent events watch and an audit watch, each at a different node.
     ///
-    /// If `at_each`, starts the first two at every node. Returns once all have started.
+    /// If `watch_all`, starts the first two at every node. Returns once all have started.
     ///
     /// # Errors
     /// A watch does not start in time.
-    pub async fn start(mesh: &Mesh, cluster: &Cluster, at_each: bool) -> Result<Self> {
-        let observer = people::token(mesh, "observer", "mesh.observe")?;
+    pub async fn start(mesh: &Mesh, cluster: &Cluster, watch_all: bool) -> Result<Self> {
+        let observer = people::token_file(mesh, "observer", "mesh.observe")?;
         let token = std::fs::read_to_string(&observer).map_err(|error| Error::File { path: observer, error })?;
         let ca = &mesh.info().ca;
         let ca = std::fs::read(ca).map_err(|error| Error::File {
@@ -92,25 +92,25 @@ impl Watchers {
         for (at, (node, _)) in cluster.nodes().iter().enumerate() {
             // Mix HTTP/3 and HTTP/2, as the operators do.
             let transport = if at % 2 == 1 { "auto" } else { "h2" };
-            let client = people::person(mesh, "observer", "mesh.observe", transport, at)?.client;
+            let client = people::create_principal(mesh, "observer", "mesh.observe", transport, at)?.client;
             let name = format!("gRPC at node {node}");
-            if at_each || at == 1 {
+            if watch_all || at == 1 {
                 let (target, begun) = (target.clone(), Arc::clone(&begun));
-                readers.push(tokio::spawn(records(client, name, target, begun)));
+                readers.push(tokio::spawn(watch_records(client, name, target, begun)));
             }
             let name = format!("events at node {node}");
-            if at_each || at == 2 {
+            if watch_all || at == 2 {
                 let (source, target, begun) = (source.clone(), target.clone(), Arc::clone(&begun));
-                listeners.push(tokio::spawn(listen(source, at, name, target, begun)));
+                listeners.push(tokio::spawn(watch_sse(source, at, name, target, begun)));
             }
         }
-        let client = people::person(mesh, "observer", "mesh.observe", "h2", 0)?.client;
-        readers.push(tokio::spawn(trail(client, target, Arc::clone(&begun))));
+        let client = people::create_principal(mesh, "observer", "mesh.observe", "h2", 0)?.client;
+        readers.push(tokio::spawn(watch_trail(client, target, Arc::clone(&begun))));
         let all = (readers.len() + listeners.len()) as u64;
         let start = Instant::now();
         while begun.load(Ordering::Relaxed) < all {
             if start.elapsed() > WATCH_TIMEOUT {
-                return Err(late("all watches to begin"));
+                return Err(timeout_error("all watches to begin"));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -132,15 +132,15 @@ impl Watchers {
         let _ = self.until.send(revision);
         let mut all = Vec::new();
         for reader in self.readers {
-            all.push(ended(reader).await?);
+            all.push(join_watcher(reader).await?);
         }
         let mut raw = Vec::new();
         for listener in self.listeners {
-            raw.push(ended(listener).await?);
+            raw.push(join_watcher(listener).await?);
         }
         if let Some(first) = raw.iter().min_by_key(|raw| raw.watched.from) {
             let to = raw.iter().map(|raw| raw.watched.to).max().unwrap_or(0);
-            let read = read_again(&self.source, &first.token, first.watched.from, to).await?;
+            let read = replay_events(&self.source, &first.token, first.watched.from, to).await?;
             for mut one in raw {
                 for (revision, content) in &mut one.watched.received {
                     let same = read.events.get(revision).filter(|(bytes, _)| *bytes == *content);
@@ -155,26 +155,26 @@ impl Watchers {
     }
 }
 
-fn late(what: &str) -> Error {
-    Error::Late {
+fn timeout_error(what: &str) -> Error {
+    Error::Timeout {
         what: what.to_owned(),
         seconds: WATCH_TIMEOUT.as_secs(),
     }
 }
 
-async fn ended<T>(task: JoinHandle<Result<T>>) -> Result<T> {
+async fn join_watcher<T>(task: JoinHandle<Result<T>>) -> Result<T> {
     match tokio::time::timeout(WATCH_TIMEOUT, task).await {
         Ok(Ok(ended)) => ended,
-        Ok(Err(_)) => Err(late("a watcher, which ended by itself")),
-        Err(_) => Err(late("a watcher to reach the last revision")),
+        Ok(Err(_)) => Err(timeout_error("a watcher, which ended by itself")),
+        Err(_) => Err(timeout_error("a watcher to reach the last revision")),
     }
 }
 
 impl WatchLog {
-    fn new(name: String, what: WatchSubject) -> Self {
+    fn new(name: String, subject: WatchSubject) -> Self {
         Self {
             name,
-            what,
+            subject,
             from: u64::MAX,
             received: Vec::new(),
             to: 0,
@@ -183,7 +183,7 @@ impl WatchLog {
     }
 
     /// Records the start revision. Returns true on the first call.
-    fn begins(&mut self, revision: u64) -> bool {
+    fn record_start(&mut self, revision: u64) -> bool {
         let first = self.from == u64::MAX;
         if first {
             (self.from, self.to) = (revision, revision);
@@ -193,7 +193,12 @@ impl WatchLog {
 }
 
 /// Watches all records through the SDK.
-async fn records(client: Client, name: String, until: watch::Receiver<u64>, begun: Arc<AtomicU64>) -> Result<WatchLog> {
+async fn watch_records(
+    client: Client,
+    name: String,
+    until: watch::Receiver<u64>,
+    begun: Arc<AtomicU64>,
+) -> Result<WatchLog> {
     let watched = WatchLog::new(name, WatchSubject::Records);
     let watch = client.watch::<WatchMesh>(v1::WatchRequest::default());
     follow(watch, watched, until, begun, |message| match &message.message {
@@ -204,7 +209,7 @@ async fn records(client: Client, name: String, until: watch::Receiver<u64>, begu
 }
 
 /// Watches the trail through the SDK.
-async fn trail(client: Client, until: watch::Receiver<u64>, begun: Arc<AtomicU64>) -> Result<WatchLog> {
+async fn watch_trail(client: Client, until: watch::Receiver<u64>, begun: Arc<AtomicU64>) -> Result<WatchLog> {
     let watched = WatchLog::new("the audit trail".to_owned(), WatchSubject::Trail);
     let watch = client.watch::<WatchAudit>(v1::WatchAuditRequest::default());
     follow(watch, watched, until, begun, |message| match &message.message {
@@ -238,7 +243,7 @@ async fn follow<M: WatchMethod>(
         let Some((_, _, revision)) = M::read(&message) else {
             continue;
         };
-        if part == Part::Begun && watched.begins(revision) {
+        if part == Part::Begun && watched.record_start(revision) {
             begun.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(digest) = digest(&message) {
@@ -254,7 +259,7 @@ async fn follow<M: WatchMethod>(
 /// Watches all records as server-sent events, and moves to the next node if a stream ends.
 ///
 /// It only hashes the bytes. Decoding happens afterwards, so that it takes no CPU from the measurement.
-async fn listen(
+async fn watch_sse(
     source: Source,
     first: usize,
     name: String,
@@ -278,12 +283,14 @@ async fn listen(
                     break;
                 };
                 failing = None;
-                if event.name() == "begun" && raw.watched.begins(revision) {
+                if event.name() == "begun" && raw.watched.record_start(revision) {
                     begun.fetch_add(1, Ordering::Relaxed);
                     event.id().clone_into(&mut raw.token);
                 }
                 if event.name() == "unit" {
-                    raw.watched.received.push((revision, journal::of_bytes(event.bytes())));
+                    raw.watched
+                        .received
+                        .push((revision, journal::digest_bytes(event.bytes())));
                 }
                 if event.name() != "begun" {
                     raw.watched.to = revision;
@@ -297,7 +304,7 @@ async fn listen(
             return Ok(raw);
         }
         if failing.get_or_insert_with(Instant::now).elapsed() > WATCH_TIMEOUT {
-            return Err(late("a stream of events"));
+            return Err(timeout_error("a stream of events"));
         }
         raw.watched.interrupted += 1;
         at += 1;
@@ -306,32 +313,33 @@ async fn listen(
 }
 
 /// Events that were read from history.
-struct Read {
+struct ReplayedEvents {
     watched: WatchLog,
     /// By revision: digests of the event's bytes and of its unit.
     events: std::collections::BTreeMap<u64, (u64, u64)>,
 }
 
 /// Reads and decodes the events between two revisions from history.
-async fn read_again(source: &Source, token: &str, from: u64, to: u64) -> Result<Read> {
-    let mut read = Read {
+async fn replay_events(source: &Source, token: &str, from: u64, to: u64) -> Result<ReplayedEvents> {
+    let mut read = ReplayedEvents {
         watched: WatchLog::new("events, read again".to_owned(), WatchSubject::Records),
         events: std::collections::BTreeMap::new(),
     };
-    read.watched.begins(from);
+    read.watched.record_start(from);
     let failed = |why: String| Error::Watch { why };
     let mut events = sse::Events::open(source, 0, token).await.map_err(failed)?;
     while read.watched.to < to {
         let event = events.next().await.map_err(failed)?;
         let revision = event
             .revision()
-            .ok_or_else(|| failed(format!("an event {}", event.name())))?;
+            .ok_or_else(|| failed(format!("event `{}` has no revision", event.name())))?;
         if event.name() == "unit" {
             let message = proto::json::from_slice::<v1::WatchMessage>(event.data().as_bytes());
             let message = message.map_err(|error| failed(format!("invalid event: {error}")))?;
             let unit = book::unit_digest(&message);
             read.watched.received.push((revision, unit));
-            read.events.insert(revision, (journal::of_bytes(event.bytes()), unit));
+            read.events
+                .insert(revision, (journal::digest_bytes(event.bytes()), unit));
         }
         if event.name() != "begun" {
             read.watched.to = revision;

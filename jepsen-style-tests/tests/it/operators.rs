@@ -7,7 +7,7 @@ use meshkit_jepsen_style_tests::operators::{
     Evidence, Plan, Verdict,
     book::TrailIndex,
     check,
-    journal::{self, End},
+    journal::{self, CallOutcome},
     run,
 };
 use proto::v1::{
@@ -25,13 +25,13 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
         clusters: 24,
         length: Duration::from_secs(8),
         rounds: 0,
-        at_each: true,
+        watch_all: true,
         kill: true,
         seed: 1,
         environment: Vec::new(),
     };
     let verdict = run(&plan, true, |_| {}).unwrap();
-    assert!(verdict.is_good(), "seed {}\n{}", plan.seed, verdict.summary());
+    assert!(verdict.passed(), "seed {}\n{}", plan.seed, verdict.summary());
     println!("{}", verdict.summary());
     assert_eq!(check(&evidence(&verdict, verdict.trail.clone())), Vec::<String>::new());
     for (name, plant, found) in PLANTED {
@@ -41,7 +41,7 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
         };
         assert!(plant(&mut planted).is_some(), "{name}: there is nothing to plant it in");
         let complaints = check(&Evidence {
-            book: book(&planted.trail),
+            audit: book(&planted.trail),
             ..planted.evidence
         });
         assert!(
@@ -54,14 +54,14 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
 
 fn evidence(verdict: &Verdict, trail: Vec<AuditRecord>) -> Evidence {
     Evidence {
-        book: book(&trail),
+        audit: book(&trail),
         ..verdict.evidence.clone()
     }
 }
 
 fn book(trail: &[AuditRecord]) -> TrailIndex {
     let mut book = TrailIndex::default();
-    trail.iter().for_each(|record| book.take(record));
+    trail.iter().for_each(|record| book.add(record));
     book
 }
 
@@ -142,21 +142,22 @@ const PLANTED: &[(&str, Plant, &str)] = &[
 ];
 
 /// Returns the index of the first audit record with this outcome whose journal entry matches `wanted`.
-fn find(recording: &Recording, wanted: impl Fn(&End) -> bool, outcome: Outcome) -> Option<usize> {
+fn find(recording: &Recording, wanted: impl Fn(&CallOutcome) -> bool, outcome: Outcome) -> Option<usize> {
     let numbers: std::collections::BTreeSet<u64> = recording
         .evidence
         .journal
         .iter()
-        .filter(|entry| wanted(&entry.end) && entry.mark.as_ref().is_none_or(|mark| mark.starts_with("label/")))
+        .filter(|entry| wanted(&entry.outcome) && entry.mark.as_ref().is_none_or(|mark| mark.starts_with("label/")))
         .map(|entry| entry.number)
         .collect();
     recording.trail.iter().position(|record| {
-        record.outcome() == outcome && journal::number(&record.ticket).is_some_and(|number| numbers.contains(&number))
+        record.outcome() == outcome
+            && journal::parse_ticket(&record.ticket).is_some_and(|number| numbers.contains(&number))
     })
 }
 
-fn done(end: &End) -> bool {
-    matches!(end, End::Done { .. })
+fn done(end: &CallOutcome) -> bool {
+    matches!(end, CallOutcome::Done { .. })
 }
 
 fn labelled(recording: &Recording) -> Option<usize> {
@@ -171,7 +172,7 @@ fn labelled(recording: &Recording) -> Option<usize> {
                 },
                 _ => false,
             });
-        label && journal::number(&record.ticket).is_some()
+        label && journal::parse_ticket(&record.ticket).is_some()
     })
 }
 
@@ -197,13 +198,21 @@ fn doubled_unsigned(recording: &mut Recording) -> Option<()> {
 }
 
 fn rejected_applied(recording: &mut Recording) -> Option<()> {
-    let at = find(recording, |end| matches!(end, End::Rejected { .. }), Outcome::Rejected)?;
+    let at = find(
+        recording,
+        |end| matches!(end, CallOutcome::Rejected { .. }),
+        Outcome::Rejected,
+    )?;
     recording.trail[at].set_outcome(Outcome::Applied);
     Some(())
 }
 
 fn rejection_lost(recording: &mut Recording) -> Option<()> {
-    let at = find(recording, |end| matches!(end, End::Rejected { .. }), Outcome::Rejected)?;
+    let at = find(
+        recording,
+        |end| matches!(end, CallOutcome::Rejected { .. }),
+        Outcome::Rejected,
+    )?;
     recording.trail.remove(at);
     Some(())
 }
@@ -211,7 +220,7 @@ fn rejection_lost(recording: &mut Recording) -> Option<()> {
 fn retry_lost(recording: &mut Recording) -> Option<()> {
     let at = find(
         recording,
-        |end| matches!(end, End::Done { replayed: true, .. }),
+        |end| matches!(end, CallOutcome::Done { replayed: true, .. }),
         Outcome::Replayed,
     )?;
     recording.trail.remove(at);
@@ -229,9 +238,11 @@ fn lost_update(recording: &mut Recording) -> Option<()> {
 }
 
 fn wrong_answer(recording: &mut Recording) -> Option<()> {
-    let ends = recording.evidence.journal.iter_mut().map(|entry| &mut entry.end);
+    let ends = recording.evidence.journal.iter_mut().map(|entry| &mut entry.outcome);
     let end = ends.into_iter().find(|end| done(end))?;
-    let End::Done { record, .. } = end else { return None };
+    let CallOutcome::Done { record, .. } = end else {
+        return None;
+    };
     record.2 ^= 1;
     Some(())
 }
@@ -304,7 +315,7 @@ fn refusals(recording: &mut Recording) -> impl Iterator<Item = &mut AuditRecord>
     let noted = book(&recording.trail).refusals;
     recording.evidence.journal.retain(|entry| {
         let line = format!("{} {} {}", entry.actor, entry.action, entry.target);
-        entry.end != End::Refused || noted.contains_key(&line)
+        entry.outcome != CallOutcome::Refused || noted.contains_key(&line)
     });
     let records = recording.trail.iter_mut();
     records.filter(|record| record.action == "audit.refusals" && record.detail.contains("scope_missing"))
@@ -364,7 +375,11 @@ fn watcher_torn(recording: &mut Recording) -> Option<()> {
 }
 
 fn left_behind(recording: &mut Recording) -> Option<()> {
-    let list = recording.evidence.left.iter_mut().find(|list| list.kind == "peer")?;
+    let list = recording
+        .evidence
+        .final_lists
+        .iter_mut()
+        .find(|list| list.kind == "peer")?;
     list.records.values_mut().next()?.0 += 1;
     Some(())
 }

@@ -8,7 +8,7 @@ use std::{
 
 use meshkit_jepsen_style_tests::{
     history::{Call, End, Event, History, INITIAL},
-    run::{Plan, judge, run},
+    run::{Plan, check_history, run},
 };
 
 /// Serializes the tests, so that one test's faults and load cannot disturb another's measurements.
@@ -31,12 +31,12 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
         environment: Vec::new(),
     };
     let verdict = run(&plan).unwrap();
-    assert!(verdict.is_good(), "\n{}", verdict.summary());
+    assert!(verdict.passed(), "\n{}", verdict.summary());
     println!("{}", verdict.summary());
 
     // A checker that accepts everything would pass too, so check that it rejects falsified histories.
     let history = History::read(&verdict.history).unwrap();
-    assert_eq!(judge(&history), Vec::<String>::new());
+    assert_eq!(check_history(&history), Vec::<String>::new());
     for (what, falsified) in [
         ("a stale read", stale_read(history.clone())),
         ("a lost write", lost_write(history.clone())),
@@ -45,7 +45,7 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
             failed_write(history.clone()),
         ),
     ] {
-        assert!(!judge(&falsified.unwrap()).is_empty(), "{what} was not noticed");
+        assert!(!check_history(&falsified.unwrap()).is_empty(), "{what} was not noticed");
     }
 }
 
@@ -57,7 +57,7 @@ fn stale_read(mut history: History) -> Option<History> {
             let write: &meshkit_jepsen_style_tests::history::Operation = write;
             write.key == read.key
                 && write.is_ok()
-                && write.call.writes().is_some()
+                && write.call.written_value().is_some()
                 && write.ended.as_ref().is_some_and(|(line, _)| *line < read.began)
         };
         read.call == Call::Read && read.is_ok() && operations.iter().any(|write| written(&write))
@@ -112,6 +112,6 @@ fn seen_write(history: &History) -> Option<u64> {
     };
     let write = operations
         .iter()
-        .find(|write| write.is_ok() && write.call.writes().is_some_and(read))?;
+        .find(|write| write.is_ok() && write.call.written_value().is_some_and(read))?;
     Some(write.id)
 }

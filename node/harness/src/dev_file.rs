@@ -87,7 +87,7 @@ pub struct Node {
 
 impl Node {
     /// Describes a node that does not run yet, with its files in `directory`.
-    pub(crate) fn at(id: u64, [api, raft]: [String; 2], directory: &Path) -> Self {
+    pub(crate) fn in_directory(id: u64, [api, raft]: [String; 2], directory: &Path) -> Self {
         Self {
             id,
             pid: 0,

@@ -21,10 +21,10 @@ use crate::{DevFile, Error, Network, Node, Output, Programs, free_base_port, wai
 pub(crate) use apart::ClusterPlan;
 
 /// `dev` allows its nodes 45 s. The rest is a margin for a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time limit for a killed process to exit.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of lines that a failed test prints from each log.
 const LOG_LINES: usize = 60;
@@ -59,13 +59,13 @@ pub struct Mesh {
     dev: Option<Running>,
     info: DevFile,
     /// Nodes that the harness started itself, without `dev`.
-    own: BTreeMap<u64, Running>,
+    children: BTreeMap<u64, Running>,
     environment: Vec<(String, String)>,
     directory: TempDir,
     /// The nodes' network namespaces, if they have any.
     network: Option<Network>,
-    /// Places in the network that other regions have taken.
-    places_before: u64,
+    /// Number of network slots that earlier regions use.
+    slot_offset: u64,
 }
 
 impl Mesh {
@@ -84,13 +84,13 @@ impl Mesh {
     pub fn start_as(options: Options, program: &str) -> Result<Self, Error> {
         let programs = Programs::find()?;
         if program == Programs::RELEASED_NODE {
-            programs.released()?;
+            programs.check_released()?;
         }
         let directory = tempfile::Builder::new()
             .prefix("meshkit-test-")
             .tempdir()
             .doing("making a directory")?;
-        let told = directory.path().join("dev.log");
+        let log_file = directory.path().join("dev.log");
         let mut command = programs.command(program);
         command
             .args(["dev", "--die-with-parent"])
@@ -102,33 +102,33 @@ impl Mesh {
             .envs(options.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::create(&told).doing(told.display())?);
+            .stderr(File::create(&log_file).doing(log_file.display())?);
         let mut dev = Running::start(command)?;
         let dev_json = directory.path().join("mesh/dev.json");
-        let ready = wait_for(READY_WITHIN, "dev.json", || {
+        let ready = wait_for(READY_TIMEOUT, "dev.json", || {
             if dev_json.exists() {
                 return Some(Ok(()));
             }
-            match dev.ended() {
+            match dev.exit_status() {
                 Ok(None) => None,
                 Ok(Some(status)) => Some(Err(Error::new(format!("`meshkit-node dev` ended: {status}")))),
                 Err(error) => Some(Err(error)),
             }
         });
         if let Err(error) = ready.and_then(|ready| ready) {
-            let said = std::fs::read_to_string(&told).unwrap_or_default();
-            return Err(Error::new(format!("{error}\n--- meshkit-node dev\n{said}")));
+            let log_text = std::fs::read_to_string(&log_file).unwrap_or_default();
+            return Err(Error::new(format!("{error}\n--- meshkit-node dev\n{log_text}")));
         }
         let info = DevFile::read(&dev_json)?;
         let mesh = Self {
             programs,
             dev: Some(dev),
             info,
-            own: BTreeMap::new(),
+            children: BTreeMap::new(),
             environment: options.environment,
             directory,
             network: None,
-            places_before: 0,
+            slot_offset: 0,
         };
         mesh.write_contexts()?;
         Ok(mesh)
@@ -143,11 +143,11 @@ impl Mesh {
             programs: Programs::find()?,
             dev: None,
             info,
-            own: BTreeMap::new(),
+            children: BTreeMap::new(),
             environment,
             directory,
             network: None,
-            places_before: 0,
+            slot_offset: 0,
         };
         mesh.write_contexts()?;
         Ok(mesh)
@@ -201,8 +201,8 @@ impl Mesh {
 
     /// Returns true if a node's process is running.
     pub fn is_running(&mut self, id: u64) -> Result<bool, Error> {
-        if let Some(own) = self.own.get_mut(&id) {
-            return Ok(own.ended()?.is_none());
+        if let Some(own) = self.children.get_mut(&id) {
+            return Ok(own.exit_status()?.is_none());
         }
         let node = self.node(id)?;
         Ok(process::is_running_with(node.pid, &node.config.to_string_lossy()))
@@ -210,20 +210,20 @@ impl Mesh {
 
     /// Sends a node a signal.
     pub fn signal(&mut self, id: u64, signal: Signal) -> Result<(), Error> {
-        if let Some(own) = self.own.get_mut(&id) {
+        if let Some(own) = self.children.get_mut(&id) {
             return own.signal(signal);
         }
         let node = self.node(id)?;
         if !process::is_running_with(node.pid, &node.config.to_string_lossy()) {
             return Err(Error::new(format!("node {id} (pid {}) is not running", node.pid)));
         }
-        process::send(node.pid, signal)
+        process::send_signal(node.pid, signal)
     }
 
     /// Kills a node with SIGKILL, and waits until the process is gone.
     pub fn kill(&mut self, id: u64) -> Result<(), Error> {
         self.signal(id, Signal::KILL)?;
-        self.wait_ended(id, GONE_WITHIN).map(drop)
+        self.wait_for_exit(id, EXIT_TIMEOUT).map(drop)
     }
 
     /// Kills all running nodes at once.
@@ -236,18 +236,18 @@ impl Mesh {
             }
         }
         for id in killed {
-            self.wait_ended(id, GONE_WITHIN)?;
+            self.wait_for_exit(id, EXIT_TIMEOUT)?;
         }
         Ok(())
     }
 
     /// Waits for a node to exit. Returns the exit status if the harness started the node, and `None` if `dev` did.
-    pub fn wait_ended(&mut self, id: u64, within: Duration) -> Result<Option<ExitStatus>, Error> {
-        if let Some(own) = self.own.get_mut(&id) {
-            return own.wait(within).map(Some);
+    pub fn wait_for_exit(&mut self, id: u64, timeout: Duration) -> Result<Option<ExitStatus>, Error> {
+        if let Some(own) = self.children.get_mut(&id) {
+            return own.wait(timeout).map(Some);
         }
         let node = self.node(id)?;
-        process::wait_gone(node.pid, &node.config.to_string_lossy(), within).map(|()| None)
+        process::wait_for_exit(node.pid, &node.config.to_string_lossy(), timeout).map(|()| None)
     }
 
     /// Restarts a stopped node with its configuration. Does not wait until it is ready.
@@ -257,15 +257,15 @@ impl Mesh {
 
     /// Restarts a stopped node with another program, such as [`Programs::RELEASED_NODE`].
     pub fn restart_as(&mut self, id: u64, program: &str) -> Result<(), Error> {
-        self.start_again(id, program, &[])
+        self.spawn_node(id, program, &[])
     }
 
     /// Restarts a stopped node with additional environment variables.
-    pub fn restart_with(&mut self, id: u64, more: &[(&str, &OsStr)]) -> Result<(), Error> {
-        self.start_again(id, NODE, more)
+    pub fn restart_with(&mut self, id: u64, extra_env: &[(&str, &OsStr)]) -> Result<(), Error> {
+        self.spawn_node(id, NODE, extra_env)
     }
 
-    fn start_again(&mut self, id: u64, program: &str, more: &[(&str, &OsStr)]) -> Result<(), Error> {
+    fn spawn_node(&mut self, id: u64, program: &str, extra_env: &[(&str, &OsStr)]) -> Result<(), Error> {
         if self.is_running(id)? {
             return Err(Error::new(format!("node {id} is already running")));
         }
@@ -278,7 +278,7 @@ impl Mesh {
         let mut command = match &self.network {
             Some(_) => self
                 .programs
-                .command_of(Network::command(self.places_before + id, &self.programs.path(program))),
+                .with_clean_env(Network::command(self.slot_offset + id, &self.programs.path(program))),
             None => self.programs.command(program),
         };
         command
@@ -287,7 +287,7 @@ impl Mesh {
             .arg("--config")
             .arg(&node.config)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
-            .envs(more.iter().copied())
+            .envs(extra_env.iter().copied())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
@@ -296,18 +296,18 @@ impl Mesh {
         if let Some(node) = nodes.find(|node| node.id == id) {
             node.pid = running.pid();
         }
-        self.own.insert(id, running);
+        self.children.insert(id, running);
         Ok(())
     }
 
     /// Waits until a node reports that it is ready: there is a quorum, it can vote, and its cluster has recorded this
     /// start.
-    pub fn wait_ready(&mut self, id: u64, within: Duration) -> Result<(), Error> {
+    pub fn wait_ready(&mut self, id: u64, timeout: Duration) -> Result<(), Error> {
         let endpoint = self.node(id)?.api.clone();
         let environment = [("MESH_ENDPOINTS", OsStr::new(&endpoint))];
         let context = self.context("read");
         let mut last = String::new();
-        let ready = wait_until(within, "", || {
+        let ready = wait_until(timeout, "", || {
             let arguments = ["status", "--consistency", "local", "-o", "json", "--context"]
                 .map(OsStr::new)
                 .into_iter();
@@ -319,13 +319,13 @@ impl Mesh {
             let unready = ["has no vote yet", "does not know of this start yet"];
             output.success() && !unready.iter().any(|why| output.stdout.contains(why))
         });
-        ready.map_err(|_| Error::new(format!("node {id} is not ready after {within:?}; last: {last}")))
+        ready.map_err(|_| Error::new(format!("node {id} is not ready after {timeout:?}; last: {last}")))
     }
 
-    /// Returns a context file for the CLI with every endpoint and the token of `who`: `read`, `observe`, `operate`,
-    /// `admin` or `admin2`.
-    pub fn context(&self, who: &str) -> PathBuf {
-        self.directory.path().join(format!("{who}.toml"))
+    /// Returns a context file for the CLI with every endpoint and the token of `principal`: `read`, `observe`,
+    /// `operate`, `admin` or `admin2`.
+    pub fn context(&self, principal: &str) -> PathBuf {
+        self.directory.path().join(format!("{principal}.toml"))
     }
 
     /// Runs `mesh` as `admin` against all nodes.
@@ -333,14 +333,19 @@ impl Mesh {
         self.mesh_as("admin", arguments)
     }
 
-    /// Runs `mesh` as `who` against all nodes.
-    pub fn mesh_as<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(&self, who: &str, arguments: I) -> Output {
-        self.run_as("mesh", who, arguments)
+    /// Runs `mesh` as `principal` against all nodes.
+    pub fn mesh_as<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(&self, principal: &str, arguments: I) -> Output {
+        self.run_as("mesh", principal, arguments)
     }
 
-    /// Runs a program that takes a context, such as [`Programs::RELEASED_MESH`], as `who` against all nodes.
-    pub fn run_as<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(&self, program: &str, who: &str, arguments: I) -> Output {
-        let context = self.context(who);
+    /// Runs a program that takes a context, such as [`Programs::RELEASED_MESH`], as `principal` against all nodes.
+    pub fn run_as<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(
+        &self,
+        program: &str,
+        principal: &str,
+        arguments: I,
+    ) -> Output {
+        let context = self.context(principal);
         self.programs.run(
             program,
             arguments,
@@ -380,8 +385,8 @@ impl Mesh {
     }
 
     fn terminate(&mut self) -> Result<(), Error> {
-        for own in self.own.values_mut() {
-            if own.ended()?.is_none() {
+        for own in self.children.values_mut() {
+            if own.exit_status()?.is_none() {
                 own.signal(Signal::TERM)?;
                 own.wait(Duration::from_secs(20))?;
             }
@@ -404,15 +409,15 @@ impl Mesh {
             .iter()
             .map(|endpoint| format!("{endpoint:?}"))
             .collect();
-        for (who, token) in self.info.tokens.by_name() {
-            let token_file = self.directory.path().join(format!("{who}.jwt"));
+        for (principal, token) in self.info.tokens.by_name() {
+            let token_file = self.directory.path().join(format!("{principal}.jwt"));
             replace_file(&token_file, token)?;
             let text = format!(
                 "endpoints = [{}]\nca = {:?}\ntoken_file = {token_file:?}\n",
                 endpoints.join(", "),
                 self.info.ca
             );
-            let path = self.context(who);
+            let path = self.context(principal);
             replace_file(&path, &text)?;
         }
         Ok(())
@@ -440,14 +445,14 @@ impl Drop for Mesh {
         }
         // The test may have stopped `dev`. Its children die with it in any case.
         if let Some(dev) = &mut self.dev
-            && matches!(dev.ended(), Ok(None))
+            && matches!(dev.exit_status(), Ok(None))
         {
             let _ = dev.signal(Signal::KILL);
-            let _ = dev.wait(GONE_WITHIN);
+            let _ = dev.wait(EXIT_TIMEOUT);
         }
-        self.own.clear();
+        self.children.clear();
         for node in self.info.clusters.iter().flat_map(|cluster| &cluster.nodes) {
-            if let Err(error) = process::wait_gone(node.pid, &node.config.to_string_lossy(), GONE_WITHIN) {
+            if let Err(error) = process::wait_for_exit(node.pid, &node.config.to_string_lossy(), EXIT_TIMEOUT) {
                 eprintln!("{error}");
             }
         }

@@ -24,20 +24,20 @@ use crate::{Error, process};
 pub use wires::Wires;
 
 /// If set, tests that need namespaces are skipped. The value is the reason.
-const MISSING: &str = "MESHKIT_NAMESPACES_MISSING";
+const SKIP_VARIABLE: &str = "MESHKIT_NAMESPACES_MISSING";
 /// Set for the test process that runs inside the namespaces.
-const WITHIN: &str = "MESHKIT_TEST_WITHIN_NETWORK";
+const INNER_RUN_VARIABLE: &str = "MESHKIT_TEST_WITHIN_NETWORK";
 /// Time limit for a test inside the namespaces.
-const TEST_WITHIN: Duration = Duration::from_secs(300);
+const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for one `ip` command.
-const COMMAND_WITHIN: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// The bridge that joins the nodes.
 const SWITCH: &str = "switch";
 /// Set-up script for the new namespaces. It mounts a private `/run`, because `ip netns` stores names there.
-const PREPARE: &str = "mount -t tmpfs tmpfs /run && mkdir /run/netns && ip link set lo up && exec \"$0\" \"$@\"";
+const SETUP_SCRIPT: &str = "mount -t tmpfs tmpfs /run && mkdir /run/netns && ip link set lo up && exec \"$0\" \"$@\"";
 
 /// A MAC address that no interface has.
-const NOWHERE: &str = "02:00:00:00:00:99";
+const UNUSED_MAC: &str = "02:00:00:00:00:99";
 
 /// The ports in every namespace. No other process there can take them.
 const API_PORT: u16 = 7400;
@@ -56,38 +56,38 @@ impl Network {
     /// # Errors
     /// The inner test failed or did not run, or the namespaces cannot be created.
     pub fn enter(test: &str, nodes: u64) -> Result<Option<Self>, Error> {
-        if std::env::var_os(WITHIN).is_some() {
-            return Self::make(nodes).map(Some);
+        if std::env::var_os(INNER_RUN_VARIABLE).is_some() {
+            return Self::create(nodes).map(Some);
         }
-        if let Ok(why) = std::env::var(MISSING) {
+        if let Ok(why) = std::env::var(SKIP_VARIABLE) {
             eprintln!("left out: {why}");
             return Ok(None);
         }
-        let program = std::env::current_exe().doing("the test's own file")?;
+        let program = std::env::current_exe().doing("cannot locate the test executable")?;
         let mut command = Command::new("unshare");
         // Only root can create namespaces. Other users first become root in a user namespace.
         if !rustix::process::geteuid().is_root() {
             command.args(["--user", "--map-root-user"]);
         }
         command
-            .args(["--net", "--mount", "--", "sh", "-c", PREPARE])
+            .args(["--net", "--mount", "--", "sh", "-c", SETUP_SCRIPT])
             .arg(program)
             .args([test, "--exact", "--nocapture", "--include-ignored"])
-            .env(WITHIN, "1")
+            .env(INNER_RUN_VARIABLE, "1")
             .stdin(Stdio::null());
-        let inside = process::run(command, TEST_WITHIN);
+        let inside = process::run(command, TEST_TIMEOUT);
         eprintln!("{}{}", inside.stdout, inside.stderr);
         if !inside.success() || !inside.stdout.contains("test result: ok. 1 passed") {
             return Err(Error::new(format!(
                 "{test} failed in its namespaces (exit code {:?}), or they cannot be created: they need `unshare`, `ip` and \
-                 root or user namespaces. Set {MISSING}=<reason> to skip the test",
+                 root or user namespaces. Set {SKIP_VARIABLE}=<reason> to skip the test",
                 inside.code
             )));
         }
         Ok(None)
     }
 
-    fn make(nodes: u64) -> Result<Self, Error> {
+    fn create(nodes: u64) -> Result<Self, Error> {
         let network = Self { nodes };
         // The test's namespace must not route packets between nodes.
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").doing("ip_forward")?;
@@ -103,27 +103,27 @@ impl Network {
     fn connect(&self, node: u64) -> Result<(), Error> {
         let (name, clients) = (namespace(node), format!("clients{node}"));
         ip(&format!("netns add {name}"))?;
-        let within = |words: &str| ip(&format!("-netns {name} {words}"));
-        within("link set lo up")?;
+        let ip_in_namespace = |arguments: &str| ip(&format!("-netns {name} {arguments}"));
+        ip_in_namespace("link set lo up")?;
         ip(&format!(
             "link add {} type veth peer name nodes netns {name}",
             port(node)
         ))?;
         ip(&format!("link set {} master {SWITCH} up", port(node)))?;
-        within(&format!("address add 10.99.0.{node}/24 dev nodes"))?;
-        within("link set nodes up")?;
+        ip_in_namespace(&format!("address add 10.99.0.{node}/24 dev nodes"))?;
+        ip_in_namespace("link set nodes up")?;
         ip(&format!("link add {clients} type veth peer name clients netns {name}"))?;
         ip(&format!("address add 10.98.{node}.1/30 dev {clients}"))?;
         ip(&format!("link set {clients} up"))?;
-        within(&format!("address add 10.98.{node}.2/30 dev clients"))?;
-        within("link set clients up")?;
+        ip_in_namespace(&format!("address add 10.98.{node}.2/30 dev clients"))?;
+        ip_in_namespace("link set clients up")?;
         for other in (1..=self.nodes).filter(|other| *other != node) {
-            within(&format!("route add 10.98.{other}.2/32 via 10.99.0.{other}"))?;
+            ip_in_namespace(&format!("route add 10.98.{other}.2/32 via 10.99.0.{other}"))?;
         }
         Ok(())
     }
 
-    /// Returns the number of places for nodes.
+    /// Returns the number of slots. Each slot is a namespace for one node.
     pub fn nodes(&self) -> u64 {
         self.nodes
     }
@@ -149,15 +149,15 @@ impl Network {
     ///
     /// # Errors
     /// `ip` fails.
-    pub fn part(&self, node: u64) -> Result<(), Error> {
+    pub fn isolate(&self, node: u64) -> Result<(), Error> {
         ip(&format!("link set {} nomaster", port(node)))
     }
 
-    /// Undoes [`Network::part`].
+    /// Undoes [`Network::isolate`].
     ///
     /// # Errors
     /// `ip` fails.
-    pub fn join(&self, node: u64) -> Result<(), Error> {
+    pub fn reconnect(&self, node: u64) -> Result<(), Error> {
         ip(&format!("link set {} master {SWITCH}", port(node)))
     }
 
@@ -165,16 +165,16 @@ impl Network {
     ///
     /// # Errors
     /// `ip` fails.
-    pub fn part_two(&self, one: u64, other: u64) -> Result<(), Error> {
+    pub fn partition_pair(&self, one: u64, other: u64) -> Result<(), Error> {
         self.block(one, other)?;
         self.block(other, one)
     }
 
-    /// Undoes [`Network::part_two`].
+    /// Undoes [`Network::partition_pair`].
     ///
     /// # Errors
     /// `ip` fails.
-    pub fn join_two(&self, one: u64, other: u64) -> Result<(), Error> {
+    pub fn reconnect_pair(&self, one: u64, other: u64) -> Result<(), Error> {
         self.unblock(one, other)?;
         self.unblock(other, one)
     }
@@ -183,7 +183,7 @@ impl Network {
     pub(crate) fn block(&self, from: u64, to: u64) -> Result<(), Error> {
         let from = namespace(from);
         ip(&format!(
-            "-netns {from} neigh replace 10.99.0.{to} lladdr {NOWHERE} dev nodes nud permanent"
+            "-netns {from} neigh replace 10.99.0.{to} lladdr {UNUSED_MAC} dev nodes nud permanent"
         ))
     }
 
@@ -193,7 +193,7 @@ impl Network {
     }
 
     /// Returns true if a node can connect to another node's Raft port.
-    pub fn reaches(&self, from: u64, to: u64) -> bool {
+    pub fn can_reach(&self, from: u64, to: u64) -> bool {
         let mut command = Self::command(from, Path::new("bash"));
         let address = self.raft(to).replace(':', "/");
         command
@@ -212,8 +212,8 @@ fn port(node: u64) -> String {
     format!("port{node}")
 }
 
-fn ip(words: &str) -> Result<(), Error> {
+fn ip(arguments: &str) -> Result<(), Error> {
     let mut command = Command::new("ip");
-    command.args(words.split(' ')).stdin(Stdio::null());
-    process::run(command, COMMAND_WITHIN).ok().map(drop)
+    command.args(arguments.split(' ')).stdin(Stdio::null());
+    process::run(command, COMMAND_TIMEOUT).ok().map(drop)
 }

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::error::Doing;
 
 /// Below the ephemeral range (from 32768), so that no outgoing connection takes the port of a stopped node.
-const FREE: Range<u16> = 10_000..32_000;
+const PORT_RANGE: Range<u16> = 10_000..32_000;
 /// Maximum number of attempts to find a free port.
 const ATTEMPTS: u32 = 10_000;
 
@@ -46,12 +46,12 @@ pub fn free_base_port(regions: u16, nodes: u16) -> Result<String, Error> {
 
 /// Reserves free ports at these offsets from a base, and returns the base.
 fn reserve(offsets: &[u16]) -> Result<u16, Error> {
-    let count = u64::from(FREE.end - FREE.start);
+    let count = u64::from(PORT_RANGE.end - PORT_RANGE.start);
     let mut assigned = ASSIGNED.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..ATTEMPTS {
         // Each `RandomState` has different keys.
         let random = RandomState::new().build_hasher().finish() % count;
-        let base = FREE.start + u16::try_from(random).unwrap_or_default();
+        let base = PORT_RANGE.start + u16::try_from(random).unwrap_or_default();
         let ports = offsets.iter().map(|offset| base + offset);
         if ports.clone().all(|port| !assigned.contains(&port)) && !is_any_bound(ports.clone())? {
             assigned.extend(ports);

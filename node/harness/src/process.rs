@@ -32,21 +32,21 @@ fn spawn(command: Command) -> std::io::Result<Child> {
     let spawner = SPAWNER.get_or_init(|| {
         let (send, receive) = mpsc::channel::<Spawn>();
         thread::spawn(move || {
-            for (mut command, answer) in receive {
+            for (mut command, reply) in receive {
                 // If the caller is gone, the child is no longer needed.
-                if let Err(mpsc::SendError(Ok(mut child))) = answer.send(command.spawn()) {
+                if let Err(mpsc::SendError(Ok(mut child))) = reply.send(command.spawn()) {
                     let _ = child.kill();
                 }
             }
         });
         Mutex::new(send)
     });
-    let (answer, spawned) = mpsc::channel();
+    let (reply, spawned) = mpsc::channel();
     let gone = || std::io::Error::other("the thread that starts processes is gone");
     spawner
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
-        .send((command, answer))
+        .send((command, reply))
         .map_err(|_| gone())?;
     spawned.recv().map_err(|_| gone())?
 }
@@ -54,9 +54,9 @@ fn spawn(command: Command) -> std::io::Result<Child> {
 impl Running {
     /// Starts a child.
     pub fn start(command: Command) -> Result<Self, Error> {
-        let what = format!("starting {command:?}");
+        let context = format!("starting {command:?}");
         Ok(Self {
-            child: spawn(command).doing(what)?,
+            child: spawn(command).doing(context)?,
         })
     }
 
@@ -75,25 +75,25 @@ impl Running {
     }
 
     /// Returns the exit status, if the child has exited.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>, Error> {
+    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>, Error> {
         self.child
             .try_wait()
-            .doing(format!("looking at process {}", self.child.id()))
+            .doing(format!("cannot poll process {}", self.child.id()))
     }
 
     /// Waits for the child to exit.
     ///
     /// # Errors
-    /// The child is still running after `within`.
-    pub fn wait(&mut self, within: Duration) -> Result<ExitStatus, Error> {
+    /// The child is still running after `timeout`.
+    pub fn wait(&mut self, timeout: Duration) -> Result<ExitStatus, Error> {
         let start = Instant::now();
         loop {
-            if let Some(status) = self.ended()? {
+            if let Some(status) = self.exit_status()? {
                 return Ok(status);
             }
-            if start.elapsed() >= within {
+            if start.elapsed() >= timeout {
                 return Err(Error::new(format!(
-                    "process {} still runs after {within:?}",
+                    "process {} is still running after {timeout:?}",
                     self.child.id()
                 )));
             }
@@ -104,10 +104,10 @@ impl Running {
     /// Sends the child a signal.
     pub fn signal(&mut self, signal: Signal) -> Result<(), Error> {
         // Until the child is reaped, its process id cannot be reused.
-        if self.ended()?.is_some() {
-            return Err(Error::new(format!("process {} has ended already", self.child.id())));
+        if self.exit_status()?.is_some() {
+            return Err(Error::new(format!("process {} has already exited", self.child.id())));
         }
-        send(self.child.id(), signal)
+        send_signal(self.child.id(), signal)
     }
 }
 
@@ -120,7 +120,7 @@ impl Drop for Running {
 }
 
 /// Sends a signal to a process that is not our child.
-pub(crate) fn send(pid: u32, signal: Signal) -> Result<(), Error> {
+pub(crate) fn send_signal(pid: u32, signal: Signal) -> Result<(), Error> {
     let target = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let target = target.ok_or_else(|| Error::new(format!("{pid} is not a process id")))?;
     kill_process(target, signal).doing(format!("sending {signal:?} to process {pid}"))
@@ -140,15 +140,15 @@ pub(crate) fn is_running_with(pid: u32, argument: &str) -> bool {
 }
 
 /// Waits until a process and all its threads are gone. Until then its files are open and locked.
-pub(crate) fn wait_gone(pid: u32, argument: &str, within: Duration) -> Result<(), Error> {
-    wait_until(within, &format!("the end of process {pid}"), || {
-        !is_running_with(pid, argument) && !is_ending(pid)
+pub(crate) fn wait_for_exit(pid: u32, argument: &str, timeout: Duration) -> Result<(), Error> {
+    wait_until(timeout, &format!("the end of process {pid}"), || {
+        !is_running_with(pid, argument) && !is_exiting(pid)
     })
 }
 
 /// Returns true if a process has released its memory, and so its command line, but still has threads. A zombie has one
 /// thread in state Z, and does not count.
-fn is_ending(pid: u32) -> bool {
+fn is_exiting(pid: u32) -> bool {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
     let (Some(line), Some(status)) = (read("cmdline"), read("status")) else {
         return false;
@@ -160,8 +160,8 @@ fn is_ending(pid: u32) -> bool {
     line.is_empty() && (field("State:"), field("Threads:")) != (Some("Z"), Some("1"))
 }
 
-/// Runs a command to completion, with the time limit `within`.
-pub(crate) fn run(mut command: Command, within: Duration) -> Output {
+/// Runs a command to completion, or kills it after `timeout`.
+pub(crate) fn run(mut command: Command, timeout: Duration) -> Output {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let command_line = words
         .map(|word| word.to_string_lossy().into_owned())
@@ -191,14 +191,14 @@ pub(crate) fn run(mut command: Command, within: Duration) -> Output {
         .stderr
         .take()
         .map(|pipe| thread::spawn(move || read(pipe)));
-    let ended = running.wait(within);
+    let exit = running.wait(timeout);
     // Kills the child if it is still running, which closes the pipes.
     drop(running);
     let text =
         |reader: Option<thread::JoinHandle<String>>| reader.and_then(|reader| reader.join().ok()).unwrap_or_default();
     output.stdout = text(stdout);
     output.stderr = text(stderr);
-    match ended {
+    match exit {
         Ok(status) => output.code = status.code(),
         Err(error) => output.stderr.push_str(&format!("\n{error}\n")),
     }

@@ -14,7 +14,7 @@ pub struct Programs {
 }
 
 /// Time limit for a program that a test runs to completion.
-const RUN_WITHIN: Duration = Duration::from_secs(120);
+const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Programs {
     /// `meshkit-node` of the latest release.
@@ -29,7 +29,7 @@ impl Programs {
     pub fn find() -> Result<Self, Error> {
         let directory = match std::env::var_os("MESHKIT_BIN_DIR") {
             Some(directory) => PathBuf::from(directory),
-            None => beside_this_test()?,
+            None => profile_directory()?,
         };
         let found = Self { directory };
         for program in ["meshkit-node", "mesh"] {
@@ -46,7 +46,7 @@ impl Programs {
     }
 
     /// Uses the programs in `directory`, without checking that they exist.
-    pub fn within(directory: &Path) -> Self {
+    pub fn in_directory(directory: &Path) -> Self {
         let directory = directory.to_owned();
         Self { directory }
     }
@@ -55,7 +55,7 @@ impl Programs {
     ///
     /// # Errors
     /// One is missing. Names the command that builds them.
-    pub fn released(&self) -> Result<(), Error> {
+    pub fn check_released(&self) -> Result<(), Error> {
         for program in [Self::RELEASED_NODE, Self::RELEASED_MESH] {
             let path = self.path(program);
             if !path.is_file() {
@@ -93,16 +93,16 @@ impl Programs {
             .envs(environment.iter().copied())
             .current_dir(directory)
             .stdin(Stdio::null());
-        process::run(command, RUN_WITHIN)
+        process::run(command, RUN_TIMEOUT)
     }
 
     /// Returns a command for a program, without the inherited `MESH_*` and `MESHKIT_*` variables.
     pub fn command(&self, program: &str) -> Command {
-        self.command_of(Command::new(self.path(program)))
+        self.with_clean_env(Command::new(self.path(program)))
     }
 
     /// Removes the inherited `MESH_*` and `MESHKIT_*` variables from a command, and turns colours off.
-    pub(crate) fn command_of(&self, mut command: Command) -> Command {
+    pub(crate) fn with_clean_env(&self, mut command: Command) -> Command {
         for (name, _) in std::env::vars_os() {
             let name_text = name.to_string_lossy();
             if name_text.starts_with("MESH_") || name_text.starts_with("MESHKIT_") {
@@ -114,8 +114,9 @@ impl Programs {
     }
 }
 
-fn beside_this_test() -> Result<PathBuf, Error> {
-    let test = std::env::current_exe().map_err(|error| Error::new(format!("the test's own file: {error}")))?;
+fn profile_directory() -> Result<PathBuf, Error> {
+    let test =
+        std::env::current_exe().map_err(|error| Error::new(format!("cannot locate the test executable: {error}")))?;
     // target/<profile>/deps/it-0123456789abcdef, or target/<profile>/<program>.
     let directory = test.parent().unwrap_or(Path::new("."));
     let profile = if directory.ends_with("deps") {

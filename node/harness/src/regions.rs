@@ -20,7 +20,7 @@ pub use faults::Site;
 pub use witness::Witness;
 
 /// Time limit for seeding all passives and obtaining the lease.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Size and fencing of a mesh of regions.
 #[derive(Clone, Debug)]
@@ -50,8 +50,8 @@ impl Default for RegionOptions {
 }
 
 impl RegionOptions {
-    /// Returns the number of places to ask [`Network::enter`] for.
-    pub fn places(&self) -> u64 {
+    /// Returns the number of network slots to pass to [`Network::enter`].
+    pub fn slots(&self) -> u64 {
         self.regions as u64 * u64::from(self.nodes) + u64::from(self.witness)
     }
 }
@@ -65,7 +65,7 @@ pub struct Regions {
     witness: Option<Witness>,
     regions: Vec<Mesh>,
     lease: bool,
-    /// Pairs of places in the network. Packets from the first to the second are lost.
+    /// Pairs of network slots. Packets from the first to the second are dropped.
     cuts: BTreeSet<(u64, u64)>,
 }
 
@@ -76,7 +76,7 @@ impl Regions {
     }
 
     /// Starts the regions with each process in a network namespace, so that links can be cut.
-    pub fn start_apart(network: Network, options: RegionOptions) -> Result<Self, Error> {
+    pub fn start_in_network(network: Network, options: RegionOptions) -> Result<Self, Error> {
         Self::start_on(Some(network), options)
     }
 
@@ -88,10 +88,10 @@ impl Regions {
             credentials: None,
             environment: options.environment,
             network,
-            places_before: 0,
+            slot_offset: 0,
         })?;
-        first.found()?;
-        let mut regions = Self::around(first);
+        first.bootstrap()?;
+        let mut regions = Self::from_mesh(first);
         regions.set_lease(options.lease)?;
         if options.witness {
             regions.add_witness()?;
@@ -104,7 +104,7 @@ impl Regions {
     }
 
     /// Takes a running mesh of one cluster as region 0, under manual fencing.
-    pub fn around(mesh: Mesh) -> Self {
+    pub fn from_mesh(mesh: Mesh) -> Self {
         Self {
             witness: None,
             regions: vec![mesh],
@@ -113,14 +113,14 @@ impl Regions {
         }
     }
 
-    /// Describes and starts a passive region, and returns its number. [`Regions::wait_ready`] waits until it is seeded.
+    /// Registers and starts a passive region, and returns its number. [`Regions::wait_ready`] waits until it is seeded.
     pub fn add_region(&mut self, nodes: u16) -> Result<usize, Error> {
         let region = self.prepare_region(nodes)?;
         self.restart(region)?;
         Ok(region)
     }
 
-    /// Describes a passive region and writes its files. [`Regions::restart`] starts it.
+    /// Registers a passive region and writes its files. [`Regions::restart`] starts it.
     pub fn prepare_region(&mut self, nodes: u16) -> Result<usize, Error> {
         let (first, region) = (&self.regions[0], self.regions.len());
         let added = Mesh::set_up(ClusterPlan {
@@ -130,11 +130,11 @@ impl Regions {
             credentials: Some(first.info()),
             environment: first.environment().to_vec(),
             network: first.network().ok().cloned(),
-            places_before: self.regions.iter().flat_map(Mesh::places).max().unwrap_or(0),
+            slot_offset: self.regions.iter().flat_map(Mesh::slots).max().unwrap_or(0),
         })?;
         self.regions.push(added);
         self.init_passive(region)?;
-        self.describe(region)?;
+        self.apply_descriptor(region)?;
         Ok(region)
     }
 
@@ -151,10 +151,10 @@ impl Regions {
     /// Writes lease fencing or manual fencing into every region's descriptor.
     pub fn set_lease(&mut self, lease: bool) -> Result<(), Error> {
         self.lease = lease;
-        (0..self.count()).try_for_each(|region| self.describe(region))
+        (0..self.count()).try_for_each(|region| self.apply_descriptor(region))
     }
 
-    fn describe(&self, region: usize) -> Result<(), Error> {
+    fn apply_descriptor(&self, region: usize) -> Result<(), Error> {
         let (id, number) = (self.id(region), region + 1);
         let fencing = if self.lease { "lease" } else { "manual" };
         let mut line = format!(
@@ -164,11 +164,11 @@ impl Regions {
         for node in self.nodes(region) {
             line.push_str(&format!(" --replication-endpoint {}", node.address()));
         }
-        let present = self.mesh(0, ["clusters", "get", id, "-o", "json"]);
-        if present.success() {
+        let existing = self.mesh(0, ["clusters", "get", id, "-o", "json"]);
+        if existing.success() {
             line.push_str(&format!(
                 " --if-match {}",
-                present.json()?["etag"].as_str().unwrap_or_default()
+                existing.json()?["etag"].as_str().unwrap_or_default()
             ));
         }
         self.mesh(0, line.split(' ')).ok().map(drop)
@@ -182,7 +182,7 @@ impl Regions {
             .map(|node| node.address().to_owned())
             .collect();
         for node in self.nodes(region) {
-            setup::follow(node, &addresses)?;
+            setup::set_follow(node, &addresses)?;
         }
         self.regions[region].init()
     }
@@ -217,39 +217,39 @@ impl Regions {
         self.witness.as_ref()
     }
 
-    /// Writes a context for `who` that names one region. It is in a new folder, so no other endpoints are remembered.
-    pub fn context(&self, region: usize, who: &str) -> Result<PathBuf, Error> {
+    /// Writes a context for `principal` that names one region. It is in a new folder, so it has no cached endpoints.
+    pub fn context(&self, region: usize, principal: &str) -> Result<PathBuf, Error> {
         let region = &self.regions[region];
         let folder = tempfile::tempdir_in(region.scratch()).doing("making a directory")?;
         let context = folder.keep().join("context.toml");
-        std::fs::copy(region.context(who), &context).doing(context.display())?;
+        std::fs::copy(region.context(principal), &context).doing(context.display())?;
         Ok(context)
     }
 
-    /// Returns an SDK client for `who` that starts out knowing one region.
-    pub fn client(&self, region: usize, who: &str) -> Result<Client, Error> {
+    /// Returns an SDK client for `principal`, configured with the endpoints of one region.
+    pub fn client(&self, region: usize, principal: &str) -> Result<Client, Error> {
         let flags = Flags {
-            context: Some(self.context(region, who)?),
+            context: Some(self.context(region, principal)?),
             ..Flags::default()
         };
         let context = Context::load(&flags, &Environment::default()).doing("reading a context")?;
         Client::new(&context).doing("making a client")
     }
 
-    /// Runs `mesh` as `admin`, knowing one region at first.
+    /// Runs `mesh` as `admin`, configured with the endpoints of one region.
     pub fn mesh<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(&self, region: usize, arguments: I) -> Output {
         self.mesh_as(region, "admin", arguments)
     }
 
-    /// Runs `mesh` as `who`, knowing one region at first.
+    /// Runs `mesh` as `principal`, configured with the endpoints of one region.
     pub fn mesh_as<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(
         &self,
         region: usize,
-        who: &str,
+        principal: &str,
         arguments: I,
     ) -> Output {
         let mesh = &self.regions[region];
-        match self.context(region, who) {
+        match self.context(region, principal) {
             Ok(context) => mesh.programs().run(
                 "mesh",
                 arguments,
@@ -273,7 +273,7 @@ impl Regions {
     /// Waits until every region sees that `active` is active, every passive can take over, and the fencing is in force.
     pub fn wait_ready(&self, active: usize) -> Result<(), Error> {
         let mut last = String::new();
-        let ready = wait_until(READY_WITHIN, "the regions to be ready", || {
+        let ready = wait_until(READY_TIMEOUT, "the regions to be ready", || {
             (0..self.count()).all(|region| {
                 let status = self.status(region);
                 last = status

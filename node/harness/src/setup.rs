@@ -15,7 +15,7 @@ const TOKENS: [(&str, &str); 5] = [
 ];
 
 /// Creates the CA, signing key and tokens of a new mesh in `directory`. The result has no cluster yet.
-pub(crate) fn credentials(programs: &Programs, mesh: &str, directory: &Path) -> Result<DevFile, Error> {
+pub(crate) fn create_credentials(programs: &Programs, mesh: &str, directory: &Path) -> Result<DevFile, Error> {
     let run = |line: &str| programs.run("meshkit-node", line.split(' '), &[], directory).ok();
     run(&format!("certs ca --mesh {mesh} --out ca"))?;
     run("certs jwt-key --out jwt")?;
@@ -38,18 +38,18 @@ pub(crate) fn credentials(programs: &Programs, mesh: &str, directory: &Path) -> 
     })
 }
 
-/// Runs `meshkit-node certs` with `words` and the mesh's CA in `directory`, for the hosts of `addresses`.
-pub(crate) fn certificate(
+/// Runs `meshkit-node certs` with `subcommand` and the mesh's CA in `directory`, for the hosts of `addresses`.
+pub(crate) fn issue_certificate(
     programs: &Programs,
     mesh: &DevFile,
-    words: &str,
+    subcommand: &str,
     addresses: &[&str],
     directory: &Path,
 ) -> Result<(), Error> {
     std::fs::create_dir_all(directory).doing(directory.display())?;
     let [ca, key] = [mesh.ca.clone(), mesh.ca.with_extension("key")].map(|path| path.display().to_string());
     let mut arguments = vec!["certs"];
-    arguments.extend(words.split(' '));
+    arguments.extend(subcommand.split(' '));
     arguments.extend(["--ca", &ca, "--ca-key", &key, "--mesh", &mesh.mesh]);
     let mut hosts: Vec<_> = addresses
         .iter()
@@ -61,7 +61,7 @@ pub(crate) fn certificate(
 }
 
 /// Writes a node's certificate and configuration. `members` are the first members of its cluster, if it is one of them.
-pub(crate) fn node(
+pub(crate) fn write_node_files(
     programs: &Programs,
     mesh: &DevFile,
     cluster: &str,
@@ -69,8 +69,14 @@ pub(crate) fn node(
     members: &[Node],
 ) -> Result<(), Error> {
     let (id, api, raft) = (node.id, node.address(), node.raft.as_str());
-    let words = format!("node --cluster {cluster} --node {id} --out node");
-    certificate(programs, mesh, &words, &[api, raft], &node.config.with_file_name(""))?;
+    let subcommand = format!("node --cluster {cluster} --node {id} --out node");
+    issue_certificate(
+        programs,
+        mesh,
+        &subcommand,
+        &[api, raft],
+        &node.config.with_file_name(""),
+    )?;
     let members = members.iter().map(|member| {
         let (id, api, raft) = (member.id, member.address(), &member.raft);
         format!("[[mesh.members]]\nid = {id}\nraft = {raft:?}\napi = {api:?}\n\n")
@@ -92,7 +98,7 @@ pub(crate) fn node(
 }
 
 /// Sets `replication.follow` in a node's configuration.
-pub(crate) fn follow(node: &Node, addresses: &[String]) -> Result<(), Error> {
+pub(crate) fn set_follow(node: &Node, addresses: &[String]) -> Result<(), Error> {
     let text = std::fs::read_to_string(&node.config).doing(node.config.display())?;
     let kept: Vec<_> = text.lines().filter(|line| !line.starts_with("follow = ")).collect();
     let kept = kept.join("\n");

@@ -39,8 +39,8 @@ fn read(path: String) -> Result<String, Error> {
 
 /// Sums fields 14 and 15. Counts from the end of the process name, which may contain any character.
 fn cpu(stat: &str) -> Option<Duration> {
-    let (_, behind) = stat.rsplit_once(')')?;
-    let mut fields = behind.split_whitespace().skip(11);
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
     let ticks = ticks()? + ticks()?;
     Some(Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND))

@@ -10,23 +10,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Polls until `condition` returns true.
 ///
 /// # Errors
-/// The timeout `within` expires. The error names `what`.
-pub fn wait_until(within: Duration, what: &str, mut condition: impl FnMut() -> bool) -> Result<(), Error> {
-    wait_for(within, what, || condition().then_some(()))
+/// `timeout` expires. The error includes `description`.
+pub fn wait_until(timeout: Duration, description: &str, mut condition: impl FnMut() -> bool) -> Result<(), Error> {
+    wait_for(timeout, description, || condition().then_some(()))
 }
 
 /// Polls until `poll` returns a value, and returns that value.
 ///
 /// # Errors
-/// The timeout `within` expires. The error names `what`.
-pub fn wait_for<T>(within: Duration, what: &str, mut poll: impl FnMut() -> Option<T>) -> Result<T, Error> {
+/// `timeout` expires. The error includes `description`.
+pub fn wait_for<T>(timeout: Duration, description: &str, mut poll: impl FnMut() -> Option<T>) -> Result<T, Error> {
     let start = Instant::now();
     loop {
-        if let Some(found) = poll() {
-            return Ok(found);
+        if let Some(value) = poll() {
+            return Ok(value);
         }
-        if start.elapsed() >= within {
-            return Err(Error::new(format!("timed out after {within:?} waiting for {what}")));
+        if start.elapsed() >= timeout {
+            return Err(Error::new(format!(
+                "timed out after {timeout:?} waiting for {description}"
+            )));
         }
         sleep(POLL_INTERVAL);
     }

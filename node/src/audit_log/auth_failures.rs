@@ -17,7 +17,7 @@ use super::line::{self, FailureSummary};
 const WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of failures of one source that get a line each.
 const LINES_PER_SOURCE_MAX: u32 = 5;
-/// Maximum number of sources that are named. All others share one summary.
+/// Maximum number of sources that are tracked separately. All others share one summary.
 const SOURCES_MAX: usize = 16;
 
 /// Failed authentications that are not written yet. Only [`Self::drain`] ends a window, so a stalled disk cannot grow this.
@@ -36,12 +36,12 @@ struct Window {
 }
 
 impl AuthFailures {
-    pub(super) fn note(&self, failure: &AuthFailure) {
+    pub(super) fn record(&self, failure: &AuthFailure) {
         let mut window = self.window.lock();
         window.end.get_or_insert_with(|| Instant::now() + WINDOW);
         let sources = &mut window.lines_by_source;
-        let is_named = sources.len() < SOURCES_MAX || sources.contains_key(&failure.source);
-        if is_named {
+        let is_tracked = sources.len() < SOURCES_MAX || sources.contains_key(&failure.source);
+        if is_tracked {
             let lines = sources.entry(failure.source).or_default();
             if *lines < LINES_PER_SOURCE_MAX {
                 *lines += 1;
@@ -50,7 +50,7 @@ impl AuthFailures {
                 return;
             }
         }
-        let source = is_named.then_some(failure.source);
+        let source = is_tracked.then_some(failure.source);
         let summary = window.summaries.entry(source).or_insert(FailureSummary {
             node: failure.node,
             first_wall_ms: failure.wall_ms,
@@ -62,7 +62,7 @@ impl AuthFailures {
     }
 
     /// Waits until a line is pending or the window ends.
-    pub(super) async fn ready(&self) {
+    pub(super) async fn wait_for_lines(&self) {
         let end = self.window.lock().end;
         match end {
             Some(end) => timeout_at(end, self.has_lines.notified()).await.unwrap_or_default(),
@@ -75,12 +75,12 @@ impl AuthFailures {
         let mut window = self.window.lock();
         let mut failures = window.pending.len() as u64;
         for failure in window.pending.drain(..) {
-            line::auth_failure(&failure, out);
+            line::write_auth_failure(&failure, out);
         }
         if window.end.is_some_and(|end| end <= Instant::now()) {
             for (source, summary) in std::mem::take(&mut *window).summaries {
                 failures += summary.failures();
-                line::auth_failure_summary(source, &summary, out);
+                line::write_failure_summary(source, &summary, out);
             }
         }
         failures
@@ -109,7 +109,9 @@ mod tests {
     }
 
     async fn next_lines(failures: &AuthFailures) -> (Vec<String>, u64) {
-        tokio::time::timeout(2 * WINDOW, failures.ready()).await.unwrap();
+        tokio::time::timeout(2 * WINDOW, failures.wait_for_lines())
+            .await
+            .unwrap();
         let mut out = Vec::new();
         let count = failures.drain(&mut out);
         let text = String::from_utf8(out).unwrap();
@@ -120,7 +122,7 @@ mod tests {
     async fn flood_is_counted_exactly_in_a_bounded_number_of_lines() {
         let (failures, start) = (AuthFailures::default(), Instant::now());
         for host in 1..=200 {
-            (0..50).for_each(|second| failures.note(&failure(host, second * 1_000)));
+            (0..50).for_each(|second| failures.record(&failure(host, second * 1_000)));
         }
         let (lines, count) = next_lines(&failures).await;
         assert_eq!((lines.len(), count, start.elapsed()), (80, 80, Duration::ZERO));
@@ -141,7 +143,7 @@ mod tests {
                 r#""source":"127.0.0.1","failures":45,"codes":{"unauthenticated":45},"node":"1"}"#
             )
         );
-        failures.note(&failure(200, 0));
+        failures.record(&failure(200, 0));
         assert!(next_lines(&failures).await.0[0].contains("127.0.0.200:5000"));
     }
 }

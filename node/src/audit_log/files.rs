@@ -62,13 +62,13 @@ impl Files {
         };
         if let Some(&newest) = files.numbers.last() {
             let file = OpenOptions::new().read(true).write(true).open(files.path(newest))?;
-            let whole = whole_lines(&file)?;
-            file.set_len(whole)?;
+            let intact_bytes = intact_length(&file)?;
+            file.set_len(intact_bytes)?;
             drop(file);
             let file = OpenOptions::new().append(true).open(files.path(newest))?;
-            files.open = Some((file, whole));
+            files.open = Some((file, intact_bytes));
         }
-        let last = files.last()?;
+        let last = files.find_last_record()?;
         files.delete_oldest()?;
         Ok((files, last))
     }
@@ -78,12 +78,12 @@ impl Files {
     }
 
     /// Returns the newest record in the files.
-    fn last(&self) -> io::Result<Option<LastRecord>> {
+    fn find_last_record(&self) -> io::Result<Option<LastRecord>> {
         for &number in self.numbers.iter().rev() {
             let mut found = None;
             for text in BufReader::new(File::open(self.path(number))?).split(b'\n') {
                 let text = text?;
-                found = line::position(&text).or(found);
+                found = line::parse_position(&text).or(found);
             }
             if found.is_some() {
                 return Ok(found);
@@ -159,16 +159,16 @@ impl Files {
 ///
 /// A power cut leaves zeros in place of a lost page, even before lines that reached the disk. Valid lines contain no
 /// zero byte.
-fn whole_lines(file: &File) -> io::Result<u64> {
+fn intact_length(file: &File) -> io::Result<u64> {
     let mut reader = BufReader::new(file);
-    let (mut whole, mut line) = (0, Vec::new());
+    let (mut intact_bytes, mut line) = (0, Vec::new());
     loop {
         line.clear();
         let read = reader.read_until(b'\n', &mut line)?;
         if read == 0 || line.last() != Some(&b'\n') || line.contains(&0) {
-            return Ok(whole);
+            return Ok(intact_bytes);
         }
-        whole += read as u64;
+        intact_bytes += read as u64;
     }
 }
 

@@ -11,7 +11,7 @@ use super::files::{LastRecord, read_position};
 use super::time::TimeCache;
 
 /// The prefix of every record line. It lets the reader skip other lines without parsing them.
-const RECORD: &[u8] = br#"{"kind":"record","#;
+const RECORD_PREFIX: &[u8] = br#"{"kind":"record","#;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase", tag = "kind")]
@@ -94,9 +94,9 @@ fn write(line: &Line<'_>, out: &mut Vec<u8>) {
 
 /// Writes a record without the values before and after each change. The replicated trail has those, under the same
 /// hash.
-pub(super) fn record(recorded: &Recorded, times: &mut TimeCache, out: &mut Vec<u8>) {
+pub(super) fn write_record(recorded: &Recorded, times: &mut TimeCache, out: &mut Vec<u8>) {
     let unit = &recorded.unit;
-    let audit = api_records::of_unit_without_changes(unit);
+    let audit = api_records::unit_record_without_changes(unit);
     let line = Line::Record {
         revision: audit.revision,
         timeline: &audit.timeline,
@@ -128,7 +128,7 @@ pub(super) fn record(recorded: &Recorded, times: &mut TimeCache, out: &mut Vec<u
 }
 
 /// Writes an authenticated request that was refused before it became a command.
-pub(super) fn refusal(refusal: &Refusal, out: &mut Vec<u8>) {
+pub(super) fn write_refusal(refusal: &Refusal, out: &mut Vec<u8>) {
     let Refusal {
         actor,
         action,
@@ -153,7 +153,7 @@ pub(super) fn refusal(refusal: &Refusal, out: &mut Vec<u8>) {
 }
 
 /// Writes one failed authentication.
-pub(super) fn auth_failure(failure: &AuthFailure, out: &mut Vec<u8>) {
+pub(super) fn write_auth_failure(failure: &AuthFailure, out: &mut Vec<u8>) {
     let line = Line::AuthFailure {
         at: api_records::time(failure.wall_ms).to_string(),
         address: failure.address,
@@ -184,7 +184,7 @@ impl FailureSummary {
 }
 
 /// Writes the summary of one source, or of all unnamed sources if `source` is `None`.
-pub(super) fn auth_failure_summary(source: Option<IpAddr>, summary: &FailureSummary, out: &mut Vec<u8>) {
+pub(super) fn write_failure_summary(source: Option<IpAddr>, summary: &FailureSummary, out: &mut Vec<u8>) {
     let line = Line::AuthFailureSummary {
         at: api_records::time(summary.last_wall_ms).to_string(),
         since: api_records::time(summary.first_wall_ms).to_string(),
@@ -197,12 +197,12 @@ pub(super) fn auth_failure_summary(source: Option<IpAddr>, summary: &FailureSumm
 }
 
 /// Writes the number of refusals that were dropped before they reached the files.
-pub(super) fn suppressed(refusals: u64, out: &mut Vec<u8>) {
+pub(super) fn write_suppressed(refusals: u64, out: &mut Vec<u8>) {
     write(&Line::Suppressed { refusals }, out);
 }
 
 /// Writes a gap: revisions that are no longer in this node's history.
-pub(super) fn gap(after: Revision, next: Revision, out: &mut Vec<u8>) {
+pub(super) fn write_gap(after: Revision, next: Revision, out: &mut Vec<u8>) {
     let line = Line::Gap {
         after_revision: after.0,
         next_revision: next.0,
@@ -211,7 +211,7 @@ pub(super) fn gap(after: Revision, next: Revision, out: &mut Vec<u8>) {
 }
 
 /// Writes a fork: earlier lines with revisions above `after` belong to an abandoned timeline.
-pub(super) fn fork(after: Revision, timeline: String, out: &mut Vec<u8>) {
+pub(super) fn write_fork(after: Revision, timeline: String, out: &mut Vec<u8>) {
     let line = Line::Fork {
         after_revision: after.0,
         timeline,
@@ -220,14 +220,14 @@ pub(super) fn fork(after: Revision, timeline: String, out: &mut Vec<u8>) {
 }
 
 /// Returns the position of a record line, or `None` for any other line.
-pub(super) fn position(line: &[u8]) -> Option<LastRecord> {
+pub(super) fn parse_position(line: &[u8]) -> Option<LastRecord> {
     #[derive(Deserialize)]
     struct Read {
         revision: u64,
         timeline: String,
         hash: String,
     }
-    if !line.starts_with(RECORD) {
+    if !line.starts_with(RECORD_PREFIX) {
         return None;
     }
     let Read {

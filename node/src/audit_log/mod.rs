@@ -35,14 +35,15 @@ use time::TimeCache;
 /// Maximum number of queued refusals. Further ones are only counted.
 const REFUSALS_MAX: usize = 1_024;
 /// Maximum number of records in one write.
-const BATCH: usize = 512;
-/// Pause after a write, so that a busy node writes many records at once. A refusal ends it: history cannot replace one.
-const GATHER_FOR: Duration = Duration::from_millis(20);
+const BATCH_RECORDS_MAX: usize = 512;
+/// Delay after a write, so that a busy node batches records. A refusal ends it early, because refusals cannot be reread
+/// from history.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Delay before retrying after a failed write.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Interval between checks that a restarted node has caught up with its cluster.
-const REPLAY_PAUSE: Duration = Duration::from_millis(500);
+const REPLAY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Queues refusals and failed authentications for the files.
 #[derive(Clone, Debug)]
@@ -54,12 +55,12 @@ pub struct Sink {
 
 impl Sink {
     /// Queues one failed authentication, without waiting for the disk.
-    pub fn note_auth_failure(&self, failure: &AuthFailure) {
-        self.auth_failures.note(failure);
+    pub fn queue_auth_failure(&self, failure: &AuthFailure) {
+        self.auth_failures.record(failure);
     }
 
     /// Queues one refusal without waiting. If the queue is full, the refusal is only counted.
-    pub fn note(&self, refusal: Refusal) {
+    pub fn queue_refusal(&self, refusal: Refusal) {
         if self.refusals.try_send(refusal).is_err() {
             self.suppressed.fetch_add(1, Ordering::Relaxed);
         }
@@ -98,7 +99,7 @@ impl Log {
         registry.register("meshkit_audit_file_errors", help, errors.clone());
         let help = "The last revision written to this node's audit files";
         registry.register("meshkit_audit_file_revision", help, revision.clone());
-        let (refusals, noted) = mpsc::channel(REFUSALS_MAX);
+        let (refusals, refusal_queue) = mpsc::channel(REFUSALS_MAX);
         let suppressed = Arc::new(AtomicU64::new(0));
         let sink = Sink {
             refusals,
@@ -115,7 +116,7 @@ impl Log {
         };
         Running {
             sink,
-            _task: AbortOnDropHandle::new(tokio::spawn(writer.run(noted))),
+            _task: AbortOnDropHandle::new(tokio::spawn(writer.run(refusal_queue))),
         }
     }
 }
@@ -130,8 +131,8 @@ struct Writer {
 }
 
 /// The input of one write.
-struct Work {
-    /// Records that follow what is written, if `behind` is false.
+struct Batch {
+    /// Records that directly follow the last written one, if `behind` is false.
     units: Vec<Arc<Recorded>>,
     refusals: Vec<Refusal>,
     /// True if the writer must catch up from history.
@@ -140,10 +141,10 @@ struct Work {
     replaying: bool,
 }
 
-impl Work {
+impl Batch {
     /// Adds the units and refusals that are already queued.
-    fn fill(&mut self, units: &mut broadcast::Receiver<Arc<Recorded>>, noted: &mut mpsc::Receiver<Refusal>) {
-        while self.units.len() < BATCH && !self.behind {
+    fn fill(&mut self, units: &mut broadcast::Receiver<Arc<Recorded>>, refusal_queue: &mut mpsc::Receiver<Refusal>) {
+        while self.units.len() < BATCH_RECORDS_MAX && !self.behind {
             match units.try_recv() {
                 Ok(unit) => self.units.push(unit),
                 Err(TryRecvError::Lagged(_)) => self.behind = true,
@@ -151,7 +152,7 @@ impl Work {
             }
         }
         while self.refusals.len() < REFUSALS_MAX
-            && let Ok(refusal) = noted.try_recv()
+            && let Ok(refusal) = refusal_queue.try_recv()
         {
             self.refusals.push(refusal);
         }
@@ -159,17 +160,17 @@ impl Work {
 }
 
 impl Writer {
-    async fn run(self, mut noted: mpsc::Receiver<Refusal>) {
-        let mut units = self.handle.units();
+    async fn run(self, mut refusal_queue: mpsc::Receiver<Refusal>) {
+        let mut units = self.handle.subscribe_units();
         let mut reseeded = self.handle.watch_reseeded();
         let mut writer = self;
         // Start by catching up on revisions that were applied while the writer was not running.
         let mut behind = true;
         let mut error_logged = false;
-        let mut gather_until = Instant::now();
+        let mut batch_until = Instant::now();
         loop {
             behind |= reseeded.borrow_and_update().has_changed();
-            let mut work = Work {
+            let mut work = Batch {
                 units: Vec::new(),
                 refusals: Vec::new(),
                 behind,
@@ -178,40 +179,40 @@ impl Writer {
             if !behind {
                 tokio::select! {
                     Ok(()) = reseeded.changed() => work.behind = true,
-                    () = writer.auth_failures.ready() => {}
+                    () = writer.auth_failures.wait_for_lines() => {}
                     unit = async {
-                        sleep_until(gather_until).await;
+                        sleep_until(batch_until).await;
                         units.recv().await
                     } => match unit {
                         Ok(unit) => work.units.push(unit),
                         Err(RecvError::Lagged(_)) => work.behind = true,
                         Err(RecvError::Closed) => return,
                     },
-                    refusal = noted.recv() => match refusal {
+                    refusal = refusal_queue.recv() => match refusal {
                         Some(refusal) => work.refusals.push(refusal),
                         None => return,
                     },
                 }
             }
-            work.fill(&mut units, &mut noted);
+            work.fill(&mut units, &mut refusal_queue);
             work.replaying = writer.is_replaying().await;
             let written = tokio::task::spawn_blocking(move || {
                 let outcome = writer.write(work);
                 (writer, outcome)
             });
-            let Ok((same, outcome)) = written.await else {
+            let Ok((returned_writer, outcome)) = written.await else {
                 tracing::error!("audit file writer failed; restart the node to resume writing");
                 return;
             };
-            writer = same;
+            writer = returned_writer;
             match outcome {
-                Ok(more) => {
+                Ok(has_more) => {
                     if std::mem::take(&mut error_logged) {
                         tracing::info!("audit file writes resumed");
                     }
-                    behind = more;
-                    if units.len() < BATCH {
-                        gather_until = Instant::now() + GATHER_FOR;
+                    behind = has_more;
+                    if units.len() < BATCH_RECORDS_MAX {
+                        batch_until = Instant::now() + BATCH_DELAY;
                     }
                 }
                 Err(why) => {
@@ -220,7 +221,7 @@ impl Writer {
                         tracing::error!(%why, "cannot write audit files; the replicated audit trail is not affected");
                     }
                     behind = true;
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -236,7 +237,7 @@ impl Writer {
         if self.log.last.is_none_or(is_known) {
             return false;
         }
-        let deadline = Instant::now() + REPLAY_PAUSE;
+        let deadline = Instant::now() + REPLAY_CHECK_INTERVAL;
         let is_behind = self.handle.read(Consistency::Linearizable, deadline).await.is_err();
         if is_behind {
             sleep_until(deadline).await;
@@ -245,24 +246,24 @@ impl Writer {
     }
 
     /// Writes one batch. Returns true if history has more records to write.
-    fn write(&mut self, work: Work) -> Result<bool, String> {
+    fn write(&mut self, work: Batch) -> Result<bool, String> {
         let mut lines = Vec::new();
         for refusal in &work.refusals {
-            line::refusal(refusal, &mut lines);
+            line::write_refusal(refusal, &mut lines);
         }
         let suppressed = self.suppressed.swap(0, Ordering::Relaxed);
         if suppressed > 0 {
-            line::suppressed(suppressed, &mut lines);
+            line::write_suppressed(suppressed, &mut lines);
         }
         let mut last = self.log.last;
         let mut behind = work.behind;
         if !behind {
-            behind = !follow(&work.units, &mut last, &mut lines);
+            behind = !append_consecutive(&work.units, &mut last, &mut lines);
         }
-        let mut more = work.replaying;
+        let mut has_more = work.replaying;
         if behind && !work.replaying {
             let view = self.handle.view();
-            more = catch_up(&view, &mut last, &mut lines).map_err(|error| error.to_string())?;
+            has_more = catch_up(&view, &mut last, &mut lines).map_err(|error| error.to_string())?;
         }
         let auth_failures = self.auth_failures.drain(&mut lines);
         if !lines.is_empty()
@@ -276,29 +277,29 @@ impl Writer {
         self.log.last = last;
         let revision = last.map_or(0, |last| last.position.revision.0);
         self.revision.set(i64::try_from(revision).unwrap_or(i64::MAX));
-        Ok(more)
+        Ok(has_more)
     }
 }
 
 /// Appends consecutive records. Returns false at the first gap or timeline change; the caller then reads from history.
-fn follow(units: &[Arc<Recorded>], last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> bool {
+fn append_consecutive(units: &[Arc<Recorded>], last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> bool {
     let mut times = TimeCache::default();
     for recorded in units {
         let position = recorded.unit.position;
-        let Some(before) = *last else { return false };
-        if position.timeline == before.position.timeline && position.revision <= before.position.revision {
+        let Some(previous) = *last else { return false };
+        if position.timeline == previous.position.timeline && position.revision <= previous.position.revision {
             continue;
         }
-        if position.timeline != before.position.timeline || recorded.unit.parent != before.position {
+        if position.timeline != previous.position.timeline || recorded.unit.parent != previous.position {
             return false;
         }
-        add(recorded, last, &mut times, lines);
+        append_record(recorded, last, &mut times, lines);
     }
     true
 }
 
-fn add(recorded: &Recorded, last: &mut Option<LastRecord>, times: &mut TimeCache, lines: &mut Vec<u8>) {
-    line::record(recorded, times, lines);
+fn append_record(recorded: &Recorded, last: &mut Option<LastRecord>, times: &mut TimeCache, lines: &mut Vec<u8>) {
+    line::write_record(recorded, times, lines);
     *last = Some(LastRecord {
         position: recorded.unit.position,
         chain: recorded.chain,
@@ -313,13 +314,13 @@ fn catch_up(view: &View, last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> 
         return Ok(false);
     }
     if let Some(written) = *last {
-        let cut = cut_by_seed(view, written)?;
+        let cut = reseed_fork_point(view, written)?;
         if cut.is_none() && head.timeline == written.position.timeline && head.revision <= written.position.revision {
             // A node that has just started may be behind its own files for a moment.
             return Ok(false);
         }
         if let Some(shared) = cut.or_else(|| fork_point(mesh, written.position)) {
-            line::fork(shared, head.timeline.to_string(), lines);
+            line::write_fork(shared, head.timeline.to_string(), lines);
             *last = Some(LastRecord {
                 position: Position {
                     timeline: head.timeline,
@@ -332,33 +333,33 @@ fn catch_up(view: &View, last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> 
     let after = last.map_or(Revision(0), |last| last.position.revision);
     let oldest = view.oldest();
     if oldest > after.next() {
-        line::gap(after, oldest, lines);
+        line::write_gap(after, oldest, lines);
     }
     let first = after.next().max(oldest);
-    let end = Revision(first.0.saturating_add(BATCH as u64 - 1));
-    let units = view.units(first..=end, BATCH)?;
+    let end = Revision(first.0.saturating_add(BATCH_RECORDS_MAX as u64 - 1));
+    let units = view.units(first..=end, BATCH_RECORDS_MAX)?;
     let mut times = TimeCache::default();
     for recorded in &units {
-        add(recorded, last, &mut times, lines);
+        append_record(recorded, last, &mut times, lines);
     }
     Ok(last.is_some_and(|last| last.position.revision < head.revision))
 }
 
-/// Returns the last revision that is still valid, if a seeding has moved the written record into a tail.
-fn cut_by_seed(view: &View, written: LastRecord) -> Result<Option<Revision>, Error> {
+/// Returns the last revision that is still valid, if a reseed has moved the last written record into a cut tail.
+fn reseed_fork_point(view: &View, written: LastRecord) -> Result<Option<Revision>, Error> {
     let revision = written.position.revision;
     if view
         .hashes_at(revision)?
-        .is_some_and(|kept| kept.chain == written.chain)
+        .is_some_and(|hashes| hashes.chain == written.chain)
     {
         return Ok(None);
     }
-    for (at, tail) in view.tails().iter().enumerate() {
+    for (index, tail) in view.tails().iter().enumerate() {
         let unit = view
             .tail_units(tail.id, Revision(revision.0.saturating_sub(1)), 1)?
             .pop();
         if unit.is_some_and(|unit| unit.chain == written.chain) {
-            return Ok(view.tails()[at..].iter().map(|tail| tail.fork).min());
+            return Ok(view.tails()[index..].iter().map(|tail| tail.fork).min());
         }
     }
     Ok(None)
@@ -367,10 +368,10 @@ fn cut_by_seed(view: &View, written: LastRecord) -> Result<Option<Revision>, Err
 /// Returns the last common revision if the mesh's history has forked before `position`, otherwise `None`.
 fn fork_point(mesh: &MeshState, position: Position) -> Option<Revision> {
     let timelines = mesh.mesh().map(|mesh| mesh.timelines.as_slice()).unwrap_or_default();
-    let Some(at) = timelines.iter().position(|timeline| timeline.id == position.timeline) else {
+    let Some(index) = timelines.iter().position(|timeline| timeline.id == position.timeline) else {
         // The timeline is unknown, so assume that no revision is shared.
         return Some(Revision(0));
     };
-    let child = timelines.get(at + 1)?;
+    let child = timelines.get(index + 1)?;
     (child.fork < position.revision).then_some(child.fork)
 }

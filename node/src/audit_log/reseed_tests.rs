@@ -19,7 +19,7 @@ async fn seeding_that_cuts_history_is_written_as_a_fork_without_a_new_unit() {
     let source = raft::testing::start_node(&network, 1, disks.fork().open(), raft::testing::config())
         .await
         .unwrap();
-    source.recovered(deadline).await.unwrap();
+    source.wait_recovered(deadline).await.unwrap();
     let restore = RestoreMesh {
         mesh: identity(1).mesh,
         cluster: ClusterId::new("c2").unwrap(),

@@ -69,8 +69,8 @@ fn open_truncates_partial_line_and_finds_last_record() {
     files.append(&record_line(1)).unwrap();
     files.append(&record_line(2)).unwrap();
     let mut lines = Vec::new();
-    line::suppressed(3, &mut lines);
-    line::gap(Revision(2), Revision(9), &mut lines);
+    line::write_suppressed(3, &mut lines);
+    line::write_gap(Revision(2), Revision(9), &mut lines);
     files.append(&lines).unwrap();
     drop(files);
     let name = path.join(&names(path)[0]);
@@ -120,13 +120,13 @@ fn a_refusal_is_a_line_of_json() {
         refused_wall_ms: 1_000,
     };
     let mut lines = Vec::new();
-    line::refusal(&refusal, &mut lines);
+    line::write_refusal(&refusal, &mut lines);
     assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 1);
     let read: serde_json::Value = serde_json::from_slice(&lines).unwrap();
     assert_eq!(read["kind"], "refusal");
     assert_eq!(read["actor"], "eve \"x\"\n");
     assert_eq!(read["at"], "1970-01-01T00:00:01Z");
-    assert_eq!(line::position(&lines), None);
+    assert_eq!(line::parse_position(&lines), None);
 }
 
 /// Starts a single-node mesh.
@@ -189,17 +189,20 @@ async fn catch_up_reads_history_and_records_forks() {
     assert!(!catch_up(&handle.view(), &mut last, &mut lines).unwrap());
     assert!(lines.is_empty());
     // Live records are appended, missed ones are read from history, and duplicates are skipped.
-    let mut units = handle.units();
+    let mut units = handle.subscribe_units();
     propose(&handle, note()).await;
     let unit = units.recv().await.unwrap();
-    assert!(follow(&[Arc::clone(&unit), unit], &mut last, &mut lines));
+    assert!(append_consecutive(&[Arc::clone(&unit), unit], &mut last, &mut lines));
     assert_eq!(kinds(&lines), records(5..=5));
     propose(&handle, note()).await;
     propose(&handle, note()).await;
     let missed = [units.recv().await.unwrap(), units.recv().await.unwrap()];
-    assert!(!follow(&missed[1..], &mut last, &mut lines), "a revision is missing");
     assert!(
-        !follow(&missed, &mut None, &mut Vec::new()),
+        !append_consecutive(&missed[1..], &mut last, &mut lines),
+        "a revision is missing"
+    );
+    assert!(
+        !append_consecutive(&missed, &mut None, &mut Vec::new()),
         "the previous record is unknown"
     );
     lines.clear();

@@ -14,7 +14,7 @@ use x509_parser::prelude::FromDer;
 use super::{Error, files, serial};
 
 /// Certificates are backdated by this much to tolerate clock skew.
-pub(super) const BACKDATED: Duration = Duration::from_secs(300);
+pub(super) const BACKDATE_BY: Duration = Duration::from_secs(300);
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -41,11 +41,11 @@ pub struct NewAuthority {
 pub fn create(mesh: &str, days: u32) -> Result<NewAuthority, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Error::crypto("making the CA's key"))?;
     let mut params = CertificateParams::default();
-    params.distinguished_name = name(&format!("{mesh} CA"), mesh);
+    params.distinguished_name = distinguished_name(&format!("{mesh} CA"), mesh);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.use_authority_key_identifier_extension = true;
-    validity(&mut params, days, None)?;
+    set_validity(&mut params, days, None)?;
     let certificate = params
         .self_signed(&key)
         .map_err(Error::crypto("signing the CA's certificate"))?;
@@ -72,7 +72,7 @@ impl Authority {
             path: path.to_owned(),
             detail,
         };
-        let key = files::key(key.as_ref(), key_file)?;
+        let key = files::parse_key(key.as_ref(), key_file)?;
         let public = key.subject_public_key_info();
         for der in pem::certificates(bundle.as_ref()).map_err(|problem| content(ca_file, problem.to_string()))? {
             let (_, parsed) = X509Certificate::from_der(&der)
@@ -114,7 +114,7 @@ impl Authority {
     /// Signs `params` for `key`, valid from now for `days` but not beyond the CA itself.
     pub(super) fn sign(&self, mut params: CertificateParams, key: &KeyPair, days: u32) -> Result<String, Error> {
         params.use_authority_key_identifier_extension = true;
-        validity(&mut params, days, Some((self.not_before, self.not_after)))?;
+        set_validity(&mut params, days, Some((self.not_before, self.not_after)))?;
         let certificate = params
             .signed_by(key, &self.issuer)
             .map_err(Error::crypto("signing the certificate"))?;
@@ -123,7 +123,7 @@ impl Authority {
 }
 
 /// Builds a distinguished name. It is for display only and never used for authorization.
-pub(super) fn name(common: &str, organization: &str) -> DistinguishedName {
+pub(super) fn distinguished_name(common: &str, organization: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, organization);
     name.push(DnType::CommonName, common);
@@ -131,7 +131,11 @@ pub(super) fn name(common: &str, organization: &str) -> DistinguishedName {
 }
 
 /// Sets a certificate's validity period to `days`, clamped to `limits`.
-fn validity(params: &mut CertificateParams, days: u32, limits: Option<(Duration, SystemTime)>) -> Result<(), Error> {
+fn set_validity(
+    params: &mut CertificateParams,
+    days: u32,
+    limits: Option<(Duration, SystemTime)>,
+) -> Result<(), Error> {
     let now = SystemTime::now();
     let since_1970 = |time: SystemTime| {
         time.duration_since(SystemTime::UNIX_EPOCH)
@@ -149,9 +153,9 @@ fn validity(params: &mut CertificateParams, days: u32, limits: Option<(Duration,
         end = end.min(limit);
     }
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + since_1970(now)?.saturating_sub(BACKDATED).max(begin);
+    params.not_before = epoch + since_1970(now)?.saturating_sub(BACKDATE_BY).max(begin);
     params.not_after = epoch + since_1970(end)?;
-    let serial = serial::draw(since_1970(now)?.as_secs())?;
+    let serial = serial::generate(since_1970(now)?.as_secs())?;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     Ok(())
 }

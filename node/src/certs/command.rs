@@ -116,19 +116,19 @@ pub struct ClientArgs {
 
 impl ClientArgs {
     fn issue(&self) -> Result<IssuedCertificate, Error> {
-        let mesh = id("mesh", &self.mesh)?.to_owned();
+        let mesh = validate_id("mesh", &self.mesh)?.to_owned();
         let identity = match (&self.peer, &self.service) {
             (Some(peer), _) => Identity::Peer {
                 mesh,
-                id: id("peer", peer)?.to_owned(),
+                id: validate_id("peer", peer)?.to_owned(),
             },
             (None, Some(service)) => Identity::Service {
                 mesh,
-                name: id("service", service)?.to_owned(),
+                name: validate_id("service", service)?.to_owned(),
             },
             (None, None) => Identity::Client {
                 mesh,
-                name: id("client", self.name.as_deref().unwrap_or_default())?.to_owned(),
+                name: validate_id("client", self.name.as_deref().unwrap_or_default())?.to_owned(),
             },
         };
         issue::issue(&self.ca.load()?, &identity, &[], self.days)
@@ -155,7 +155,7 @@ pub struct WitnessArgs {
 
 impl WitnessArgs {
     fn issue(&self) -> Result<IssuedCertificate, Error> {
-        let mesh = id("mesh", &self.mesh)?.to_owned();
+        let mesh = validate_id("mesh", &self.mesh)?.to_owned();
         issue::issue(&self.ca.load()?, &Identity::Witness { mesh }, &self.hosts, self.days)
     }
 }
@@ -246,10 +246,10 @@ pub struct TokenArgs {
 
 impl TokenArgs {
     fn claims(&self) -> Result<Claims, Error> {
-        let mesh = id("mesh", &self.mesh)?.to_owned();
+        let mesh = validate_id("mesh", &self.mesh)?.to_owned();
         let (issuer, key_id) = (self.issuer.clone(), self.key_id.clone());
         if let Some(service) = &self.service {
-            let claims = Claims::of_service(&mesh, id("service", service)?, self.ttl);
+            let claims = Claims::for_service(&mesh, validate_id("service", service)?, self.ttl);
             return Ok(Claims {
                 issuer,
                 key_id,
@@ -257,7 +257,7 @@ impl TokenArgs {
             });
         }
         if let Some(peer) = &self.peer {
-            let mut claims = Claims::of_peer(&mesh, id("peer", peer)?, self.ttl);
+            let mut claims = Claims::for_peer(&mesh, validate_id("peer", peer)?, self.ttl);
             if !self.own_shards_only {
                 claims.scopes.push("mesh.observe".to_owned());
             }
@@ -283,10 +283,10 @@ impl TokenArgs {
 pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
     match command {
         Command::Ca { mesh, output, days } => {
-            let made = authority::create(id("mesh", mesh)?, *days)?;
+            let created = authority::create(validate_id("mesh", mesh)?, *days)?;
             output.write(&IssuedCertificate {
-                certificate: made.certificate,
-                key: made.key,
+                certificate: created.certificate,
+                key: created.key,
             })
         }
         Command::Node {
@@ -298,13 +298,16 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
             output,
             days,
         } => {
-            let (mesh, cluster) = (id("mesh", mesh)?.to_owned(), id("cluster", cluster)?.to_owned());
+            let (mesh, cluster) = (
+                validate_id("mesh", mesh)?.to_owned(),
+                validate_id("cluster", cluster)?.to_owned(),
+            );
             let identity = Identity::Node {
                 mesh,
                 cluster,
                 node: *node,
             };
-            let ca = ca.load()?.replacing(&with(&output.out, "crt"));
+            let ca = ca.load()?.replacing(&append_extension(&output.out, "crt"));
             output.write(&issue::issue(&ca, &identity, hosts, *days)?)
         }
         Command::Client(args) => args.output.write(&args.issue()?),
@@ -318,8 +321,8 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
             )
         }
         Command::JwtKey { output } => {
-            let made = token::new_key()?;
-            output.write_pair("pub", &made.public, &made.private)
+            let created = token::new_key()?;
+            output.write_pair("pub", &created.public, &created.private)
         }
         Command::Witness(args) => args.output.write(&args.issue()?),
         Command::Attest(args) => {
@@ -338,12 +341,12 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
     }
 }
 
-fn id<'t>(what: &str, text: &'t str) -> Result<&'t str, Error> {
+fn validate_id<'t>(kind: &str, text: &'t str) -> Result<&'t str, Error> {
     if is_id(text) {
         return Ok(text);
     }
     Err(Error::Invalid(format!(
-        "{text:?} is not a valid {what} id: use a-z, 0-9, `.`, `_` and `-`, and start and end with a letter or digit"
+        "{text:?} is not a valid {kind} id: use a-z, 0-9, `.`, `_` and `-`, and start and end with a letter or digit"
     )))
 }
 
@@ -367,7 +370,10 @@ impl Output {
                 false,
             );
         }
-        let (public_file, key_file) = (with(&self.out, extension), with(&self.out, "key"));
+        let (public_file, key_file) = (
+            append_extension(&self.out, extension),
+            append_extension(&self.out, "key"),
+        );
         // Write both files or neither: a new certificate is useless with the old key.
         for file in [&public_file, &key_file] {
             if !self.force && file.symlink_metadata().is_ok() {
@@ -380,7 +386,7 @@ impl Output {
     }
 }
 
-fn with(out: &Path, extension: &str) -> PathBuf {
+fn append_extension(out: &Path, extension: &str) -> PathBuf {
     let mut name = out.as_os_str().to_owned();
     name.push(".");
     name.push(extension);

@@ -54,7 +54,7 @@ pub fn replace(path: &Path, content: &[u8], secrecy: Secrecy) -> std::io::Result
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    let temporary = temporary(path);
+    let temporary = temporary_path(path);
     // Remove the temporary file of a killed writer, because an existing file would keep its mode.
     match std::fs::remove_file(&temporary) {
         Ok(()) => {}
@@ -78,7 +78,7 @@ pub fn replace(path: &Path, content: &[u8], secrecy: Secrecy) -> std::io::Result
     File::open(directory)?.sync_all()
 }
 
-fn temporary(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     path.with_file_name(name)
@@ -93,7 +93,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
 }
 
 /// Parses the private key in the PEM data `file`. The path is used only in errors.
-pub fn key(file: &[u8], path: &Path) -> Result<KeyPair, Error> {
+pub fn parse_key(file: &[u8], path: &Path) -> Result<KeyPair, Error> {
     let content = |detail: String| Error::Content {
         path: path.to_owned(),
         detail,

@@ -115,16 +115,16 @@ impl Identity {
 ///
 /// # Errors
 /// The data is not a certificate, or it does not have exactly one URI. An ambiguous identity is rejected.
-pub fn of_certificate(der: &[u8]) -> Result<String, String> {
+pub fn spiffe_id(der: &[u8]) -> Result<String, String> {
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|error| format!("not a certificate: {error}"))?;
     if !rest.is_empty() {
         return Err("trailing bytes after the certificate".to_owned());
     }
-    of_parsed(&certificate)
+    spiffe_id_of_parsed(&certificate)
 }
 
-/// Like [`of_certificate`], for a parsed certificate.
-pub(super) fn of_parsed(certificate: &X509Certificate<'_>) -> Result<String, String> {
+/// Returns the SPIFFE id of a parsed certificate, as [`spiffe_id`] does.
+pub(super) fn spiffe_id_of_parsed(certificate: &X509Certificate<'_>) -> Result<String, String> {
     let names = certificate
         .subject_alternative_name()
         .map_err(|error| format!("unreadable subject alternative names: {error}"))?

@@ -46,7 +46,7 @@ pub fn renew(ca: &Authority, cert_file: &Path, key_file: &Path, days: u32) -> Re
         path: path.to_owned(),
         detail,
     };
-    let key = files::key(&files::read(key_file)?, key_file)?;
+    let key = files::parse_key(&files::read(key_file)?, key_file)?;
     let chain =
         pem::certificates(&files::read(cert_file)?).map_err(|problem| content(cert_file, problem.to_string()))?;
     let leaf = chain.first().map(AsRef::as_ref).unwrap_or_default();
@@ -58,7 +58,7 @@ pub fn renew(ca: &Authority, cert_file: &Path, key_file: &Path, days: u32) -> Re
             format!("does not belong to the key in {}", key_file.display()),
         ));
     }
-    let spiffe = identity::of_parsed(&old).map_err(|detail| content(cert_file, detail))?;
+    let spiffe = identity::spiffe_id_of_parsed(&old).map_err(|detail| content(cert_file, detail))?;
     let identity =
         Identity::parse(&spiffe).ok_or_else(|| content(cert_file, format!("{spiffe} is not a MeshKit identity")))?;
     let mut names = Vec::new();
@@ -92,7 +92,7 @@ fn params(identity: &Identity, names: Vec<SanType>) -> CertificateParams {
         Identity::Witness { mesh } => ("witness".to_owned(), mesh),
     };
     let mut params = CertificateParams::default();
-    params.distinguished_name = authority::name(&common, mesh);
+    params.distinguished_name = authority::distinguished_name(&common, mesh);
     params.subject_alt_names = names;
     // The explicit value also makes `rcgen` add the subject key identifier.
     params.is_ca = IsCa::ExplicitNoCa;

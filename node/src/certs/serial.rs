@@ -5,19 +5,19 @@
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use super::{Error, authority::BACKDATED};
+use super::{Error, authority::BACKDATE_BY};
 
-/// Marks our serial numbers. The first byte keeps the number positive and of full length (RFC 5280).
-const MARK: &[u8] = b"MKit";
+/// Prefix of MeshKit's serial numbers. The first byte keeps the number positive and of full length (RFC 5280).
+const PREFIX: &[u8] = b"MKit";
 
-/// Returns a serial number: the mark, 5 bytes of seconds since 1970, and 11 random bytes.
-pub(super) fn draw(now_s: u64) -> Result<Vec<u8>, Error> {
+/// Returns a serial number: the prefix, 5 bytes of seconds since 1970, and 11 random bytes.
+pub(super) fn generate(now_s: u64) -> Result<Vec<u8>, Error> {
     let mut random = [0_u8; 11];
     aws_lc_rs::rand::fill(&mut random).map_err(|_| Error::Crypto {
-        doing: "drawing a serial number",
-        detail: "no randomness".to_owned(),
+        doing: "cannot generate a serial number",
+        detail: "the operating system provides no random bytes".to_owned(),
     })?;
-    Ok([MARK, &now_s.to_be_bytes()[3..], &random].concat())
+    Ok([PREFIX, &now_s.to_be_bytes()[3..], &random].concat())
 }
 
 /// Returns the issue time of a certificate (DER) in seconds since 1970: the time in our serial number, or `notBefore`.
@@ -25,14 +25,14 @@ pub(super) fn draw(now_s: u64) -> Result<Vec<u8>, Error> {
 pub fn issued_s(der: &[u8]) -> Option<u64> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
     let not_before_s = u64::try_from(parsed.validity().not_before.timestamp()).ok()?;
-    Some(time_in(parsed.raw_serial(), not_before_s).unwrap_or(not_before_s))
+    Some(embedded_time(parsed.raw_serial(), not_before_s).unwrap_or(not_before_s))
 }
 
-fn time_in(serial: &[u8], not_before_s: u64) -> Option<u64> {
-    let bytes = serial.strip_prefix(MARK)?.get(..5)?;
+fn embedded_time(serial: &[u8], not_before_s: u64) -> Option<u64> {
+    let bytes = serial.strip_prefix(PREFIX)?.get(..5)?;
     let seconds = bytes.iter().fold(0, |seconds, byte| seconds << 8 | u64::from(*byte));
-    // Another authority's serial number may start with the mark by chance.
-    (seconds.abs_diff(not_before_s) <= BACKDATED.as_secs()).then_some(seconds)
+    // Another authority's serial number may start with the prefix by chance.
+    (seconds.abs_diff(not_before_s) <= BACKDATE_BY.as_secs()).then_some(seconds)
 }
 
 #[cfg(test)]
@@ -43,10 +43,10 @@ mod tests {
     #[test]
     fn time_in_serial_counts_only_with_the_mark_and_near_not_before() {
         let now_s = 1_800_000_000;
-        let mut serial = draw(now_s).unwrap();
-        assert_eq!(time_in(&serial, now_s - 300), Some(now_s));
-        assert_eq!(time_in(&serial, now_s - 301), None);
+        let mut serial = generate(now_s).unwrap();
+        assert_eq!(embedded_time(&serial, now_s - 300), Some(now_s));
+        assert_eq!(embedded_time(&serial, now_s - 301), None);
         serial[1] ^= 1;
-        assert_eq!(time_in(&serial, now_s - 300), None);
+        assert_eq!(embedded_time(&serial, now_s - 300), None);
     }
 }

@@ -62,7 +62,7 @@ pub fn sign(key_file: &Path, cert_file: &Path, ttl: Duration) -> Result<String, 
     let chain = pem::certificates(&files::read(cert_file)?).map_err(|problem| content(problem.to_string()))?;
     let leaf = chain.first().map(AsRef::as_ref).unwrap_or_default();
     let (_, leaf) = X509Certificate::from_der(leaf).map_err(|error| content(format!("not a certificate: {error}")))?;
-    let sub = identity::of_parsed(&leaf).map_err(content)?;
+    let sub = identity::spiffe_id_of_parsed(&leaf).map_err(content)?;
     if !matches!(
         Identity::parse(&sub),
         Some(Identity::Node { .. } | Identity::Witness { .. })

@@ -51,7 +51,10 @@ fn node_certificate_has_extensions_that_strict_verifiers_require() {
         X509Certificate::from_der(&ca).unwrap().1,
         X509Certificate::from_der(&node).unwrap().1,
     );
-    assert_eq!(identity::of_parsed(&node).unwrap(), "spiffe://m/cluster/c/node/3");
+    assert_eq!(
+        identity::spiffe_id_of_parsed(&node).unwrap(),
+        "spiffe://m/cluster/c/node/3"
+    );
     let usage = node.key_usage().unwrap().unwrap().value;
     assert!(usage.digital_signature() && !usage.key_cert_sign());
     let extended = node.extended_key_usage().unwrap().unwrap().value;
@@ -228,7 +231,7 @@ fn a_peer_gets_a_certificate_and_a_token_of_its_own_name() {
         "client --ca DIR/ca.crt --ca-key DIR/ca.key --mesh m --peer edge-1 --out DIR/p",
     )
     .unwrap();
-    let found = identity::of_certificate(&der(&dir.join("p.crt"))).unwrap();
+    let found = identity::spiffe_id(&der(&dir.join("p.crt"))).unwrap();
     assert_eq!(found, "spiffe://m/peer/edge-1");
     let wrong = certs(
         dir,
@@ -271,7 +274,7 @@ fn service_credentials_name_the_service_and_hold_only_the_join_scope() {
         "renew --ca DIR/ca.crt --ca-key DIR/ca.key --cert DIR/s.crt --key DIR/s.key",
     )
     .unwrap();
-    let subject = identity::of_certificate(&der(&dir.join("s.crt"))).unwrap();
+    let subject = identity::spiffe_id(&der(&dir.join("s.crt"))).unwrap();
     assert_eq!(subject, "spiffe://m/service/orders");
 
     certs(dir, "jwt-key --out DIR/jwt").unwrap();

@@ -59,24 +59,24 @@ pub struct Claims {
 
 impl Claims {
     /// Returns claims with only `mesh.peer`: heartbeats, acknowledgements and a watch of the peer's own shards.
-    pub fn of_peer(mesh: &str, peer: &str, ttl: Duration) -> Self {
+    pub fn for_peer(mesh: &str, peer: &str, ttl: Duration) -> Self {
         let identity = Identity::Peer {
             mesh: mesh.to_owned(),
             id: peer.to_owned(),
         };
-        Self::of(&identity, PEER, ttl)
+        Self::for_identity(&identity, PEER, ttl)
     }
 
     /// Returns claims with only `mesh.join`: joining the service and reading its shard map.
-    pub fn of_service(mesh: &str, service: &str, ttl: Duration) -> Self {
+    pub fn for_service(mesh: &str, service: &str, ttl: Duration) -> Self {
         let identity = Identity::Service {
             mesh: mesh.to_owned(),
             name: service.to_owned(),
         };
-        Self::of(&identity, JOIN, ttl)
+        Self::for_identity(&identity, JOIN, ttl)
     }
 
-    fn of(identity: &Identity, scope: &str, ttl: Duration) -> Self {
+    fn for_identity(identity: &Identity, scope: &str, ttl: Duration) -> Self {
         Self {
             subject: identity.to_string(),
             scopes: vec![scope.to_owned()],
@@ -128,8 +128,8 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
     let ((algorithm, key), now) = (signing_key(key_file)?, now_s()?);
     let mut id = [0_u8; 16];
     aws_lc_rs::rand::fill(&mut id).map_err(|_| Error::Crypto {
-        doing: "drawing a token id",
-        detail: "no randomness".to_owned(),
+        doing: "cannot generate a token id",
+        detail: "the operating system provides no random bytes".to_owned(),
     })?;
     let body = Body {
         iss: &claims.issuer,
@@ -155,7 +155,7 @@ pub(super) fn signing_key(key_file: &Path) -> Result<(Algorithm, EncodingKey), E
         path: key_file.to_owned(),
         detail,
     };
-    let key = files::key(&files::read(key_file)?, key_file)?;
+    let key = files::parse_key(&files::read(key_file)?, key_file)?;
     // This is the encoding of the file. `EncodingKey` takes ECDSA only in PKCS #8, and RSA in DER only as PKCS #1.
     let der = key.serialized_der();
     if let Ok(ecdsa) = EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_FIXED_SIGNING, der) {

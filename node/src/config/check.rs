@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Config;
-use super::document::{Entries, Place, Problems};
+use super::document::{Entries, Location, Problems};
 use super::sections::{
     Api, Attestation, Audit, Auth, AuthBinding, Limits, Log, Mesh, Node, Raft, Replication, Retention, Storage,
     Telemetry, Tls, Witness,
@@ -27,7 +27,7 @@ pub(super) fn mesh(mesh: &Mesh, entries: &Entries<'_>, problems: &mut Problems) 
     if !mesh.region.is_empty() {
         check_id("region", &mesh.region, entries, problems);
     }
-    let place = entries.place_of("members");
+    let place = entries.location_of("members");
     let mut seen = BTreeSet::new();
     for member in &mesh.members.0 {
         if !seen.insert(member.id) {
@@ -41,16 +41,16 @@ pub(super) fn mesh(mesh: &Mesh, entries: &Entries<'_>, problems: &mut Problems) 
     }
 }
 
-fn advertised(address: Option<&String>, entries: &Entries<'_>, problems: &mut Problems) {
+fn check_advertise(address: Option<&String>, entries: &Entries<'_>, problems: &mut Problems) {
     if let Some(Err(why)) = address.map(|address| host_and_port(address)) {
-        problems.add(&entries.place_of("advertise"), format!("`advertise`: {why}"), None);
+        problems.add(&entries.location_of("advertise"), format!("`advertise`: {why}"), None);
     }
 }
 
 pub(super) fn api(api: &Api, entries: &Entries<'_>, problems: &mut Problems) {
-    advertised(api.advertise.as_ref(), entries, problems);
+    check_advertise(api.advertise.as_ref(), entries, problems);
     if api.request_timeout_default_ms > api.request_timeout_max_ms {
-        let place = entries.place_of("request_timeout_default_ms");
+        let place = entries.location_of("request_timeout_default_ms");
         problems.add(
             &place,
             "`request_timeout_default_ms` is more than `request_timeout_max_ms`",
@@ -58,19 +58,19 @@ pub(super) fn api(api: &Api, entries: &Entries<'_>, problems: &mut Problems) {
         );
     }
     if api.long_poll_default_ms > api.long_poll_max_ms {
-        let place = entries.place_of("long_poll_default_ms");
+        let place = entries.location_of("long_poll_default_ms");
         problems.add(&place, "`long_poll_default_ms` is more than `long_poll_max_ms`", None);
     }
 }
 
 pub(super) fn raft(raft: &Raft, entries: &Entries<'_>, problems: &mut Problems) {
-    advertised(raft.advertise.as_ref(), entries, problems);
+    check_advertise(raft.advertise.as_ref(), entries, problems);
     if raft.frame_bytes_max < raft.entry_bytes_max.saturating_mul(2) {
-        let place = entries.place_of("frame_bytes_max");
+        let place = entries.location_of("frame_bytes_max");
         problems.add(&place, "`frame_bytes_max` is less than twice `entry_bytes_max`", None);
     }
     if raft.election_timeout_max_ms <= raft.election_timeout_min_ms {
-        let place = entries.place_of("election_timeout_max_ms");
+        let place = entries.location_of("election_timeout_max_ms");
         problems.add(
             &place,
             "`election_timeout_max_ms` must be more than `election_timeout_min_ms`",
@@ -78,7 +78,7 @@ pub(super) fn raft(raft: &Raft, entries: &Entries<'_>, problems: &mut Problems) 
         );
     }
     if raft.election_timeout_min_ms < raft.heartbeat_interval_ms.saturating_mul(3) {
-        let place = entries.place_of("election_timeout_min_ms");
+        let place = entries.location_of("election_timeout_min_ms");
         let help = "a single late heartbeat must not cause an election".to_owned();
         problems.add(
             &place,
@@ -98,7 +98,7 @@ pub(super) fn tls(tls: &Tls, entries: &Entries<'_>, problems: &mut Problems) {
     ] {
         if file.as_os_str().is_empty() {
             let help = "a node always uses TLS; `meshkit-node certs` makes certificates".to_owned();
-            problems.add(&entries.place_of(key), format!("`{key}` is empty"), Some(help));
+            problems.add(&entries.location_of(key), format!("`{key}` is empty"), Some(help));
         }
     }
 }
@@ -113,7 +113,7 @@ pub(super) fn auth(auth: &Auth, entries: &Entries<'_>, problems: &mut Problems) 
         {
             let help = Some(format!("scopes are {}", SCOPES.join(", ")));
             problems.add(
-                &entries.place_of("binding"),
+                &entries.location_of("binding"),
                 format!("`binding`: unknown scope {scope:?}"),
                 help,
             );
@@ -137,9 +137,9 @@ fn principal(binding: &AuthBinding) -> &str {
 
 /// Checks constraints between sections: bindings must name identities of this mesh. `bindings` has the location of each
 /// binding.
-pub(super) fn across(config: &Config, bindings: &[Place], problems: &mut Problems) {
-    for (at, binding) in config.auth.binding.0.iter().enumerate() {
-        let place = bindings.get(at).unwrap_or(&Place::Nowhere);
+pub(super) fn across_sections(config: &Config, bindings: &[Location], problems: &mut Problems) {
+    for (index, binding) in config.auth.binding.0.iter().enumerate() {
+        let place = bindings.get(index).unwrap_or(&Location::Unknown);
         if let Err(why) = api_server::Binding::check_pattern(&config.mesh.id, &binding.spiffe) {
             let help = format!("for example \"spiffe://{}/client/*\"", config.mesh.id);
             problems.add(place, format!("`spiffe`: {:?} {why}", binding.spiffe), Some(help));
@@ -162,11 +162,11 @@ pub(super) fn across(config: &Config, bindings: &[Place], problems: &mut Problem
 
 pub(super) fn limits(limits: &Limits, entries: &Entries<'_>, problems: &mut Problems) {
     if limits.page_items_default > limits.page_items_max {
-        let place = entries.place_of("page_items_default");
+        let place = entries.location_of("page_items_default");
         problems.add(&place, "`page_items_default` is more than `page_items_max`", None);
     }
     if limits.long_polls_max > limits.requests_in_flight_max {
-        let place = entries.place_of("long_polls_max");
+        let place = entries.location_of("long_polls_max");
         problems.add(&place, "`long_polls_max` is more than `requests_in_flight_max`", None);
     }
 }
@@ -177,7 +177,7 @@ pub(super) fn log(log: &Log, entries: &Entries<'_>, problems: &mut Problems) {
     if !log.filter.is_empty()
         && let Err(error) = crate::logs::filter::Filter::parse(&log.filter)
     {
-        problems.add(&entries.place_of("filter"), format!("`filter`: {error}"), None);
+        problems.add(&entries.location_of("filter"), format!("`filter`: {error}"), None);
     }
 }
 
@@ -190,7 +190,7 @@ pub(super) fn telemetry(telemetry: &Telemetry, entries: &Entries<'_>, problems: 
     {
         let help = "this listener has no TLS; scrape from other hosts at /metrics on the API port".to_owned();
         problems.add(
-            &entries.place_of("metrics_listen"),
+            &entries.location_of("metrics_listen"),
             "`metrics_listen` is not a loopback address",
             Some(help),
         );
@@ -203,7 +203,7 @@ pub(super) fn telemetry(telemetry: &Telemetry, entries: &Entries<'_>, problems: 
     };
     if collector.is_some_and(|endpoint| !is_http_address(endpoint)) {
         problems.add(
-            &entries.place_of("otlp_endpoint"),
+            &entries.location_of("otlp_endpoint"),
             "`otlp_endpoint` is not `http://host:port`",
             Some("to export over TLS, forward through a collector on this machine".to_owned()),
         );
@@ -218,7 +218,7 @@ pub(super) fn replication(replication: &Replication, entries: &Entries<'_>, prob
         .filter_map(|address| host_and_port(address).err())
     {
         let help = "give the API addresses of another cluster's nodes, without `https://`".to_owned();
-        problems.add(&entries.place_of("follow"), format!("`follow`: {why}"), Some(help));
+        problems.add(&entries.location_of("follow"), format!("`follow`: {why}"), Some(help));
     }
 }
 
@@ -232,13 +232,13 @@ fn check_id(key: &str, id: &str, entries: &Entries<'_>, problems: &mut Problems)
     if is_id(id) {
         return;
     }
-    let meant = id.trim().to_ascii_lowercase();
-    let help = match is_id(&meant) {
-        true => format!("ids are lower-case and have no spaces: write {meant:?}"),
+    let suggestion = id.trim().to_ascii_lowercase();
+    let help = match is_id(&suggestion) {
+        true => format!("ids are lower-case and have no spaces: write {suggestion:?}"),
         false => "use a-z, 0-9, `.`, `_` and `-`, and start and end with a letter or digit".to_owned(),
     };
     problems.add(
-        &entries.place_of(key),
+        &entries.location_of(key),
         format!("`{key}`: {id:?} is not an id"),
         Some(help),
     );
@@ -246,12 +246,14 @@ fn check_id(key: &str, id: &str, entries: &Entries<'_>, problems: &mut Problems)
 
 /// Returns true if `text` is an id: `[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?`.
 pub fn is_id(text: &str) -> bool {
-    let inner = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_alphanumeric = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
     let bytes = text.as_bytes();
     (1..=64).contains(&bytes.len())
-        && bytes.first().copied().is_some_and(inner)
-        && bytes.last().copied().is_some_and(inner)
-        && bytes.iter().all(|&c| inner(c) || matches!(c, b'.' | b'_' | b'-'))
+        && bytes.first().copied().is_some_and(is_alphanumeric)
+        && bytes.last().copied().is_some_and(is_alphanumeric)
+        && bytes
+            .iter()
+            .all(|&c| is_alphanumeric(c) || matches!(c, b'.' | b'_' | b'-'))
 }
 
 /// Puts an IPv6 host in brackets. Addresses in the configuration must have a port, so the last colon always precedes it.
@@ -264,15 +266,15 @@ pub(super) fn bracketed(address: &str) -> String {
 
 /// Splits `host:port`. IPv6 hosts are in brackets.
 pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
-    let wrong = || format!("{address:?} is not `host:port`");
-    let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
+    let invalid = || format!("{address:?} is not `host:port`");
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
     let host = host
         .strip_prefix('[')
         .map_or(Some(host), |host| host.strip_suffix(']'))
-        .ok_or_else(wrong)?;
-    let port = port.parse::<u16>().map_err(|_| wrong())?;
+        .ok_or_else(invalid)?;
+    let port = port.parse::<u16>().map_err(|_| invalid())?;
     if host.is_empty() || port == 0 || host.contains(['/', '[', ']', ' ']) {
-        return Err(wrong());
+        return Err(invalid());
     }
     Ok((host, port))
 }

@@ -6,29 +6,29 @@ use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
 use super::settings::{Rule, Setting};
-use super::value::kind;
+use super::value::describe_type;
 
 /// Environment variables of this form override a key: `MESHKIT_<SECTION>__<KEY>`.
 pub const ENV_PREFIX: &str = "MESHKIT_";
 
 /// The source location of a key or value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// A range of bytes of the file.
     File(Range<usize>),
     /// An environment variable.
     Env(String),
     /// No location: the key belongs to a section that the file does not have.
-    Nowhere,
+    Unknown,
 }
 
-impl Place {
+impl Location {
     /// Returns the location of a part of this value: `span` in a file, otherwise this location.
-    pub fn of(&self, span: Range<usize>) -> Self {
+    pub fn with_span(&self, span: Range<usize>) -> Self {
         match self {
             Self::File(_) => Self::File(span),
             Self::Env(name) => Self::Env(name.clone()),
-            Self::Nowhere => Self::Nowhere,
+            Self::Unknown => Self::Unknown,
         }
     }
 }
@@ -37,7 +37,7 @@ impl Place {
 #[derive(Clone, Debug)]
 pub struct Problem {
     /// The location of the error.
-    pub place: Place,
+    pub place: Location,
     /// The error message.
     pub message: String,
     /// A hint for fixing it.
@@ -50,7 +50,7 @@ pub struct Problems(pub Vec<Problem>);
 
 impl Problems {
     /// Records an error.
-    pub fn add(&mut self, place: &Place, message: impl Into<String>, help: Option<String>) {
+    pub fn add(&mut self, place: &Location, message: impl Into<String>, help: Option<String>) {
         self.0.push(Problem {
             place: place.clone(),
             message: message.into(),
@@ -65,12 +65,12 @@ pub struct LocatedValue<'d> {
     /// The value as parsed.
     pub value: &'d DeValue<'d>,
     /// Its location.
-    pub place: Place,
+    pub place: Location,
 }
 
 impl LocatedValue<'_> {
     /// Returns the name that error messages use for an element of this value.
-    pub fn path(&self) -> &'static str {
+    pub fn element_name(&self) -> &'static str {
         "this entry"
     }
 }
@@ -83,7 +83,7 @@ pub struct FormerKey {
     /// The name that files and variables of earlier releases use.
     pub former: &'static str,
     /// The current name.
-    pub since: &'static str,
+    pub current: &'static str,
 }
 
 /// The keys given for one section or one element of an array of tables.
@@ -92,19 +92,19 @@ pub struct Entries<'d> {
     /// The section's name, for messages.
     name: String,
     /// The location of the section's header.
-    place: Place,
-    keys: BTreeMap<String, (Place, LocatedValue<'d>)>,
+    place: Location,
+    keys: BTreeMap<String, (Location, LocatedValue<'d>)>,
 }
 
 impl<'d> Entries<'d> {
     /// Returns the entries of a table in the file.
-    pub fn of_table(name: &str, table: &'d DeTable<'d>, place: Place) -> Self {
+    pub fn from_table(name: &str, table: &'d DeTable<'d>, place: Location) -> Self {
         let keys = table.iter().map(|(key, value)| {
-            let found = LocatedValue {
+            let located = LocatedValue {
                 value: value.get_ref(),
-                place: place.of(value.span()),
+                place: place.with_span(value.span()),
             };
-            (key.get_ref().to_string(), (place.of(key.span()), found))
+            (key.get_ref().to_string(), (place.with_span(key.span()), located))
         });
         Self {
             name: name.to_owned(),
@@ -117,15 +117,18 @@ impl<'d> Entries<'d> {
     pub fn absent(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            place: Place::Nowhere,
+            place: Location::Unknown,
             keys: BTreeMap::new(),
         }
     }
 
     /// Moves keys that use a former name to their current name.
     fn rename(&mut self, former: &[FormerKey], problems: &mut Problems) {
-        for FormerKey { former, since, .. } in former {
-            let Some((place, found)) = self.keys.remove(*former) else {
+        for FormerKey {
+            former, current: since, ..
+        } in former
+        {
+            let Some((place, located)) = self.keys.remove(*former) else {
                 continue;
             };
             if self.keys.contains_key(*since) {
@@ -136,17 +139,17 @@ impl<'d> Entries<'d> {
                     help,
                 );
             } else {
-                self.keys.insert((*since).to_owned(), (place, found));
+                self.keys.insert((*since).to_owned(), (place, located));
             }
         }
     }
 
-    fn set(&mut self, key: String, place: Place, value: &'d DeValue<'d>) {
-        let found = LocatedValue {
+    fn set(&mut self, key: String, place: Location, value: &'d DeValue<'d>) {
+        let located = LocatedValue {
             value,
             place: place.clone(),
         };
-        self.keys.insert(key, (place, found));
+        self.keys.insert(key, (place, located));
     }
 
     /// Records an error for every key that is not in `known`, and suggests the nearest known key.
@@ -165,26 +168,26 @@ impl<'d> Entries<'d> {
     /// Reads one key. Returns `None` if it is absent or invalid. Records an error if it is invalid, or required and
     /// absent.
     pub fn read<T: Setting>(&self, key: &str, rule: &Rule, problems: &mut Problems) -> Option<T> {
-        let Some((_, found)) = self.keys.get(key) else {
+        let Some((_, located)) = self.keys.get(key) else {
             if rule.required {
                 problems.add(&self.place, format!("`{key}` is missing from {}", self.name), None);
             }
             return None;
         };
-        match T::read(found, &rule.for_key(key), problems) {
+        match T::read(located, &rule.for_key(key), problems) {
             Ok(value) => Some(value),
             Err(message) => {
-                problems.add(&found.place, format!("`{key}`: {message}"), None);
+                problems.add(&located.place, format!("`{key}`: {message}"), None);
                 None
             }
         }
     }
 
     /// Returns the location of a key, or of its section if the key is absent.
-    pub fn place_of(&self, key: &str) -> Place {
+    pub fn location_of(&self, key: &str) -> Location {
         self.keys
             .get(key)
-            .map_or_else(|| self.place.clone(), |(_, found)| found.place.clone())
+            .map_or_else(|| self.place.clone(), |(_, located)| located.place.clone())
     }
 }
 
@@ -262,7 +265,7 @@ impl<'d> Document<'d> {
             |section: &str| -> Vec<FormerKey> { former.iter().filter(|key| key.section == section).copied().collect() };
         let mut sections: BTreeMap<String, Entries<'d>> = BTreeMap::new();
         for (name, value) in table {
-            let place = Place::File(name.span());
+            let place = Location::File(name.span());
             let section = name.get_ref().as_ref();
             if !known.contains(&section) {
                 let help = nearest(section, known).map_or_else(
@@ -274,13 +277,13 @@ impl<'d> Document<'d> {
             }
             match value.get_ref() {
                 DeValue::Table(table) => {
-                    let mut entries = Entries::of_table(&format!("[{section}]"), table, place);
+                    let mut entries = Entries::from_table(&format!("[{section}]"), table, place);
                     entries.rename(&former_of(section), problems);
                     sections.insert(section.to_owned(), entries);
                 }
                 other => problems.add(
                     &place,
-                    format!("`{section}` must be a section, not {}", kind(other)),
+                    format!("`{section}` must be a section, not {}", describe_type(other)),
                     None,
                 ),
             }
@@ -292,14 +295,14 @@ impl<'d> Document<'d> {
                 name,
                 text: _,
             } = variable;
-            let place = Place::Env(name.clone());
+            let place = Location::Env(name.clone());
             if !known.contains(&section.as_str()) {
                 let help = nearest(section, known).map(|near| format!("did you mean section `{near}`?"));
                 problems.add(&place, format!("{section:?} is not a configuration section"), help);
                 continue;
             }
             let renamed = former_of(section).into_iter().find(|renamed| renamed.former == key);
-            let key = renamed.map_or_else(|| key.clone(), |renamed| renamed.since.to_owned());
+            let key = renamed.map_or_else(|| key.clone(), |renamed| renamed.current.to_owned());
             sections
                 .entry(section.clone())
                 .or_insert_with(|| Entries::absent(&format!("[{section}]")))
@@ -309,9 +312,9 @@ impl<'d> Document<'d> {
     }
 
     /// Returns the location of `key` in each element of an array of tables, or of the element if it lacks the key.
-    pub fn places(&self, section: &str, array: &str, key: &str) -> Vec<Place> {
-        let found = self.sections.get(section).and_then(|entries| entries.keys.get(array));
-        let Some((_, LocatedValue { value, place })) = found else {
+    pub fn element_locations(&self, section: &str, array: &str, key: &str) -> Vec<Location> {
+        let located = self.sections.get(section).and_then(|entries| entries.keys.get(array));
+        let Some((_, LocatedValue { value, place })) = located else {
             return Vec::new();
         };
         let DeValue::Array(elements) = value else {
@@ -320,9 +323,9 @@ impl<'d> Document<'d> {
         let of_element = |element: &toml::Spanned<DeValue<'d>>| match element.get_ref() {
             DeValue::Table(table) => {
                 let entry = table.iter().find(|(name, _)| name.get_ref() == key);
-                place.of(entry.map_or_else(|| element.span(), |(_, value)| value.span()))
+                place.with_span(entry.map_or_else(|| element.span(), |(_, value)| value.span()))
             }
-            _ => place.of(element.span()),
+            _ => place.with_span(element.span()),
         };
         elements.iter().map(of_element).collect()
     }
@@ -345,14 +348,14 @@ pub fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     };
     known
         .iter()
-        .map(|&candidate| (distance(word, candidate), candidate))
+        .map(|&candidate| (edit_distance(word, candidate), candidate))
         .filter(|&(distance, candidate)| distance <= allowed || shortened(candidate))
         .min_by_key(|&(distance, _)| distance)
         .map(|(_, candidate)| candidate)
 }
 
 /// Levenshtein's edit distance over characters.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
 use super::Invalid;
-use super::document::{Document, FormerKey, Overrides, Place, Problem, Problems};
+use super::document::{Document, FormerKey, Location, Overrides, Problem, Problems};
 
 /// All renamed keys, so that files of earlier releases still load.
 const FORMER_KEYS: &[FormerKey] = &[];
@@ -25,7 +25,7 @@ fn invalid(file: &Path, text: &str, problems: Vec<Problem>) -> Box<Invalid> {
 pub(super) fn read(file: &Path, help: &str) -> Result<String, Box<Invalid>> {
     let unreadable = |message: String| {
         let problem = Problem {
-            place: Place::Nowhere,
+            place: Location::Unknown,
             message,
             help: Some(help.to_owned()),
         };
@@ -56,7 +56,7 @@ pub(super) fn parse<C>(
     read: impl FnOnce(&mut Document<'_>, &mut Problems) -> C,
 ) -> Result<C, Box<Invalid>> {
     let table = DeTable::parse(text).map_err(|error| {
-        let place = error.span().map_or(Place::Nowhere, Place::File);
+        let place = error.span().map_or(Location::Unknown, Location::File);
         let problem = Problem {
             place,
             message: error.message().to_owned(),
@@ -71,8 +71,8 @@ pub(super) fn parse<C>(
     let mut document = Document::new(table.get_ref(), &overrides, sections, FORMER_KEYS, &mut problems);
     let config = read(&mut document, &mut problems);
     problems.0.sort_by_key(|problem| match &problem.place {
-        Place::File(range) => range.start,
-        Place::Env(_) | Place::Nowhere => usize::MAX,
+        Location::File(range) => range.start,
+        Location::Env(_) | Location::Unknown => usize::MAX,
     });
     if problems.0.is_empty() {
         Ok(config)

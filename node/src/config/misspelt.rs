@@ -1,4 +1,4 @@
-//! Environment variables that are meant as settings and misspelt.
+//! Detects environment variables that are misspelt settings.
 //!
 //! The settings reader rejects `MESHKIT_<SECTION>__<KEY>` with an unknown section or key. This module handles variables
 //! that do not have this form, such as `MESHKIT_LOG_LEVEL`.
@@ -6,10 +6,10 @@
 use proto::names::is_near_miss;
 
 use super::Config;
-use super::document::{ENV_PREFIX, Place, Problems};
+use super::document::{ENV_PREFIX, Location, Problems};
 use super::value::quote;
 
-/// A setting as a variable.
+/// The environment variable of one setting.
 struct Variable {
     name: String,
     /// Its name without the section, if the key is specific enough.
@@ -19,24 +19,24 @@ struct Variable {
 }
 
 /// Reports every misspelt variable with the intended name, unless its value equals the effective value.
-pub fn refuse(environment: &[(String, String)], config: &Config, problems: &mut Problems) {
+pub fn report_errors(environment: &[(String, String)], config: &Config, problems: &mut Problems) {
     let suspects = environment.iter().filter(|(name, _)| is_suspect(name));
     for (given, text) in suspects {
         let known = variables(config);
         let full = known.iter().find(|known| is_near_miss(given, &known.name));
-        let meant = full.or_else(|| {
+        let intended = full.or_else(|| {
             let near = |known: &&Variable| known.short.as_ref().is_some_and(|short| is_near_miss(given, short));
             known.iter().find(near)
         });
-        let Some(meant) = meant else { continue };
-        let in_force = meant
+        let Some(intended) = intended else { continue };
+        let is_effective = intended
             .value
             .as_ref()
             .is_some_and(|value| value == text || *value == quote(text));
-        if !in_force {
-            let help = format!("set {} instead, and unset {given}", meant.name);
-            let message = format!("unknown setting; did you mean {}?", meant.name);
-            problems.add(&Place::Env(given.clone()), message, Some(help));
+        if !is_effective {
+            let help = format!("set {} instead, and unset {given}", intended.name);
+            let message = format!("unknown setting; did you mean {}?", intended.name);
+            problems.add(&Location::Env(given.clone()), message, Some(help));
         }
     }
 }
@@ -73,7 +73,7 @@ mod tests {
 
     fn found(name: &str, text: &str) -> Vec<String> {
         let mut problems = Problems::default();
-        refuse(&[(name.to_owned(), text.to_owned())], &Config::default(), &mut problems);
+        report_errors(&[(name.to_owned(), text.to_owned())], &Config::default(), &mut problems);
         problems.0.into_iter().map(|problem| problem.message).collect()
     }
 
@@ -115,7 +115,7 @@ mod tests {
     fn no_setting_is_a_near_miss_of_another_or_of_a_variable_of_the_client() {
         let all = variables(&Config::default());
         for known in &all {
-            assert_eq!(names::client_variable_meant(&known.name), None, "{}", known.name);
+            assert_eq!(names::suggest_client_variable(&known.name), None, "{}", known.name);
             for other in &all {
                 assert!(
                     !is_near_miss(&known.name, &other.name),

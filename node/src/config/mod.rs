@@ -113,10 +113,10 @@ impl Config {
         let environment: Vec<_> = environment.into_iter().collect();
         let overrides = Overrides::parse(environment.iter().cloned());
         file::parse(file, text, &overrides, SECTIONS, |document, problems| {
-            let bindings = document.places("auth", "binding", "spiffe");
+            let bindings = document.element_locations("auth", "binding", "spiffe");
             let mut config = Self::read(document, problems);
-            check::across(&config, &bindings, problems);
-            misspelt::refuse(&environment, &config, problems);
+            check::across_sections(&config, &bindings, problems);
+            misspelt::report_errors(&environment, &config, problems);
             config.bracket_addresses();
             config
         })

@@ -11,11 +11,11 @@ const fn ms(ms: u64) -> Duration {
 }
 
 /// Converts a count to `usize`. The upper bound of every count fits.
-fn size(count: u64) -> usize {
+fn to_usize(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
-fn count(count: u64) -> u32 {
+fn to_u32(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -54,7 +54,7 @@ impl Config {
             } else {
                 raft::ReadMode::ReadIndex
             },
-            reads_waiting: size(raft.reads_waiting_max),
+            reads_waiting: to_usize(raft.reads_waiting_max),
             snapshot_after_entries: raft.snapshot_entries,
             keep_entries: raft.log_entries_kept,
             passive_keep_bytes: defaults.passive_keep_bytes,
@@ -62,18 +62,18 @@ impl Config {
             rebuild_log_bytes: raft.rebuild_log_bytes_max,
             append_entries: raft.append_entries_max,
             log: raft::log::Limits {
-                tail_bytes: size(storage.log_tail_bytes),
+                tail_bytes: to_usize(storage.log_tail_bytes),
                 ..defaults.log
             },
             state: raft::state::Limits {
-                flush_bytes: size(storage.state_flush_bytes),
+                flush_bytes: to_usize(storage.state_flush_bytes),
                 flush_interval: ms(storage.state_flush_interval_ms),
-                chunk_bytes: size(raft.snapshot_chunk_bytes),
+                chunk_bytes: to_usize(raft.snapshot_chunk_bytes),
                 ..defaults.state
             },
             net: raft::net::Limits {
-                frame_bytes: size(raft.frame_bytes_max),
-                connections: size(raft.connections_max),
+                frame_bytes: to_usize(raft.frame_bytes_max),
+                connections: to_usize(raft.connections_max),
                 connect_timeout: ms(raft.connect_timeout_ms),
                 request_timeout: ms(raft.request_timeout_ms),
                 snapshot_bytes_per_s: raft.snapshot_bytes_per_s,
@@ -84,9 +84,9 @@ impl Config {
                 ..defaults.net
             },
             proposals: raft::propose::Limits {
-                in_flight: size(raft.proposals_in_flight_max),
-                in_flight_bytes: size(raft.proposals_in_flight_bytes_max),
-                entry_bytes: size(raft.entry_bytes_max),
+                in_flight: to_usize(raft.proposals_in_flight_max),
+                in_flight_bytes: to_usize(raft.proposals_in_flight_bytes_max),
+                entry_bytes: to_usize(raft.entry_bytes_max),
             },
             scrub: raft::state::scrub::Settings {
                 interval: ms(storage.scrub_interval_ms),
@@ -97,8 +97,8 @@ impl Config {
     }
 
     /// Returns the low-space thresholds and the size of the ballast.
-    pub fn disk_marks(&self) -> crate::disk::Marks {
-        crate::disk::Marks {
+    pub fn disk_thresholds(&self) -> crate::disk::Thresholds {
+        crate::disk::Thresholds {
             soft_bytes: self.storage.disk_soft_bytes,
             soft_percent: self.storage.disk_soft_percent,
             hard_bytes: self.storage.disk_hard_bytes,
@@ -158,29 +158,29 @@ impl Config {
             http3_port: None,
             session_max_s: self.auth.session_max_s,
             limits: api_server::Limits {
-                body_bytes_max: size(body_bytes_max),
-                header_bytes_max: count(header_bytes_max),
-                headers_max: size(headers_max),
-                token_bytes_max: size(token_bytes_max),
-                drain_bytes_max: size(drain_bytes_max),
-                connections_max: size(connections_max),
-                connections_per_address_anonymous_max: size(connections_per_address_anonymous_max),
-                streams_per_connection_max: count(streams_per_connection_max),
-                requests_in_flight_max: size(requests_in_flight_max),
-                requests_in_flight_anonymous_max: size(requests_in_flight_anonymous_max),
-                principal_share_percent: count(principal_share_percent),
-                reserve_percent: count(reserve_percent),
-                auth_retries_per_second_max: count(auth_retries_per_second_max),
+                body_bytes_max: to_usize(body_bytes_max),
+                header_bytes_max: to_u32(header_bytes_max),
+                headers_max: to_usize(headers_max),
+                token_bytes_max: to_usize(token_bytes_max),
+                drain_bytes_max: to_usize(drain_bytes_max),
+                connections_max: to_usize(connections_max),
+                connections_per_address_anonymous_max: to_usize(connections_per_address_anonymous_max),
+                streams_per_connection_max: to_u32(streams_per_connection_max),
+                requests_in_flight_max: to_usize(requests_in_flight_max),
+                requests_in_flight_anonymous_max: to_usize(requests_in_flight_anonymous_max),
+                principal_share_percent: to_u32(principal_share_percent),
+                reserve_percent: to_u32(reserve_percent),
+                auth_retries_per_second_max: to_u32(auth_retries_per_second_max),
                 requests_per_second_max,
-                requests_burst_max: count(requests_burst_max),
-                long_polls_max: size(long_polls_max),
-                page_items_default: count(page_items_default),
-                page_items_max: count(page_items_max),
-                pinned_lists_max: size(pinned_lists_max),
-                kept_pages_bytes_max: size(kept_pages_bytes_max),
-                backups_max: size(backups_max),
-                watches_max: size(watches_max),
-                watch_backlog_bytes_max: size(watch_backlog_bytes_max),
+                requests_burst_max: to_u32(requests_burst_max),
+                long_polls_max: to_usize(long_polls_max),
+                page_items_default: to_u32(page_items_default),
+                page_items_max: to_u32(page_items_max),
+                pinned_lists_max: to_usize(pinned_lists_max),
+                kept_pages_bytes_max: to_usize(kept_pages_bytes_max),
+                backups_max: to_usize(backups_max),
+                watches_max: to_usize(watches_max),
+                watch_backlog_bytes_max: to_usize(watch_backlog_bytes_max),
                 watch_lag_revisions_max,
             },
             deadlines: api_server::Deadlines {
@@ -243,7 +243,7 @@ impl Config {
             jwt,
             bindings: bindings.collect(),
             loopback_admin: false,
-            token_bytes_max: size(self.limits.token_bytes_max),
+            token_bytes_max: to_usize(self.limits.token_bytes_max),
         })
     }
 
@@ -251,7 +251,7 @@ impl Config {
     pub fn audit_files(&self) -> (PathBuf, usize) {
         let directory = self.audit.directory.clone();
         let directory = directory.unwrap_or_else(|| self.node.data_dir.join("audit"));
-        (directory, size(self.audit.files_max))
+        (directory, to_usize(self.audit.files_max))
     }
 
     /// Returns the schedule for signing audit checkpoints.
@@ -266,9 +266,9 @@ impl Config {
     #[cfg(feature = "rocksdb")]
     pub fn stores(&self) -> raft_rocksdb::Options {
         raft_rocksdb::Options {
-            memtable_bytes: size(self.storage.memtable_bytes),
+            memtable_bytes: to_usize(self.storage.memtable_bytes),
             wal_bytes_max: self.storage.wal_bytes_max,
-            cache_bytes: size(self.storage.cache_bytes),
+            cache_bytes: to_usize(self.storage.cache_bytes),
             open_files_max: i32::try_from(self.storage.open_files_max).unwrap_or(i32::MAX),
         }
     }

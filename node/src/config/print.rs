@@ -48,18 +48,18 @@ pub fn defaults() -> String {
     );
     Config::default().each_section(|section| {
         out.push('\n');
-        comment(&mut out, "", section.docs);
+        write_comment(&mut out, "", section.docs);
         out.push_str(&format!("[{}]\n", section.name));
         for key in section.keys.iter().filter(|key| key.elements.is_none()) {
-            documented(&mut out, "", key);
+            write_documented_key(&mut out, "", key);
         }
         for key in &section.keys {
             if let Some(elements) = &key.elements {
                 out.push('\n');
-                comment(&mut out, "", key.docs);
+                write_comment(&mut out, "", key.docs);
                 out.push_str(&format!("# [[{}.{}]]\n", section.name, key.name));
                 for element in elements {
-                    documented(&mut out, "# ", element);
+                    write_documented_key(&mut out, "# ", element);
                 }
             }
         }
@@ -67,32 +67,32 @@ pub fn defaults() -> String {
     out
 }
 
-fn comment(out: &mut String, prefix: &str, docs: &[&str]) {
+fn write_comment(out: &mut String, prefix: &str, docs: &[&str]) {
     for line in docs {
         out.push_str(format!("{prefix}# {}", line.trim()).trim_end());
         out.push('\n');
     }
 }
 
-fn documented(out: &mut String, prefix: &str, key: &Key) {
-    comment(out, prefix, key.docs);
+fn write_documented_key(out: &mut String, prefix: &str, key: &Key) {
+    write_comment(out, prefix, key.docs);
     let required = if key.rule.required { "required" } else { "" };
     let bounds = key
         .rule
         .bounds
         .map_or_else(String::new, |(min, max)| format!("{min} to {max}"));
-    let joint = if required.is_empty() || bounds.is_empty() {
+    let separator = if required.is_empty() || bounds.is_empty() {
         ""
     } else {
         ", "
     };
     if !required.is_empty() || !bounds.is_empty() {
-        let what = if key.default.starts_with(['"', '[']) && !bounds.is_empty() {
+        let bounds_label = if key.default.starts_with(['"', '[']) && !bounds.is_empty() {
             "length "
         } else {
             ""
         };
-        out.push_str(&format!("{prefix}# ({required}{joint}{what}{bounds})\n"));
+        out.push_str(&format!("{prefix}# ({required}{separator}{bounds_label}{bounds})\n"));
     }
     if key.default.is_empty() {
         out.push_str(&format!("{prefix}# {} =\n", key.name));
@@ -102,7 +102,7 @@ fn documented(out: &mut String, prefix: &str, key: &Key) {
 }
 
 /// Returns a minimal file: the required keys, and those that differ from their defaults.
-pub fn brief(config: &Config) -> String {
+pub fn minimal(config: &Config) -> String {
     let mut out = String::new();
     config.each_section(|section| {
         let required: Vec<_> = section

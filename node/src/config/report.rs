@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
 
-use super::document::{Place, Problem};
+use super::document::{Location, Problem};
 
 /// An invalid configuration, with all its errors.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl Invalid {
     pub fn one_line(&self) -> String {
         let describe = |problem: &Problem| {
             let place = match &problem.place {
-                Place::File(range) => {
+                Location::File(range) => {
                     let line = self
                         .text
                         .bytes()
@@ -33,8 +33,8 @@ impl Invalid {
                         + 1;
                     format!("{}:{line}", self.file.display())
                 }
-                Place::Env(variable) => format!("environment variable {variable}"),
-                Place::Nowhere => self.file.display().to_string(),
+                Location::Env(variable) => format!("environment variable {variable}"),
+                Location::Unknown => self.file.display().to_string(),
             };
             let help = problem.help.as_ref().map(|help| format!(" ({help})"));
             format!("{place}: {}{}", problem.message, help.unwrap_or_default())
@@ -74,9 +74,9 @@ impl std::error::Error for ProblemReport<'_> {}
 impl fmt::Display for ProblemReport<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.problem.place {
-            Place::File(_) => f.write_str(&self.problem.message),
-            Place::Env(variable) => write!(f, "environment variable {variable}: {}", self.problem.message),
-            Place::Nowhere => write!(f, "{}: {}", self.source.name(), self.problem.message),
+            Location::File(_) => f.write_str(&self.problem.message),
+            Location::Env(variable) => write!(f, "environment variable {variable}: {}", self.problem.message),
+            Location::Unknown => write!(f, "{}: {}", self.source.name(), self.problem.message),
         }
     }
 }
@@ -91,14 +91,14 @@ impl Diagnostic for ProblemReport<'_> {
 
     fn source_code(&self) -> Option<&dyn SourceCode> {
         match self.problem.place {
-            Place::File(_) => Some(&self.source),
-            Place::Env(_) | Place::Nowhere => None,
+            Location::File(_) => Some(&self.source),
+            Location::Env(_) | Location::Unknown => None,
         }
     }
 
     fn labels(&self) -> Option<Box<dyn Iterator<Item = LabeledSpan> + '_>> {
         match &self.problem.place {
-            Place::File(range) => {
+            Location::File(range) => {
                 // The span must stay inside the text, even for an error at the end of the file.
                 let start = range.start.min(self.source.inner().len());
                 let length = range.len().max(1).min(self.source.inner().len() - start);
@@ -108,7 +108,7 @@ impl Diagnostic for ProblemReport<'_> {
                     length,
                 ))))
             }
-            Place::Env(_) | Place::Nowhere => None,
+            Location::Env(_) | Location::Unknown => None,
         }
     }
 }

@@ -55,7 +55,7 @@ fn brief_output_round_trips() {
     config.audit.directory = Some("/audit".into());
     config.telemetry.metrics_listen = Some(([127, 0, 0, 1], 9).into());
     config.log.format = sections::LogFormat::Json;
-    let text = print::brief(&config);
+    let text = print::minimal(&config);
     assert_eq!(parse(&text, &[]).unwrap(), config, "{text}");
     assert!(!text.contains("heartbeat"), "only what differs is written: {text}");
 }
@@ -226,7 +226,7 @@ fn renamed_key_is_read_by_its_former_name() {
     const FORMER: &[FormerKey] = &[FormerKey {
         section: "log",
         former: "verbosity",
-        since: "level",
+        current: "level",
     }];
     let read = |text: &str, environment: &[(&str, &str)]| {
         let table = DeTable::parse(text).unwrap().into_inner();

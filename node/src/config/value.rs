@@ -28,22 +28,25 @@ pub fn quote(text: &str) -> String {
     quoted
 }
 
-fn bounded(count: u64, what: &str, rule: &Rule) -> Result<(), String> {
+fn check_bounds(count: u64, description: &str, rule: &Rule) -> Result<(), String> {
     match rule.bounds {
-        Some((min, max)) if count < min || count > max => Err(format!("{what} is outside {min} to {max}")),
+        Some((min, max)) if count < min || count > max => Err(format!("{description} is outside {min} to {max}")),
         Some(_) | None => Ok(()),
     }
 }
 
-fn text<'f>(found: &'f LocatedValue<'_>) -> Result<&'f str, String> {
-    match found.value {
+fn expect_string<'f>(located: &'f LocatedValue<'_>) -> Result<&'f str, String> {
+    match located.value {
         DeValue::String(text) => Ok(text),
-        other => Err(format!("a quoted string is expected here, not {}", kind(other))),
+        other => Err(format!(
+            "a quoted string is expected here, not {}",
+            describe_type(other)
+        )),
     }
 }
 
 /// Returns the name of a value's type, for error messages.
-pub fn kind(value: &DeValue<'_>) -> &'static str {
+pub fn describe_type(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a string",
         DeValue::Integer(_) => "a whole number",
@@ -58,7 +61,7 @@ pub fn kind(value: &DeValue<'_>) -> &'static str {
 /// Reads a duration such as `1m30s` as a number of `unit_ms`.
 fn read_duration(text: &str, unit_ms: u64, rule: &Rule) -> Result<u64, String> {
     let (min, max) = rule.bounds.unwrap_or((0, u64::MAX));
-    let spell = |count: u64| duration::spell_ms(count.saturating_mul(unit_ms));
+    let spell = |count: u64| duration::humanize_ms(count.saturating_mul(unit_ms));
     let ms = match duration::parse(text) {
         Ok(duration) => u64::try_from(duration.as_millis()).ok(),
         Err(ParseError::TooLong(_)) => None,
@@ -74,8 +77,8 @@ fn read_duration(text: &str, unit_ms: u64, rule: &Rule) -> Result<u64, String> {
 impl Setting for u64 {
     const TYPE: &'static str = "integer";
 
-    fn read(found: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
-        let value = match found.value {
+    fn read(located: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
+        let value = match located.value {
             DeValue::Integer(integer) => {
                 let digits = integer.as_str().replace('_', "");
                 i128::from_str_radix(&digits, integer.radix()).map_err(|_| format!("{digits} is out of range"))?
@@ -85,10 +88,10 @@ impl Setting for u64 {
                 (Err(_), Some(unit_ms)) => return read_duration(text.trim(), unit_ms, rule),
                 (Err(_), None) => return Err(format!("a whole number is expected here, not {}", quote(text))),
             },
-            other => return Err(format!("a whole number is expected here, not {}", kind(other))),
+            other => return Err(format!("a whole number is expected here, not {}", describe_type(other))),
         };
         let value = Self::try_from(value).map_err(|_| format!("{value} is outside {rule}: it must not be negative"))?;
-        bounded(value, &value.to_string(), rule)?;
+        check_bounds(value, &value.to_string(), rule)?;
         Ok(value)
     }
 
@@ -100,14 +103,14 @@ impl Setting for u64 {
 impl Setting for bool {
     const TYPE: &'static str = "boolean";
 
-    fn read(found: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
-        match found.value {
+    fn read(located: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
+        match located.value {
             DeValue::Boolean(value) => Ok(*value),
             DeValue::String(text) => {
                 let value = text.trim().to_ascii_lowercase().parse();
                 value.map_err(|_| format!("true or false is expected here, not {}", quote(text)))
             }
-            other => Err(format!("true or false is expected here, not {}", kind(other))),
+            other => Err(format!("true or false is expected here, not {}", describe_type(other))),
         }
     }
 
@@ -119,10 +122,10 @@ impl Setting for bool {
 impl Setting for String {
     const TYPE: &'static str = "string";
 
-    fn read(found: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
-        let text = text(found)?;
+    fn read(located: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
+        let text = expect_string(located)?;
         let length = text.chars().count() as u64;
-        bounded(length, &format!("a string of {length} characters"), rule)?;
+        check_bounds(length, &format!("a string of {length} characters"), rule)?;
         Ok(text.to_owned())
     }
 
@@ -134,8 +137,8 @@ impl Setting for String {
 impl Setting for PathBuf {
     const TYPE: &'static str = "path";
 
-    fn read(found: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
-        let text = text(found)?;
+    fn read(located: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
+        let text = expect_string(located)?;
         if rule.required && text.is_empty() {
             return Err("a path is expected here, not an empty string".to_owned());
         }
@@ -150,8 +153,8 @@ impl Setting for PathBuf {
 impl Setting for SocketAddr {
     const TYPE: &'static str = "IP address and port";
 
-    fn read(found: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
-        let text = text(found)?;
+    fn read(located: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
+        let text = expect_string(located)?;
         super::check::bracketed(text.trim()).parse().map_err(|_| {
             format!(
                 "{} is not an address to listen on: give IP and port, like \"127.0.0.1:7401\"",
@@ -168,8 +171,8 @@ impl Setting for SocketAddr {
 impl<T: Setting> Setting for Option<T> {
     const TYPE: &'static str = T::TYPE;
 
-    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
-        T::read(found, rule, problems).map(Some)
+    fn read(located: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+        T::read(located, rule, problems).map(Some)
     }
 
     fn show(&self) -> String {
@@ -194,18 +197,21 @@ impl From<&[&str]> for Texts {
 impl Setting for Texts {
     const TYPE: &'static str = "list of strings";
 
-    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
-        let DeValue::Array(items) = found.value else {
-            return Err(format!("a list of strings is expected here, not {}", kind(found.value)));
+    fn read(located: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+        let DeValue::Array(items) = located.value else {
+            return Err(format!(
+                "a list of strings is expected here, not {}",
+                describe_type(located.value)
+            ));
         };
         let length = items.len() as u64;
-        bounded(length, &format!("a list of {length}"), rule)?;
+        check_bounds(length, &format!("a list of {length}"), rule)?;
         let mut texts = Vec::with_capacity(items.len());
         for item in items.iter() {
-            let at = found.place.of(item.span());
+            let item_place = located.place.with_span(item.span());
             let item = LocatedValue {
                 value: item.get_ref(),
-                place: at,
+                place: item_place,
             };
             texts.push(String::read(&item, &Rule::default(), problems)?);
         }
@@ -225,8 +231,8 @@ pub struct Paths(pub Vec<PathBuf>);
 impl Setting for Paths {
     const TYPE: &'static str = "list of paths";
 
-    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
-        let texts = Texts::read(found, rule, problems)?;
+    fn read(located: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+        let texts = Texts::read(located, rule, problems)?;
         Ok(Self(texts.0.into_iter().map(PathBuf::from).collect()))
     }
 
@@ -249,27 +255,30 @@ impl<T> Default for Tables<T> {
 impl<T: Section> Setting for Tables<T> {
     const TYPE: &'static str = "list of tables";
 
-    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
-        let DeValue::Array(items) = found.value else {
+    fn read(located: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+        let DeValue::Array(items) = located.value else {
             return Err(format!(
                 "an array of tables ([[…]]) is expected here, not {}",
-                kind(found.value)
+                describe_type(located.value)
             ));
         };
         let length = items.len() as u64;
-        bounded(length, &format!("a list of {length}"), rule)?;
+        check_bounds(length, &format!("a list of {length}"), rule)?;
         let mut tables = Vec::with_capacity(items.len());
         for item in items.iter() {
-            let at = found.place.of(item.span());
+            let item_place = located.place.with_span(item.span());
             let DeValue::Table(table) = item.get_ref() else {
                 problems.add(
-                    &at,
-                    format!("a table is expected here, not {}", kind(item.get_ref())),
+                    &item_place,
+                    format!("a table is expected here, not {}", describe_type(item.get_ref())),
                     None,
                 );
                 continue;
             };
-            tables.push(T::read(&Entries::of_table(found.path(), table, at), problems));
+            tables.push(T::read(
+                &Entries::from_table(located.element_name(), table, item_place),
+                problems,
+            ));
         }
         Ok(Self(tables))
     }
@@ -314,12 +323,12 @@ macro_rules! words {
             const TYPE: &'static str = "string";
 
             fn read(
-                found: &$crate::config::document::LocatedValue<'_>,
+                located: &$crate::config::document::LocatedValue<'_>,
                 _: &$crate::config::settings::Rule,
                 _: &mut $crate::config::document::Problems,
             ) -> Result<Self, String> {
                 let words = [$($word),*];
-                let toml::de::DeValue::String(text) = found.value else {
+                let toml::de::DeValue::String(text) = located.value else {
                     return Err(format!("one of {} is expected here", words.join(", ")));
                 };
                 match text.trim().to_ascii_lowercase().as_str() {

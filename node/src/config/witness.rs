@@ -28,10 +28,10 @@ impl WitnessConfig {
         let text = file::read(file, "`meshkit-node witness --help` lists the keys")?;
         let overrides = Overrides::parse(file::environment().filter(|(name, _)| !is_for_nodes(name)));
         let mut config = file::parse(file, &text, &overrides, SECTIONS, |document, problems| Self {
-            witness: section(&document.take("witness"), problems, check::witness),
-            tls: section(&document.take("tls"), problems, check::tls),
-            attestation: section(&document.take("attestation"), problems, check::attestation),
-            log: section(&document.take("log"), problems, check::log),
+            witness: read_section(&document.take("witness"), problems, check::witness),
+            tls: read_section(&document.take("tls"), problems, check::tls),
+            attestation: read_section(&document.take("attestation"), problems, check::attestation),
+            log: read_section(&document.take("log"), problems, check::log),
         })?;
         let Self {
             witness,
@@ -64,7 +64,7 @@ impl WitnessConfig {
     }
 }
 
-fn section<S: Section>(
+fn read_section<S: Section>(
     entries: &Entries<'_>,
     problems: &mut Problems,
     check: fn(&S, &Entries<'_>, &mut Problems),

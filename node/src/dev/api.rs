@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::credentials::Credentials;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Calls ports on loopback as the administrator.
@@ -49,7 +49,7 @@ impl Api {
             .header("mesh-route", "forward")
             .body(body.map(Value::to_string).unwrap_or_default());
         let request = request.map_err(|error| error.to_string())?;
-        match tokio::time::timeout(ANSWER_WITHIN, self.send(port, request)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.send(port, request)).await {
             Ok(result) => result.map_err(|error| format!("{path}: {error}")),
             Err(_) => Err(format!("{path}: no response")),
         }
@@ -75,11 +75,11 @@ impl Api {
 }
 
 fn connector(ca_file: &Path) -> Result<TlsConnector, String> {
-    let wrong = |error: String| format!("{}: {error}", ca_file.display());
+    let invalid = |error: String| format!("{}: {error}", ca_file.display());
     let mut roots = RootCertStore::empty();
-    let file = std::fs::read(ca_file).map_err(|error| wrong(error.to_string()))?;
-    for certificate in api_input::pem::certificates(&file).map_err(|problem| wrong(problem.to_string()))? {
-        roots.add(certificate).map_err(|error| wrong(error.to_string()))?;
+    let file = std::fs::read(ca_file).map_err(|error| invalid(error.to_string()))?;
+    for certificate in api_input::pem::certificates(&file).map_err(|problem| invalid(problem.to_string()))? {
+        roots.add(certificate).map_err(|error| invalid(error.to_string()))?;
     }
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()

@@ -16,26 +16,26 @@ use crate::printing::eprintln;
 use super::plan::{self, Plan, Process};
 
 /// Time that a child gets to stop before it is killed. It exceeds a node's own shutdown timeout.
-const STOP_WITHIN: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Interval between checks for exited children.
-const POLL_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Size of the log tail that is shown if the nodes do not become ready.
 const LOG_TAIL_BYTES: u64 = 2_000;
 
-struct Running {
+struct ChildProcess {
     process: Process,
     pid: u32,
     child: Child,
     /// The exit status, once the child has exited.
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
     reported: bool,
 }
 
 /// All child processes. Dropping this kills those that still run.
 pub struct Children {
-    running: Vec<Running>,
+    running: Vec<ChildProcess>,
 }
 
 impl Children {
@@ -43,7 +43,8 @@ impl Children {
     ///
     /// The kernel kills the children when the *thread* that spawned them ends, so call this on the main thread.
     pub fn start(plan: &Plan) -> Result<Self, Failure> {
-        let failed = |what: String| move |error: std::io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"));
+        let failed =
+            |context: String| move |error: std::io::Error| Failure::new(Exit::Failed, format!("{context}: {error}"));
         let program = plan::program()?;
         let mut running = Vec::new();
         for process in plan.processes() {
@@ -62,11 +63,11 @@ impl Children {
                 .spawn()
                 .map_err(failed(format!("cannot start {}", process.name)))?;
             let pid = child.id().unwrap_or_default();
-            running.push(Running {
+            running.push(ChildProcess {
                 process: process.clone(),
                 pid,
                 child,
-                ended: None,
+                exit_status: None,
                 reported: false,
             });
         }
@@ -85,22 +86,22 @@ impl Children {
     fn poll(&mut self) -> bool {
         let mut alive = false;
         for child in &mut self.running {
-            if child.ended.is_none() {
+            if child.exit_status.is_none() {
                 match child.child.try_wait() {
-                    Ok(ended) => child.ended = ended,
+                    Ok(ended) => child.exit_status = ended,
                     Err(error) => eprintln!("cannot wait for {}: {error}", child.process.name),
                 }
             }
-            alive |= child.ended.is_none() && !child.process.is_witness();
+            alive |= child.exit_status.is_none() && !child.process.is_witness();
         }
         alive
     }
 
     /// Prints the exit status of each exited child, once.
-    pub fn report(&mut self) {
+    pub fn report_exits(&mut self) {
         self.poll();
         for child in &mut self.running {
-            let Some(status) = child.ended else { continue };
+            let Some(status) = child.exit_status else { continue };
             if std::mem::replace(&mut child.reported, true) {
                 continue;
             }
@@ -115,10 +116,10 @@ impl Children {
     }
 
     /// Resolves when all nodes have exited. Reports each exit until then.
-    pub async fn all_dead(&mut self) {
+    pub async fn wait_until_all_exit(&mut self) {
         while self.poll() {
-            self.report();
-            tokio::time::sleep(POLL_EVERY).await;
+            self.report_exits();
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -128,7 +129,7 @@ impl Children {
         loop {
             tokio::select! {
                 () = &mut stop => return,
-                () = tokio::time::sleep(POLL_EVERY) => self.report(),
+                () = tokio::time::sleep(POLL_INTERVAL) => self.report_exits(),
             }
         }
     }
@@ -136,7 +137,7 @@ impl Children {
     /// Sends SIGTERM to all children, and kills those that do not stop in time.
     pub async fn stop(&mut self) {
         self.poll();
-        for child in self.running.iter().filter(|child| child.ended.is_none()) {
+        for child in self.running.iter().filter(|child| child.exit_status.is_none()) {
             let pid = i32::try_from(child.pid).ok().and_then(Pid::from_raw);
             if let Some(pid) = pid
                 && let Err(error) = kill_process(pid, Signal::TERM)
@@ -144,8 +145,8 @@ impl Children {
                 eprintln!("cannot stop {} (pid {}): {error}", child.process.name, child.pid);
             }
         }
-        let deadline = tokio::time::Instant::now() + STOP_WITHIN;
-        for child in self.running.iter_mut().filter(|child| child.ended.is_none()) {
+        let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
+        for child in self.running.iter_mut().filter(|child| child.exit_status.is_none()) {
             if tokio::time::timeout_at(deadline, child.child.wait()).await.is_err() {
                 eprintln!(
                     "{} (pid {}) did not stop in time; killing it",
@@ -158,11 +159,11 @@ impl Children {
     }
 
     /// Returns the tail of each child's log.
-    pub fn last_lines(&self) -> String {
+    pub fn log_tails(&self) -> String {
         let mut tails = String::new();
         for child in &self.running {
             let log = child.process.file("log");
-            let tail = tail(&log).unwrap_or_else(|error| error.to_string());
+            let tail = read_tail(&log).unwrap_or_else(|error| error.to_string());
             tails.push_str(&format!("--- {}\n{}\n", log.display(), tail.trim_end()));
         }
         tails
@@ -177,7 +178,7 @@ pub(super) fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
-pub(super) fn tail(log: &std::path::Path) -> std::io::Result<String> {
+pub(super) fn read_tail(log: &std::path::Path) -> std::io::Result<String> {
     let mut file = File::open(log)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;

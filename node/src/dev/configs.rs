@@ -23,7 +23,7 @@ pub fn write(path: &Path, text: &str, secrecy: Secrecy) -> Result<(), Failure> {
 /// Writes all files. Returns the context that names every node.
 pub fn write_all(layout: &Layout, plan: &Plan) -> Result<PathBuf, Failure> {
     for (index, region) in plan.regions.iter().enumerate() {
-        // The first region begins the mesh, and the others follow it.
+        // The first region initializes the mesh, and the others follow it.
         let sources = plan
             .regions
             .iter()
@@ -71,7 +71,7 @@ fn write_node(layout: &Layout, mesh: &str, region: &Region, node: &DevNode, foll
     let text = format!(
         "# Node {} of a development mesh. `meshkit-node --config` with this file starts it by hand.\n\n{}",
         node.id,
-        print::brief(&config)
+        print::minimal(&config)
     );
     write(&node.process.file("toml"), &text, Secrecy::Public)?;
     if node.id == 1 {

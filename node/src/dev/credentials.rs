@@ -43,30 +43,30 @@ pub struct Credentials {
 pub fn issue(layout: &Layout, plan: &Plan) -> Result<Credentials, Failure> {
     let mesh = &plan.mesh;
     let failed = |error: certs::Error| Failure::new(Exit::Failed, error.to_string());
-    let secret = |path: &Path, text: &str| files::write(path, text.as_bytes(), Secrecy::Secret, false).map(drop);
-    let public = |path: &Path, text: &str| files::write(path, text.as_bytes(), Secrecy::Public, false).map(drop);
+    let write_secret = |path: &Path, text: &str| files::write(path, text.as_bytes(), Secrecy::Secret, false).map(drop);
+    let write_public = |path: &Path, text: &str| files::write(path, text.as_bytes(), Secrecy::Public, false).map(drop);
 
     let (ca_file, ca_key_file) = (layout.file("ca.crt"), layout.file("ca.key"));
-    let made = authority::create(mesh, DAYS).map_err(failed)?;
-    secret(&ca_key_file, &made.key)
-        .and_then(|()| public(&ca_file, &made.certificate))
+    let new_ca = authority::create(mesh, DAYS).map_err(failed)?;
+    write_secret(&ca_key_file, &new_ca.key)
+        .and_then(|()| write_public(&ca_file, &new_ca.certificate))
         .map_err(failed)?;
-    let ca = Authority::from_pem(&made.certificate, &made.key, &ca_file, &ca_key_file).map_err(failed)?;
+    let ca = Authority::from_pem(&new_ca.certificate, &new_ca.key, &ca_file, &ca_key_file).map_err(failed)?;
     let hosts = HOSTS.map(str::to_owned);
     for process in plan.processes() {
-        layout.make(&process.directory)?;
+        layout.create_directory(&process.directory)?;
         let issued = issue::issue(&ca, &process.identity, &hosts, DAYS).map_err(failed)?;
-        secret(&process.file("key"), &issued.key)
-            .and_then(|()| public(&process.file("crt"), &issued.certificate))
+        write_secret(&process.file("key"), &issued.key)
+            .and_then(|()| write_public(&process.file("crt"), &issued.certificate))
             .map_err(failed)?;
     }
 
     let key_file = layout.file("jwt.key");
     let key = token::new_key().map_err(failed)?;
-    secret(&key_file, &key.private)
-        .and_then(|()| public(&layout.file("jwt.pub"), &key.public))
+    write_secret(&key_file, &key.private)
+        .and_then(|()| write_public(&layout.file("jwt.pub"), &key.public))
         .map_err(failed)?;
-    layout.make(&layout.file("tokens"))?;
+    layout.create_directory(&layout.file("tokens"))?;
     let mut tokens = BTreeMap::new();
     for (name, subject, scope) in TOKENS {
         let claims = Claims {
@@ -78,12 +78,12 @@ pub fn issue(layout: &Layout, plan: &Plan) -> Result<Credentials, Failure> {
             key_id: String::new(),
         };
         let signed = token::sign(&key_file, &claims).map_err(failed)?;
-        secret(&token_file(layout, name), &signed).map_err(failed)?;
+        write_secret(&token_file(layout, name), &signed).map_err(failed)?;
         tokens.insert(name, signed);
     }
     if let Some(service) = &plan.service {
-        let signed = token::sign(&key_file, &Claims::of_service(mesh, &service.name, TOKEN_TTL)).map_err(failed)?;
-        secret(&token_file(layout, &service.name), &signed).map_err(failed)?;
+        let signed = token::sign(&key_file, &Claims::for_service(mesh, &service.name, TOKEN_TTL)).map_err(failed)?;
+        write_secret(&token_file(layout, &service.name), &signed).map_err(failed)?;
     }
     Ok(Credentials { ca_file, tokens })
 }

@@ -9,7 +9,7 @@ use tokio::process::Command;
 use tokio::time::Instant;
 
 use super::layout::Layout;
-use super::{Options, READY_WITHIN, children, plan};
+use super::{Options, READY_TIMEOUT, children, plan};
 use crate::exit::{Exit, Failure};
 use crate::printing::println;
 use crate::signals::Stop;
@@ -17,7 +17,7 @@ use crate::signals::Stop;
 /// The background process writes its id to this file once the mesh is ready.
 pub const PID_FILE: &str = "dev.pid";
 
-const POLL_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts the background process, and prints its output so far. On failure or interruption, nothing keeps running.
 pub async fn start(options: &Options, stop: &mut Stop) -> Result<(), Failure> {
@@ -42,12 +42,12 @@ pub async fn start(options: &Options, stop: &mut Stop) -> Result<(), Failure> {
         .spawn()
         .map_err(failed)?;
 
-    let deadline = Instant::now() + 2 * READY_WITHIN;
+    let deadline = Instant::now() + 2 * READY_TIMEOUT;
     let read_log = || std::fs::read_to_string(&log).map_err(failed);
     while !pid_file.exists() {
         let why = tokio::select! {
             status = child.wait() => return Err(early_exit(status.map_err(failed)?, &read_log()?)),
-            () = tokio::time::sleep(POLL_EVERY) => continue,
+            () = tokio::time::sleep(POLL_INTERVAL) => continue,
             () = tokio::time::sleep_until(deadline) => "timed out",
             () = stop.received() => "interrupted",
         };

@@ -20,10 +20,10 @@ use super::layout::Layout;
 const PROGRAM: &str = "meshkit-fleet";
 
 /// Interval between checks of the process.
-const POLL_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time that the process gets to stop before it is killed.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fleet to simulate.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +46,7 @@ const ZONES: u32 = 3;
 #[derive(Debug)]
 pub struct Fleet {
     child: Child,
-    ready: PathBuf,
+    ready_file: PathBuf,
     log: PathBuf,
     reported: bool,
 }
@@ -72,9 +72,9 @@ impl Fleet {
     /// Starts the process. As with the nodes, call this on the main thread.
     pub fn start(layout: &Layout, program: &Path, mesh: &str, context: &Path, spec: Spec) -> Result<Self, Failure> {
         let (log, ready) = (layout.file("fleet.log"), layout.file("fleet.json"));
-        let failed = |what: &Path| {
-            let what = what.display().to_string();
-            move |error: std::io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"))
+        let failed = |path: &Path| {
+            let path = path.display().to_string();
+            move |error: std::io::Error| Failure::new(Exit::Failed, format!("{path}: {error}"))
         };
         let child = Command::new(program)
             .args(["--namespace", NAMESPACE, "--mesh", mesh, "--log", "warn"])
@@ -99,7 +99,7 @@ impl Fleet {
             .map_err(failed(program))?;
         Ok(Self {
             child,
-            ready,
+            ready_file: ready,
             log,
             reported: false,
         })
@@ -109,22 +109,22 @@ impl Fleet {
     ///
     /// # Errors
     /// The process exits first, or `deadline` passes.
-    pub async fn ready(&mut self, deadline: Instant) -> Result<(), String> {
-        while !self.ready.exists() {
+    pub async fn wait_ready(&mut self, deadline: Instant) -> Result<(), String> {
+        while !self.ready_file.exists() {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return Err(format!(
                     "the simulated peers' process {}\n{}",
                     children::describe_exit(status),
-                    self.last_lines()
+                    self.log_tail()
                 ));
             }
             if Instant::now() >= deadline {
-                let tail = self.last_lines();
+                let tail = self.log_tail();
                 return Err(format!(
                     "the peers are not all alive, or not every shard is served\n{tail}"
                 ));
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -135,13 +135,13 @@ impl Fleet {
         loop {
             tokio::select! {
                 () = &mut stop => return,
-                () = tokio::time::sleep(POLL_EVERY) => self.report(),
+                () = tokio::time::sleep(POLL_INTERVAL) => self.report_exit(),
             }
         }
     }
 
-    fn report(&mut self) {
-        if let Some(status) = self.ended()
+    fn report_exit(&mut self) {
+        if let Some(status) = self.exit_status()
             && !std::mem::replace(&mut self.reported, true)
         {
             eprintln!(
@@ -164,18 +164,18 @@ impl Fleet {
         {
             eprintln!("cannot stop the simulated peers: {error}");
         }
-        if tokio::time::timeout(STOP_WITHIN, self.child.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
             // This fails only if the process has just exited.
             let _ = self.child.kill().await;
         }
     }
 
-    fn ended(&mut self) -> Option<ExitStatus> {
+    fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    fn last_lines(&self) -> String {
-        let tail = children::tail(&self.log).unwrap_or_else(|error| error.to_string());
+    fn log_tail(&self) -> String {
+        let tail = children::read_tail(&self.log).unwrap_or_else(|error| error.to_string());
         format!("--- {}\n{}", self.log.display(), tail.trim_end())
     }
 }

@@ -26,7 +26,7 @@ use crate::folders;
 
 const MARKER: &str = ".meshkit-dev";
 
-/// Marks a mesh that never became ready, and so holds no data of its user.
+/// Marks a mesh that never became ready, and therefore holds no user data.
 const STARTING: &str = ".starting";
 
 /// The content of the marker file.
@@ -43,12 +43,12 @@ impl Layout {
     /// Locks and prepares the directory. It must be absent, empty, left by a failed start, or an earlier development
     /// mesh with `fresh` set.
     pub fn prepare(directory: &Path, fresh: bool) -> Result<Self, Failure> {
-        let failed = |doing: &str, error: &io::Error| {
-            Failure::new(Exit::Directory, format!("{}: {doing}: {error}", directory.display()))
+        let failed = |problem: &str, error: &io::Error| {
+            Failure::new(Exit::Directory, format!("{}: {problem}: {error}", directory.display()))
         };
         let marker = directory.join(MARKER);
         if marker.is_file() {
-            let held = hold(&marker, directory)?;
+            let old_lock = lock_marker(&marker, directory)?;
             if !fresh && !directory.join(STARTING).exists() {
                 return Err(Failure::new(
                     Exit::Directory,
@@ -59,13 +59,13 @@ impl Layout {
                 ));
             }
             // Delete the marker last, so that an interrupted deletion can be repeated.
-            empty(directory, &marker).map_err(|error| failed("cannot be emptied", &error))?;
-            drop(held);
+            remove_contents(directory, &marker).map_err(|error| failed("cannot be emptied", &error))?;
+            drop(old_lock);
         } else if !is_empty(directory).map_err(|error| failed("cannot be read", &error))? {
             return Err(Failure::new(
                 Exit::Directory,
                 format!(
-                    "{} is neither empty nor a development mesh's directory, and is left alone; choose another with \
+                    "{} is neither empty nor a development mesh's directory, so it was not changed; choose another with \
                      --data-dir",
                     directory.display()
                 ),
@@ -85,7 +85,7 @@ impl Layout {
         file.write_all(MARKER_TEXT.as_bytes())
             .map_err(|error| failed("cannot be written", &error))?;
         drop(file);
-        let lock = hold(&marker, &root)?;
+        let lock = lock_marker(&marker, &root)?;
         File::create(root.join(STARTING)).map_err(|error| failed("cannot be written", &error))?;
         Ok(Self { root, _lock: lock })
     }
@@ -95,7 +95,7 @@ impl Layout {
         let root = directory
             .canonicalize()
             .map_err(|error| Failure::new(Exit::Directory, format!("cannot use {}: {error}", directory.display())))?;
-        let lock = hold(&root.join(MARKER), &root)?;
+        let lock = lock_marker(&root.join(MARKER), &root)?;
         Ok(Self { root, _lock: lock })
     }
 
@@ -112,7 +112,7 @@ impl Layout {
     }
 
     /// Creates a directory that only its owner can access.
-    pub fn make(&self, directory: &Path) -> Result<(), Failure> {
+    pub fn create_directory(&self, directory: &Path) -> Result<(), Failure> {
         folders::create(directory).map_err(|error| {
             Failure::new(
                 Exit::Directory,
@@ -122,7 +122,7 @@ impl Layout {
     }
 }
 
-fn hold(marker: &Path, directory: &Path) -> Result<File, Failure> {
+fn lock_marker(marker: &Path, directory: &Path) -> Result<File, Failure> {
     let failed = |error: io::Error| Failure::new(Exit::Directory, format!("cannot lock {}: {error}", marker.display()));
     let file = File::open(marker).map_err(failed)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -148,7 +148,7 @@ fn is_empty(directory: &Path) -> io::Result<bool> {
     }
 }
 
-fn empty(directory: &Path, marker: &Path) -> io::Result<()> {
+fn remove_contents(directory: &Path, marker: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let path = entry.path();

@@ -43,7 +43,7 @@ use plan::Plan;
 pub use service::Ownership;
 
 /// Timeout for the whole mesh to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(45);
+const READY_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The fencing of a development mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -71,7 +71,7 @@ pub struct Options {
     pub data_dir: PathBuf,
     /// Node n (from 1) of region r (from 0) listens at this port + 10r + n, and for Raft 100 above that. The witness
     /// listens at this port. 0 picks free ports.
-    #[arg(long, default_value_t = 7400, value_parser = ports::base)]
+    #[arg(long, default_value_t = 7400, value_parser = ports::parse_base)]
     pub base_port: u16,
     /// Simulate this many data-plane peers in three zones. They register, send heartbeats and serve shards.
     #[arg(long, group = "namespace", value_parser = clap::value_parser!(u32).range(1..=2_000))]
@@ -151,34 +151,34 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let credentials = credentials::issue(&layout, &plan)?;
     let context = configs::write_all(&layout, &plan)?;
 
-    let deadline = Instant::now() + READY_WITHIN;
+    let deadline = Instant::now() + READY_TIMEOUT;
     let mut children = Children::start(&plan)?;
     for region in &plan.regions {
         let logs = layout.file(&region.cluster);
         eprintln!("Starting {} nodes; their logs are in {}", options.nodes, logs.display());
     }
     let mut fleet = None;
-    let begin = async {
-        ready::all(&plan, &Api::new(&credentials)?, deadline).await?;
+    let startup = async {
+        ready::set_up_and_wait(&plan, &Api::new(&credentials)?, deadline).await?;
         if let Some((spec, program)) = spec.zip(program) {
             eprintln!("Starting {} simulated peers", spec.peers);
             let started = Fleet::start(&layout, &program, &options.mesh, &context, spec);
             let fleet = fleet.insert(started.map_err(|failure| failure.message)?);
-            fleet.ready(deadline).await?;
+            fleet.wait_ready(deadline).await?;
         }
         Ok(())
     };
     let outcome = tokio::select! {
-        ready = begin => ready,
-        () = children.all_dead() => Err("every node has died".to_owned()),
+        ready = startup => ready,
+        () = children.wait_until_all_exit() => Err("every node has died".to_owned()),
         () = stop.received() => {
             children.stop().await;
             return Ok(());
         }
     };
     if let Err(why) = outcome {
-        children.report();
-        let logs = children.last_lines();
+        children.report_exits();
+        let logs = children.log_tails();
         children.stop().await;
         return Err(Failure::new(
             Exit::Failed,
@@ -195,7 +195,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     };
     summary.announce(&layout, options.detached)?;
     supervise(children, fleet, stop.received()).await;
-    // A stale id could name another process later. The file exists only after --detach.
+    // Remove the file, because its process id could be reused. It exists only after --detach.
     drop(std::fs::remove_file(layout.file(detach::PID_FILE)));
     Ok(())
 }

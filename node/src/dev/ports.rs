@@ -6,19 +6,19 @@ use crate::exit::{Exit, Failure};
 
 /// The range searched for free ports. It lies below the ephemeral range (from 32768), so that no outgoing connection
 /// takes a stopped node's port.
-const FREE: std::ops::Range<u16> = 10_000..32_000;
+const PORT_RANGE: std::ops::Range<u16> = 10_000..32_000;
 
 /// Maximum number of attempts to find a free port.
 const ATTEMPTS: u32 = 10_000;
 
 /// Parses `--base-port`.
-pub fn base(text: &str) -> Result<u16, String> {
+pub fn parse_base(text: &str) -> Result<u16, String> {
     let port: u16 = text.parse().map_err(|_| format!("{text:?} is not a port"))?;
     // Leave room for the Raft port of the highest node.
     if port == 0 || (1_024..=65_000).contains(&port) {
         Ok(port)
     } else {
-        Err("give 0, or 1024 to 65000".to_owned())
+        Err("the port must be 0, or between 1024 and 65000".to_owned())
     }
 }
 
@@ -26,18 +26,21 @@ pub fn base(text: &str) -> Result<u16, String> {
 pub struct Ports {
     base: u16,
     /// Free ports stay bound until all are chosen, so that none is chosen twice.
-    held: Vec<TcpListener>,
+    reserved: Vec<TcpListener>,
 }
 
 impl Ports {
     pub fn new(base: u16) -> Self {
-        Self { base, held: Vec::new() }
+        Self {
+            base,
+            reserved: Vec::new(),
+        }
     }
 
     /// Returns a port that is free for TCP and UDP.
     pub fn take(&mut self, offset: u16) -> Result<u16, Failure> {
         if self.base == 0 {
-            return free(&mut self.held);
+            return reserve_free_port(&mut self.reserved);
         }
         let port = self.base + offset;
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() || !udp_is_free(port) {
@@ -55,12 +58,12 @@ fn udp_is_free(port: u16) -> bool {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-fn free(held: &mut Vec<TcpListener>) -> Result<u16, Failure> {
+fn reserve_free_port(held: &mut Vec<TcpListener>) -> Result<u16, Failure> {
     for _ in 0..ATTEMPTS {
         let mut random = [0_u8; 2];
         aws_lc_rs::rand::fill(&mut random)
             .map_err(|_| Failure::new(Exit::Failed, "cannot get random bytes from the operating system"))?;
-        let port = FREE.start + u16::from_be_bytes(random) % (FREE.end - FREE.start);
+        let port = PORT_RANGE.start + u16::from_be_bytes(random) % (PORT_RANGE.end - PORT_RANGE.start);
         if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             && udp_is_free(port)
         {
@@ -97,10 +100,10 @@ mod tests {
 
     #[test]
     fn base_ports_leave_room() {
-        assert_eq!(base("0"), Ok(0));
-        assert_eq!(base("7400"), Ok(7400));
+        assert_eq!(parse_base("0"), Ok(0));
+        assert_eq!(parse_base("7400"), Ok(7400));
         for wrong in ["1", "65001", "70000", "x", "-1"] {
-            assert!(base(wrong).is_err(), "{wrong}");
+            assert!(parse_base(wrong).is_err(), "{wrong}");
         }
     }
 }

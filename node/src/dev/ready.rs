@@ -9,20 +9,21 @@ use tokio::time::Instant;
 use super::api::Api;
 use super::plan::{Plan, Process, Region};
 
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub const REASON: &str = "set up the development mesh";
 
-/// Describes the regions, and waits until all processes are ready, every passive can take over, and any lease is in force.
+/// Registers the regions, and waits until all processes are ready, every passive can take over, and any lease is in
+/// force.
 ///
 /// # Errors
 /// After `deadline`, with the last response of the process that is not ready.
-pub async fn all(plan: &Plan, api: &Api, deadline: Instant) -> Result<(), String> {
+pub async fn set_up_and_wait(plan: &Plan, api: &Api, deadline: Instant) -> Result<(), String> {
     let first = plan.processes().next().ok_or("there is no node")?;
     let is_replicated = plan.regions.len() > 1 || plan.witness.is_some();
     if is_replicated {
         for (number, region) in (1..).zip(&plan.regions) {
-            retry(first, deadline, || describe(api, first, plan, region, number)).await?;
+            retry(first, deadline, || apply_descriptor(api, first, plan, region, number)).await?;
         }
     }
     if let Some(witness) = &plan.witness {
@@ -58,37 +59,43 @@ pub async fn retry<T, F: Future<Output = Result<T, String>>>(
         match attempt().await {
             Ok(result) => return Ok(result),
             Err(why) if Instant::now() >= deadline => return Err(format!("{}: {why}", process.name)),
-            Err(_) => tokio::time::sleep(ASK_EVERY).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }
 
 /// Writes a region's descriptor through `node`.
-async fn describe(api: &Api, node: &Process, plan: &Plan, region: &Region, number: u32) -> Result<Value, String> {
+async fn apply_descriptor(
+    api: &Api,
+    node: &Process,
+    plan: &Plan,
+    region: &Region,
+    number: u32,
+) -> Result<Value, String> {
     api.get(node.port, "/readyz").await?;
     let listed = api.get(node.port, "/meshkit/clusters").await?;
-    let present = find(&listed["items"], region);
+    let existing = find_cluster(&listed["items"], region);
     let descriptor = json!({
         "region": format!("region-{number}"),
         "priority": 10 * number,
         "fencing": if plan.witness.is_some() { "LEASE" } else { "MANUAL" },
         "replicationEndpoints": region.addresses().collect::<Vec<_>>(),
         "owners": ["dev-admin"],
-        "ifMatch": present.and_then(|present| present["etag"].as_str()).unwrap_or_default(),
+        "ifMatch": existing.and_then(|existing| existing["etag"].as_str()).unwrap_or_default(),
         "reason": REASON,
     });
     let path = format!("/meshkit/clusters/{}", region.cluster);
     api.call(node.port, Method::PUT, &path, Some(&descriptor)).await
 }
 
-fn find<'v>(clusters: &'v Value, region: &Region) -> Option<&'v Value> {
+fn find_cluster<'v>(clusters: &'v Value, region: &Region) -> Option<&'v Value> {
     clusters
         .as_array()?
         .iter()
         .find(|cluster| cluster["id"] == region.cluster)
 }
 
-/// Checks one node's replication status. The active cluster judges all passives, and a passive judges itself.
+/// Checks one node's replication status. The active cluster reports on all passives, and a passive only on itself.
 fn check_status(plan: &Plan, status: &Value) -> Result<(), String> {
     let viewer = &status["answeredBy"];
     for region in plan
@@ -97,7 +104,7 @@ fn check_status(plan: &Plan, status: &Value) -> Result<(), String> {
         .skip(1)
         .filter(|region| *viewer == status["active"] || *viewer == region.cluster)
     {
-        let cluster = find(&status["clusters"], region).unwrap_or(&Value::Null);
+        let cluster = find_cluster(&status["clusters"], region).unwrap_or(&Value::Null);
         if cluster["canTakeOver"] != true {
             return Err(format!("{} cannot take over: {}", region.cluster, cluster["why"]));
         }

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Marker, disk, fresh, lock, read_marker, refused, write_marker};
+use super::{Marker, directory_failure, io_failure, lock, new_marker, read_marker, write_marker};
 use crate::certs::files::{self, Secrecy};
 use crate::config::Config;
 use crate::exit::Failure;
@@ -50,9 +50,9 @@ impl RestoreDirectory {
                 "holds the data of node {} of cluster {} of mesh {}; restore needs an empty directory",
                 marker.node, marker.cluster, marker.mesh
             );
-            return Err(refused(path, &why));
+            return Err(directory_failure(path, &why));
         }
-        let unreadable = |error: io::Error| disk(path, "cannot be read", &error);
+        let unreadable = |error: io::Error| io_failure(path, "cannot be read", &error);
         for entry in std::fs::read_dir(path).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             let name = entry.file_name();
@@ -65,36 +65,36 @@ impl RestoreDirectory {
             }
             // A node that was killed during its first start leaves only this file.
             let is_partial_identity = name == PARTIAL_IDENTITY;
-            let left = unfinished && LEFTOVERS.iter().any(|left| name == *left);
-            if !(is_partial_identity || left) {
+            let leftover = unfinished && LEFTOVERS.iter().any(|leftover| name == *leftover);
+            if !(is_partial_identity || leftover) {
                 let why = format!(
                     "is not empty: {} is in it; restore needs an empty directory",
                     name.display()
                 );
-                return Err(refused(path, &why));
+                return Err(directory_failure(path, &why));
             }
-            let left = entry.path();
-            let removed = if left.is_dir() {
-                std::fs::remove_dir_all(&left)
+            let leftover = entry.path();
+            let removed = if leftover.is_dir() {
+                std::fs::remove_dir_all(&leftover)
             } else {
-                std::fs::remove_file(&left)
+                std::fs::remove_file(&leftover)
             };
-            removed.map_err(|error| disk(path, "cannot remove the files of an unfinished restore", &error))?;
+            removed.map_err(|error| io_failure(path, "cannot remove the files of an unfinished restore", &error))?;
         }
         files::replace(&path.join(UNFINISHED), TEXT.as_bytes(), Secrecy::Public)
-            .map_err(|error| disk(path, "cannot be written to", &error))?;
+            .map_err(|error| io_failure(path, "cannot be written to", &error))?;
         Ok(Self {
             path: path.clone(),
             marker: Marker {
                 founder: true,
-                ..fresh(config)?
+                ..new_marker(config)?
             },
             _lock: lock,
         })
     }
 
     /// Returns the path of a store.
-    pub fn store(&self, name: &str) -> PathBuf {
+    pub fn store_path(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
@@ -102,12 +102,12 @@ impl RestoreDirectory {
     ///
     /// # Errors
     /// Exit 5 if the directory cannot be written.
-    pub fn done(self) -> Result<(), Failure> {
+    pub fn finish(self) -> Result<(), Failure> {
         write_marker(&self.path, &self.marker)?;
         let unfinished = self.path.join(UNFINISHED);
         std::fs::remove_file(&unfinished)
             .and_then(|()| File::open(&self.path)?.sync_all())
-            .map_err(|error| disk(&self.path, "cannot be written to", &error))
+            .map_err(|error| io_failure(&self.path, "cannot be written to", &error))
     }
 }
 
@@ -134,8 +134,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
         let filling = RestoreDirectory::begin(&config).unwrap();
-        std::fs::create_dir(filling.store("log")).unwrap();
-        std::fs::write(filling.store("log").join("half"), "x").unwrap();
+        std::fs::create_dir(filling.store_path("log")).unwrap();
+        std::fs::write(filling.store_path("log").join("half"), "x").unwrap();
         drop(filling);
         for refused in [
             DataDirectory::open(&config).unwrap_err(),
@@ -146,8 +146,8 @@ mod tests {
         }
 
         let again = RestoreDirectory::begin(&config).unwrap();
-        assert!(!again.store("log").exists());
-        again.done().unwrap();
+        assert!(!again.store_path("log").exists());
+        again.finish().unwrap();
         assert!(DataDirectory::open(&config).unwrap().marker().founder);
         let refused = RestoreDirectory::begin(&config).unwrap_err();
         assert_eq!(refused.exit, Exit::Directory);
@@ -172,7 +172,7 @@ mod tests {
             refused.exit == Exit::Directory && refused.message.contains("restore"),
             "{refused}"
         );
-        RestoreDirectory::begin(&config).unwrap().done().unwrap();
+        RestoreDirectory::begin(&config).unwrap().finish().unwrap();
         assert!(DataDirectory::open(&config).unwrap().marker().founder);
     }
 
@@ -183,7 +183,7 @@ mod tests {
             |config| drop(DataDirectory::open(config).unwrap()),
             |config| {
                 drop(RestoreDirectory::begin(config).unwrap());
-                RestoreDirectory::begin(config).unwrap().done().unwrap();
+                RestoreDirectory::begin(config).unwrap().finish().unwrap();
             },
         ];
         for take_into_use in users {

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 /// The ballast's name in the data directory.
 pub(super) const NAME: &str = "BALLAST";
 
-/// Most bytes written in one call, so that a large ballast delays neither the log's syncs nor a shutdown for long.
+/// Maximum bytes written in one call, so that a large ballast does not delay log syncs or a shutdown for long.
 const STEP_BYTES: u64 = 16 << 20;
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) fn reserved_bytes(path: &Path) -> u64 {
     let measure = |file: File| -> io::Result<u64> {
         let metadata = file.metadata()?;
-        // ZFS counts written blocks only seconds later, so random content is proof enough.
+        // ZFS counts written blocks only seconds later, so a file that ends in random data also counts as allocated.
         let is_real = is_allocated(&metadata) || ends_in_data(&file, metadata.len())?;
         Ok(if is_real { metadata.len() } else { 0 })
     };

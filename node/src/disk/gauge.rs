@@ -6,7 +6,7 @@ use super::Space;
 
 /// The low-space thresholds and the size of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Marks {
+pub struct Thresholds {
     /// Below this many free bytes, mutations are rejected.
     pub soft_bytes: u64,
     /// The soft mark in percent of the disk. The larger of this and `soft_bytes` applies.
@@ -19,17 +19,17 @@ pub struct Marks {
 
 /// The action to take on the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reserve {
+pub enum BallastAction {
     /// Leave it unchanged.
     Keep,
     /// Release its space.
     Release,
     /// Resize it to the configured size.
-    Make,
+    Resize,
 }
 
-impl Marks {
-    fn soft(&self, total_bytes: u64) -> u64 {
+impl Thresholds {
+    fn soft_threshold(&self, total_bytes: u64) -> u64 {
         self.soft_bytes
             .max((total_bytes / 100).saturating_mul(self.soft_percent))
     }
@@ -39,23 +39,23 @@ impl Marks {
 ///
 /// Bytes missing from the reserve do not count as free, or releasing it would look like recovered space. A low-space
 /// condition lasts until the free space is 25 % above the mark.
-pub fn evaluate(marks: &Marks, space: Space, reserved_bytes: u64, was_short: bool) -> (DiskSpace, Reserve) {
-    let mark = marks.soft(space.total_bytes);
+pub fn evaluate(marks: &Thresholds, space: Space, reserved_bytes: u64, was_short: bool) -> (DiskSpace, BallastAction) {
+    let mark = marks.soft_threshold(space.total_bytes);
     let missing = marks.ballast_bytes.saturating_sub(reserved_bytes);
     let free = space.free_bytes.saturating_sub(missing);
-    let enough = if was_short { mark.saturating_add(mark / 4) } else { mark };
-    let short = free < enough;
+    let required = if was_short { mark.saturating_add(mark / 4) } else { mark };
+    let short = free < required;
     let reserve = if reserved_bytes > 0 && space.free_bytes < marks.hard_bytes {
-        Reserve::Release
+        BallastAction::Release
     } else if reserved_bytes != marks.ballast_bytes && !short {
-        Reserve::Make
+        BallastAction::Resize
     } else {
-        Reserve::Keep
+        BallastAction::Keep
     };
     let space = DiskSpace {
         free_bytes: free,
-        mark_bytes: mark,
-        short,
+        min_free_bytes: mark,
+        is_low: short,
     };
     (space, reserve)
 }
@@ -64,35 +64,35 @@ pub fn evaluate(marks: &Marks, space: Space, reserved_bytes: u64, was_short: boo
 mod tests {
     use super::*;
 
-    const MARKS: Marks = Marks {
+    const MARKS: Thresholds = Thresholds {
         soft_bytes: 400,
         soft_percent: 1,
         hard_bytes: 100,
         ballast_bytes: 50,
     };
 
-    fn at(free_bytes: u64, reserved: u64, was_short: bool) -> (bool, Reserve) {
+    fn at(free_bytes: u64, reserved: u64, was_short: bool) -> (bool, BallastAction) {
         let space = Space {
             free_bytes,
             total_bytes: 10_000,
         };
         let (found, reserve) = evaluate(&MARKS, space, reserved, was_short);
-        (found.short, reserve)
+        (found.is_low, reserve)
     }
 
     #[test]
     fn thresholds_apply_with_hysteresis_as_disk_fills_and_empties() {
-        assert_eq!(at(5_000, 0, false), (false, Reserve::Make));
-        assert_eq!(at(400, 50, false), (false, Reserve::Keep));
-        assert_eq!(at(399, 50, false), (true, Reserve::Keep));
-        assert_eq!(at(100, 50, true), (true, Reserve::Keep));
-        assert_eq!(at(99, 50, true), (true, Reserve::Release));
+        assert_eq!(at(5_000, 0, false), (false, BallastAction::Resize));
+        assert_eq!(at(400, 50, false), (false, BallastAction::Keep));
+        assert_eq!(at(399, 50, false), (true, BallastAction::Keep));
+        assert_eq!(at(100, 50, true), (true, BallastAction::Keep));
+        assert_eq!(at(99, 50, true), (true, BallastAction::Release));
         // The released ballast does not count as recovered space.
-        assert_eq!(at(149, 0, true), (true, Reserve::Keep));
-        assert_eq!(at(449, 50, true), (true, Reserve::Keep));
-        assert_eq!(at(549, 0, true), (true, Reserve::Keep));
-        assert_eq!(at(550, 0, true), (false, Reserve::Make));
-        assert_eq!(at(500, 50, true), (false, Reserve::Keep));
+        assert_eq!(at(149, 0, true), (true, BallastAction::Keep));
+        assert_eq!(at(449, 50, true), (true, BallastAction::Keep));
+        assert_eq!(at(549, 0, true), (true, BallastAction::Keep));
+        assert_eq!(at(550, 0, true), (false, BallastAction::Resize));
+        assert_eq!(at(500, 50, true), (false, BallastAction::Keep));
     }
 
     #[test]
@@ -102,11 +102,11 @@ mod tests {
             total_bytes: 100_000,
         };
         assert!(
-            evaluate(&MARKS, large, 50, false).0.short,
+            evaluate(&MARKS, large, 50, false).0.is_low,
             "one percent of it is more than 400"
         );
-        assert_eq!(at(5_000, 70, false), (false, Reserve::Make));
-        let none = Marks {
+        assert_eq!(at(5_000, 70, false), (false, BallastAction::Resize));
+        let none = Thresholds {
             ballast_bytes: 0,
             ..MARKS
         };
@@ -114,6 +114,6 @@ mod tests {
             free_bytes: 5_000,
             total_bytes: 10_000,
         };
-        assert_eq!(evaluate(&none, space, 0, false).1, Reserve::Keep);
+        assert_eq!(evaluate(&none, space, 0, false).1, BallastAction::Keep);
     }
 }

@@ -19,7 +19,7 @@ use crate::exit::{Exit, Failure};
 use crate::printing::println;
 
 /// Timeout for joining. The command can be repeated afterwards.
-const JOIN_WITHIN: Duration = Duration::from_secs(120);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A join token that has passed the node's local checks.
 #[derive(Debug)]
@@ -35,27 +35,29 @@ impl CheckedJoinToken {
     /// # Errors
     /// Exit 2 if the file holds no token, or the token is for another node, cluster or mesh.
     pub fn read(config: &Config, file: &Path) -> Result<Self, Failure> {
-        let wrong = |why: String| Failure::new(Exit::Config, format!("{}: {why}", file.display()));
-        let size = std::fs::metadata(file).map_err(|error| wrong(error.to_string()))?.len();
+        let invalid = |why: String| Failure::new(Exit::Config, format!("{}: {why}", file.display()));
+        let size = std::fs::metadata(file)
+            .map_err(|error| invalid(error.to_string()))?
+            .len();
         // UTF-16 takes two bytes for each character.
         if size > 2 * TOKEN_BYTES_MAX as u64 {
-            return Err(wrong(format!("is {size} bytes long, too long for a join token")));
+            return Err(invalid(format!("is {size} bytes long, too long for a join token")));
         }
-        let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
-        let text = api_input::text::decode(&bytes).map_err(|error| wrong(error.to_string()))?;
+        let bytes = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
+        let text = api_input::text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
         let token = JoinToken::decode(api_input::secret::token(&text))
-            .map_err(|why| wrong(format!("join_token_invalid: {why}")))?;
+            .map_err(|why| invalid(format!("join_token_invalid: {why}")))?;
         let secret = token
             .secret_bytes()
-            .map_err(|why| wrong(format!("join_token_invalid: {why}")))?;
-        for (what, meant, own) in [
+            .map_err(|why| invalid(format!("join_token_invalid: {why}")))?;
+        for (field, in_token, own) in [
             ("mesh", &token.mesh, &config.mesh.id),
             ("cluster", &token.cluster, &config.mesh.cluster),
             ("node", &token.node.to_string(), &config.node.id.to_string()),
         ] {
-            if meant != own {
-                return Err(wrong(format!(
-                    "the token is for {what} {meant}, but the configuration says {what} {own}"
+            if in_token != own {
+                return Err(invalid(format!(
+                    "the token is for {field} {in_token}, but the configuration says {field} {own}"
                 )));
             }
         }
@@ -104,13 +106,13 @@ impl CheckedJoinToken {
 }
 
 /// Joins the cluster and prints the catch-up progress. Resolves only if joining fails.
-pub(crate) async fn until_failure(joining: Option<CheckedJoinToken>, handle: &Handle) -> Failure {
-    let Some(joining) = joining else {
+pub(crate) async fn run_until_failure(token: Option<CheckedJoinToken>, handle: &Handle) -> Failure {
+    let Some(token) = token else {
         return std::future::pending().await;
     };
-    match joining.ask(handle).await {
+    match token.request_join(handle).await {
         Ok(()) => {
-            progress::show(joining.node, handle).await;
+            progress::show(token.node, handle).await;
             std::future::pending().await
         }
         Err(failure) => failure,
@@ -118,7 +120,7 @@ pub(crate) async fn until_failure(joining: Option<CheckedJoinToken>, handle: &Ha
 }
 
 impl CheckedJoinToken {
-    async fn ask(&self, handle: &Handle) -> Result<(), Failure> {
+    async fn request_join(&self, handle: &Handle) -> Result<(), Failure> {
         let members = handle.status().members;
         if members.iter().any(|member| member.node == self.node) {
             println!("node {} is a member already", self.node);
@@ -126,17 +128,21 @@ impl CheckedJoinToken {
         }
         let members = self.request.members.iter();
         let members: Vec<String> = members.map(|(node, raft)| format!("node {node} at {raft}")).collect();
-        println!("node {} asks to join: {}", self.node, members.join(", "));
-        match handle.join(&self.request, Instant::now() + JOIN_WITHIN).await {
+        println!(
+            "node {} is sending a join request to: {}",
+            self.node,
+            members.join(", ")
+        );
+        match handle.join(&self.request, Instant::now() + JOIN_TIMEOUT).await {
             Ok(()) => {
                 println!("node {} has joined and is receiving the log", self.node);
                 Ok(())
             }
             Err(JoinError::Fatal(fatal)) => Err(fatal.into()),
-            Err(error @ (JoinError::Refused { .. } | JoinError::Shut { .. })) => {
+            Err(error @ (JoinError::Refused { .. } | JoinError::ConnectionRefused { .. })) => {
                 Err(Failure::new(Exit::Config, format!("cannot join the cluster: {error}")))
             }
-            Err(error @ JoinError::Late { .. }) => Err(Failure::new(
+            Err(error @ JoinError::TimedOut { .. }) => Err(Failure::new(
                 Exit::Failed,
                 format!("{error}. Run the same command again to retry"),
             )),

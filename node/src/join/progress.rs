@@ -18,7 +18,7 @@ pub(super) async fn show(node: NodeId, handle: &Handle) {
     let mut next = Instant::now();
     loop {
         let now = status.borrow_and_update().clone();
-        if let Some((line, done)) = line(node, &now) {
+        if let Some((line, done)) = progress_line(node, &now) {
             if done || (line != printed && Instant::now() >= next) {
                 println!("{line}");
                 next = Instant::now() + PERIOD;
@@ -35,7 +35,7 @@ pub(super) async fn show(node: NodeId, handle: &Handle) {
 }
 
 /// Returns the progress line, and true if it is the last one.
-fn line(node: NodeId, status: &Status) -> Option<(String, bool)> {
+fn progress_line(node: NodeId, status: &Status) -> Option<(String, bool)> {
     let committed = status.committed_index?;
     status.leader.as_ref()?;
     let own = status.members.iter().find(|member| member.node == node);

@@ -1,4 +1,4 @@
-//! Attestation on the link: presents this side's statement and checks the far side's.
+//! Attestation on the link: presents the local statement and checks the remote one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -76,7 +76,7 @@ impl Attestation {
         }
     }
 
-    /// Checks the far side's statement against its certificate, if any authority is configured.
+    /// Checks the remote side's statement against its certificate, if any authority is configured.
     pub(crate) fn check(&self, identity: &PeerIdentity, signed: &[u8], now_s: u64) -> Result<(), String> {
         let policy = self.0.load();
         if policy.authorities.is_empty() {

@@ -23,13 +23,13 @@ use super::{Options, QuicDial, check_certificate};
 use crate::certs::identity::Identity;
 use crate::config::check::host_and_port;
 
-/// Silence after which the far side is pinged.
-const PING_AFTER: Duration = Duration::from_secs(1);
+/// Idle time after which a keep-alive ping is sent.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for a ping. A dead connection must be replaced before the mesh lease runs out.
-const PING_WITHIN: Duration = Duration::from_millis(1_500);
+const PING_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Receive window. It allows 80 MiB/s at a round trip of 100 ms.
 const WINDOW_BYTES: u32 = 8 << 20;
-/// Maximum length of a reason given by the far side.
+/// Maximum length of an error message from the remote side.
 const REASON_CHARS_MAX: usize = 500;
 
 /// Opens connections, and sends calls on them.
@@ -74,8 +74,8 @@ impl Connector {
             .ok_or_else(|| refused(address, "it presented no certificate"))?;
         let (sender, driver) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            .keep_alive_interval(PING_AFTER)
-            .keep_alive_timeout(PING_WITHIN)
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
@@ -92,7 +92,7 @@ impl Connector {
         .await
     }
 
-    /// Connects over HTTP/3 to the far side of an HTTP/2 connection.
+    /// Connects over HTTP/3 to the remote side of an HTTP/2 connection.
     pub(super) async fn upgrade(&self, quic: &dyn QuicDial, tcp: &Connection) -> Result<Connection, LinkError> {
         let (host, _) = host_and_port(&tcp.address).map_err(LinkError::Unreachable)?;
         let (client, identity) = quic
@@ -117,10 +117,10 @@ impl Connector {
         Ok(connection)
     }
 
-    /// Checks that the far side has the expected identity.
+    /// Checks that the remote side has the expected identity.
     pub(super) fn check_identity(&self, connection: &Connection, expect: &ExpectedIdentity) -> Result<(), LinkError> {
         let (uri, own) = (&connection.identity.uri, self.mesh.as_str());
-        let wanted = match (expect, Identity::parse(uri).filter(|found| found.mesh() == own)) {
+        let expected = match (expect, Identity::parse(uri).filter(|found| found.mesh() == own)) {
             (ExpectedIdentity::Cluster(id), Some(Identity::Node { cluster, .. })) if cluster == id.as_str() => {
                 return Ok(());
             }
@@ -134,7 +134,7 @@ impl Connector {
         };
         Err(refused(
             &connection.address,
-            &format!("it is {uri}, not {wanted} of mesh {own}. Check the address"),
+            &format!("it is {uri}, not {expected} of mesh {own}. Check the address"),
         ))
     }
 
@@ -186,7 +186,7 @@ impl Connection {
         }
     }
 
-    /// Returns true if the far side is a node. A witness does not serve HTTP/3.
+    /// Returns true if the remote side is a node. A witness does not serve HTTP/3.
     pub fn is_to_node(&self) -> bool {
         matches!(Identity::parse(&self.identity.uri), Some(Identity::Node { .. }))
     }
@@ -199,14 +199,14 @@ impl Connection {
             .body(Full::new(envelope.to_body()))
             .map_err(|error| transport_error(address, &error))?;
         match &self.sender {
-            Sender::H2(sender) => read(address, sender.clone().send_request(request).await).await,
-            Sender::H3(client) => read(address, client.send(request).await).await,
+            Sender::H2(sender) => read_response(address, sender.clone().send_request(request).await).await,
+            Sender::H3(client) => read_response(address, client.send(request).await).await,
         }
     }
 }
 
-/// Reads a unary gRPC response. It counts only if it ends with the status OK.
-async fn read<B>(address: &str, response: Result<Response<B>, B::Error>) -> Result<Envelope, LinkError>
+/// Reads a unary gRPC response. Any status other than OK is an error.
+async fn read_response<B>(address: &str, response: Result<Response<B>, B::Error>) -> Result<Envelope, LinkError>
 where
     B: hyper::body::Body<Data = Bytes>,
     B::Error: Error + Send + Sync + 'static,

@@ -43,7 +43,7 @@ pub(crate) fn check_certificate(identity: &PeerIdentity, now_s: u64) -> Result<(
         let why = crate::tls::expiry::describe_expired(identity.not_after_s.unwrap_or_default());
         return Err(format!("the certificate of {uri} {why}"));
     }
-    if identity.standing.is_withdrawn() {
+    if identity.status.is_revoked() {
         return Err(format!(
             "the authority that signed the certificate of {uri} was removed from `tls.ca_file`"
         ));

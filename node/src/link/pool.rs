@@ -17,11 +17,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::connection::{Connection, Connector, unreachable};
 
 /// Time limit for connecting, handshake and greeting together.
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// Time for which calls get a refusal again without a new handshake.
-const REFUSAL_KEPT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which a refusal is cached, so that calls fail without a new handshake.
+const REFUSAL_CACHE_TTL: Duration = Duration::from_millis(500);
 /// Time without a call after which a connection is closed.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds of the backoff between attempts at HTTP/3.
 const UPGRADE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 const UPGRADE_BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -59,7 +59,7 @@ impl Pool {
     }
 
     /// Returns the current attempt to connect, and starts one if there is none.
-    fn attempt(&self, to: &Remote) -> Result<watch::Receiver<Attempt>, LinkError> {
+    fn get_or_connect(&self, to: &Remote) -> Result<watch::Receiver<Attempt>, LinkError> {
         let (mut slots, key) = (self.slots.lock(), (to.address.clone(), to.lane));
         if let Some(slot) = slots.get(&key).filter(|slot| slot.is_usable()) {
             slot.used.notify_one();
@@ -69,7 +69,7 @@ impl Pool {
         if slots.len() >= CONNECTIONS_MAX {
             return Err(unreachable(
                 &to.address,
-                &format!("{CONNECTIONS_MAX} links are open already"),
+                &format!("the limit of {CONNECTIONS_MAX} open links is reached"),
             ));
         }
         let ((publish, attempt), used) = (watch::channel(None), Arc::new(Notify::new()));
@@ -91,7 +91,7 @@ impl Pool {
     }
 
     async fn connection(&self, to: &Remote) -> Result<Arc<Connection>, LinkError> {
-        let mut attempt = self.attempt(to)?;
+        let mut attempt = self.get_or_connect(to)?;
         let result = attempt
             .wait_for(Option::is_some)
             .await
@@ -109,7 +109,7 @@ impl Pool {
             .await
         {
             Ok(response) => Ok(response),
-            // The far side may have restarted, or renewed its certificate. The protocol tolerates duplicates.
+            // The remote side may have restarted, or renewed its certificate. The protocol tolerates duplicates.
             Err(_) => self.connector.exchange(&*self.connection(to).await?, payload).await,
         }
     }
@@ -122,9 +122,9 @@ impl Link for Pool {
         payload: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Bytes, LinkError>> {
-        let late = |_| Err(unreachable(&to.address, "no response before the deadline"));
+        let timed_out = |_| Err(unreachable(&to.address, "no response before the deadline"));
         timeout_at(deadline, self.send(to, payload))
-            .map(move |result| result.unwrap_or_else(late))
+            .map(move |result| result.unwrap_or_else(timed_out))
             .boxed()
     }
 
@@ -139,14 +139,14 @@ impl Link for Pool {
 
 /// Connects, and keeps the connection until it is retired or idle.
 async fn maintain(connector: Arc<Connector>, address: String, publish: watch::Sender<Attempt>, used: Arc<Notify>) {
-    let result = timeout(CONNECT_WITHIN, connector.connect(&address)).await;
+    let result = timeout(CONNECT_TIMEOUT, connector.connect(&address)).await;
     let result = result
         .unwrap_or_else(|_| Err(unreachable(&address, "connecting timed out")))
         .map(Arc::new);
     publish.send_replace(Some(result.clone()));
     let tcp = match result {
         Ok(connection) => connection,
-        Err(LinkError::Refused(_)) => return sleep(REFUSAL_KEPT).await,
+        Err(LinkError::Refused(_)) => return sleep(REFUSAL_CACHE_TTL).await,
         Err(LinkError::Unreachable(_)) => return,
     };
     let lifetime = async {
@@ -159,7 +159,7 @@ async fn maintain(connector: Arc<Connector>, address: String, publish: watch::Se
         publish.send_replace(Some(Ok(Arc::new(quic))));
         retired.cancelled().await;
     };
-    let idle = async { while timeout(IDLE_MAX, used.notified()).await.is_ok() {} };
+    let idle = async { while timeout(IDLE_TIMEOUT, used.notified()).await.is_ok() {} };
     tokio::select! {
         biased;
         () = lifetime => {}
@@ -175,7 +175,7 @@ async fn upgrade(connector: &Connector, tcp: &Connection) -> Connection {
     };
     let mut backoff = UPGRADE_BACKOFF_MIN;
     loop {
-        match timeout(CONNECT_WITHIN, connector.upgrade(quic, tcp)).await {
+        match timeout(CONNECT_TIMEOUT, connector.upgrade(quic, tcp)).await {
             Ok(Ok(connection)) => return connection,
             Ok(Err(error)) => tracing::debug!(%error, "link stays on HTTP/2"),
             Err(_) => tracing::debug!(error = "no response over UDP", "link stays on HTTP/2"),

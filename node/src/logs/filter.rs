@@ -3,10 +3,10 @@
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// The target that is always logged: changes of the log level by an operator.
-const ALWAYS: &str = "meshkit::audit";
+const AUDIT_TARGET: &str = "meshkit::audit";
 
 /// MeshKit's components: their name in a filter, and their `tracing` target.
-const PARTS: [(&str, &str); 7] = [
+const COMPONENTS: [(&str, &str); 7] = [
     ("access", "meshkit::access"),
     ("api_server", "meshkit_api_server"),
     ("controllers", "meshkit_controllers"),
@@ -35,7 +35,7 @@ const LIBRARIES: [&str; 10] = [
 pub struct Filter {
     /// The default level, if the filter sets one.
     level: Option<LevelFilter>,
-    exceptions: Vec<(String, LevelFilter)>,
+    overrides: Vec<(String, LevelFilter)>,
 }
 
 impl Filter {
@@ -53,14 +53,15 @@ impl Filter {
             match directive.split_once('=') {
                 None => {
                     let why = || format!("`{directive}` is neither a level ({LEVELS}) nor PART=LEVEL");
-                    let level = level(directive).ok_or_else(why)?;
+                    let level = parse_level(directive).ok_or_else(why)?;
                     if filter.level.replace(level).is_some() {
                         return Err(format!("`{directive}` is a second level without a part; give only one"));
                     }
                 }
                 Some((part, word)) => {
-                    let level = level(word).ok_or_else(|| format!("`{word}` is not a level; use one of {LEVELS}"))?;
-                    filter.exceptions.push((target(part.trim())?, level));
+                    let level =
+                        parse_level(word).ok_or_else(|| format!("`{word}` is not a level; use one of {LEVELS}"))?;
+                    filter.overrides.push((resolve_target(part.trim())?, level));
                 }
             }
         }
@@ -87,14 +88,16 @@ impl Filter {
         for library in LIBRARIES.into_iter().skip(1) {
             targets = targets.with_target(library, quiet);
         }
-        let exceptions = self.exceptions.iter().map(|(target, level)| (target.clone(), *level));
-        targets.with_targets(exceptions).with_target(ALWAYS, LevelFilter::INFO)
+        let exceptions = self.overrides.iter().map(|(target, level)| (target.clone(), *level));
+        targets
+            .with_targets(exceptions)
+            .with_target(AUDIT_TARGET, LevelFilter::INFO)
     }
 }
 
 const LEVELS: &str = "off, error, warn, info, debug, trace";
 
-fn level(word: &str) -> Option<LevelFilter> {
+fn parse_level(word: &str) -> Option<LevelFilter> {
     // Accept only names: `tracing` would also parse numbers.
     let word = word.trim();
     let known = LEVELS.split(", ").any(|level| level.eq_ignore_ascii_case(word));
@@ -102,12 +105,12 @@ fn level(word: &str) -> Option<LevelFilter> {
 }
 
 /// Returns the `tracing` target of a component: `raft::net` becomes `meshkit_raft::net`.
-fn target(part: &str) -> Result<String, String> {
+fn resolve_target(part: &str) -> Result<String, String> {
     let (first, rest) = match part.split_once("::") {
         Some((first, rest)) => (first, format!("::{rest}")),
         None => (part, String::new()),
     };
-    let ours = PARTS
+    let ours = COMPONENTS
         .iter()
         .find(|(short, long)| first == *short || first == *long || part == *long);
     if let Some((_, long)) = ours {
@@ -120,7 +123,7 @@ fn target(part: &str) -> Result<String, String> {
     if LIBRARIES.contains(&first) {
         return Ok(part.to_owned());
     }
-    let parts: Vec<&str> = PARTS.iter().map(|(short, _)| *short).chain(LIBRARIES).collect();
+    let parts: Vec<&str> = COMPONENTS.iter().map(|(short, _)| *short).chain(LIBRARIES).collect();
     Err(format!("there is no part `{part}`; use one of {}", parts.join(", ")))
 }
 
@@ -153,7 +156,7 @@ mod tests {
         assert!(!enables("debug", "h2::proto", &Level::DEBUG));
         assert!(enables("h2=debug", "h2::proto", &Level::DEBUG));
         for filter in ["off", "error,meshkit=off", ""] {
-            assert!(enables(filter, ALWAYS, &Level::INFO), "{filter}");
+            assert!(enables(filter, AUDIT_TARGET, &Level::INFO), "{filter}");
         }
     }
 

@@ -17,14 +17,14 @@ use crate::config::sections::{Log, LogFormat, LogLevel};
 use crate::traces::Traces;
 
 /// Size of the in-memory log buffer.
-const KEPT_BYTES: usize = 1 << 20;
+const RING_BYTES: usize = 1 << 20;
 
 /// Changes the log filter at runtime. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Levels {
     handle: reload::Handle<Targets, Registry>,
     state: Arc<Mutex<State>>,
-    kept: Ring,
+    recent_lines: Ring,
     /// True if spans are created for traces.
     traced: bool,
 }
@@ -43,7 +43,7 @@ struct TemporaryFilter {
     number: u64,
     filter: String,
     until: SystemTime,
-    end: AbortHandle,
+    expiry_task: AbortHandle,
 }
 
 impl Levels {
@@ -51,7 +51,7 @@ impl Levels {
     /// change.
     pub fn reload(&self, log: &Log) -> Result<(), String> {
         let mut state = self.state();
-        let targets = configured(log, self.traced)?;
+        let targets = configured_targets(log, self.traced)?;
         if state.temporary.is_none() {
             self.handle.reload(targets).map_err(|error| error.to_string())?;
         }
@@ -66,40 +66,44 @@ impl Levels {
     /// The filter is invalid. Nothing changes in that case.
     pub fn set(&self, change: Option<(&str, Duration)>) -> Result<ports::LogLevel, String> {
         let mut state = self.state();
-        let Some((filter, within)) = change else {
+        let Some((filter, duration)) = change else {
             self.restore_configured(&mut state)?;
             return Ok(ports::LogLevel {
                 filter: configured_filter(&state.configured),
                 until: None,
             });
         };
-        let targets = targets(&Filter::parse(filter)?, level(state.configured.level), self.traced);
+        let targets = targets(
+            &Filter::parse(filter)?,
+            level_filter(state.configured.level),
+            self.traced,
+        );
         self.handle.reload(targets).map_err(|error| error.to_string())?;
         state.number += 1;
         let number = state.number;
         let levels = self.clone();
         let end = tokio::spawn(async move {
-            tokio::time::sleep(within).await;
-            levels.end(number);
+            tokio::time::sleep(duration).await;
+            levels.expire_filter(number);
         });
         let temporary = TemporaryFilter {
             number,
             filter: filter.to_owned(),
-            until: SystemTime::now() + within,
-            end: end.abort_handle(),
+            until: SystemTime::now() + duration,
+            expiry_task: end.abort_handle(),
         };
-        let answer = ports::LogLevel {
+        let active = ports::LogLevel {
             filter: temporary.filter.clone(),
             until: Some((configured_filter(&state.configured), temporary.until)),
         };
-        if let Some(before) = state.temporary.replace(temporary) {
-            before.end.abort();
+        if let Some(previous) = state.temporary.replace(temporary) {
+            previous.expiry_task.abort();
         }
-        Ok(answer)
+        Ok(active)
     }
 
     /// Returns the active filter, and its expiry if it is temporary.
-    pub fn in_force(&self) -> (String, Option<SystemTime>) {
+    pub fn active_filter(&self) -> (String, Option<SystemTime>) {
         let state = self.state();
         match &state.temporary {
             Some(temporary) => (temporary.filter.clone(), Some(temporary.until)),
@@ -109,7 +113,7 @@ impl Levels {
 
     /// Returns the most recent lines, and true if older ones were dropped.
     pub fn lines(&self) -> (String, bool) {
-        self.kept.lines()
+        self.recent_lines.lines()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -117,7 +121,7 @@ impl Levels {
     }
 
     /// Ends the temporary filter `number`, unless another has replaced it.
-    fn end(&self, number: u64) {
+    fn expire_filter(&self, number: u64) {
         let mut state = self.state();
         if state
             .temporary
@@ -129,16 +133,16 @@ impl Levels {
         let restored = self.restore_configured(&mut state);
         drop(state);
         match restored {
-            Ok(()) => tracing::info!(target: "meshkit::audit", "the log level is the configured one again"),
+            Ok(()) => tracing::info!(target: "meshkit::audit", "configured log level restored"),
             Err(why) => tracing::error!(%why, "cannot restore the configured log level"),
         }
     }
 
     fn restore_configured(&self, state: &mut State) -> Result<(), String> {
-        let targets = configured(&state.configured, self.traced)?;
+        let targets = configured_targets(&state.configured, self.traced)?;
         self.handle.reload(targets).map_err(|error| error.to_string())?;
-        if let Some(before) = state.temporary.take() {
-            before.end.abort();
+        if let Some(previous) = state.temporary.take() {
+            previous.expiry_task.abort();
         }
         Ok(())
     }
@@ -150,11 +154,11 @@ impl Levels {
 /// Logging was already started, or the filter is invalid.
 pub fn start(log: &Log, traces: Option<&Traces>) -> Result<Levels, String> {
     let traced = traces.is_some();
-    let (filter, handle) = reload::Layer::new(configured(log, traced)?);
-    let kept = Ring::new(KEPT_BYTES);
+    let (filter, handle) = reload::Layer::new(configured_targets(log, traced)?);
+    let ring = Ring::new(RING_BYTES);
     let lines = match log.format {
         LogFormat::Text => fmt::layer()
-            .with_writer(kept.clone())
+            .with_writer(ring.clone())
             .with_ansi(io::stderr().is_terminal())
             .boxed(),
         LogFormat::Json => fmt::layer()
@@ -162,12 +166,12 @@ pub fn start(log: &Log, traces: Option<&Traces>) -> Result<Levels, String> {
             .flatten_event(true)
             .with_current_span(true)
             .with_span_list(false)
-            .with_writer(kept.clone())
+            .with_writer(ring.clone())
             .boxed(),
     };
     tracing_subscriber::registry()
         .with(filter)
-        .with(lines.with_filter(filter_fn(|of| of.target() != raft::traces::TARGET)))
+        .with(lines.with_filter(filter_fn(|metadata| metadata.target() != raft::traces::TARGET)))
         .with(traces.map(Traces::layer))
         .try_init()
         .map_err(|error| error.to_string())?;
@@ -179,12 +183,12 @@ pub fn start(log: &Log, traces: Option<&Traces>) -> Result<Levels, String> {
     Ok(Levels {
         handle,
         state: Arc::new(Mutex::new(state)),
-        kept,
+        recent_lines: ring,
         traced,
     })
 }
 
-fn level(level: LogLevel) -> LevelFilter {
+fn level_filter(level: LogLevel) -> LevelFilter {
     match level {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Warn => LevelFilter::WARN,
@@ -194,8 +198,8 @@ fn level(level: LogLevel) -> LevelFilter {
     }
 }
 
-fn configured(log: &Log, traced: bool) -> Result<Targets, String> {
-    Ok(targets(&Filter::parse(&log.filter)?, level(log.level), traced))
+fn configured_targets(log: &Log, traced: bool) -> Result<Targets, String> {
+    Ok(targets(&Filter::parse(&log.filter)?, level_filter(log.level), traced))
 }
 
 /// Returns the enabled targets. Trace spans do not depend on the log level, and are disabled if there is no collector.
@@ -206,7 +210,7 @@ fn targets(filter: &Filter, level: LevelFilter, traced: bool) -> Targets {
 
 /// Formats the configured level and overrides as one filter.
 fn configured_filter(log: &Log) -> String {
-    let level = level(log.level).to_string();
+    let level = level_filter(log.level).to_string();
     match Filter::parse(&log.filter) {
         Ok(filter) if filter.has_default_level() => log.filter.clone(),
         Ok(_) | Err(_) if log.filter.is_empty() => level,

@@ -25,12 +25,12 @@ impl Ring {
         }
     }
 
-    fn keep(&self, line: &[u8]) {
+    fn push(&self, line: &[u8]) {
         // If the line is longer than the buffer, keep its end.
         let line = &line[line.len().saturating_sub(self.bytes_max)..];
         let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
-        let over = (bytes.len() + line.len()).saturating_sub(self.bytes_max);
-        bytes.drain(..over);
+        let excess = (bytes.len() + line.len()).saturating_sub(self.bytes_max);
+        bytes.drain(..excess);
         bytes.extend(line);
     }
 
@@ -55,9 +55,9 @@ impl Ring {
 fn without_colours(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some((before, behind)) = rest.split_once("\u{1b}[") {
+    while let Some((before, after)) = rest.split_once("\u{1b}[") {
         out.push_str(before);
-        rest = behind.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
+        rest = after.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
         rest = rest.strip_prefix('m').unwrap_or(rest);
     }
     out.push_str(rest);
@@ -70,14 +70,14 @@ impl<'a> MakeWriter<'a> for Ring {
     fn make_writer(&'a self) -> Tee<'a> {
         Tee {
             ring: self,
-            may_wait: false,
+            may_buffer: false,
         }
     }
 
     fn make_writer_for(&'a self, event: &Metadata<'_>) -> Tee<'a> {
         Tee {
             ring: self,
-            may_wait: event.target() == "meshkit::access",
+            may_buffer: event.target() == "meshkit::access",
         }
     }
 }
@@ -85,7 +85,7 @@ impl<'a> MakeWriter<'a> for Ring {
 /// Writes to standard error and to the ring buffer. It receives one line at a time.
 pub struct Tee<'a> {
     ring: &'a Ring,
-    may_wait: bool,
+    may_buffer: bool,
 }
 
 impl Write for Tee<'_> {
@@ -95,8 +95,8 @@ impl Write for Tee<'_> {
 
     fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
         // Keep the line even if writing to standard error fails.
-        self.ring.keep(line);
-        stderr::write(line, self.may_wait)
+        self.ring.push(line);
+        stderr::write(line, self.may_buffer)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -111,20 +111,20 @@ mod tests {
     #[test]
     fn the_last_lines_are_kept_whole() {
         let ring = Ring::new(16);
-        ring.keep(b"one\n");
-        ring.keep(b"\x1b[32mtwo\x1b[0m\n");
+        ring.push(b"one\n");
+        ring.push(b"\x1b[32mtwo\x1b[0m\n");
         assert_eq!(ring.lines(), ("two\n".to_owned(), true), "full to the last byte");
         let ring = Ring::new(12);
         for line in ["one\n", "two\n"] {
-            ring.keep(line.as_bytes());
+            ring.push(line.as_bytes());
         }
         assert_eq!(ring.lines(), ("one\ntwo\n".to_owned(), false));
-        ring.keep(b"three\n");
+        ring.push(b"three\n");
         assert_eq!(ring.lines(), ("two\nthree\n".to_owned(), true));
-        ring.keep(b"a line that is longer than the ring\n");
+        ring.push(b"a line that is longer than the ring\n");
         assert_eq!(ring.lines().0, "");
         for n in 0..1_000 {
-            ring.keep(format!("{n}\n").as_bytes());
+            ring.push(format!("{n}\n").as_bytes());
         }
         assert_eq!(ring.lines(), ("998\n999\n".to_owned(), true));
     }

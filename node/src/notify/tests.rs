@@ -49,7 +49,7 @@ impl FakeManager {
         let path = directory.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
         socket.set_nonblocking(true).unwrap();
-        let manager = Manager::at(path.as_os_str(), Some(WATCHDOG)).unwrap();
+        let manager = Manager::new(path.as_os_str(), Some(WATCHDOG)).unwrap();
         let listening = Self {
             socket,
             _directory: directory,
@@ -105,7 +105,7 @@ async fn the_watchdog_is_fed_while_entries_are_applied_and_not_while_apply_is_st
     };
     let handle = start_node(&Network::default(), 1, engines, config()).await.unwrap();
     let (listening, manager) = FakeManager::start();
-    let reporting = manager.follow(handle.clone());
+    let reporting = manager.start_reporting(handle.clone());
 
     // Without a cluster, the node is not ready and extends its start timeout.
     let waiting = listening.wait_for("EXTEND_TIMEOUT_USEC=30000000").await;
@@ -151,7 +151,7 @@ async fn the_watchdog_is_fed_while_entries_are_applied_and_not_while_apply_is_st
     listening.wait_for("WATCHDOG=1").await;
     stuck.await.unwrap().unwrap();
     drop(reporting);
-    manager.stopping("asked\nto");
+    manager.report_stopping("asked\nto");
     assert_eq!(listening.wait_for("STOPPING=1").await, "STOPPING=1\nSTATUS=asked to");
     handle.shutdown(Duration::from_secs(10)).await.unwrap();
 }
@@ -160,11 +160,11 @@ async fn the_watchdog_is_fed_while_entries_are_applied_and_not_while_apply_is_st
 async fn missing_manager_does_not_block_and_abstract_socket_works() {
     let directory = tempfile::tempdir().unwrap();
     let nowhere = directory.path().join("missing");
-    let manager = Manager::at(nowhere.as_os_str(), None).unwrap();
-    manager.stopping("asked to");
+    let manager = Manager::new(nowhere.as_os_str(), None).unwrap();
+    manager.report_stopping("asked to");
     let long = "x".repeat(200);
     assert!(
-        Manager::at(OsStr::new(&long), None).is_err(),
+        Manager::new(OsStr::new(&long), None).is_err(),
         "longer than an address may be"
     );
 
@@ -172,7 +172,9 @@ async fn missing_manager_does_not_block_and_abstract_socket_works() {
     let name = format!("@meshkit-notify-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name.as_bytes()[1..]).unwrap();
     let socket = UnixDatagram::bind_addr(&address).unwrap();
-    Manager::at(OsStr::new(&name), None).unwrap().stopping("asked to");
+    Manager::new(OsStr::new(&name), None)
+        .unwrap()
+        .report_stopping("asked to");
     let mut message = [0; 64];
     socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     let length = socket.recv(&mut message).unwrap();

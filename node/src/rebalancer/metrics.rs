@@ -23,9 +23,9 @@ use crate::vitals::gauge;
 
 /// Registers the metrics, and starts the task that counts.
 pub fn start(handle: Handle, rebalancer: RebalancerHandle, registry: &mut Registry) -> AbortOnDropHandle<()> {
-    let counting = Counters::register(registry).follow(handle.units());
+    let counter_task = Counters::register(registry).count_applied(handle.subscribe_units());
     registry.register_collector(Box::new(Gauges { handle, rebalancer }));
-    AbortOnDropHandle::new(tokio::spawn(counting))
+    AbortOnDropHandle::new(tokio::spawn(counter_task))
 }
 
 type CounterFamily = Family<[(&'static str, &'static str); 1], Counter>;
@@ -78,7 +78,7 @@ impl Counters {
         counters
     }
 
-    async fn follow(self, mut units: broadcast::Receiver<Arc<Recorded>>) {
+    async fn count_applied(self, mut units: broadcast::Receiver<Arc<Recorded>>) {
         loop {
             match units.recv().await {
                 Ok(recorded) => self.count(&recorded.unit.outcome),
@@ -92,7 +92,7 @@ impl Counters {
         let Outcome::Applied { changes, events } = outcome else {
             return;
         };
-        // The controller's record repeats the throttle of the executing plan, which was counted there.
+        // The controller's record repeats the executing plan's throttle, which was already counted for the plan.
         let mut repeats_throttle = false;
         for change in changes {
             match (&change.before, &change.after) {

@@ -1,4 +1,4 @@
-//! Gives fencing and failover the facts about this node that consensus does not have.
+//! Provides fencing and failover with this node's state size, keys, credentials and peer heartbeats.
 
 use std::sync::{Arc, Weak};
 
@@ -13,7 +13,7 @@ use statemachine::ClusterId;
 
 use crate::env::Keys;
 
-/// This node, as failover's checks see it.
+/// This node's implementation of [`fencing::Host`].
 pub struct Host {
     pub raft: raft::Handle,
     /// Weak, so that the store closes when consensus stops.
@@ -47,11 +47,13 @@ impl fencing::Host for Host {
     }
 
     fn check_credential(&self, credential: Vec<u8>) -> BoxFuture<'_, Result<(), String>> {
-        std::future::ready(self.auth.accepts_admin(&credential, self.clock.wall_ms() / 1000)).boxed()
+        std::future::ready(self.auth.check_admin(&credential, self.clock.wall_ms() / 1000)).boxed()
     }
 
     fn peer_reach(&self, cluster: &ClusterId) -> PeerReach {
-        let (reachable, unreachable, unknown) = self.heartbeats.reach(&self.raft.view().state().mesh, cluster);
+        let (reachable, unreachable, unknown) = self
+            .heartbeats
+            .count_reachability(&self.raft.view().state().mesh, cluster);
         PeerReach {
             reachable,
             unreachable,

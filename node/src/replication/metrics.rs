@@ -43,14 +43,14 @@ impl Collector for Metrics {
             roles,
         )?;
         gauge(out, "meshkit_replication_epoch", "The mesh's epoch", mesh.epoch().0)?;
-        let leads = self.raft.status().is_leader();
-        if leads {
-            links(out, mesh, &status)?;
+        let is_leader = self.raft.status().is_leader();
+        if is_leader {
+            encode_links(out, mesh, &status)?;
         }
         if mesh.topology().is_none() && role == Role::Active {
             return Ok(());
         }
-        let cut = view.tails().iter().map(|tail| tail.units()).sum();
+        let cut = view.tails().iter().map(|tail| tail.unit_count()).sum();
         gauge(
             out,
             "meshkit_replication_tail_revisions",
@@ -58,17 +58,17 @@ impl Collector for Metrics {
             cut,
         )?;
         let staleness = self.replication.staleness().map(|age| age.as_secs_f64());
-        optional(
+        optional_gauge(
             out,
             "meshkit_replication_staleness_seconds",
             "The age of local reads",
             staleness,
         )?;
-        if leads {
-            self.lease(out, role, &status)?;
+        if is_leader {
+            self.encode_lease(out, role, &status)?;
         }
-        failover(out, mesh, &status)?;
-        self.totals(out)
+        encode_failover(out, mesh, &status)?;
+        self.encode_totals(out)
     }
 }
 
@@ -78,9 +78,9 @@ impl Metrics {
         Self { raft, replication }
     }
 
-    fn lease(&self, out: &mut DescriptorEncoder<'_>, role: Role, status: &ReplicationStatus) -> fmt::Result {
+    fn encode_lease(&self, out: &mut DescriptorEncoder<'_>, role: Role, status: &ReplicationStatus) -> fmt::Result {
         let witness = status.witness.as_ref().map(|witness| f64::from(witness.why.is_empty()));
-        optional(
+        optional_gauge(
             out,
             "meshkit_replication_witness_up",
             "1 if the witness responds and votes",
@@ -96,17 +96,17 @@ impl Metrics {
             "1 if the active cluster may acknowledge writes",
             serving,
         )?;
-        let left = self.raft.mesh_lease().remaining().unwrap_or_default().as_secs_f64();
-        let left = (status.fencing == "lease").then_some(left);
-        optional(
+        let remaining = self.raft.mesh_lease().remaining().unwrap_or_default().as_secs_f64();
+        let remaining = (status.fencing == "lease").then_some(remaining);
+        optional_gauge(
             out,
             "meshkit_replication_lease_seconds",
             "Time left on the mesh lease",
-            left,
+            remaining,
         )
     }
 
-    fn totals(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode_totals(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let totals = self.replication.counters();
         for (name, help, total) in [
             (
@@ -133,8 +133,8 @@ impl Metrics {
     }
 }
 
-/// Leaves out clusters in maintenance, so that a retired region raises no alert.
-fn links(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &ReplicationStatus) -> fmt::Result {
+/// Encodes the link metrics. Omits clusters in maintenance, so that a retired region raises no alert.
+fn encode_links(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &ReplicationStatus) -> fmt::Result {
     let in_maintenance = |id: &str| {
         mesh.clusters_after(None)
             .any(|one| one.id.as_str() == id && one.state == ClusterPhase::Maintenance)
@@ -145,18 +145,18 @@ fn links(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &Replication
             .iter()
             .filter(|row| !row.link.is_empty() && !in_maintenance(&row.id))
     };
-    let mut each = |name, help, value: fn(&Cluster) -> f64| {
+    let mut encode_per_cluster = |name, help, value: fn(&Cluster) -> f64| {
         gauges(out, name, help, rows().map(|row| ([("cluster", &*row.id)], value(row))))
     };
-    each(
+    encode_per_cluster(
         "meshkit_replication_lag_seconds",
         "Age of the oldest missing write",
         |row| row.lag_seconds,
     )?;
-    each("meshkit_replication_lag_revisions", "Missing revisions", |row| {
+    encode_per_cluster("meshkit_replication_lag_revisions", "Missing revisions", |row| {
         row.lag_revisions as f64
     })?;
-    each(
+    encode_per_cluster(
         "meshkit_replication_lag_is_bound",
         "1 if the lag is only a bound",
         |row| row.lag_is_bound.into(),
@@ -172,8 +172,9 @@ fn links(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &Replication
     gauges(out, "meshkit_replication_link", "The state of a cluster's link", states)
 }
 
-/// Reads the replicated state, so that an outcome survives restarts and shows in every cluster.
-fn failover(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &ReplicationStatus) -> fmt::Result {
+/// Encodes the failover metrics. They come from the replicated state, so an outcome survives restarts and shows in
+/// every cluster.
+fn encode_failover(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &ReplicationStatus) -> fmt::Result {
     let running = status.failover.as_ref();
     let steps = ["preflight", "frozen", "handed_over"];
     let steps = steps.map(|step| {
@@ -191,7 +192,7 @@ fn failover(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &Replicat
     let started = running
         .and_then(|running| running.since)
         .map(|since| since.seconds as f64 + f64::from(since.nanos) / 1e9);
-    optional(
+    optional_gauge(
         out,
         "meshkit_failover_started_timestamp_seconds",
         "Start of the running planned failover",
@@ -217,7 +218,7 @@ fn failover(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &Replicat
     )
 }
 
-fn optional(out: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: Option<f64>) -> fmt::Result {
+fn optional_gauge(out: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: Option<f64>) -> fmt::Result {
     let Some(value) = value else { return Ok(()) };
     ConstGauge::new(value).encode(out.encode_descriptor(name, help, None, MetricType::Gauge)?)
 }

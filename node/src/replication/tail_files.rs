@@ -41,7 +41,7 @@ pub async fn run(raft: raft::Handle, replication: replication::Handle, directory
 /// Writes a tail unless its file exists. The file gets its name only when it is complete and synced.
 async fn write(replication: &replication::Handle, tail: &Tail, path: &Path) -> io::Result<()> {
     let target = path.to_owned();
-    let Some(mut file) = spawn_blocking(move || begin(&target)).await?? else {
+    let Some(mut file) = spawn_blocking(move || create_partial(&target)).await?? else {
         return Ok(());
     };
     let mut request = v1::ListTailRequest {
@@ -51,16 +51,16 @@ async fn write(replication: &replication::Handle, tail: &Tail, path: &Path) -> i
         tail: tail.id.to_string(),
     };
     let mut written = 0;
-    while written < tail.units() {
+    while written < tail.unit_count() {
         let page = replication.tail(request.clone(), Instant::now() + PAGE_TIMEOUT).await;
         let page = page
             .map_err(io::Error::other)?
             .map_err(|rejection| io::Error::other(rejection.detail()))?;
         written += page.items.len() as u64;
-        if page.next_cursor.is_empty() && written < tail.units() {
+        if page.next_cursor.is_empty() && written < tail.unit_count() {
             return Err(io::Error::other(format!(
                 "read only {written} of {} revisions",
-                tail.units()
+                tail.unit_count()
             )));
         }
         request.cursor = page.next_cursor;
@@ -72,11 +72,11 @@ async fn write(replication: &replication::Handle, tail: &Tail, path: &Path) -> i
     Ok(())
 }
 
-fn partial(path: &Path) -> PathBuf {
+fn partial_path(path: &Path) -> PathBuf {
     path.with_extension("partial")
 }
 
-fn begin(path: &Path) -> io::Result<Option<File>> {
+fn create_partial(path: &Path) -> io::Result<Option<File>> {
     if path.try_exists()? {
         return Ok(None);
     }
@@ -86,7 +86,7 @@ fn begin(path: &Path) -> io::Result<Option<File>> {
         .create(true)
         .truncate(true)
         .mode(0o600)
-        .open(partial(path))
+        .open(partial_path(path))
         .map(Some)
 }
 
@@ -98,6 +98,6 @@ fn append(mut file: File, entries: &[v1::TailEntry]) -> io::Result<File> {
 
 fn finish(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all()?;
-    std::fs::rename(partial(path), path)?;
+    std::fs::rename(partial_path(path), path)?;
     File::open(path.with_file_name(""))?.sync_all()
 }

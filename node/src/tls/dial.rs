@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use api_input::duration::spell;
+use api_input::duration::humanize;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rustls::pki_types::ServerName;
@@ -67,7 +67,7 @@ impl TlsDial {
         })?;
         let identity = self
             .certificates
-            .admit(Side::Dialled, stream.get_ref().1.peer_certificates(), &current)?
+            .register_connection(Side::Dialled, stream.get_ref().1.peer_certificates(), &current)?
             .ok_or_else(|| denied("the server presented no certificate"))?;
         if let Some(node) = to.node {
             let found = Identity::parse(&identity.uri);
@@ -112,7 +112,9 @@ impl QuicDial for TlsDial {
             let config = api_quic::config::client(&current.dial_link, &transport).map_err(io::Error::other)?;
             let dialled = api_quic::dial(address, host, config).await.map_err(io::Error::other)?;
             let chain = api_quic::peer_certificates(dialled.client().connection());
-            let identity = self.certificates.admit(Side::Dialled, Some(&chain), &current)?;
+            let identity = self
+                .certificates
+                .register_connection(Side::Dialled, Some(&chain), &current)?;
             let identity = identity.ok_or_else(|| denied("the server presented no certificate"))?;
             Ok((dialled.client().clone(), identity))
         }
@@ -127,7 +129,7 @@ impl Dial for TlsDial {
                 Ok(connected) => connected,
                 Err(_) => Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    format!("no connection to {} within {}", to.address, spell(self.timeout)),
+                    format!("no connection to {} within {}", to.address, humanize(self.timeout)),
                 )),
             }
         }

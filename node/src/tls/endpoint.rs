@@ -20,14 +20,14 @@ use quinn_proto::HashedConnectionIdGenerator;
 /// Key derivation fails, which is not expected.
 pub(super) fn settings(private_key: &[u8]) -> Result<EndpointConfig, String> {
     let secret = Salt::new(HKDF_SHA256, b"meshkit quic endpoint").extract(private_key);
-    let resets = derived::<32>(&secret, b"stateless reset")?;
-    let ids = u64::from_be_bytes(derived(&secret, b"connection ids")?);
+    let resets = derive_key::<32>(&secret, b"stateless reset")?;
+    let ids = u64::from_be_bytes(derive_key(&secret, b"connection ids")?);
     let mut settings = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &resets)));
     settings.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
     Ok(settings)
 }
 
-fn derived<const N: usize>(secret: &Prk, purpose: &[u8]) -> Result<[u8; N], String> {
+fn derive_key<const N: usize>(secret: &Prk, purpose: &[u8]) -> Result<[u8; N], String> {
     let mut key = [0; N];
     let filled = secret
         .expand(&[purpose], Length(N))
@@ -50,8 +50,8 @@ mod tests {
 
     fn keys(private_key: &[u8]) -> ([u8; 32], [u8; 8]) {
         let secret = Salt::new(HKDF_SHA256, b"meshkit quic endpoint").extract(private_key);
-        let resets = derived(&secret, b"stateless reset").unwrap();
-        (resets, derived(&secret, b"connection ids").unwrap())
+        let resets = derive_key(&secret, b"stateless reset").unwrap();
+        (resets, derive_key(&secret, b"connection ids").unwrap())
     }
 
     #[test]

@@ -39,14 +39,14 @@ pub(super) fn describe_error(error: &rustls::Error) -> Option<String> {
 
 /// The role of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum CertificateKind {
     /// This node's own certificate.
     Node,
     /// An authority whose certificates are trusted.
     Ca,
 }
 
-impl Use {
+impl CertificateKind {
     /// `node` or `ca`.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -60,7 +60,7 @@ impl Use {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
     /// The certificate's role.
-    pub of: Use,
+    pub kind: CertificateKind,
     /// The first 16 hexadecimal digits of its SHA-256 fingerprint. They distinguish CAs with the same name.
     pub fingerprint: String,
     /// The time of expiry.
@@ -68,18 +68,18 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    fn new(of: Use, der: &[u8]) -> Result<Self, String> {
+    fn new(of: CertificateKind, der: &[u8]) -> Result<Self, String> {
         let hash = digest(&SHA256, der);
         let fingerprint = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}"));
         Ok(Self {
-            of,
+            kind: of,
             fingerprint: fingerprint.collect(),
             not_after: SystemTime::UNIX_EPOCH + not_after(der)?,
         })
     }
 
     pub(super) fn of_node(leaf: &[u8]) -> Result<Self, String> {
-        Self::new(Use::Node, leaf)
+        Self::new(CertificateKind::Node, leaf)
     }
 
     /// Returns the expiry in seconds since 1970.
@@ -89,8 +89,11 @@ impl Expiry {
     }
 }
 
-pub(super) fn of_authorities(bundle: &[CertificateDer<'_>]) -> Result<Vec<Expiry>, String> {
-    bundle.iter().map(|authority| Expiry::new(Use::Ca, authority)).collect()
+pub(super) fn authority_expiries(bundle: &[CertificateDer<'_>]) -> Result<Vec<Expiry>, String> {
+    bundle
+        .iter()
+        .map(|authority| Expiry::new(CertificateKind::Ca, authority))
+        .collect()
 }
 
 /// Returns the expiry of a certificate (DER) as time since 1970.
@@ -112,15 +115,15 @@ pub(super) fn member_key(der: &[u8]) -> Result<MemberKey, String> {
 
 /// The metric: one sample per certificate in use.
 #[derive(Clone, Default)]
-pub(super) struct Expiries(Family<Vec<(&'static str, String)>, Gauge>);
+pub(super) struct ExpiryMetric(Family<Vec<(&'static str, String)>, Gauge>);
 
-impl Expiries {
+impl ExpiryMetric {
     /// Replaces all samples.
-    pub(super) fn show(&self, expiries: &[Expiry]) {
+    pub(super) fn set(&self, expiries: &[Expiry]) {
         self.0.clear();
         for expiry in expiries {
             let labels = vec![
-                ("use", expiry.of.as_str().to_owned()),
+                ("use", expiry.kind.as_str().to_owned()),
                 ("fingerprint", expiry.fingerprint.clone()),
             ];
             let end = i64::try_from(expiry.unix_s()).unwrap_or(i64::MAX);

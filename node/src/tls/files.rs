@@ -20,7 +20,7 @@ use raft::env::{PeerIdentity, Purpose};
 use statemachine::audit::fingerprint;
 use statemachine::cluster::MemberKey;
 
-use super::expiry::{self, Expiries, Expiry};
+use super::expiry::{self, Expiry, ExpiryMetric};
 use super::signer::NodeKey;
 use super::trust::{Side, TrustedConnections};
 use super::verify::NodeVerifier;
@@ -37,8 +37,8 @@ pub struct Certificates {
     pub(super) own: Identity,
     current: ArcSwap<TlsConfigs>,
     /// The open connections whose remote side presented a certificate.
-    standings: TrustedConnections,
-    expiries: Expiries,
+    connections: TrustedConnections,
+    expiry_metric: ExpiryMetric,
 }
 
 /// The TLS configurations built from one version of the files.
@@ -57,9 +57,9 @@ pub(super) struct TlsConfigs {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) signer: NodeKey,
     /// Verifies incoming connections.
-    clients: Arc<dyn ClientCertVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
     /// Verifies outgoing connections.
-    nodes: Arc<NodeVerifier>,
+    node_verifier: Arc<NodeVerifier>,
     /// The expiry of the node's certificate and of each CA.
     expiries: Vec<Expiry>,
     /// The fingerprints of the authorities.
@@ -81,18 +81,18 @@ impl Certificates {
     /// A file cannot be used, or the certificate is not this node's.
     pub fn load(tls: &sections::Tls, own: Identity) -> Result<Arc<Self>, Error> {
         let loaded = TlsConfigs::read(tls, &own)?;
-        let expiries = Expiries::default();
-        expiries.show(&loaded.expiries);
+        let expiries = ExpiryMetric::default();
+        expiries.set(&loaded.expiries);
         Ok(Arc::new(Self {
             own,
             current: ArcSwap::from_pointee(loaded),
-            standings: TrustedConnections::default(),
-            expiries,
+            connections: TrustedConnections::default(),
+            expiry_metric: expiries,
         }))
     }
 
     /// Reloads the files for new connections. Open connections stay, unless their remote certificate no longer has a
-    /// trusted CA. Those lose their standing, and their number is returned.
+    /// trusted CA. Returns the number of those connections, whose identities are revoked.
     ///
     /// `is_current` returns true if the other nodes accept a key from this node.
     ///
@@ -103,31 +103,32 @@ impl Certificates {
         if !is_current(loaded.signer.member_key()) {
             let why = "was issued before the certificate in use, so the other nodes would refuse its key. Issue a new one \
                        (`meshkit-node certs node`), on a machine whose clock is right";
-            return Err(file(&tls.cert_file, why));
+            return Err(file_error(&tls.cert_file, why));
         }
-        self.expiries.show(&loaded.expiries);
+        self.expiry_metric.set(&loaded.expiries);
         self.current.store(loaded.clone());
-        Ok(self.standings.withdraw(|side, chain| !loaded.trusts(side, chain)))
+        Ok(self.connections.revoke_if(|side, chain| !loaded.trusts(side, chain)))
     }
 
-    /// Returns the remote identity after a handshake that used `under`, or `None` if no certificate was presented.
+    /// Returns the remote identity after a handshake that used `handshake_configs`, or `None` if no certificate was
+    /// presented.
     ///
     /// # Errors
     /// The certificate does not name exactly one identity, or its CA was removed during the handshake.
-    pub(super) fn admit(
+    pub(super) fn register_connection(
         &self,
         side: Side,
         chain: Option<&[CertificateDer<'_>]>,
-        under: &Arc<TlsConfigs>,
+        handshake_configs: &Arc<TlsConfigs>,
     ) -> std::io::Result<Option<PeerIdentity>> {
         let Some(chain) = chain.filter(|chain| !chain.is_empty()) else {
             return Ok(None);
         };
-        let identity = self.standings.admit(side, chain)?;
-        // A reload stores the new files before it withdraws standings. So either it sees this connection, or this check
+        let identity = self.connections.register(side, chain)?;
+        // A reload stores the new files before it revokes identities. So either it sees this connection, or this check
         // sees its files.
         let current = self.current();
-        if !Arc::ptr_eq(under, &current) && !current.trusts(side, chain) {
+        if !Arc::ptr_eq(handshake_configs, &current) && !current.trusts(side, chain) {
             return Err(std::io::Error::new(
                 std::io::ErrorKind::PermissionDenied,
                 format!("the authority of {} is no longer trusted", identity.uri),
@@ -144,7 +145,10 @@ impl Certificates {
     /// Returns the expiry of the node's certificate in seconds since 1970.
     pub(super) fn not_after_s(&self) -> u64 {
         let current = self.current.load();
-        let own = current.expiries.iter().find(|expiry| expiry.of == expiry::Use::Node);
+        let own = current
+            .expiries
+            .iter()
+            .find(|expiry| expiry.kind == expiry::CertificateKind::Node);
         own.map_or(0, Expiry::unix_s)
     }
 
@@ -188,7 +192,7 @@ impl Certificates {
 
     /// Registers the metric `meshkit_certificate_expiry_seconds`.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
-        self.expiries.register(registry);
+        self.expiry_metric.register(registry);
     }
 
     pub(super) fn current(&self) -> Arc<TlsConfigs> {
@@ -204,9 +208,9 @@ impl ClientCertificates for Certificates {
         };
         let verified = self
             .current()
-            .clients
+            .client_verifier
             .verify_client_cert(leaf, intermediates, UnixTime::now());
-        verified.is_ok() && identity::of_certificate(leaf).is_ok_and(|named| named == uri)
+        verified.is_ok() && identity::spiffe_id(leaf).is_ok_and(|named| named == uri)
     }
 
     fn issued_s(&self, certificate: &[u8]) -> Option<u64> {
@@ -217,17 +221,17 @@ impl ClientCertificates for Certificates {
 impl TlsConfigs {
     fn read(tls: &sections::Tls, own: &Identity) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let authorities = certificates(&tls.ca_file)?;
-        let mut expiries = expiry::of_authorities(&authorities).map_err(|why| file(&tls.ca_file, why))?;
+        let authorities = read_certificates(&tls.ca_file)?;
+        let mut expiries = expiry::authority_expiries(&authorities).map_err(|why| file_error(&tls.ca_file, why))?;
         let fingerprints = authorities.iter().map(|der| fingerprint(der).to_string()).collect();
-        let roots = Arc::new(roots(authorities, &tls.ca_file)?);
-        let chain = certificates(&tls.cert_file)?;
-        expiries.push(check_own(&chain, own, &tls.cert_file)?);
+        let roots = Arc::new(root_store(authorities, &tls.ca_file)?);
+        let chain = read_certificates(&tls.cert_file)?;
+        expiries.push(check_own_certificate(&chain, own, &tls.cert_file)?);
         let key = read(&tls.key_file)?;
         if let Some(warning) = secret::permission_warning(&tls.key_file) {
             tracing::warn!("{warning}");
         }
-        let key = || pem::private_key(&key).map_err(|problem| file(&tls.key_file, problem.to_string()));
+        let key = || pem::private_key(&key).map_err(|problem| file_error(&tls.key_file, problem.to_string()));
         let verifier = Arc::new(NodeVerifier::new(roots.clone(), provider.clone(), own.clone()));
         // The node's own certificate must pass the checks that other nodes will apply to it.
         verifier.verify_chain(&chain, UnixTime::now()).map_err(|error| {
@@ -241,22 +245,50 @@ impl TlsConfigs {
             Error::Mismatch(format!("{}: {subject} {why}", tls.cert_file.display()))
         })?;
         let leaf = chain.first().map(|leaf| leaf.to_vec()).unwrap_or_default();
-        let signer = NodeKey::new(&leaf, key()?.secret_der()).map_err(|why| file(&tls.key_file, why))?;
+        let signer = NodeKey::new(&leaf, key()?.secret_der()).map_err(|why| file_error(&tls.key_file, why))?;
         let endpoint = endpoint::settings(key()?.secret_der()).map_err(Error::Mismatch)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = clients.map_err(|error| Error::Mismatch(error.to_string()))?;
-        let api = server(&provider, &roots, chain.clone(), key()?, Purpose::Api, tls)?;
+        let api = server_config(&provider, &roots, chain.clone(), key()?, Purpose::Api, tls)?;
         Ok(Self {
             signer,
             endpoint,
-            clients,
-            nodes: verifier.clone(),
+            client_verifier: clients,
+            node_verifier: verifier.clone(),
             quic: api_quic::config::server_tls(&api).map_err(|error| Error::Mismatch(error.to_string()))?,
             api: Arc::new(api),
-            raft: Arc::new(server(&provider, &roots, chain.clone(), key()?, Purpose::Raft, tls)?),
-            dial_api: Arc::new(client(&provider, &verifier, chain.clone(), key()?, Purpose::Api, tls)?),
-            dial_raft: Arc::new(client(&provider, &verifier, chain.clone(), key()?, Purpose::Raft, tls)?),
-            dial_link: Arc::new(client(&provider, &verifier, chain.clone(), key()?, Purpose::Link, tls)?),
+            raft: Arc::new(server_config(
+                &provider,
+                &roots,
+                chain.clone(),
+                key()?,
+                Purpose::Raft,
+                tls,
+            )?),
+            dial_api: Arc::new(client_config(
+                &provider,
+                &verifier,
+                chain.clone(),
+                key()?,
+                Purpose::Api,
+                tls,
+            )?),
+            dial_raft: Arc::new(client_config(
+                &provider,
+                &verifier,
+                chain.clone(),
+                key()?,
+                Purpose::Raft,
+                tls,
+            )?),
+            dial_link: Arc::new(client_config(
+                &provider,
+                &verifier,
+                chain.clone(),
+                key()?,
+                Purpose::Link,
+                tls,
+            )?),
             chain,
             expiries,
             authorities: fingerprints,
@@ -276,13 +308,13 @@ impl TlsConfigs {
             Err(_) => return false,
         };
         match side {
-            Side::Accepted => self.clients.verify_client_cert(leaf, intermediates, at).is_ok(),
-            Side::Dialled => self.nodes.verify_chain(chain, at).is_ok(),
+            Side::Accepted => self.client_verifier.verify_client_cert(leaf, intermediates, at).is_ok(),
+            Side::Dialled => self.node_verifier.verify_chain(chain, at).is_ok(),
         }
     }
 }
 
-fn file(path: &Path, detail: impl Into<String>) -> Error {
+fn file_error(path: &Path, detail: impl Into<String>) -> Error {
     Error::File {
         path: path.to_owned(),
         detail: detail.into(),
@@ -290,34 +322,34 @@ fn file(path: &Path, detail: impl Into<String>) -> Error {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|error| file(path, error.to_string()))
+    std::fs::read(path).map_err(|error| file_error(path, error.to_string()))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    pem::certificates(&read(path)?).map_err(|problem| file(path, problem.to_string()))
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    pem::certificates(&read(path)?).map_err(|problem| file_error(path, problem.to_string()))
 }
 
-fn roots(authorities: Vec<CertificateDer<'static>>, path: &Path) -> Result<RootCertStore, Error> {
+fn root_store(authorities: Vec<CertificateDer<'static>>, path: &Path) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     for certificate in authorities {
         roots
             .add(certificate)
-            .map_err(|error| file(path, format!("cannot use an authority: {error}")))?;
+            .map_err(|error| file_error(path, format!("cannot use an authority: {error}")))?;
     }
     Ok(roots)
 }
 
 /// Checks that the certificate names this node. Returns its expiry.
-fn check_own(chain: &[CertificateDer<'_>], own: &Identity, path: &Path) -> Result<Expiry, Error> {
-    let leaf = chain.first().ok_or_else(|| file(path, "holds no certificate"))?;
-    let uri = identity::of_certificate(leaf).map_err(|detail| file(path, detail))?;
+fn check_own_certificate(chain: &[CertificateDer<'_>], own: &Identity, path: &Path) -> Result<Expiry, Error> {
+    let leaf = chain.first().ok_or_else(|| file_error(path, "holds no certificate"))?;
+    let uri = identity::spiffe_id(leaf).map_err(|detail| file_error(path, detail))?;
     if uri != own.to_string() {
         return Err(Error::Mismatch(format!(
             "{}: is the certificate of {uri}, but this node is {own}",
             path.display()
         )));
     }
-    let expiry = Expiry::of_node(leaf).map_err(|why| file(path, why))?;
+    let expiry = Expiry::of_node(leaf).map_err(|why| file_error(path, why))?;
     let left = expiry.not_after.duration_since(SystemTime::now()).unwrap_or_default();
     if !left.is_zero() && left < EXPIRES_SOON {
         tracing::warn!(file = %path.display(), days = left.as_secs() / 86_400, "the node's certificate expires soon");
@@ -325,7 +357,7 @@ fn check_own(chain: &[CertificateDer<'_>], own: &Identity, path: &Path) -> Resul
     Ok(expiry)
 }
 
-fn server(
+fn server_config(
     provider: &Arc<CryptoProvider>,
     roots: &Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
@@ -338,7 +370,7 @@ fn server(
         Purpose::Raft => verifier.build(),
         Purpose::Api | Purpose::Link => verifier.allow_unauthenticated().build(),
     };
-    let verifier = verifier.map_err(|error| file(&tls.ca_file, error.to_string()))?;
+    let verifier = verifier.map_err(|error| file_error(&tls.ca_file, error.to_string()))?;
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = match purpose {
         Purpose::Raft => builder.with_protocol_versions(&[&rustls::version::TLS13]),
@@ -356,7 +388,7 @@ fn server(
     Ok(config)
 }
 
-fn client(
+fn client_config(
     provider: &Arc<CryptoProvider>,
     verifier: &Arc<NodeVerifier>,
     chain: Vec<CertificateDer<'static>>,

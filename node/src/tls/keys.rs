@@ -33,7 +33,7 @@ impl Keys for Certificates {
             .certificates
             .first()
             .ok_or("the signature has no certificate")?;
-        let uri = identity::of_certificate(leaf)?;
+        let uri = identity::spiffe_id(leaf)?;
         if !self.trusts(&uri, &signature.certificates) {
             return Err("the signer's certificate has expired, or no authority in `tls.ca_file` signed it".to_owned());
         }

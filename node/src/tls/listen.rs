@@ -40,7 +40,7 @@ impl ListenerKind {
 }
 
 /// Backoff after a failed accept, for example if the machine is out of descriptors or memory.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Maximum number of established connections that wait for `accept`.
 const READY_MAX: usize = 64;
@@ -52,16 +52,16 @@ const READY_MAX: usize = 64;
 #[derive(Debug)]
 pub struct TlsListen {
     local: SocketAddr,
-    ready: mpsc::Receiver<Ready>,
+    ready: mpsc::Receiver<EstablishedConnection>,
     closed: CancellationToken,
     _accepting: AbortOnDropHandle<()>,
 }
 
-struct Ready(BoxStream, ConnInfo);
+struct EstablishedConnection(BoxStream, ConnInfo);
 
-impl std::fmt::Debug for Ready {
+impl std::fmt::Debug for EstablishedConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Ready").field(&self.1).finish()
+        f.debug_tuple("EstablishedConnection").field(&self.1).finish()
     }
 }
 
@@ -77,9 +77,9 @@ impl TlsListen {
         let local = listener.local_addr()?;
         let (send, ready) = mpsc::channel(READY_MAX);
         let closed = CancellationToken::new();
-        let accepting = Acceptor {
+        let acceptor = Acceptor {
             listener,
-            door,
+            listener_kind: door,
             certificates,
             permits: Arc::new(Semaphore::new(
                 usize::try_from(tls.handshakes_max).unwrap_or(usize::MAX),
@@ -88,7 +88,7 @@ impl TlsListen {
             ready: send,
             closed: closed.clone(),
         };
-        let task = AbortOnDropHandle::new(tokio::spawn(accepting.run()));
+        let task = AbortOnDropHandle::new(tokio::spawn(acceptor.run()));
         Ok(Self {
             local,
             ready,
@@ -102,7 +102,7 @@ impl Listen for TlsListen {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, ConnInfo)>> {
         async move {
             match self.ready.recv().await {
-                Some(Ready(stream, info)) => Ok((stream, info)),
+                Some(EstablishedConnection(stream, info)) => Ok((stream, info)),
                 None => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the listener has stopped")),
             }
         }
@@ -121,11 +121,11 @@ impl Listen for TlsListen {
 /// The task behind a [`TlsListen`].
 struct Acceptor {
     listener: TcpListener,
-    door: ListenerKind,
+    listener_kind: ListenerKind,
     certificates: Arc<Certificates>,
     permits: Arc<Semaphore>,
     timeout: Duration,
-    ready: mpsc::Sender<Ready>,
+    ready: mpsc::Sender<EstablishedConnection>,
     /// Cancelled when the listener stops accepting connections.
     closed: CancellationToken,
 }
@@ -143,12 +143,12 @@ impl Acceptor {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(door = self.door.as_str(), %error, "accepting failed");
-                    tokio::time::sleep(PAUSE).await;
+                    tracing::warn!(door = self.listener_kind.as_str(), %error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };
-            let (door, certificates, timeout) = (self.door, self.certificates.clone(), self.timeout);
+            let (door, certificates, timeout) = (self.listener_kind, self.certificates.clone(), self.timeout);
             let ready = self.ready.clone();
             handshakes.spawn(async move {
                 let result = tokio::time::timeout(timeout, handshake(door, &certificates, stream, peer)).await;
@@ -160,7 +160,7 @@ impl Acceptor {
                     Ok(Err(error)) => {
                         tracing::debug!(door = door.as_str(), %peer, %error, "connection refused");
                     }
-                    Err(_) => tracing::debug!(door = door.as_str(), %peer, "handshake took too long"),
+                    Err(_) => tracing::debug!(door = door.as_str(), %peer, "handshake timed out"),
                 }
                 // Holding the permit until here also bounds the connections that wait for the queue.
                 drop(permit);
@@ -173,21 +173,21 @@ impl Acceptor {
 }
 
 async fn handshake(
-    door: ListenerKind,
+    kind: ListenerKind,
     certificates: &Certificates,
     stream: TcpStream,
     peer: SocketAddr,
-) -> io::Result<Ready> {
+) -> io::Result<EstablishedConnection> {
     stream.set_nodelay(true)?;
     let current = certificates.current();
-    let config = match door {
+    let config = match kind {
         ListenerKind::Api => current.api.clone(),
         ListenerKind::Raft => current.raft.clone(),
     };
     let stream = TlsAcceptor::from(config).accept(stream).await?;
     let session = stream.get_ref().1;
-    let identity = certificates.admit(Side::Accepted, session.peer_certificates(), &current)?;
-    let transport = match door {
+    let identity = certificates.register_connection(Side::Accepted, session.peer_certificates(), &current)?;
+    let transport = match kind {
         ListenerKind::Raft => Some(Transport::Raft),
         ListenerKind::Api => match session.alpn_protocol() {
             Some(b"h2") => Some(Transport::H2),
@@ -201,5 +201,5 @@ async fn handshake(
         transport,
         tls: true,
     };
-    Ok(Ready(Box::new(stream), info))
+    Ok(EstablishedConnection(Box::new(stream), info))
 }

@@ -4,8 +4,8 @@
 //! certificate from the mesh's CAs. The Raft listener requires one. The dialler requires a node of this cluster, or for
 //! a link a node or the witness of this mesh.
 //!
-//! Listeners and dialler return a byte stream and the remote identity, so no later stage handles TLS. The identity
-//! carries a *standing*, which is withdrawn if its CA is removed.
+//! Listeners and dialler return a byte stream and the remote identity, so no later stage handles TLS. The identity is
+//! revoked if its CA is removed.
 
 pub mod dial;
 mod endpoint;

@@ -40,13 +40,13 @@ const INCOMING_BYTES_TOTAL: u64 = 4 * 1024 * 1024;
 /// addresses cannot exhaust the permits.
 #[derive(Debug)]
 pub struct QuicListener {
-    ready: mpsc::Receiver<Ready>,
+    ready: mpsc::Receiver<EstablishedConnection>,
     endpoint: quinn::Endpoint,
     _accepting: AbortOnDropHandle<()>,
 }
 
 #[derive(Debug)]
-struct Ready(quinn::Connection, ConnInfo);
+struct EstablishedConnection(quinn::Connection, ConnInfo);
 
 impl QuicListener {
     /// Listens on `address`. Must be called inside a tokio runtime.
@@ -64,19 +64,19 @@ impl QuicListener {
             ping_interval: Some(Duration::from_millis(api.ping_interval_ms)),
         };
         let permits = usize::try_from(config.tls.handshakes_max).unwrap_or(usize::MAX);
-        let accepting = Acceptor {
+        let acceptor = Acceptor {
             certificates,
             transport,
             permits: Arc::new(Semaphore::new(permits)),
-            unproved: usize::try_from(config.limits.quic_handshakes_unproved_max).unwrap_or(usize::MAX),
+            unvalidated_max: usize::try_from(config.limits.quic_handshakes_unproved_max).unwrap_or(usize::MAX),
             permits_max: permits,
             timeout: Duration::from_millis(config.tls.handshake_timeout_ms),
         };
-        let current = accepting.certificates.current();
+        let current = acceptor.certificates.current();
         let socket = UdpSocket::bind(address)?;
-        let endpoint = settings::server_endpoint(socket, accepting.settings(&current)?, current.endpoint.clone())?;
+        let endpoint = settings::server_endpoint(socket, acceptor.settings(&current)?, current.endpoint.clone())?;
         let (send, ready) = mpsc::channel(READY_MAX);
-        let task = tokio::spawn(accepting.run(endpoint.clone(), send));
+        let task = tokio::spawn(acceptor.run(endpoint.clone(), send));
         Ok(Self {
             ready,
             endpoint,
@@ -89,7 +89,7 @@ impl QuicListen for QuicListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(quinn::Connection, ConnInfo)>> {
         async move {
             match self.ready.recv().await {
-                Some(Ready(connection, info)) => Ok((connection, info)),
+                Some(EstablishedConnection(connection, info)) => Ok((connection, info)),
                 None => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the listener has stopped")),
             }
         }
@@ -116,7 +116,7 @@ struct Acceptor {
     permits: Arc<Semaphore>,
     permits_max: usize,
     /// Number of taken permits above which addresses must be validated.
-    unproved: usize,
+    unvalidated_max: usize,
     timeout: Duration,
 }
 
@@ -131,7 +131,7 @@ impl Acceptor {
         Ok(settings)
     }
 
-    async fn run(self, endpoint: quinn::Endpoint, ready: mpsc::Sender<Ready>) {
+    async fn run(self, endpoint: quinn::Endpoint, ready: mpsc::Sender<EstablishedConnection>) {
         // Dropping the task aborts all handshakes.
         let mut handshakes = JoinSet::new();
         while let Some(incoming) = endpoint.accept().await {
@@ -141,7 +141,7 @@ impl Acceptor {
                 continue;
             };
             let taken = self.permits_max - self.permits.available_permits();
-            if taken > self.unproved && !incoming.remote_address_validated() {
+            if taken > self.unvalidated_max && !incoming.remote_address_validated() {
                 // This fails if the client sent an invalid token, which another Retry would not fix.
                 if let Err(error) = incoming.retry() {
                     error.into_incoming().refuse();
@@ -157,7 +157,7 @@ impl Acceptor {
         &self,
         incoming: quinn::Incoming,
         permit: OwnedSemaphorePermit,
-        ready: mpsc::Sender<Ready>,
+        ready: mpsc::Sender<EstablishedConnection>,
     ) -> impl Future<Output = ()> + use<> {
         let (certificates, current, timeout) = (self.certificates.clone(), self.certificates.current(), self.timeout);
         let settings = self.settings(&current);
@@ -170,7 +170,7 @@ impl Acceptor {
                     let _ = ready.send(connection).await;
                 }
                 Ok(Err(error)) => tracing::debug!(door = "quic", %peer, %error, "connection refused"),
-                Err(_) => tracing::debug!(door = "quic", %peer, "handshake took too long"),
+                Err(_) => tracing::debug!(door = "quic", %peer, "handshake timed out"),
             }
             // Holding the permit until here also bounds the connections that wait for the queue.
             drop(permit);
@@ -183,13 +183,13 @@ async fn handshake(
     current: &Arc<TlsConfigs>,
     incoming: quinn::Incoming,
     settings: Arc<quinn::ServerConfig>,
-) -> io::Result<Ready> {
+) -> io::Result<EstablishedConnection> {
     // The handshake validates this address. An address after a migration may not be validated yet.
     let peer = incoming.remote_address();
     let connection = incoming.accept_with(settings)?.await?;
     let chain = api_quic::peer_certificates(&connection);
     let identity = certificates
-        .admit(Side::Accepted, Some(&chain), current)
+        .register_connection(Side::Accepted, Some(&chain), current)
         .inspect_err(|_| connection.close(quinn::VarInt::from_u32(0x10c), b"no identity"))?;
     let info = ConnInfo {
         peer,
@@ -197,5 +197,5 @@ async fn handshake(
         transport: Some(Label::H3),
         tls: true,
     };
-    Ok(Ready(connection, info))
+    Ok(EstablishedConnection(connection, info))
 }

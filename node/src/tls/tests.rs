@@ -341,7 +341,7 @@ async fn removing_an_authority_withdraws_only_its_connections() {
     there
         .reload(&bundle("both", &[&old, &new], &dialling), |_| true)
         .unwrap();
-    assert_eq!(here.nearest_expiry().unwrap().of, expiry::Use::Node);
+    assert_eq!(here.nearest_expiry().unwrap().kind, expiry::CertificateKind::Node);
     let mut listener = listen(ListenerKind::Raft, &(here.clone(), before)).await;
     let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = TlsDial::new(there.clone(), Duration::from_secs(2));
@@ -354,13 +354,13 @@ async fn removing_an_authority_withdraws_only_its_connections() {
     let (by_new, _to_new) = (accepted.unwrap(), dialled.unwrap());
 
     assert_eq!(here.reload(&bundle("new", &[&new], &leaf), |_| true).unwrap(), 1);
-    let standing = |info: &raft::env::ConnInfo| info.identity.clone().unwrap().standing;
-    let told = tokio::time::timeout(Duration::from_secs(5), async { standing(&by_old.1).withdrawn().await });
+    let standing = |info: &raft::env::ConnInfo| info.identity.clone().unwrap().status;
+    let told = tokio::time::timeout(Duration::from_secs(5), async { standing(&by_old.1).revoked().await });
     told.await.unwrap();
-    assert!(!standing(&by_new.1).is_withdrawn() && !standing(&to_new.1).is_withdrawn());
+    assert!(!standing(&by_new.1).is_revoked() && !standing(&to_new.1).is_revoked());
     // The dialler behaves alike: once it trusts only the old CA, connections to the new certificate are withdrawn.
     assert_eq!(there.reload(&bundle("old", &[&old], &dialling), |_| true).unwrap(), 2);
-    assert!(standing(&to_new.1).is_withdrawn());
+    assert!(standing(&to_new.1).is_revoked());
 }
 
 #[test]
@@ -387,7 +387,7 @@ fn expiry_metric_covers_all_certificates_in_use() {
     );
     assert!(first.iter().any(|line| line.contains("use=\"ca\"")), "{first:?}");
     let nearest = one.nearest_expiry().unwrap();
-    assert_eq!((nearest.of, nearest.unix_s()), (expiry::Use::Node, end));
+    assert_eq!((nearest.kind, nearest.unix_s()), (expiry::CertificateKind::Node, end));
 
     // The replaced certificate's sample is removed.
     one.reload(&mesh.files("next", &node("m", "c", 1)), |_| true).unwrap();

@@ -12,7 +12,7 @@ use super::expiry;
 use crate::certs::{identity, serial};
 
 /// Minimum number of entries at which closed connections are pruned.
-const FORGET_FROM: usize = 64;
+const PRUNE_THRESHOLD_MIN: usize = 64;
 
 /// The direction of a connection. It determines how the remote certificate is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(super) enum Side {
     Dialled,
 }
 
-/// The standings of all open connections. The listeners' connection limits bound its size.
+/// The certificate chains of all open connections. The listeners' connection limits bound its size.
 #[derive(Default)]
 pub(super) struct TrustedConnections(Mutex<Connections>);
 
@@ -31,17 +31,17 @@ pub(super) struct TrustedConnections(Mutex<Connections>);
 struct Connections {
     entries: Vec<Entry>,
     /// Number of entries that triggers the next pruning: twice the number left after the last one.
-    forget_at: usize,
+    prune_threshold: usize,
 }
 
 struct Entry {
     side: Side,
     chain: Vec<CertificateDer<'static>>,
-    withdraw: IdentityRevoker,
+    revoker: IdentityRevoker,
 }
 
 impl TrustedConnections {
-    fn kept(&self) -> MutexGuard<'_, Connections> {
+    fn lock(&self) -> MutexGuard<'_, Connections> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -49,12 +49,12 @@ impl TrustedConnections {
     ///
     /// # Errors
     /// The leaf does not name exactly one identity.
-    pub(super) fn admit(&self, side: Side, chain: &[CertificateDer<'_>]) -> io::Result<PeerIdentity> {
+    pub(super) fn register(&self, side: Side, chain: &[CertificateDer<'_>]) -> io::Result<PeerIdentity> {
         let denied = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
         let leaf = chain
             .first()
             .ok_or_else(|| denied("no certificate was presented".to_owned()))?;
-        let uri = identity::of_certificate(leaf).map_err(denied)?;
+        let uri = identity::spiffe_id(leaf).map_err(denied)?;
         let not_after = expiry::not_after(leaf).map_err(denied)?;
         let (withdraw, standing) = IdentityStatus::revocable();
         let identity = PeerIdentity {
@@ -64,7 +64,7 @@ impl TrustedConnections {
             issued_s: serial::issued_s(leaf),
             not_after_s: Some(not_after.as_secs()),
             key: Some(expiry::member_key(leaf).map_err(denied)?),
-            standing,
+            status: standing,
         };
         let entry = Entry {
             side,
@@ -72,27 +72,27 @@ impl TrustedConnections {
                 .iter()
                 .map(|certificate| certificate.clone().into_owned())
                 .collect(),
-            withdraw,
+            revoker: withdraw,
         };
-        let mut kept = self.kept();
-        if kept.entries.len() >= kept.forget_at.max(FORGET_FROM) {
-            kept.entries.retain(|entry| !entry.withdraw.is_over());
-            kept.forget_at = kept.entries.len() * 2;
+        let mut connections = self.lock();
+        if connections.entries.len() >= connections.prune_threshold.max(PRUNE_THRESHOLD_MIN) {
+            connections.entries.retain(|entry| !entry.revoker.is_closed());
+            connections.prune_threshold = connections.entries.len() * 2;
         }
-        kept.entries.push(entry);
+        connections.entries.push(entry);
         Ok(identity)
     }
 
-    /// Withdraws the standing of every connection for which `lost` returns true. Returns their number.
-    pub(super) fn withdraw(&self, lost: impl Fn(Side, &[CertificateDer<'static>]) -> bool) -> usize {
-        let mut kept = self.kept();
+    /// Revokes the identity of every connection for which `is_untrusted` returns true. Returns their number.
+    pub(super) fn revoke_if(&self, is_untrusted: impl Fn(Side, &[CertificateDer<'static>]) -> bool) -> usize {
+        let mut connections = self.lock();
         let mut withdrawn = 0;
-        kept.entries.retain(|entry| {
-            if entry.withdraw.is_over() {
+        connections.entries.retain(|entry| {
+            if entry.revoker.is_closed() {
                 return false;
             }
-            if lost(entry.side, &entry.chain) {
-                entry.withdraw.withdraw();
+            if is_untrusted(entry.side, &entry.chain) {
+                entry.revoker.revoke();
                 withdrawn += 1;
                 return false;
             }
@@ -103,7 +103,7 @@ impl TrustedConnections {
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.kept().entries.len()
+        self.lock().entries.len()
     }
 }
 
@@ -128,15 +128,15 @@ mod tests {
         let leaf = issue::issue(&ca, &who, &[], 5).unwrap().certificate;
         let chain = [CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap()];
         let standings = TrustedConnections::default();
-        let kept = standings.admit(Side::Accepted, &chain).unwrap();
+        let kept = standings.register(Side::Accepted, &chain).unwrap();
         assert_eq!(kept.uri, "spiffe://m/client/ops");
         assert!(kept.not_after_s.is_some());
-        for _ in 0..10 * FORGET_FROM {
-            drop(standings.admit(Side::Accepted, &chain).unwrap());
+        for _ in 0..10 * PRUNE_THRESHOLD_MIN {
+            drop(standings.register(Side::Accepted, &chain).unwrap());
         }
-        assert!(standings.len() <= FORGET_FROM, "{}", standings.len());
-        let dialled = standings.admit(Side::Dialled, &chain).unwrap();
-        assert_eq!(standings.withdraw(|side, _| side == Side::Accepted), 1);
-        assert!(kept.standing.is_withdrawn() && !dialled.standing.is_withdrawn());
+        assert!(standings.len() <= PRUNE_THRESHOLD_MIN, "{}", standings.len());
+        let dialled = standings.register(Side::Dialled, &chain).unwrap();
+        assert_eq!(standings.revoke_if(|side, _| side == Side::Accepted), 1);
+        assert!(kept.status.is_revoked() && !dialled.status.is_revoked());
     }
 }

@@ -44,19 +44,16 @@ impl NodeVerifier {
         }
     }
 
-    /// Verifies the far side of a link. The error is meant for operators.
+    /// Verifies the remote side of a link. The error is meant for operators.
     fn verify_link(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), String> {
-        // The name comes first: another mesh usually has another authority too, and its name explains more.
+        // Check the mesh name first: another mesh usually has another CA too, and a wrong name is the clearer error.
         let own = self.own.mesh();
-        let found = match identity::of_certificate(leaf)
-            .ok()
-            .and_then(|uri| Identity::parse(&uri))
-        {
+        let found = match identity::spiffe_id(leaf).ok().and_then(|uri| Identity::parse(&uri)) {
             Some(found) if found.mesh() != own => {
                 return Err(format!(
                     "it belongs to mesh {}, not to mesh {own}. Check the address",
@@ -118,7 +115,7 @@ impl ServerCertVerifier for NodeVerifier {
             return Ok(ServerCertVerified::assertion());
         }
         self.verify_signed(end_entity, intermediates, now)?;
-        let uri = identity::of_certificate(end_entity).map_err(Error::General)?;
+        let uri = identity::spiffe_id(end_entity).map_err(Error::General)?;
         if !is_in_same_cluster(&self.own, &uri) {
             return Err(Error::General(format!("{uri} is not a node of this mesh and cluster")));
         }

@@ -16,12 +16,12 @@ use crate::exit::{Exit, Failure};
 use crate::link::Attestation;
 use crate::logs::{self, Levels};
 use crate::printing::println;
-use crate::reload::{self, Group};
+use crate::reload::{self, FileGroup};
 use crate::signals;
 use crate::tls::{Certificates, ListenerKind, TlsListen};
 
 /// Interval between warnings about a certificate or statement that expires soon.
-const WARN_EVERY: Duration = Duration::from_secs(3_600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Arguments of `meshkit-node witness`.
 #[derive(Debug, clap::Args)]
@@ -46,7 +46,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         WitnessConfig::load(&options.config).map_err(|why| invalid(format!("invalid configuration\n{why}")))?;
     let mesh = MeshId::new(&config.witness.mesh).map_err(|error| invalid(error.to_string()))?;
     let levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
-    let watched = watched(&config);
+    let watched = watched_files(&config);
     let identity = Identity::Witness { mesh: mesh.to_string() };
     let certificates = Certificates::load(&config.tls, identity).map_err(|error| invalid(error.to_string()))?;
     let attestation = Attestation::default();
@@ -85,8 +85,8 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     }
 }
 
-fn watched(config: &WitnessConfig) -> Group {
-    Group::of(
+fn watched_files(config: &WitnessConfig) -> FileGroup {
+    FileGroup::new(
         [
             reload::tls_files(&config.tls),
             reload::attestation_files(&config.attestation),
@@ -98,7 +98,7 @@ fn watched(config: &WitnessConfig) -> Group {
 /// Reloads certificates, attestation and log levels on SIGHUP and when a file changes.
 struct Reloader {
     config: WitnessConfig,
-    watched: Group,
+    watched: FileGroup,
     certificates: Arc<Certificates>,
     attestation: Attestation,
     levels: Levels,
@@ -108,19 +108,19 @@ impl Reloader {
     /// Runs until it is dropped.
     async fn run(mut self, file: &Path, mut signal: signals::Reload) {
         let started = self.config.clone();
-        let mut warnings = tokio::time::interval(WARN_EVERY);
+        let mut warnings = tokio::time::interval(WARNING_INTERVAL);
         loop {
             tokio::select! {
                 () = signal.received() => match WitnessConfig::load(file) {
                     Ok(config) => {
                         reload::warn_of_restart(&config.changes_needing_restart(&started));
-                        (self.watched, self.config) = (watched(&config), config);
+                        (self.watched, self.config) = (watched_files(&config), config);
                         self.reload();
                     }
                     Err(invalid) => tracing::error!(why = %invalid.one_line(), "configuration not reloaded"),
                 },
                 () = tokio::time::sleep(Duration::from_millis(self.config.tls.reload_interval_ms)) => {
-                    if self.watched.settled() {
+                    if self.watched.poll_changed() {
                         self.reload();
                     }
                 }

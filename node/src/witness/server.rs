@@ -26,7 +26,8 @@ use crate::certs::identity::Identity;
 use crate::exit::{Exit, Failure};
 use crate::link::{Attestation, check_certificate};
 
-/// Maximum number of connections from nodes. Other callers have as many of their own, so they cannot lock nodes out.
+/// Maximum number of connections from nodes. Other clients have a separate limit of the same size, so they cannot lock
+/// nodes out.
 const CONNECTIONS_MAX: usize = 256;
 /// Maximum number of concurrent requests on a connection.
 const STREAMS_MAX: u32 = 16;
@@ -34,13 +35,13 @@ const STREAMS_MAX: u32 = 16;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 const BODY_BYTES_MAX: usize = 2 << 20;
 /// Time limit for a request, and for the whole connection of a caller that is not a node.
-const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval and time limit of pings.
-const PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a failure to accept.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The machine, as a witness sees it.
+/// A witness's dependencies on its machine.
 pub struct Env {
     /// The mesh that it serves.
     pub mesh: MeshId,
@@ -90,15 +91,18 @@ pub async fn serve(env: Env, stop: impl Future<Output = ()>) -> Result<(), Failu
             () = &mut stop => return Ok(()),
             accepted = listen.accept() => accepted,
         };
-        let Ok((stream, info)) = accepted.inspect_err(|error| tracing::warn!(%error, "accepting failed")) else {
+        let Ok((stream, info)) = accepted.inspect_err(|error| tracing::warn!(%error, "cannot accept a connection"))
+        else {
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let caller = info.identity.and_then(|identity| Caller::node_of(&mesh, identity));
+        let caller = info
+            .identity
+            .and_then(|identity| Caller::from_identity(&mesh, identity));
         let connections = if caller.is_some() { &mut nodes } else { &mut others };
         while connections.try_join_next().is_some() {}
         if connections.len() < CONNECTIONS_MAX {
-            connections.spawn(service.clone().connection(stream, caller));
+            connections.spawn(service.clone().serve_connection(stream, caller));
         }
     }
 }
@@ -111,7 +115,7 @@ struct Caller {
 }
 
 impl Caller {
-    fn node_of(own: &MeshId, identity: PeerIdentity) -> Option<Self> {
+    fn from_identity(own: &MeshId, identity: PeerIdentity) -> Option<Self> {
         let Identity::Node { mesh, cluster, .. } = Identity::parse(&identity.uri)? else {
             return None;
         };
@@ -128,7 +132,7 @@ struct Service {
 }
 
 impl Service {
-    async fn connection(self, stream: BoxStream, caller: Option<Caller>) {
+    async fn serve_connection(self, stream: BoxStream, caller: Option<Caller>) {
         let is_node = caller.is_some();
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
@@ -141,11 +145,11 @@ impl Service {
             .auto_date_header(false)
             .max_concurrent_streams(STREAMS_MAX)
             .max_header_list_size(HEADER_BYTES_MAX)
-            .keep_alive_interval(PING)
-            .keep_alive_timeout(PING);
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_INTERVAL);
         let requested = CancellationToken::new();
         let service = service_fn(|request: Request<Incoming>| {
-            // From here on, pings notice if the node is gone.
+            // From here on, keep-alive pings detect a dead node.
             if is_node && request.version() == http::Version::HTTP_2 {
                 requested.cancel();
             }
@@ -155,19 +159,19 @@ impl Service {
             biased;
             // Errors concern only this caller, which reconnects.
             _ = builder.serve_connection(TokioIo::new(stream), service) => {}
-            Err(_) = timeout(REQUEST_WITHIN, requested.cancelled()) => {}
+            Err(_) = timeout(REQUEST_TIMEOUT, requested.cancelled()) => {}
         }
     }
 
     async fn respond(self, caller: Option<Caller>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
         Ok(match (request.method(), request.uri().path()) {
-            (&Method::GET | &Method::HEAD, "/healthz" | "/readyz") => text(StatusCode::OK, "ok\n"),
-            (&Method::POST, PATH) => match timeout(REQUEST_WITHIN, self.exchange(caller, request.into_body())).await {
-                Ok(Ok(envelope)) => grpc(&envelope),
+            (&Method::GET | &Method::HEAD, "/healthz" | "/readyz") => text_response(StatusCode::OK, "ok\n"),
+            (&Method::POST, PATH) => match timeout(REQUEST_TIMEOUT, self.exchange(caller, request.into_body())).await {
+                Ok(Ok(envelope)) => grpc_response(&envelope),
                 Ok(Err(status)) => status.into_http(),
                 Err(_) => Status::deadline_exceeded("the witness did not finish in time").into_http(),
             },
-            _ => text(
+            _ => text_response(
                 StatusCode::NOT_FOUND,
                 "this is a MeshKit witness: it serves no API, only /healthz\n",
             ),
@@ -190,13 +194,13 @@ impl Service {
     }
 }
 
-fn text(status: StatusCode, text: &'static str) -> Response<Body> {
+fn text_response(status: StatusCode, text: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(Bytes::from(text))));
     *response.status_mut() = status;
     response
 }
 
-fn grpc(envelope: &Envelope) -> Response<Body> {
+fn grpc_response(envelope: &Envelope) -> Response<Body> {
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let body = Full::new(envelope.to_body()).with_trailers(std::future::ready(Some(Ok(trailers))));
     let mut response = Response::new(Body::new(body));

@@ -1,13 +1,12 @@
-//! JSON to messages. A member that the message has no field for is refused, and the error names it.
+//! Converts JSON to messages. An unknown field is rejected, and the error names it.
 
 use std::collections::HashMap;
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
 
 use super::{
-    Error,
-    scalar::{DurationParser, SECONDS_ONLY, reflected, scalar_with},
-    shown,
+    Error, escape_for_error,
+    scalar::{DurationParser, SECONDS_ONLY, scalar_with, to_dynamic_value},
     tree::{Object, Tree},
 };
 use crate::names;
@@ -45,7 +44,11 @@ impl Object {
                 .get_field_by_json_name(&name)
                 .or_else(|| descriptor.get_field_by_name(&name))
                 .ok_or_else(|| {
-                    Error::new(format!("there is no such field here{}", meant(descriptor, &name))).within(&shown(&name))
+                    Error::new(format!(
+                        "there is no such field here{}",
+                        suggestion_suffix(descriptor, &name)
+                    ))
+                    .within(&escape_for_error(&name))
                 })?;
             let value = field_value(&field, tree, durations).map_err(|error| error.within(field.json_name()))?;
             if let Some((_, was_given)) = seen.iter().find(|(number, _)| *number == field.number()) {
@@ -72,9 +75,9 @@ impl Object {
 
 /// Returns an error suffix that suggests the intended field for a misspelt one; empty if none is close.
 #[must_use]
-pub fn meant(descriptor: &MessageDescriptor, given: &str) -> String {
+pub fn suggestion_suffix(descriptor: &MessageDescriptor, given: &str) -> String {
     let fields: Vec<FieldDescriptor> = descriptor.fields().collect();
-    match names::meant_among(given, fields.iter().map(FieldDescriptor::json_name)) {
+    match names::suggest_among(given, fields.iter().map(FieldDescriptor::json_name)) {
         Some(field) => format!(": `{field}` is meant"),
         None => String::new(),
     }
@@ -108,7 +111,7 @@ fn map(kind: &Kind, object: Object, durations: DurationParser) -> Result<HashMap
         let read = scalar_with(&key_kind, &name, durations)
             .and_then(|key| key.into_map_key().ok_or_else(|| Error::new("cannot be a key")))
             .and_then(|key| Ok((key, value(&value_kind, tree, durations)?)));
-        let (key, value) = read.map_err(|error| error.within(&shown(&name)))?;
+        let (key, value) = read.map_err(|error| error.within(&escape_for_error(&name)))?;
         values.insert(key, value);
     }
     Ok(values)
@@ -118,7 +121,9 @@ fn value(kind: &Kind, tree: Tree, durations: DurationParser) -> Result<Value, Er
     match (kind, tree) {
         (Kind::Bool, Tree::Bool(value)) => Ok(Value::Bool(value)),
         (Kind::Bool, other) => Err(other.expected("true or false")),
-        (Kind::Message(descriptor), tree) if descriptor.full_name() == "google.protobuf.Value" => any(descriptor, tree),
+        (Kind::Message(descriptor), tree) if descriptor.full_name() == "google.protobuf.Value" => {
+            read_dynamic_value(descriptor, tree)
+        }
         (Kind::Message(descriptor), Tree::Object(object)) if !is_well_known(descriptor) => {
             object.into_message_with(descriptor, durations).map(Value::Message)
         }
@@ -126,7 +131,8 @@ fn value(kind: &Kind, tree: Tree, durations: DurationParser) -> Result<Value, Er
         (Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_), Tree::Text(text)) => {
             scalar_with(kind, &text, durations)
         }
-        // A number is never a time, and a duration only if it is 0. The error of `scalar_with` shows the right form.
+        // A number is not a valid time, and only 0 is a valid duration. The error of `scalar_with` shows the right
+        // form.
         (Kind::Enum(_) | Kind::Message(_), Tree::Number(number)) => scalar_with(kind, &number.to_string(), durations),
         (Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_), other) => Err(other.expected("a string")),
         // 64-bit integers may also come as strings, as other proto JSON writers send them.
@@ -138,7 +144,7 @@ fn value(kind: &Kind, tree: Tree, durations: DurationParser) -> Result<Value, Er
 
 /// Reads a `google.protobuf.Value`: a number, string, boolean or null. Arrays and objects are rejected, because no
 /// field of the contract accepts them.
-fn any(descriptor: &MessageDescriptor, tree: Tree) -> Result<Value, Error> {
+fn read_dynamic_value(descriptor: &MessageDescriptor, tree: Tree) -> Result<Value, Error> {
     use prost_types::value::Kind as Any;
     let kind = match tree {
         Tree::Null => Any::NullValue(0),
@@ -150,7 +156,7 @@ fn any(descriptor: &MessageDescriptor, tree: Tree) -> Result<Value, Error> {
         },
         other @ (Tree::List(_) | Tree::Object(_)) => return Err(other.expected("a number, a string or null")),
     };
-    reflected(descriptor, &prost_types::Value { kind: Some(kind) })
+    to_dynamic_value(descriptor, &prost_types::Value { kind: Some(kind) })
 }
 
 /// Returns true for a well-known type, whose JSON form is a string.

@@ -8,7 +8,7 @@ use base64::{
 };
 use prost_reflect::{DynamicMessage, EnumDescriptor, Kind, MessageDescriptor, Value};
 
-use super::{Error, shown};
+use super::{Error, escape_for_error};
 
 /// Largest integer that may have a fraction or an exponent. A larger one may have been rounded to its neighbour.
 const FLOAT_INTEGER_MAX: f64 = 1e15;
@@ -57,15 +57,15 @@ pub fn scalar_with(kind: &Kind, given: &str, durations: DurationParser) -> Resul
             "google.protobuf.Timestamp" => {
                 let form = "an RFC 3339 time such as `2026-01-31T09:30:00Z`";
                 let time: prost_types::Timestamp = parse(&text.to_ascii_uppercase(), form)?;
-                reflected(descriptor, &time)
+                to_dynamic_value(descriptor, &time)
             }
-            "google.protobuf.Duration" => reflected(descriptor, &duration(text, durations)?),
+            "google.protobuf.Duration" => to_dynamic_value(descriptor, &duration(text, durations)?),
             _ => Err(Error::new("cannot be given as text")),
         },
     }
 }
 
-pub(super) fn reflected(descriptor: &MessageDescriptor, message: &impl prost::Message) -> Result<Value, Error> {
+pub(super) fn to_dynamic_value(descriptor: &MessageDescriptor, message: &impl prost::Message) -> Result<Value, Error> {
     let mut dynamic = DynamicMessage::new(descriptor.clone());
     dynamic
         .transcode_from(message)
@@ -74,7 +74,7 @@ pub(super) fn reflected(descriptor: &MessageDescriptor, message: &impl prost::Me
 }
 
 fn expected(form: &str, text: &str) -> Error {
-    Error::new(format!("expected {form}, found `{}`", shown(text)))
+    Error::new(format!("expected {form}, found `{}`", escape_for_error(text)))
 }
 
 fn parse<T: FromStr>(text: &str, form: &str) -> Result<T, Error> {
@@ -113,6 +113,6 @@ fn enum_number(descriptor: &EnumDescriptor, text: &str) -> Result<i32, Error> {
             .filter(|v| v.number() != 0)
             .map(|v| v.name().to_owned())
             .collect();
-        Error::new(format!("`{}` is none of {}", shown(text), words.join(", ")))
+        Error::new(format!("`{}` is none of {}", escape_for_error(text), words.join(", ")))
     })
 }

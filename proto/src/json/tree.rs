@@ -4,7 +4,7 @@ use std::{cell::Cell, collections::HashMap, fmt};
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 
-use super::{Error, shown};
+use super::{Error, escape_for_error};
 
 /// Maximum number of values in a document, nested ones included. Tiny values take many times their length in memory.
 pub const VALUES_MAX: usize = 65_536;
@@ -136,7 +136,7 @@ impl<'de> Visitor<'de> for TreeVisitor<'_> {
                 Some(_) => {
                     return Err(A::Error::custom(format_args!(
                         "the member `{}` is given twice with different values",
-                        shown(&name)
+                        escape_for_error(&name)
                     )));
                 }
             }

@@ -1,4 +1,4 @@
-//! Messages to JSON.
+//! Converts messages to JSON.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ impl Serialize for Field<'_> {
             Value::F64(value) => serializer.serialize_f64(*value),
             Value::String(value) => serializer.serialize_str(value),
             Value::Bytes(value) => serializer.collect_str(&Base64Display::new(value, &BASE64_STANDARD)),
-            Value::EnumNumber(number) => word(self.kind, *number, serializer),
+            Value::EnumNumber(number) => serialize_enum(self.kind, *number, serializer),
             Value::Message(message) => Json(message).serialize(serializer),
             Value::List(values) => {
                 let mut list = serializer.serialize_seq(Some(values.len()))?;
@@ -81,7 +81,7 @@ impl Serialize for Field<'_> {
     }
 }
 
-fn word<S: Serializer>(kind: &Kind, number: i32, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_enum<S: Serializer>(kind: &Kind, number: i32, serializer: S) -> Result<S::Ok, S::Error> {
     match kind.as_enum().and_then(|e: &EnumDescriptor| e.get_value(number)) {
         Some(value) => serializer.serialize_str(value.name()),
         // An unknown value from a newer release is written as its number.

@@ -6,7 +6,7 @@ use raft::engine::EngineError;
 use rocksdb::ErrorKind;
 
 /// `context` names the failed operation. RocksDB's own message names the file.
-pub(crate) fn translate(context: &str, error: rocksdb::Error) -> EngineError {
+pub(crate) fn to_engine_error(context: &str, error: rocksdb::Error) -> EngineError {
     let message = error.to_string();
     match error.kind() {
         ErrorKind::Corruption => EngineError::corrupt(context, message),

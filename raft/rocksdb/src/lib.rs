@@ -24,7 +24,7 @@ use rocksdb::{ColumnFamily, DB, ErrorKind, FlushOptions, IteratorMode, Range, Re
 pub use memory::Memory;
 pub use options::Options;
 
-use error::translate;
+use error::to_engine_error;
 
 /// One store of a node, open in RocksDB.
 pub struct RocksEngine {
@@ -56,12 +56,12 @@ impl RocksEngine {
     pub fn open(path: &Path, store: Store, options: &Options) -> Result<Self, EngineError> {
         let context = || format!("{} store in {}", store.as_str(), path.display());
         repair::repair(path)?;
-        create(path).map_err(|e| EngineError::io(context(), e))?;
+        create_directory(path).map_err(|e| EngineError::io(context(), e))?;
         let shared = options.shared(store);
         let tables = store.tables().iter().map(|t| options.table(*t, &shared));
         let mut database = options.database(store);
-        shared.bound(&mut database);
-        let db = DB::open_cf_descriptors(&database, path, tables).map_err(|e| translate(&context(), e))?;
+        shared.limit_memtables(&mut database);
+        let db = DB::open_cf_descriptors(&database, path, tables).map_err(|e| to_engine_error(&context(), e))?;
         let engine = Self {
             // RocksDB has flushed and synced everything that it replayed from its journal.
             durable: Mutex::new(db.latest_sequence_number()),
@@ -70,7 +70,7 @@ impl RocksEngine {
             path: path.to_path_buf(),
             options: options.clone(),
         };
-        engine.check_bookkeeping()?;
+        engine.check_metadata_tables()?;
         if store == Store::Log {
             // Starts the new journal with a durable record, the baseline for checking all later records.
             engine.write(Batch::new(), Durability::Synced)?;
@@ -80,14 +80,14 @@ impl RocksEngine {
 
     /// Reads the small metadata tables in full. Later reads are point lookups, so only a compaction would find a
     /// damaged block of old rows, at an unpredictable time.
-    fn check_bookkeeping(&self) -> Result<(), EngineError> {
+    fn check_metadata_tables(&self) -> Result<(), EngineError> {
         for table in self.store.tables() {
             match table {
                 Table::LogMeta | Table::StateMeta => {}
                 Table::Log | Table::Records | Table::History | Table::Index | Table::Cluster => continue,
             }
             for row in self.db.iterator_cf(self.table(*table)?, IteratorMode::Start) {
-                row.map_err(|e| self.failed("check", e))?;
+                row.map_err(|e| self.engine_error("check", e))?;
             }
         }
         Ok(())
@@ -112,11 +112,11 @@ impl RocksEngine {
         Ok(())
     }
 
-    fn failed(&self, doing: &str, error: rocksdb::Error) -> EngineError {
-        translate(&format!("{doing} in {}", self.path.display()), error)
+    fn engine_error(&self, operation: &str, error: rocksdb::Error) -> EngineError {
+        to_engine_error(&format!("{operation} in {}", self.path.display()), error)
     }
 
-    fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
+    fn range_options(from: &[u8], to: &[u8]) -> ReadOptions {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
@@ -131,7 +131,7 @@ fn encoded_bytes(batch: &Batch) -> usize {
 }
 
 /// Creates a store's directory if needed, and syncs the parent so that the directory survives a power loss.
-fn create(path: &Path) -> io::Result<()> {
+fn create_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
@@ -158,7 +158,7 @@ impl Engine for RocksEngine {
         }
         self.db
             .write_opt(writes, &options)
-            .map_err(|e| self.failed("write", e))?;
+            .map_err(|e| self.engine_error("write", e))?;
         if let Some(durable) = durable.as_mut().filter(|_| durability == Durability::Synced) {
             **durable = self.db.latest_sequence_number();
         }
@@ -175,7 +175,7 @@ impl Engine for RocksEngine {
             Ok(()) => Ok(true),
             // A write stall: flushes or compactions are behind.
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(false),
-            Err(error) => Err(self.failed("write", error)),
+            Err(error) => Err(self.engine_error("write", error)),
         }
     }
 
@@ -198,14 +198,14 @@ impl Engine for RocksEngine {
         options.set_wait(true);
         self.db
             .flush_cfs_opt(&tables, &options)
-            .map_err(|e| self.failed("flush", e))
+            .map_err(|e| self.engine_error("flush", e))
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let value = self
             .db
             .get_cf(self.table(table)?, key)
-            .map_err(|e| self.failed("read", e))?;
+            .map_err(|e| self.engine_error("read", e))?;
         Ok(value.map(Bytes::from))
     }
 
@@ -213,13 +213,13 @@ impl Engine for RocksEngine {
         if from >= to {
             return Ok(Vec::new());
         }
-        let options = Self::bounded(from, to);
+        let options = Self::range_options(from, to);
         let rows = self
             .db
             .iterator_cf_opt(self.table(table)?, options, IteratorMode::Start);
         rows.take(limit)
             .map(|row| {
-                let (key, value) = row.map_err(|e| self.failed("scan", e))?;
+                let (key, value) = row.map_err(|e| self.engine_error("scan", e))?;
                 Ok((Bytes::from(key), Bytes::from(value)))
             })
             .collect()
@@ -229,12 +229,12 @@ impl Engine for RocksEngine {
         if from >= to {
             return Ok(None);
         }
-        let options = Self::bounded(from, to);
+        let options = Self::range_options(from, to);
         let mut rows = self.db.iterator_cf_opt(self.table(table)?, options, IteratorMode::End);
         match rows.next() {
             None => Ok(None),
             Some(Ok((key, value))) => Ok(Some((Bytes::from(key), Bytes::from(value)))),
-            Some(Err(e)) => Err(self.failed("scan", e)),
+            Some(Err(e)) => Err(self.engine_error("scan", e)),
         }
     }
 
@@ -244,11 +244,11 @@ impl Engine for RocksEngine {
             return Ok(());
         }
         for KeyRange { table, from, to } in ranges {
-            let mut options = Self::bounded(from, to);
+            let mut options = Self::range_options(from, to);
             // Each row is read once, and caching it would evict hot blocks.
             options.fill_cache(false);
             for row in pinned.iterator_cf_opt(self.table(*table)?, options, IteratorMode::Start) {
-                let (key, value) = row.map_err(|e| self.failed("export", e))?;
+                let (key, value) = row.map_err(|e| self.engine_error("export", e))?;
                 let row = (Bytes::from(key), Bytes::from(value));
                 if visit(Visit::Row(*table, row)).is_break() {
                     return Ok(());
@@ -275,6 +275,6 @@ impl Engine for RocksEngine {
         self.flush()?;
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(to))
-            .map_err(|e| self.failed("checkpoint", e))
+            .map_err(|e| self.engine_error("checkpoint", e))
     }
 }

@@ -22,11 +22,11 @@ impl RocksEngine {
         for table in self.store.tables() {
             let Ok(table) = self.table(*table) else { continue };
             // RocksDB has these properties for every table. A missing one counts as 0.
-            let of = |name| self.db.property_int_value_cf(table, name).ok().flatten().unwrap_or(0);
+            let property = |name| self.db.property_int_value_cf(table, name).ok().flatten().unwrap_or(0);
             // All tables share one cache, so each reports the total.
-            memory.block_cache = of(properties::BLOCK_CACHE_USAGE);
-            memory.memtables += of(properties::SIZE_ALL_MEM_TABLES);
-            memory.table_readers += of(properties::ESTIMATE_TABLE_READERS_MEM);
+            memory.block_cache = property(properties::BLOCK_CACHE_USAGE);
+            memory.memtables += property(properties::SIZE_ALL_MEM_TABLES);
+            memory.table_readers += property(properties::ESTIMATE_TABLE_READERS_MEM);
         }
         memory
     }

@@ -34,31 +34,31 @@ impl Default for Options {
 }
 
 /// The block cache and memtable budget that a store's tables share.
-pub(crate) struct Shared {
+pub(crate) struct SharedResources {
     cache: Cache,
     memtables: WriteBufferManager,
 }
 
-impl Shared {
+impl SharedResources {
     /// Makes all tables of a database share the memtable budget.
-    pub(crate) fn bound(&self, database: &mut rocksdb::Options) {
+    pub(crate) fn limit_memtables(&self, database: &mut rocksdb::Options) {
         database.set_write_buffer_manager(&self.memtables);
     }
 }
 
 impl Options {
     /// Creates the resources that a store's tables share.
-    pub(crate) fn shared(&self, store: Store) -> Shared {
-        Shared {
+    pub(crate) fn shared(&self, store: Store) -> SharedResources {
+        SharedResources {
             cache: Cache::new_lru_cache(self.cache_bytes),
             // Does not stall writers at the budget. The per-table limit of two memtables does that.
-            memtables: WriteBufferManager::new_write_buffer_manager(self.memtables(store), false),
+            memtables: WriteBufferManager::new_write_buffer_manager(self.memtable_budget(store), false),
         }
     }
 
     /// Returns the memtable budget. The log is written in key order, so its files overlap only after a truncation.
     /// Compaction moves such files without merging them, which makes many small files cheap.
-    fn memtables(&self, store: Store) -> usize {
+    fn memtable_budget(&self, store: Store) -> usize {
         match store {
             Store::Log => self.memtable_bytes / 2,
             Store::State => self.memtable_bytes,
@@ -94,16 +94,16 @@ impl Options {
         options
     }
 
-    pub(crate) fn table(&self, table: Table, shared: &Shared) -> ColumnFamilyDescriptor {
+    pub(crate) fn table(&self, table: Table, shared: &SharedResources) -> ColumnFamilyDescriptor {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&shared.cache);
         blocks.set_cache_index_and_filter_blocks(true);
         blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        ColumnFamilyDescriptor::new(table.as_str(), self.family(table, blocks))
+        ColumnFamilyDescriptor::new(table.as_str(), self.family_options(table, blocks))
     }
 
     /// Like [`Options::database`], for reading each file once during verification.
-    pub(crate) fn verification(&self, store: Store, past_the_system_cache: bool) -> rocksdb::Options {
+    pub(crate) fn verification(&self, store: Store, direct_reads: bool) -> rocksdb::Options {
         let mut options = self.database(store);
         options.set_max_open_files(-1);
         options.set_max_file_opening_threads(1);
@@ -111,21 +111,21 @@ impl Options {
         // Write-ahead files may be written concurrently, and are not verified.
         options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
         options.set_track_and_verify_wals_in_manifest(false);
-        options.set_use_direct_reads(past_the_system_cache);
+        options.set_use_direct_reads(direct_reads);
         options
     }
 
     /// Like [`Options::table`], but without a cache, so that every block is read from the file.
-    pub(crate) fn uncached(&self, table: Table) -> ColumnFamilyDescriptor {
+    pub(crate) fn uncached_table(&self, table: Table) -> ColumnFamilyDescriptor {
         let mut blocks = BlockBasedOptions::default();
         blocks.disable_cache();
-        let mut options = self.family(table, blocks);
+        let mut options = self.family_options(table, blocks);
         // Reads overwritten rows one by one instead of seeking past them.
         options.set_max_sequential_skip_in_iterations(u64::MAX);
         ColumnFamilyDescriptor::new(table.as_str(), options)
     }
 
-    fn family(&self, table: Table, mut blocks: BlockBasedOptions) -> rocksdb::Options {
+    fn family_options(&self, table: Table, mut blocks: BlockBasedOptions) -> rocksdb::Options {
         blocks.set_format_version(5);
         match table {
             // Read in ranges by index: filters would only cost memory. A default block would hold just four rows of history.

@@ -17,48 +17,48 @@ use raft::engine::journal::{Cut, Examiner, Kind};
 /// # Errors
 /// [`EngineError::Corrupt`] with the damaged file and offset. Nothing is changed in that case.
 pub(crate) fn repair(directory: &Path) -> Result<(), EngineError> {
-    let manifest = manifest(directory)?;
-    let (manifest_cut, first_needed) = examine(&manifest, Kind::Files)?;
-    let logs = logs(directory, first_needed)?;
-    let (logs_cut, _) = examine(&logs, Kind::Changes)?;
+    let manifest = find_manifest(directory)?;
+    let (manifest_cut, first_needed) = examine(&manifest, Kind::Manifest)?;
+    let logs = find_logs(directory, first_needed)?;
+    let (logs_cut, _) = examine(&logs, Kind::WriteAheadLog)?;
     for (files, cut) in [(manifest, manifest_cut), (logs, logs_cut)] {
         if let Some(cut) = cut {
-            cut_off(&files[cut.file..], &cut).map_err(|error| failed(&files[cut.file], error))?;
+            truncate_files(&files[cut.file..], &cut).map_err(|error| read_error(&files[cut.file], error))?;
         }
     }
     Ok(())
 }
 
-fn failed(path: &Path, error: io::Error) -> EngineError {
+fn read_error(path: &Path, error: io::Error) -> EngineError {
     EngineError::io(format!("reading {}", path.display()), error)
 }
 
 /// Returns the current manifest; a crash may have left others. Returns an empty list if it is missing, which RocksDB
 /// then reports.
-fn manifest(directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
+fn find_manifest(directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
     let current = directory.join("CURRENT");
     let name = match fs::read_to_string(&current) {
         Ok(name) => name,
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
             return Ok(Vec::new());
         }
-        Err(error) => return Err(failed(&current, error)),
+        Err(error) => return Err(read_error(&current, error)),
     };
     let path = directory.join(name.trim_end());
-    let named = name.starts_with("MANIFEST-") && path.is_file();
-    Ok(if named { vec![path] } else { Vec::new() })
+    let exists = name.starts_with("MANIFEST-") && path.is_file();
+    Ok(if exists { vec![path] } else { Vec::new() })
 }
 
 /// Returns the write-ahead files that are still needed, oldest first.
-fn logs(directory: &Path, first_needed: u64) -> Result<Vec<PathBuf>, EngineError> {
+fn find_logs(directory: &Path, first_needed: u64) -> Result<Vec<PathBuf>, EngineError> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(failed(directory, error)),
+        Err(error) => return Err(read_error(directory, error)),
     };
     let mut found = Vec::new();
     for entry in entries {
-        let path = entry.map_err(|error| failed(directory, error))?.path();
+        let path = entry.map_err(|error| read_error(directory, error))?.path();
         let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());
         let is_log = path.extension().is_some_and(|extension| extension == "log");
         if let Some(number) = number.filter(|number| is_log && *number >= first_needed) {
@@ -73,10 +73,10 @@ fn logs(directory: &Path, first_needed: u64) -> Result<Vec<PathBuf>, EngineError
 fn examine(files: &[PathBuf], kind: Kind) -> Result<(Option<Cut>, u64), EngineError> {
     let mut examiner = Examiner::new(kind);
     for path in files {
-        let bytes = fs::read(path).map_err(|error| failed(path, error))?;
+        let bytes = fs::read(path).map_err(|error| read_error(path, error))?;
         examiner.read(&bytes).map_err(|damage| {
             let place = files[damage.file].display().to_string();
-            EngineError::corrupt(place, format!("at byte {}: {}", damage.at, damage.what))
+            EngineError::corrupt(place, format!("at byte {}: {}", damage.at, damage.description))
         })?;
     }
     let first_needed = examiner.first_needed();
@@ -84,7 +84,7 @@ fn examine(files: &[PathBuf], kind: Kind) -> Result<(Option<Cut>, u64), EngineEr
 }
 
 /// Truncates the first file and empties the others.
-fn cut_off(files: &[PathBuf], cut: &Cut) -> io::Result<()> {
+fn truncate_files(files: &[PathBuf], cut: &Cut) -> io::Result<()> {
     let mut keep = u64::try_from(cut.at).unwrap_or(u64::MAX);
     for path in files {
         let file = File::options().write(true).open(path)?;
@@ -96,7 +96,7 @@ fn cut_off(files: &[PathBuf], cut: &Cut) -> io::Result<()> {
                 file = %path.display(),
                 from = keep,
                 bytes,
-                found = cut.what,
+                found = cut.description,
                 "a crash tore the end of a journal; truncated it without losing an acknowledged write"
             );
         }
@@ -136,7 +136,7 @@ mod tests {
         for key in 1..=3 {
             put(&engine, key, 3_000, Durability::Synced);
         }
-        let journal = logs(used.path(), 0).unwrap().pop().unwrap();
+        let journal = find_logs(used.path(), 0).unwrap().pop().unwrap();
         let length = || usize::try_from(fs::metadata(&journal).unwrap().len()).unwrap();
         let synced = length();
         put(&engine, 4, 60, Durability::Logged);
@@ -221,7 +221,7 @@ mod tests {
             };
             put(1);
             engine.flush().unwrap();
-            let journal = manifest(used.path()).unwrap().pop().unwrap();
+            let journal = find_manifest(used.path()).unwrap().pop().unwrap();
             let synced = fs::read(&journal).unwrap().len();
             put(2);
             // Nothing is removed before the journal is synced.
@@ -269,7 +269,7 @@ mod tests {
         // This file is obsolete after the flush and gets removed. A power loss may bring it back, torn.
         let engine = open(directory.path()).unwrap();
         put(&engine, 2, 9_000, Durability::Synced);
-        let obsolete = logs(directory.path(), 0).unwrap().pop().unwrap();
+        let obsolete = find_logs(directory.path(), 0).unwrap().pop().unwrap();
         let bytes = fs::read(&obsolete).unwrap();
         engine.flush().unwrap();
         put(&engine, 3, 10, Durability::Synced);

@@ -10,7 +10,7 @@ use raft::engine::EngineError;
 use rocksdb::{DB, ReadOptions};
 
 use crate::RocksEngine;
-use crate::error::translate;
+use crate::error::to_engine_error;
 
 /// Read-ahead size, in bytes.
 const READ_AHEAD: usize = 256 << 10;
@@ -18,7 +18,7 @@ const READ_AHEAD: usize = 256 << 10;
 impl RocksEngine {
     /// Reads every block of every file. `visit` receives the size of each live row, and may stop the scan.
     pub(crate) fn verify_files(&self, visit: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<(), EngineError> {
-        let files = self.reopened()?;
+        let files = self.reopen_for_verify()?;
         for table in self.store.tables() {
             let handle = files.cf_handle(table.as_str()).ok_or_else(|| {
                 EngineError::corrupt(
@@ -40,29 +40,37 @@ impl RocksEngine {
                 }
                 rows.next();
             }
-            rows.status().map_err(|e| self.failed("verify", e))?;
+            rows.status().map_err(|e| self.engine_error("verify", e))?;
         }
         Ok(())
     }
 
     /// Opens the current files a second time. They stay readable if a compaction removes them.
-    fn reopened(&self) -> Result<DB, EngineError> {
+    fn reopen_for_verify(&self) -> Result<DB, EngineError> {
         // No file may be deleted between listing the files and opening them.
-        self.db.disable_file_deletions().map_err(|e| self.failed("verify", e))?;
-        let opened = match self.open_beside(true) {
+        self.db
+            .disable_file_deletions()
+            .map_err(|e| self.engine_error("verify", e))?;
+        let opened = match self.open_read_only(true) {
             // Some file systems do not support direct reads.
-            Err(EngineError::Io { .. }) => self.open_beside(false),
+            Err(EngineError::Io { .. }) => self.open_read_only(false),
             opened => opened,
         };
-        self.db.enable_file_deletions().map_err(|e| self.failed("verify", e))?;
+        self.db
+            .enable_file_deletions()
+            .map_err(|e| self.engine_error("verify", e))?;
         opened
     }
 
-    fn open_beside(&self, past_the_system_cache: bool) -> Result<DB, EngineError> {
-        let options = self.options.verification(self.store, past_the_system_cache);
-        let tables = self.store.tables().iter().map(|table| self.options.uncached(*table));
+    fn open_read_only(&self, direct_reads: bool) -> Result<DB, EngineError> {
+        let options = self.options.verification(self.store, direct_reads);
+        let tables = self
+            .store
+            .tables()
+            .iter()
+            .map(|table| self.options.uncached_table(*table));
         DB::open_cf_descriptors_read_only(&options, &self.path, tables, false)
-            .map_err(|e| translate(&format!("verify {}", self.path.display()), e))
+            .map_err(|e| to_engine_error(&format!("verify {}", self.path.display()), e))
     }
 }
 

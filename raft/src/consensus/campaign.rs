@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::consensus::raft::Raft;
 use crate::consensus::recovery::Recovery;
 use crate::consensus::timing::Timing;
-use crate::state::health::{Soundness, unfit_to_lead};
+use crate::state::health::{Integrity, disqualifying_alarm};
 use crate::types::{StoredMembership, TypeConfig};
 
 /// Poll interval while the node is not allowed to campaign.
@@ -23,12 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Number of elections that a node skips if it is unfit to lead. It then campaigns anyway, because it may be the only
 /// node that can win.
-const UNFIT_WAITS: u32 = 3;
+const UNFIT_SKIPPED_ELECTIONS: u32 = 3;
 
 /// Starts this node's election campaigns.
 pub(crate) struct Campaign {
     pub raft: Raft,
-    pub soundness: Soundness,
+    pub integrity: Integrity,
     pub recovery: Arc<Recovery>,
     pub timing: Arc<Timing>,
     pub leader_contact: Arc<LeaderContact>,
@@ -37,16 +37,16 @@ pub(crate) struct Campaign {
 /// Tracks the last contact with a leader and this node's last vote. openraft keeps reporting a dead leader until
 /// another node campaigns.
 pub(crate) struct LeaderContact {
-    times: Mutex<Times>,
+    times: Mutex<ContactTimes>,
     /// Held while this node votes or campaigns.
     ///
     /// A leader that serves lease reads relies on every follower that has acknowledged it. So a message that arrives
     /// between the last-contact check and the vote must be handled after the vote, which rejects it.
-    ballot: tokio::sync::Mutex<()>,
+    vote_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone, Copy)]
-struct Times {
+struct ContactTimes {
     began: Instant,
     leader: Option<Instant>,
     voted: Option<Instant>,
@@ -55,59 +55,59 @@ struct Times {
 impl LeaderContact {
     /// Starts with no leader contact and no vote.
     pub(crate) fn new() -> Self {
-        let times = Times {
+        let times = ContactTimes {
             began: Instant::now(),
             leader: None,
             voted: None,
         };
         Self {
             times: Mutex::new(times),
-            ballot: tokio::sync::Mutex::new(()),
+            vote_lock: tokio::sync::Mutex::new(()),
         }
     }
 
     /// Records contact with a leader, or that this node leads a majority itself.
-    pub(crate) fn note(&self) {
+    pub(crate) fn record_contact(&self) {
         self.times.lock().leader = Some(Instant::now());
     }
 
     /// Records a vote for a candidate, possibly this node. The candidate gets time to win.
-    pub(crate) fn note_vote(&self) {
+    pub(crate) fn record_vote(&self) {
         self.times.lock().voted = Some(Instant::now());
     }
 
-    /// Takes the vote lock. Hold it from checking [`LeaderContact::is_loyal`] until openraft has received the resulting vote or
-    /// campaign. Also hold it while recording a leader's message.
-    pub(crate) async fn ballot(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.ballot.lock().await
+    /// Takes the vote lock. Hold it from checking [`LeaderContact::has_contact_within`] until openraft has received the
+    /// resulting vote or campaign. Also hold it while recording a leader's message.
+    pub(crate) async fn lock_votes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.vote_lock.lock().await
     }
 
     /// Returns the time since the last leader contact, or since this node last led a majority.
-    pub(crate) fn silence(&self) -> Duration {
+    pub(crate) fn since_contact(&self) -> Duration {
         let times = self.times.lock();
         times.leader.unwrap_or(times.began).elapsed()
     }
 
     /// Returns true if a leader's lease may still depend on this node.
-    pub(crate) fn is_loyal(&self, loyalty: Duration) -> bool {
-        self.times.lock().leader.is_some_and(|at| at.elapsed() < loyalty)
+    pub(crate) fn has_contact_within(&self, period: Duration) -> bool {
+        self.times.lock().leader.is_some_and(|at| at.elapsed() < period)
     }
 
     /// Returns the earliest start of the next campaign, without the random delay. `None` means immediately: this node
     /// is the only voter.
-    fn campaign_from(&self, timing: &Timing, is_alone: bool) -> Option<Instant> {
+    fn earliest_campaign(&self, timing: &Timing, is_alone: bool) -> Option<Instant> {
         let times = self.times.lock();
-        let heard = times.leader.or((!is_alone).then_some(times.began));
-        let silent = heard.map(|at| at + timing.silence());
-        silent.max(times.voted.map(|at| at + timing.campaign()))
+        let last_contact = times.leader.or((!is_alone).then_some(times.began));
+        let timeout_at = last_contact.map(|at| at + timing.silence_timeout());
+        timeout_at.max(times.voted.map(|at| at + timing.campaign_duration()))
     }
 }
 
 impl Campaign {
-    pub(crate) fn new(raft: Raft, soundness: Soundness, recovery: Arc<Recovery>, timing: Arc<Timing>) -> Self {
+    pub(crate) fn new(raft: Raft, soundness: Integrity, recovery: Arc<Recovery>, timing: Arc<Timing>) -> Self {
         Self {
             raft,
-            soundness,
+            integrity: soundness,
             recovery,
             timing,
             leader_contact: Arc::new(LeaderContact::new()),
@@ -116,23 +116,23 @@ impl Campaign {
 
     /// Campaigns whenever the leader has been silent for too long. Runs until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut standing = self.raft.server_metrics();
+        let mut metrics = self.raft.server_metrics();
         let mut delay = self.timing.campaign_delay();
         loop {
-            let others = others(&standing.borrow_and_update());
+            let others = other_voters(&metrics.borrow_and_update());
             let Some(others) = others else {
-                if standing.changed().await.is_err() {
+                if metrics.changed().await.is_err() {
                     // openraft has stopped.
                     return;
                 }
                 continue;
             };
-            let from = self.leader_contact.campaign_from(&self.timing, others.is_empty());
+            let from = self.leader_contact.earliest_campaign(&self.timing, others.is_empty());
             let wait = from.map(|from| (from + delay).saturating_duration_since(Instant::now()));
             if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
                 sleep(wait).await;
             } else if self.may_campaign(&others) {
-                self.begin().await;
+                self.start_election().await;
                 delay = self.timing.campaign_delay();
             } else {
                 sleep(POLL_INTERVAL).await;
@@ -142,12 +142,12 @@ impl Campaign {
 
     /// Runs a pre-vote, then a real vote if a majority agrees. A leader's message during the pre-vote cancels the
     /// campaign.
-    async fn begin(&self) {
-        let _ballot = self.leader_contact.ballot().await;
-        if self.leader_contact.is_loyal(self.timing.silence()) {
+    async fn start_election(&self) {
+        let _vote_lock = self.leader_contact.lock_votes().await;
+        if self.leader_contact.has_contact_within(self.timing.silence_timeout()) {
             return;
         }
-        self.leader_contact.note_vote();
+        self.leader_contact.record_vote();
         release_lease(&self.raft).await;
         // An error means that the node is stopping.
         self.raft.trigger().elect(true).await.ok();
@@ -155,23 +155,23 @@ impl Campaign {
 
     /// Returns true if this node may campaign. `others` are the other voters.
     fn may_campaign(&self, others: &[NodeId]) -> bool {
-        let Soundness { own, health, publisher } = &self.soundness;
+        let Integrity { own, health, publisher } = &self.integrity;
         let view = publisher.view();
         let cluster = &view.state().cluster;
-        let fit = |node| unfit_to_lead(cluster, node).is_none();
-        let own = fit(*own) && !health.is_short();
-        let leaves_it = !own && others.iter().copied().any(fit);
-        let patience = self.timing.election() * UNFIT_WAITS;
+        let fit = |node| disqualifying_alarm(cluster, node).is_none();
+        let own = fit(*own) && !health.is_disk_low();
+        let should_defer = !own && others.iter().copied().any(fit);
+        let max_deferral = self.timing.election_duration() * UNFIT_SKIPPED_ELECTIONS;
         !self.recovery.is_recovering()
-            && self.soundness.corrupt().is_none()
-            && (!leaves_it || self.leader_contact.silence() >= patience)
+            && self.integrity.corruption().is_none()
+            && (!should_defer || self.leader_contact.since_contact() >= max_deferral)
     }
 }
 
 /// Returns the other voters, or `None` if this node is the leader or not a voter.
 ///
 /// A voter that is being removed counts until the removal is committed: it may be the only node that has the entry.
-fn others(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Vec<NodeId>> {
+fn other_voters(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Vec<NodeId>> {
     let votes_in = |members: &StoredMembership| members.membership().voter_ids().any(|id| id == metrics.id);
     let has_vote = votes_in(&metrics.membership_config) || votes_in(&metrics.committed_membership_config);
     if metrics.state == ServerState::Leader || !has_vote {
@@ -182,13 +182,13 @@ fn others(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Vec<NodeId>> {
 }
 
 /// Ends the lease that openraft still grants the last leader. It is longer than any lease that this node promises, so
-/// callers have to check [`LeaderContact::is_loyal`] first.
+/// callers have to check [`LeaderContact::has_contact_within`] first.
 pub(crate) async fn release_lease(raft: &Raft) {
     let vote = raft.metrics().borrow_watched().vote;
     let leader = *vote.leader_id().node_id();
     if vote.committed && leader != *raft.node_id() {
         // Uses openraft's leader transfer message. If the target is another node, it only ends the lease.
-        let over = TransferLeaderRequest::<TypeConfig>::new(vote, leader, None);
-        raft.handle_transfer_leader(over).await.ok();
+        let request = TransferLeaderRequest::<TypeConfig>::new(vote, leader, None);
+        raft.handle_transfer_leader(request).await.ok();
     }
 }

@@ -12,7 +12,7 @@ use crate::env::Clock;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::net::pool::Pool;
-use crate::state::health::Soundness;
+use crate::state::health::Integrity;
 
 pub use crate::net::message::Vitals;
 
@@ -31,19 +31,19 @@ pub struct Checkup {
 }
 
 /// Collects this node's vitals, and requests those of other nodes.
-pub(crate) struct Examiner {
+pub(crate) struct HealthProber {
     pub clock: Arc<dyn Clock>,
     pub raft: Raft,
-    pub soundness: Soundness,
+    pub integrity: Integrity,
     pub recovery: Arc<Recovery>,
 }
 
-impl Examiner {
+impl HealthProber {
     /// Returns this node's vitals. A seed can replace a revision, so the digest is left out unless `seeded_at` matches.
-    pub(crate) async fn examine(&self, revision: Revision, seeded_at: u64) -> Vitals {
-        let (wall_ms, begun) = (self.clock.wall_ms(), self.clock.monotonic());
-        self.reach(revision).await;
-        let Soundness { publisher, health, .. } = &self.soundness;
+    pub(crate) async fn own_vitals(&self, revision: Revision, seeded_at: u64) -> Vitals {
+        let (wall_ms, started) = (self.clock.wall_ms(), self.clock.monotonic());
+        self.wait_for_revision(revision).await;
+        let Integrity { publisher, health, .. } = &self.integrity;
         let view = publisher.view();
         let mesh = &view.state().mesh;
         let disk = health.disk();
@@ -56,17 +56,17 @@ impl Examiner {
                 false => mesh.position().revision.0,
             },
             free_bytes: disk.map(|disk| disk.free_bytes),
-            short: disk.is_some_and(|disk| disk.short),
-            corrupt: health.corrupt(),
-            held_ms: millis(self.clock.monotonic().saturating_sub(begun)),
+            short: disk.is_some_and(|disk| disk.is_low),
+            corrupt: health.corruption(),
+            held_ms: millis(self.clock.monotonic().saturating_sub(started)),
         }
     }
 
     /// Waits briefly for a revision to be applied.
-    async fn reach(&self, revision: Revision) {
+    async fn wait_for_revision(&self, revision: Revision) {
         let deadline = Instant::now() + CATCH_UP_WITHIN;
-        let publisher = &self.soundness.publisher;
-        let mut applied = publisher.applied();
+        let publisher = &self.integrity.publisher;
+        let mut applied = publisher.watch_applied();
         while publisher.view().position().revision < revision {
             match timeout_at(deadline, applied.changed()).await {
                 Ok(Ok(())) => {}
@@ -76,26 +76,26 @@ impl Examiner {
     }
 
     /// Requests a node's vitals.
-    pub(crate) async fn ask(
+    pub(crate) async fn probe(
         &self,
         pool: &Pool,
         node: NodeId,
         revision: Revision,
         deadline: Instant,
     ) -> Result<Checkup, NetError> {
-        let (wall_ms, begun) = (self.clock.wall_ms(), self.clock.monotonic());
-        let seeded_at = self.soundness.publisher.view().seeded_at();
-        let mut vitals = if node == self.soundness.own {
-            self.examine(revision, seeded_at).await
+        let (wall_ms, started) = (self.clock.wall_ms(), self.clock.monotonic());
+        let seeded_at = self.integrity.publisher.view().seeded_at();
+        let mut vitals = if node == self.integrity.own {
+            self.own_vitals(revision, seeded_at).await
         } else {
             self.request(pool, node, (revision.0, seeded_at), deadline).await?
         };
-        if self.soundness.publisher.view().seeded_at() != seeded_at {
+        if self.integrity.publisher.view().seeded_at() != seeded_at {
             // The caller may have asked other nodes about the new history.
             vitals.digest = None;
         }
-        let took = millis(self.clock.monotonic().saturating_sub(begun));
-        let (offset_ms, uncertainty_ms) = offset(wall_ms, took, &vitals);
+        let elapsed_ms = millis(self.clock.monotonic().saturating_sub(started));
+        let (offset_ms, uncertainty_ms) = clock_offset(wall_ms, elapsed_ms, &vitals);
         Ok(Checkup {
             vitals,
             offset_ms,
@@ -135,12 +135,12 @@ fn millis(time: Duration) -> u64 {
 
 /// Returns the other clock's offset and its maximum error. The other node read its clock about half a round trip after
 /// the request was sent (as in NTP, RFC 5905, section 8).
-fn offset(sent_wall_ms: u64, took_ms: u64, vitals: &Vitals) -> (i64, u64) {
-    let way = took_ms.saturating_sub(vitals.held_ms);
-    let arrived = i128::from(sent_wall_ms) + i128::from(way / 2);
+fn clock_offset(sent_wall_ms: u64, elapsed_ms: u64, vitals: &Vitals) -> (i64, u64) {
+    let round_trip_ms = elapsed_ms.saturating_sub(vitals.held_ms);
+    let arrived = i128::from(sent_wall_ms) + i128::from(round_trip_ms / 2);
     let offset = i128::from(vitals.wall_ms) - arrived;
     let offset = offset.clamp(i128::from(i64::MIN), i128::from(i64::MAX));
-    (i64::try_from(offset).unwrap_or_default(), way.div_ceil(2))
+    (i64::try_from(offset).unwrap_or_default(), round_trip_ms.div_ceil(2))
 }
 
 #[cfg(test)]
@@ -161,10 +161,10 @@ mod tests {
 
     #[test]
     fn offset_uses_half_round_trip_without_processing_time() {
-        assert_eq!(offset(10_000, 40, &vitals(10_020, 0)), (0, 20));
-        assert_eq!(offset(10_000, 340, &vitals(10_020, 300)), (0, 20));
-        assert_eq!(offset(10_000, 40, &vitals(12_020, 0)), (2_000, 20));
-        assert_eq!(offset(10_000, 41, &vitals(5_020, 0)), (-5_000, 21));
-        assert_eq!(offset(0, 0, &vitals(u64::MAX, 0)), (i64::MAX, 0));
+        assert_eq!(clock_offset(10_000, 40, &vitals(10_020, 0)), (0, 20));
+        assert_eq!(clock_offset(10_000, 340, &vitals(10_020, 300)), (0, 20));
+        assert_eq!(clock_offset(10_000, 40, &vitals(12_020, 0)), (2_000, 20));
+        assert_eq!(clock_offset(10_000, 41, &vitals(5_020, 0)), (-5_000, 21));
+        assert_eq!(clock_offset(0, 0, &vitals(u64::MAX, 0)), (i64::MAX, 0));
     }
 }

@@ -20,14 +20,14 @@ use openraft::raft::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use crate::consensus::commit_notices::Appends;
+use crate::consensus::commit_notices::CoalescedAppends;
 use crate::consensus::timing::Timing;
 use crate::net::conn::{Conn, PendingResponse};
 use crate::net::message::{AppendOutcome, Lane, Message, TransferOutcome};
 use crate::net::pool::Pool;
 use crate::net::{NetError, transfer};
 use crate::runtime::task::{AbortOnDrop, spawn};
-use crate::state::health::Soundness;
+use crate::state::health::Integrity;
 use crate::state::snapshot_data::{SnapshotData, StateSnapshot};
 use crate::types::{Endpoint, LogId, TypeConfig, Vote, VoteRow};
 
@@ -38,7 +38,7 @@ type AppendResult = StreamAppendResult<TypeConfig>;
 #[derive(Clone)]
 pub(crate) struct Factory {
     pub pool: Pool,
-    pub soundness: Soundness,
+    pub integrity: Integrity,
     pub timing: Arc<Timing>,
 }
 
@@ -46,11 +46,11 @@ impl Factory {
     fn client(&self, node: u64, endpoint: &Endpoint, appends: Lane) -> Client {
         Client {
             pool: self.pool.clone(),
-            soundness: self.soundness.clone(),
+            integrity: self.integrity.clone(),
             timing: self.timing.clone(),
             node,
             endpoint: endpoint.clone(),
-            appends,
+            append_lane: appends,
         }
     }
 }
@@ -70,12 +70,12 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 /// Sends Raft RPCs to one node.
 pub(crate) struct Client {
     pool: Pool,
-    soundness: Soundness,
+    integrity: Integrity,
     timing: Arc<Timing>,
     node: u64,
     endpoint: Endpoint,
     /// The lane for this client's appends. Heartbeats use [`Lane::Control`], so that they do not queue behind entries.
-    appends: Lane,
+    append_lane: Lane,
 }
 
 /// The next append session number. Process-wide, because several clients may share a connection.
@@ -96,7 +96,7 @@ impl Client {
     /// Returns the deadline for a response. openraft's own timeouts are not used, because they cannot adapt to round
     /// trips.
     fn deadline(&self) -> Instant {
-        Instant::now() + self.timing.answer()
+        Instant::now() + self.timing.request_timeout()
     }
 
     /// Repeats a heartbeat until the follower responds.
@@ -106,34 +106,41 @@ impl Client {
     async fn heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult, RpcError> {
         let deadline = self.deadline();
         let failed = |error| rpc_error(self.node, RPCTypes::AppendEntries, error);
-        let conn = self.conn(self.appends, deadline).await.map_err(failed)?;
+        let conn = self.conn(self.append_lane, deadline).await.map_err(failed)?;
         let session = SESSIONS.fetch_add(1, Ordering::Relaxed);
         // The first heartbeat must not wait for a tick: timers round up to a millisecond, and linearizable reads wait for it.
         let first = send(&conn, request.clone(), session, deadline).await;
-        let mut answers = FuturesUnordered::from_iter([outcome(&conn, self.node, first)]);
-        let mut again = interval_at(Instant::now() + self.timing.heartbeat(), self.timing.heartbeat());
-        again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut responses = FuturesUnordered::from_iter([await_append(&conn, self.node, first)]);
+        let mut resend = interval_at(
+            Instant::now() + self.timing.heartbeat_interval(),
+            self.timing.heartbeat_interval(),
+        );
+        resend.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                Some((answer, _)) = answers.next(), if !answers.is_empty() => return answer,
-                _ = again.tick() => {
+                Some((response, _)) = responses.next(), if !responses.is_empty() => return response,
+                _ = resend.tick() => {
                     let sent = send(&conn, request.clone(), session, deadline).await;
-                    answers.push(outcome(&conn, self.node, sent));
+                    responses.push(await_append(&conn, self.node, sent));
                 }
             }
         }
     }
 
-    async fn ask_vote(&self, pre: bool, rpc: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>, RpcError> {
+    async fn request_vote(
+        &self,
+        pre: bool,
+        rpc: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let message = Message::Vote {
             pre,
             vote: VoteRow::from(&rpc.vote),
             last: rpc.last_log_id.map(Into::into),
             transfer: rpc.leadership_transfer,
         };
-        let answer = self.request(Lane::Control, message, self.deadline()).await;
-        match answer.map_err(|e| rpc_error(self.node, RPCTypes::Vote, e))? {
+        let response = self.request(Lane::Control, message, self.deadline()).await;
+        match response.map_err(|e| rpc_error(self.node, RPCTypes::Vote, e))? {
             Message::Voted { vote, granted, last } => {
                 Ok(VoteResponse::new(Vote::from(vote), last.map(LogId::from), granted))
             }
@@ -156,29 +163,34 @@ pub(crate) fn rpc_error(target: u64, action: RPCTypes, error: NetError) -> RpcEr
     }
 }
 
-fn unexpected(answer: &Message) -> RpcError {
-    let error = NetError::Protocol(format!("unexpected response {answer:?}"));
+fn unexpected(response: &Message) -> RpcError {
+    let error = NetError::Protocol(format!("unexpected response {response:?}"));
     RPCError::Network(NetworkError::new(&error))
 }
 
 /// An append that awaits its response.
 struct PendingAppend {
     last: Option<LogId>,
-    answer: Result<PendingResponse, NetError>,
+    response: Result<PendingResponse, NetError>,
     deadline: Instant,
 }
 
 /// Sends requests as they arrive. The capacity of `sent` limits the number in flight.
-async fn feed<S>(conn: Arc<Conn>, requests: S, session: u64, timing: Arc<Timing>, sent: mpsc::Sender<PendingAppend>)
-where
+async fn send_appends<S>(
+    conn: Arc<Conn>,
+    requests: S,
+    session: u64,
+    timing: Arc<Timing>,
+    sent: mpsc::Sender<PendingAppend>,
+) where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 {
-    let mut requests = Appends::new(requests);
+    let mut requests = CoalescedAppends::new(requests);
     while let Some(request) = requests.next().await {
-        let Ok(room) = sent.reserve().await else { return };
-        let sent = send(&conn, request, session, Instant::now() + timing.answer()).await;
-        let failed = sent.answer.is_err();
-        room.send(sent);
+        let Ok(permit) = sent.reserve().await else { return };
+        let sent = send(&conn, request, session, Instant::now() + timing.request_timeout()).await;
+        let failed = sent.response.is_err();
+        permit.send(sent);
         if failed {
             return;
         }
@@ -200,25 +212,29 @@ async fn send(
         prev: request.prev_log_id.map(Into::into),
         commit: request.leader_commit.map(Into::into),
     };
-    let answer = conn.send(message, rows, deadline).await;
-    PendingAppend { last, answer, deadline }
+    let response = conn.send(message, rows, deadline).await;
+    PendingAppend {
+        last,
+        response,
+        deadline,
+    }
 }
 
 /// Waits for an append's response. The flag is true if the session can continue.
-async fn outcome(conn: &Conn, node: u64, sent: PendingAppend) -> (Result<AppendResult, RpcError>, bool) {
-    let answered = match sent.answer {
-        Ok(answer) => answer.wait(sent.deadline).await,
+async fn await_append(conn: &Conn, node: u64, sent: PendingAppend) -> (Result<AppendResult, RpcError>, bool) {
+    let result = match sent.response {
+        Ok(response) => response.wait(sent.deadline).await,
         Err(error) => Err(error),
     };
-    if matches!(answered, Err(NetError::Timeout)) {
+    if matches!(result, Err(NetError::Timeout)) {
         conn.close("append timed out");
     }
-    match answered {
+    match result {
         Ok(Message::Appended(AppendOutcome::Upto(upto))) => {
             let upto = upto.map(LogId::from);
             // After a partial append, the session's later requests no longer match the follower's log.
-            let whole = upto == sent.last;
-            (Ok(Ok(upto)), whole)
+            let is_complete = upto == sent.last;
+            (Ok(Ok(upto)), is_complete)
         }
         Ok(Message::Appended(AppendOutcome::Conflict(at))) => (Ok(Err(StreamAppendError::Conflict(at.into()))), false),
         Ok(Message::Appended(AppendOutcome::HigherVote(vote))) => {
@@ -238,9 +254,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let request = futures::stream::iter([rpc]);
-        let mut answers = self.stream_append(request, option).await?;
-        match answers.next().await {
-            Some(answer) => Ok(answer?.into()),
+        let mut responses = self.stream_append(request, option).await?;
+        match responses.next().await {
+            Some(response) => Ok(response?.into()),
             None => Err(unexpected(&Message::Failed {
                 reason: "no answer".into(),
             })),
@@ -256,36 +272,36 @@ impl RaftNetworkV2<TypeConfig> for Client {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            if self.appends == Lane::Control
+            if self.append_lane == Lane::Control
                 && let Some(request) = input.next().await
             {
-                let patience = self.timing.heartbeat_answer();
-                let answer = match timeout(patience, self.heartbeat(request)).await {
-                    Ok(answer) => answer?,
+                let limit = self.timing.heartbeat_timeout();
+                let response = match timeout(limit, self.heartbeat(request)).await {
+                    Ok(response) => response?,
                     Err(_) => return Err(rpc_error(self.node, RPCTypes::AppendEntries, NetError::Timeout)),
                 };
-                let answer: BoxStream<'s, _> = Box::pin(futures::stream::iter([Ok(answer)]));
-                return Ok(answer);
+                let response: BoxStream<'s, _> = Box::pin(futures::stream::iter([Ok(response)]));
+                return Ok(response);
             }
             let node = self.node;
             let deadline = self.deadline();
             let conn = self
-                .conn(self.appends, deadline)
+                .conn(self.append_lane, deadline)
                 .await
                 .map_err(|e| rpc_error(node, RPCTypes::AppendEntries, e))?;
             let limits = &self.pool.dialer.limits;
             let session = SESSIONS.fetch_add(1, Ordering::Relaxed);
-            let (sender, sent) = mpsc::channel(limits.appends_in_flight);
-            let feeder = spawn(feed(conn.clone(), input, session, self.timing.clone(), sender));
-            let state = Some((sent, AbortOnDrop(feeder), conn));
-            let answers = futures::stream::unfold(state, move |state| async move {
-                let (mut sent, feeder, conn) = state?;
-                let next = sent.recv().await?;
-                let (answer, goes_on) = outcome(&conn, node, next).await;
-                Some((answer, goes_on.then_some((sent, feeder, conn))))
+            let (sender, in_flight) = mpsc::channel(limits.appends_in_flight);
+            let feeder = spawn(send_appends(conn.clone(), input, session, self.timing.clone(), sender));
+            let state = Some((in_flight, AbortOnDrop(feeder), conn));
+            let responses = futures::stream::unfold(state, move |state| async move {
+                let (mut in_flight, feeder, conn) = state?;
+                let next = in_flight.recv().await?;
+                let (response, can_continue) = await_append(&conn, node, next).await;
+                Some((response, can_continue.then_some((in_flight, feeder, conn))))
             });
-            let answers: BoxStream<'s, _> = Box::pin(answers);
-            Ok(answers)
+            let responses: BoxStream<'s, _> = Box::pin(responses);
+            Ok(responses)
         })
     }
 
@@ -294,7 +310,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask_vote(false, rpc).await
+        self.request_vote(false, rpc).await
     }
 
     async fn pre_vote(
@@ -302,7 +318,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask_vote(true, rpc).await
+        self.request_vote(true, rpc).await
     }
 
     async fn full_snapshot(
@@ -312,7 +328,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        if self.soundness.corrupt().is_some() {
+        if self.integrity.corruption().is_some() {
             let error = io::Error::other("cannot send a snapshot: this node's state is corrupt");
             return Err(StreamingError::Unreachable(Unreachable::new(&error)));
         }
@@ -345,8 +361,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
             to: *req.to_node_id(),
             last: req.last_log_id().copied().map(Into::into),
         };
-        let answer = self.request(Lane::Control, message, self.deadline()).await;
-        match answer.map_err(|e| rpc_error(self.node, RPCTypes::TransferLeader, e))? {
+        let response = self.request(Lane::Control, message, self.deadline()).await;
+        match response.map_err(|e| rpc_error(self.node, RPCTypes::TransferLeader, e))? {
             Message::Transferred(TransferOutcome::Accepted) => Ok(Ok(())),
             Message::Transferred(TransferOutcome::VoteChanged { expected, actual }) => {
                 Ok(Err(TransferLeaderError::VoteChanged {

@@ -18,7 +18,7 @@ const DELAY_MAX: Duration = Duration::from_millis(2);
 type Request = AppendEntriesRequest<TypeConfig>;
 
 /// The appends for one follower, without the notices that the next append replaces.
-pub(super) struct Appends<S> {
+pub(super) struct CoalescedAppends<S> {
     requests: Fuse<S>,
     /// When openraft produced the last notice.
     noticed_at: Option<Instant>,
@@ -26,7 +26,7 @@ pub(super) struct Appends<S> {
     is_busy: bool,
 }
 
-impl<S: Stream<Item = Request> + Unpin> Appends<S> {
+impl<S: Stream<Item = Request> + Unpin> CoalescedAppends<S> {
     pub(super) fn new(requests: S) -> Self {
         Self {
             requests: requests.fuse(),
@@ -77,7 +77,7 @@ mod tests {
                 leader_commit: Some(log_id(1, commit)),
             }
         });
-        let (mut appends, mut sent) = (Appends::new(Box::pin(requests)), Vec::new());
+        let (mut appends, mut sent) = (CoalescedAppends::new(Box::pin(requests)), Vec::new());
         while let Some(request) = appends.next().await {
             let commit = request.leader_commit.map_or(0, |id| id.index);
             sent.push((began.elapsed().as_millis() as u64, request.entries.len(), commit));

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::consensus::contacts::Contacts;
 use crate::consensus::raft::Raft;
 use crate::consensus::timing::Timing;
-use crate::error::listed;
+use crate::error::format_ids;
 use crate::runtime::safeguards::{Safeguard, Safeguards};
 use crate::state::publish::Publisher;
 use crate::types::{NUMBER_MAX, TypeConfig, Vote, log_id};
@@ -26,17 +26,17 @@ use crate::types::{NUMBER_MAX, TypeConfig, Vote, log_id};
 const REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// Factor that extends the step-down timeout if the leader does not block another node's election.
-const PATIENCE: u32 = 5;
+const STEP_DOWN_EXTENSION: u32 = 5;
 
 /// Time and reason of a step-down.
 #[derive(Clone, Debug)]
-pub(crate) struct Resignation {
+pub(crate) struct StepDownRecord {
     pub at: Instant,
     pub reason: String,
 }
 
 /// This node's leadership.
-pub(crate) struct Lead {
+pub(crate) struct LeaderRole {
     pub own: NodeId,
     pub raft: Raft,
     pub contacts: Arc<Contacts>,
@@ -44,8 +44,8 @@ pub(crate) struct Lead {
     pub safeguards: Arc<Safeguards>,
     pub publisher: Publisher,
     /// The term in which this node started a leadership transfer. openraft accepts no more proposals in that term.
-    offered_in: AtomicU64,
-    resigned: Mutex<Option<Resignation>>,
+    transfer_term: AtomicU64,
+    last_step_down: Mutex<Option<StepDownRecord>>,
 }
 
 /// A snapshot of this node's leader state.
@@ -53,10 +53,10 @@ struct LeaderState {
     term: u64,
     voters: Vec<u64>,
     /// Time since the last quorum-acknowledged heartbeat was sent. `None` before the first.
-    unanswered: Option<Duration>,
+    since_quorum_ack: Option<Duration>,
 }
 
-impl Lead {
+impl LeaderRole {
     pub(crate) fn new(own: NodeId, raft: Raft, publisher: Publisher, timing: Arc<Timing>) -> Self {
         Self {
             own,
@@ -65,8 +65,8 @@ impl Lead {
             safeguards: timing.safeguards.clone(),
             timing,
             publisher,
-            offered_in: AtomicU64::new(0),
-            resigned: Mutex::new(None),
+            transfer_term: AtomicU64::new(0),
+            last_step_down: Mutex::new(None),
         }
     }
 
@@ -84,31 +84,32 @@ impl Lead {
         Some(LeaderState {
             term: metrics.current_term,
             voters,
-            unanswered,
+            since_quorum_ack: unanswered,
         })
     }
 
     /// Returns true if this node leads but no majority has confirmed it recently. Another leader may have been elected,
     /// so proposals to this node may never commit.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.leadership().is_some_and(|leadership| !self.confirms(&leadership))
+        self.leadership()
+            .is_some_and(|leadership| !self.is_confirmed(&leadership))
     }
 
-    fn confirms(&self, leadership: &LeaderState) -> bool {
+    fn is_confirmed(&self, leadership: &LeaderState) -> bool {
         let after = self.timing.unconfirmed_after();
-        leadership.unanswered.is_some_and(|since| since < after)
+        leadership.since_quorum_ack.is_some_and(|since| since < after)
     }
 
     /// Records the start of a leadership transfer.
-    pub(crate) fn offered(&self) {
+    pub(crate) fn record_transfer(&self) {
         if let Some(leadership) = self.leadership() {
-            self.offered_in.store(leadership.term, Ordering::Relaxed);
+            self.transfer_term.store(leadership.term, Ordering::Relaxed);
         }
     }
 
     /// Returns the last step-down, if it was recent.
-    pub(crate) fn resignation(&self) -> Option<Resignation> {
-        let resigned = self.resigned.lock().clone();
+    pub(crate) fn recent_step_down(&self) -> Option<StepDownRecord> {
+        let resigned = self.last_step_down.lock().clone();
         resigned.filter(|resigned| resigned.at.elapsed() < REPORTED_FOR)
     }
 
@@ -117,13 +118,13 @@ impl Lead {
         // Tracked by this loop, not by the clock alone, so that pending responses are read first after a process stall.
         let mut unconfirmed: Option<(u64, Instant)> = None;
         loop {
-            sleep(self.timing.heartbeat()).await;
+            sleep(self.timing.heartbeat_interval()).await;
             let Some(leadership) = self.leadership() else {
                 unconfirmed = None;
                 continue;
             };
             self.raft.trigger().heartbeat().await.ok();
-            if self.confirms(&leadership) {
+            if self.is_confirmed(&leadership) {
                 unconfirmed = None;
                 continue;
             }
@@ -131,8 +132,8 @@ impl Lead {
                 Some((term, since)) if term == leadership.term => since,
                 _ => unconfirmed.insert((leadership.term, Instant::now())).1,
             };
-            if since.elapsed() >= self.patience(&leadership) && self.may_step_down(&leadership) {
-                let silence = leadership.unanswered.unwrap_or_else(|| since.elapsed());
+            if since.elapsed() >= self.step_down_timeout(&leadership) && self.may_step_down(&leadership) {
+                let silence = leadership.since_quorum_ack.unwrap_or_else(|| since.elapsed());
                 self.step_down(&leadership, silence).await;
                 unconfirmed = None;
             }
@@ -140,20 +141,25 @@ impl Lead {
     }
 
     /// Returns true if this node started a leadership transfer in this term. It then commits nothing more in the term.
-    fn has_offered(&self, leadership: &LeaderState) -> bool {
-        self.offered_in.load(Ordering::Relaxed) == leadership.term
+    fn has_started_transfer(&self, leadership: &LeaderState) -> bool {
+        self.transfer_term.load(Ordering::Relaxed) == leadership.term
     }
 
     /// Returns how long this node remains leader without quorum confirmation.
     ///
-    /// Voters that respond stay loyal to it, so it steps down soon if they are too few. If none responds, the others
-    /// can elect a leader or are restarting. If enough respond, disks are slow or latency has just grown, and another
-    /// leader would do no better.
-    fn patience(&self, leadership: &LeaderState) -> Duration {
-        let answering = self.contacts.answering();
-        let others = leadership.voters.iter().filter(|node| answering.contains(node)).count();
-        let is_in_the_way = (1..leadership.voters.len() / 2).contains(&others) || self.has_offered(leadership);
-        self.timing.step_down_after() * if is_in_the_way { 1 } else { PATIENCE }
+    /// Voters that respond to it deny their votes to other candidates, so it steps down soon if they are too few. If
+    /// none responds, the others can elect a leader or are restarting. If enough respond, disks are slow or latency has
+    /// just grown, and another leader would do no better.
+    fn step_down_timeout(&self, leadership: &LeaderState) -> Duration {
+        let responsive = self.contacts.answering();
+        let others = leadership
+            .voters
+            .iter()
+            .filter(|node| responsive.contains(node))
+            .count();
+        let blocks_election =
+            (1..leadership.voters.len() / 2).contains(&others) || self.has_started_transfer(leadership);
+        self.timing.step_down_after() * if blocks_election { 1 } else { STEP_DOWN_EXTENSION }
     }
 
     /// Returns true if stepping down may help. A voter that is being rebuilt cannot vote until a leader has caught it
@@ -162,54 +168,54 @@ impl Lead {
         if !self.safeguards.has(Safeguard::StepDown) {
             return false;
         }
-        if self.has_offered(leadership) {
+        if self.has_started_transfer(leadership) {
             return true;
         }
-        let rebuilt = self.contacts.empty(self.publisher.view().position().revision);
+        let rebuilding = self.contacts.empty(self.publisher.view().position().revision);
         let others = leadership.voters.iter().filter(|node| **node != self.own.0);
-        let can_vote = others.filter(|node| !rebuilt.contains(node)).count();
-        let is_rebuilt = leadership.voters.iter().any(|node| rebuilt.contains(node));
-        !is_rebuilt || can_vote > leadership.voters.len() / 2
+        let can_vote = others.filter(|node| !rebuilding.contains(node)).count();
+        let any_rebuilding = leadership.voters.iter().any(|node| rebuilding.contains(node));
+        !any_rebuilding || can_vote > leadership.voters.len() / 2
     }
 
     /// Steps down by voting for another node in the next term. That node is not notified. The vote counts only if the
     /// node requests it, and its log is then compared as usual.
     async fn step_down(&self, leadership: &LeaderState, silence: Duration) {
         let silence_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
-        let answering = self.contacts.answering();
+        let responsive = self.contacts.answering();
         let others = leadership.voters.iter().filter(|node| **node != self.own.0);
         let silent: Vec<u64> = others
             .clone()
             .copied()
-            .filter(|node| !answering.contains(node))
+            .filter(|node| !responsive.contains(node))
             .collect();
-        let Some(heir) = others.min_by_key(|node| self.contacts.silence(**node).unwrap_or(Duration::MAX)) else {
+        let Some(successor) = others.min_by_key(|node| self.contacts.silence(**node).unwrap_or(Duration::MAX)) else {
             return;
         };
         let why = match silent.as_slice() {
             [] => "heartbeats were answered too late".to_owned(),
-            silent => format!("no answer from node {}", listed(silent)),
+            silent => format!("no answer from node {}", format_ids(silent)),
         };
         let reason = format!("no majority confirmed it for {silence_ms} ms ({why})");
         tracing::warn!(
             term = leadership.term,
             silence_ms,
-            silent = listed(&silent),
+            silent = format_ids(&silent),
             "this node steps down as leader: no majority confirms it"
         );
-        *self.resigned.lock() = Some(Resignation {
+        *self.last_step_down.lock() = Some(StepDownRecord {
             at: Instant::now(),
             reason,
         });
         let mut request = VoteRequest::<TypeConfig>::new(
-            Vote::new(leadership.term + 1, *heir),
+            Vote::new(leadership.term + 1, *successor),
             Some(log_id(leadership.term + 1, NUMBER_MAX)),
         );
         // Bypasses this leader's own lease.
         request.leadership_transfer = true;
         match self.raft.vote(request).await {
-            Ok(answer) if answer.vote_granted => {}
-            Ok(answer) => tracing::warn!(vote = %answer.vote, "this node could not step down"),
+            Ok(response) if response.vote_granted => {}
+            Ok(response) => tracing::warn!(vote = %response.vote, "this node could not step down"),
             Err(error) => tracing::warn!(%error, "this node could not step down"),
         }
     }

@@ -58,23 +58,23 @@ impl LeaderCheck {
             let leader = {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow_watched();
-                let hears = leader_contact.silence() <= timing.unconfirmed_after();
+                let has_contact = leader_contact.since_contact() <= timing.unconfirmed_after();
                 metrics
                     .current_leader
-                    .filter(|_| hears && metrics.state != ServerState::Leader)
+                    .filter(|_| has_contact && metrics.state != ServerState::Leader)
             };
             let outcome = match leader {
                 Some(leader) => reads
-                    .index(Instant::now() + timing.answer() * 2)
+                    .index(Instant::now() + timing.request_timeout() * 2)
                     .await
                     .map_err(|error| (leader, error)),
                 None => Ok(0),
             };
-            self.note(outcome.map(drop));
+            self.record(outcome.map(drop));
         }
     }
 
-    fn note(&self, outcome: Result<(), (u64, Error)>) {
+    fn record(&self, outcome: Result<(), (u64, Error)>) {
         let mut failing = self.0.lock();
         match outcome {
             // A full local queue is not the leader's fault.
@@ -99,13 +99,13 @@ mod tests {
     async fn leader_is_failing_only_after_unbroken_errors() {
         let check = LeaderCheck::default();
         let refused = |leader| Err((leader, Error::unavailable("no majority")));
-        check.note(refused(1));
+        check.record(refused(1));
         tokio::time::advance(FAILS_AFTER / 2).await;
         assert_eq!(check.failing(), None);
-        check.note(Ok(()));
-        check.note(refused(1));
+        check.record(Ok(()));
+        check.record(refused(1));
         tokio::time::advance(FAILS_AFTER / 2).await;
-        check.note(refused(2));
+        check.record(refused(2));
         tokio::time::advance(FAILS_AFTER / 2).await;
         assert_eq!(check.failing(), None, "it is another leader");
         tokio::time::advance(FAILS_AFTER / 2).await;

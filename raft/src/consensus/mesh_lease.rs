@@ -13,8 +13,8 @@ use statemachine::{Inactivity, Rejection, Role, State, Term};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::consensus::lead::Lead;
-use crate::consensus::raft::{Raft, forwarded};
+use crate::consensus::lead::LeaderRole;
+use crate::consensus::raft::{Raft, redirect_error};
 use crate::env::Clock;
 use crate::error::Error;
 use crate::runtime::safeguards::{Safeguard, Safeguards};
@@ -25,21 +25,22 @@ const FIRST_LEASE_WITHIN: Duration = Duration::from_millis(1500);
 
 /// A period in which one node leads the active cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Serving {
+pub struct ServingPeriod {
     /// The Raft term of the node's leadership.
     pub raft_term: u64,
     /// The mesh's term.
     pub term: Term,
 }
 
-/// A lease, as majorities of `voters` have promised it.
+/// A lease that a majority of each set in `voters` has promised.
 struct Grant {
-    period: Serving,
+    period: ServingPeriod,
     voters: VoterConfig,
     until: Duration,
 }
 
-/// This node's right to serve the mesh: a lease if the mesh has settled voters, else the *cleared* flag.
+/// This node's right to serve the mesh. It requires a lease if the mesh has settled voters, and otherwise the *cleared*
+/// flag.
 pub struct MeshLease {
     raft: Raft,
     publisher: Publisher,
@@ -47,12 +48,12 @@ pub struct MeshLease {
     safeguards: Arc<Safeguards>,
     grant: Mutex<Option<Grant>>,
     /// The latest period, and the end of the wait for its first lease.
-    grace: Mutex<Option<(Serving, Instant)>>,
-    serving: watch::Sender<Option<Serving>>,
+    grace: Mutex<Option<(ServingPeriod, Instant)>>,
+    serving: watch::Sender<Option<ServingPeriod>>,
 }
 
 impl MeshLease {
-    pub(crate) fn new(lead: &Lead, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(lead: &LeaderRole, clock: Arc<dyn Clock>) -> Self {
         Self {
             raft: lead.raft.clone(),
             publisher: lead.publisher.clone(),
@@ -70,13 +71,13 @@ impl MeshLease {
     /// that is older than the recorded one is ignored.
     pub fn extend(&self, raft_term: u64, term: Term, voters: &VoterConfig, until: Duration) {
         let new = Grant {
-            period: Serving { raft_term, term },
+            period: ServingPeriod { raft_term, term },
             voters: voters.clone(),
             until,
         };
-        let age = |grant: &Grant| (grant.period, grant.voters.version, grant.until);
+        let sort_key = |grant: &Grant| (grant.period, grant.voters.version, grant.until);
         let mut grant = self.grant.lock();
-        if grant.as_ref().is_none_or(|old| age(old) < age(&new)) {
+        if grant.as_ref().is_none_or(|old| sort_key(old) < sort_key(&new)) {
             *grant = Some(new);
         }
         drop(grant);
@@ -111,7 +112,10 @@ impl MeshLease {
     }
 
     fn raft_term(&self) -> Result<u64, Error> {
-        let leader = self.raft.as_leader().map_err(|forward| forwarded(&forward, false))?;
+        let leader = self
+            .raft
+            .as_leader()
+            .map_err(|forward| redirect_error(&forward, false))?;
         Ok(leader.term())
     }
 
@@ -129,8 +133,8 @@ impl MeshLease {
 
     /// Checks that the leader of `raft_term` may serve at this instant. Without a topology there is no gate.
     pub(crate) fn check(&self, state: &State, raft_term: u64) -> Result<(), Rejection> {
-        let is_planted = state.role() == Role::Passive && !self.safeguards.has(Safeguard::ActiveOnlyLeases);
-        if state.mesh.topology().is_none() || is_planted {
+        let is_check_disabled = state.role() == Role::Passive && !self.safeguards.has(Safeguard::ActiveOnlyLeases);
+        if state.mesh.topology().is_none() || is_check_disabled {
             return Ok(());
         }
         state.check_active()?;
@@ -165,7 +169,7 @@ impl MeshLease {
 
     /// Runs [`MeshLease::admit`] for a confirmed read index. The role is only known once that index is applied.
     pub(crate) async fn admit_read(&self, index: u64, deadline: Instant) -> Result<Result<u64, Rejection>, Error> {
-        let mut applied = self.publisher.applied();
+        let mut applied = self.publisher.watch_applied();
         let reached = timeout_at(deadline, applied.wait_for(|applied| *applied >= Some(index)));
         if !reached.await.is_ok_and(|reached| reached.is_ok()) {
             return Err(Error::unavailable("the leader has not applied its log yet"));
@@ -173,7 +177,7 @@ impl MeshLease {
         Ok(self.admit(deadline).await?.map(|_| index))
     }
 
-    fn grace_end(&self, period: Serving) -> Instant {
+    fn grace_end(&self, period: ServingPeriod) -> Instant {
         match &mut *self.grace.lock() {
             Some((known, end)) if *known >= period => *end,
             grace => grace.insert((period, Instant::now() + FIRST_LEASE_WITHIN)).1,
@@ -181,7 +185,7 @@ impl MeshLease {
     }
 
     /// Returns the present period if this node leads and may serve.
-    pub(crate) fn serving(&self) -> Option<Serving> {
+    pub(crate) fn serving(&self) -> Option<ServingPeriod> {
         let (raft_term, view) = (self.raft_term().ok()?, self.publisher.view());
         let state = view.state();
         (state.role() != Role::Empty && self.check(state, raft_term).is_ok()).then(|| period(state, raft_term))
@@ -197,7 +201,7 @@ impl MeshLease {
             .send_if_modified(|known| std::mem::replace(known, now) != now);
     }
 
-    pub(crate) fn watch_serving(&self) -> watch::Receiver<Option<Serving>> {
+    pub(crate) fn watch_serving(&self) -> watch::Receiver<Option<ServingPeriod>> {
         self.serving.subscribe()
     }
 
@@ -209,9 +213,9 @@ impl MeshLease {
     }
 }
 
-fn period(state: &State, raft_term: u64) -> Serving {
+fn period(state: &State, raft_term: u64) -> ServingPeriod {
     let term = state.mesh.term();
-    Serving { raft_term, term }
+    ServingPeriod { raft_term, term }
 }
 
 /// Returns the voters if this cluster is active and needs a lease. With no settled voters, only an operator can take over.

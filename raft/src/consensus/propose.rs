@@ -15,9 +15,9 @@ use statemachine::{ApplyOutcome, Entry, NodeId, Proposal, Recorded, Rejection, R
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::consensus::lead::Lead;
+use crate::consensus::lead::LeaderRole;
 use crate::consensus::mesh_lease::MeshLease;
-use crate::consensus::raft::{Raft, UNCONFIRMED, forwarded, leader_of};
+use crate::consensus::raft::{Raft, UNCONFIRMED, current_leader, redirect_error};
 use crate::consensus::timing::Timing;
 use crate::engine::fatal::FatalLatch;
 use crate::env::Clock;
@@ -95,7 +95,7 @@ pub(crate) struct Proposer {
     pub clock: Arc<dyn Clock>,
     pub fatal: FatalLatch,
     pub limits: Limits,
-    pub lead: Arc<Lead>,
+    pub lead: Arc<LeaderRole>,
     pub timing: Arc<Timing>,
     queue: group::Queue,
     pub permits: Semaphore,
@@ -108,7 +108,7 @@ pub(crate) struct Proposer {
 impl Proposer {
     /// Returns the proposer, and the task that must run for its proposals to reach the log.
     pub(crate) fn new(
-        lead: Arc<Lead>,
+        lead: Arc<LeaderRole>,
         clock: Arc<dyn Clock>,
         fatal: FatalLatch,
         limits: Limits,
@@ -148,7 +148,7 @@ impl Proposer {
     pub(crate) fn stamp(&self) -> Result<Stamp, Error> {
         let term = match self.raft.as_leader() {
             Ok(leader) => leader.term(),
-            Err(forward) => return Err(forwarded(&forward, false)),
+            Err(forward) => return Err(redirect_error(&forward, false)),
         };
         let view = self.publisher.view();
         // A promotion restarts the clock from the last unit's time. Until then it ran towards this cluster's wall clock.
@@ -156,9 +156,9 @@ impl Proposer {
         let committed_ms = view.state().mesh.stamp().mesh_time_ms;
         let monotonic_ms = u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
         let wall_ms = self.clock.wall_ms();
-        let mut kept = self.mesh_clock.lock();
-        let (_, clock) = match &mut *kept {
-            Some(kept) if kept.0 == period => kept,
+        let mut cached = self.mesh_clock.lock();
+        let (_, clock) = match &mut *cached {
+            Some(cached) if cached.0 == period => cached,
             other => other.insert((period, MeshClock::take_over(committed_ms, monotonic_ms, wall_ms))),
         };
         let mut mesh_time_ms = clock.now(monotonic_ms, wall_ms);
@@ -184,7 +184,7 @@ impl Proposer {
         entry: Entry,
         deadline: Instant,
     ) -> Result<ForwardedProposal, Error> {
-        let (leader, endpoint) = match leader_of(&self.raft) {
+        let (leader, endpoint) = match current_leader(&self.raft) {
             Some((leader, _)) if leader == self.own.0 => return self.propose_entry(entry, deadline).await,
             Some((leader, Some(endpoint))) => (leader, endpoint),
             Some((_, None)) | None => return Err(Error::unavailable("no leader is known")),
@@ -201,12 +201,12 @@ impl Proposer {
             .conn(deadline)
             .await
             .map_err(|e| Error::unavailable(e.to_string()))?;
-        let patience = deadline.saturating_duration_since(Instant::now());
-        let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        let answer = conn
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let patience_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+        let response = conn
             .request(Message::Propose { patience_ms }, vec![bytes.into()], deadline)
             .await;
-        match answer {
+        match response {
             Ok(Message::Proposed { log_index, revision }) => Ok(ForwardedProposal {
                 log_index,
                 revision: revision.map(Revision),
@@ -218,9 +218,11 @@ impl Proposer {
                 refused: Some(*rejection),
             }),
             Ok(Message::NotProposed { reason }) => Err(Error::unavailable(reason)),
-            Ok(other) => Err(unknown(format!("unexpected response from the leader: {other:?}"))),
+            Ok(other) => Err(outcome_unknown(format!(
+                "unexpected response from the leader: {other:?}"
+            ))),
             Err(NetError::Timeout) => Err(Error::DeadlineExceeded { maybe_applied: true }),
-            Err(error) => Err(unknown(error.to_string())),
+            Err(error) => Err(outcome_unknown(error.to_string())),
         }
     }
 
@@ -249,7 +251,8 @@ impl Proposer {
             Entry::Replicated(_) | Entry::Seed(_) => self.propose_foreign(&entry, deadline).await?,
         };
         let revision = committed.unit().map(|unit| unit.unit.position.revision);
-        // Only these two are passed on: they imply a topology, and so nodes that know the message.
+        // Only these two rejections are forwarded. They occur only with a topology, so every node can decode the
+        // message.
         let refused = match committed.outcome {
             ApplyOutcome::Refused(rejection @ (Rejection::NotActive { .. } | Rejection::HandingOver { .. })) => {
                 Some(rejection)
@@ -283,19 +286,19 @@ impl Proposer {
             return Err(Error::DeadlineExceeded { maybe_applied: false });
         }
         let bytes = Bytes::from(bytes);
-        let give_up = deadline.min(Instant::now() + self.timing.election());
+        let retry_deadline = deadline.min(Instant::now() + self.timing.election_duration());
         loop {
             let outcome = self.write(bytes.clone(), deadline).await;
             // Retries if the lease expired briefly and the entry was not appended. A late heartbeat on a busy machine
             // should not fail the client's request.
-            let lapsed = matches!(
+            let is_retryable = matches!(
                 &outcome,
                 Err(Error::Unavailable {
                     maybe_applied: false,
                     ..
                 })
             );
-            if !lapsed || Instant::now() + LEASE_PAUSE >= give_up || self.fatal.get().is_some() {
+            if !is_retryable || Instant::now() + LEASE_PAUSE >= retry_deadline || self.fatal.get().is_some() {
                 return outcome;
             }
             sleep(LEASE_PAUSE).await;
@@ -317,22 +320,22 @@ impl Proposer {
                     maybe_applied: true,
                 }),
             },
-            Ok(Err(error)) => Err(self.failed(error)),
+            Ok(Err(error)) => Err(self.convert_error(error)),
             Err(_) => Err(Error::DeadlineExceeded { maybe_applied: true }),
         }
     }
 
-    fn failed(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
+    fn convert_error(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
         match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => forwarded(&forward, false),
+            RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => redirect_error(&forward, false),
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => Error::Unavailable {
                 reason: "leadership changed before the entry was committed".into(),
                 maybe_applied: true,
             },
-            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => unchanged(&error),
+            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => membership_error(&error),
             RaftError::APIError(ClientWriteError::PreconditionFailed(error)) => {
-                let holds = ("a condition that does not hold", "all conditions hold");
-                Error::membership(MembershipRefusal::Other, error.to_string(), holds)
+                let measure = ("a failed precondition", "all preconditions met");
+                Error::membership(MembershipRefusal::Other, error.to_string(), measure)
             }
             RaftError::Fatal(error) => match self.fatal.get() {
                 Some(fatal) => Error::Fatal(fatal),
@@ -344,10 +347,10 @@ impl Proposer {
         }
     }
 
-    /// Converts an openraft error like [`Proposer::failed`], and fills in the leader if known.
-    pub(crate) fn explain(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
-        let error = self.failed(error);
-        match (&error, leader_of(&self.raft)) {
+    /// Converts an openraft error like [`Proposer::convert_error`], and fills in the leader if known.
+    pub(crate) fn convert_with_leader(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
+        let error = self.convert_error(error);
+        match (&error, current_leader(&self.raft)) {
             // openraft does not always know the leader's address.
             (Error::NotLeader { leader: None }, Some((node, Some(endpoint)))) if node != self.own.0 => {
                 Error::NotLeader {
@@ -363,7 +366,7 @@ impl Proposer {
 }
 
 /// Converts the error of a rejected membership change.
-fn unchanged(error: &ChangeMembershipError<CommittedLeaderId, u64>) -> Error {
+fn membership_error(error: &ChangeMembershipError<CommittedLeaderId, u64>) -> Error {
     let (refusal, measure) = match error {
         // The leader was just elected. A retry will succeed shortly.
         ChangeMembershipError::UncommittedLeaderLog(_) => return Error::unavailable(error.to_string()),
@@ -385,7 +388,7 @@ fn unchanged(error: &ChangeMembershipError<CommittedLeaderId, u64>) -> Error {
     Error::membership(refusal, error.to_string(), measure)
 }
 
-fn unknown(reason: String) -> Error {
+fn outcome_unknown(reason: String) -> Error {
     Error::Unavailable {
         reason,
         maybe_applied: true,

@@ -12,8 +12,8 @@ use crate::consensus::config::Config;
 use crate::consensus::raft::Raft;
 use crate::log::store::LogProgress;
 use crate::state::health::Health;
-use crate::state::rebuild::Receiver;
-use crate::state::shared::Shared;
+use crate::state::rebuild::ReceiverProgress;
+use crate::state::shared::StateStore;
 use crate::types::TypeConfig;
 
 /// Minimum interval between purge checks.
@@ -28,7 +28,7 @@ const GONE_AFTER: Duration = Duration::from_secs(60);
 pub(crate) struct Purger {
     pub raft: Raft,
     pub log: LogProgress,
-    pub state: Arc<Shared>,
+    pub state: Arc<StateStore>,
     pub health: Arc<Health>,
     pub config: Config,
 }
@@ -44,7 +44,7 @@ impl Purger {
             if end_by_size > Some(snapshot_end) && self.raft.trigger().snapshot().await.is_err() {
                 return;
             }
-            let upto = self.upto(&metrics.borrow_watched(), end_by_size);
+            let upto = self.purge_target(&metrics.borrow_watched(), end_by_size);
             if let Some(upto) = upto.filter(|upto| *upto >= next) {
                 next = upto + 1;
                 if self.raft.trigger().purge_log(upto).await.is_err() {
@@ -70,7 +70,7 @@ impl Purger {
     }
 
     /// Returns the last entry to purge now, or `None` if too few entries qualify.
-    fn upto(&self, metrics: &RaftMetrics<TypeConfig>, end_by_size: Option<u64>) -> Option<u64> {
+    fn purge_target(&self, metrics: &RaftMetrics<TypeConfig>, end_by_size: Option<u64>) -> Option<u64> {
         // The snapshot of a node that has just started may be ahead of what is flushed.
         let flushed = metrics.snapshot?.index.min(self.state.durable()?.index);
         let end = (flushed + 1).saturating_sub(self.config.keep_entries);
@@ -78,19 +78,21 @@ impl Purger {
             Some(by_size) => (end.max(by_size.min(flushed + 1)), 1),
             None => (end, self.config.purge_batch),
         };
-        self.state.rebuilds.follow(|node| self.receiver(metrics, node, end));
-        let kept_after = self.state.rebuilds.kept_after(|after| self.excess(after));
+        self.state
+            .rebuilds
+            .update_receivers(|node| self.receiver_progress(metrics, node, end));
+        let kept_after = self.state.rebuilds.kept_after(|after| self.release_reason(after));
         let purged = metrics.purged.map_or(0, |id| id.index + 1);
         purge_upto(end, purged, kept_after, batch)
     }
 
     /// Returns the progress of a node that has installed a snapshot. `end` is the first entry that would otherwise be
     /// kept.
-    fn receiver(&self, metrics: &RaftMetrics<TypeConfig>, node: u64, end: u64) -> Receiver {
-        let heard = metrics.heartbeat.as_ref().and_then(|h| h.get(&node)).copied().flatten();
-        let is_there = metrics.state == ServerState::Leader
+    fn receiver_progress(&self, metrics: &RaftMetrics<TypeConfig>, node: u64, end: u64) -> ReceiverProgress {
+        let last_ack = metrics.heartbeat.as_ref().and_then(|h| h.get(&node)).copied().flatten();
+        let is_reachable = metrics.state == ServerState::Leader
             && metrics.membership_config.get_node(&node).is_some()
-            && heard.is_some_and(|at| at.elapsed() < GONE_AFTER);
+            && last_ack.is_some_and(|at| at.elapsed() < GONE_AFTER);
         let matched = metrics
             .replication
             .as_ref()
@@ -100,27 +102,27 @@ impl Purger {
         let matched = matched.map_or(0, |id| id.index);
         let last = metrics.last_log_index.unwrap_or(0);
         let is_behind = matched + 1 < end || matched.saturating_add(self.config.append_entries) < last;
-        if is_there && is_behind {
-            Receiver::Behind(matched)
+        if is_reachable && is_behind {
+            ReceiverProgress::Behind(matched)
         } else {
-            Receiver::Gone
+            ReceiverProgress::Gone
         }
     }
 
     /// Returns the reason if the entries after `after` can no longer be kept.
-    fn excess(&self, after: u64) -> Option<String> {
+    fn release_reason(&self, after: u64) -> Option<String> {
         let (bytes, limit) = (self.log.bytes_since(after + 1), self.config.rebuild_log_bytes);
         if bytes > limit {
             return Some(format!(
-                "it has {bytes} bytes, and raft.rebuild_log_bytes_max is {limit}: raise that, or \
-                 raft.snapshot_bytes_per_s, or write less until the node is back"
+                "the kept log has {bytes} bytes, over raft.rebuild_log_bytes_max ({limit}): raise that limit or \
+                 raft.snapshot_bytes_per_s, or reduce writes until the node has caught up"
             ));
         }
         let disk = self.health.disk()?;
-        (disk.free_bytes < disk.mark_bytes.saturating_mul(2)).then(|| {
+        (disk.free_bytes < disk.min_free_bytes.saturating_mul(2)).then(|| {
             format!(
                 "the disk has {} bytes left, and mutations are rejected below {}",
-                disk.free_bytes, disk.mark_bytes
+                disk.free_bytes, disk.min_free_bytes
             )
         })
     }

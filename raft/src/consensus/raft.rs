@@ -13,7 +13,7 @@ pub(crate) const UNCONFIRMED: &str = "no majority has confirmed the leader recen
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// Returns the leader that this node knows, and its address.
-pub(crate) fn leader_of(raft: &Raft) -> Option<(u64, Option<Endpoint>)> {
+pub(crate) fn current_leader(raft: &Raft) -> Option<(u64, Option<Endpoint>)> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let leader = metrics.current_leader?;
@@ -21,7 +21,7 @@ pub(crate) fn leader_of(raft: &Raft) -> Option<(u64, Option<Endpoint>)> {
 }
 
 /// Converts openraft's pointer to the leader into an error.
-pub(crate) fn forwarded(forward: &ForwardToLeader<TypeConfig>, maybe_applied: bool) -> Error {
+pub(crate) fn redirect_error(forward: &ForwardToLeader<TypeConfig>, maybe_applied: bool) -> Error {
     let unavailable = |reason: &str| Error::Unavailable {
         reason: reason.into(),
         maybe_applied,

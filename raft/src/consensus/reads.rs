@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::consensus::mesh_lease::MeshLease;
-use crate::consensus::raft::{Raft, forwarded, leader_of};
+use crate::consensus::raft::{Raft, current_leader, redirect_error};
 use crate::consensus::timing::Timing;
 use crate::error::Error;
 use crate::net::NetError;
@@ -45,9 +45,9 @@ pub(crate) type ActiveIndex = Result<u64, Rejection>;
 #[derive(Clone)]
 pub(crate) struct Reads {
     /// Local reads, which are forwarded if another node is the leader.
-    anywhere: mpsc::Sender<Waiter>,
+    via_leader: mpsc::Sender<Waiter>,
     /// Reads that this node serves as the leader.
-    here: mpsc::Sender<Waiter>,
+    as_leader: mpsc::Sender<Waiter>,
     /// Leadership confirmations, which never rely on the lease.
     confirmed: mpsc::Sender<Waiter>,
     /// Reads of this node that also need the leader's right to serve the mesh.
@@ -74,8 +74,8 @@ impl Reads {
             mode,
             timing: timing.clone(),
         };
-        let rounds_here = rounds_of(leads(mode), here_queue).boxed();
-        let rounds_confirmed = rounds_of(leads(ReadMode::ReadIndex), confirmed_queue).boxed();
+        let rounds_here = run_leader_rounds(leads(mode), here_queue).boxed();
+        let rounds_confirmed = run_leader_rounds(leads(ReadMode::ReadIndex), confirmed_queue).boxed();
         // Without lease reads, both queues behave alike and share their rounds.
         let confirmed = match mode {
             ReadMode::ReadIndex => here.clone(),
@@ -84,21 +84,21 @@ impl Reads {
         let follower = Follower {
             raft,
             pool,
-            here: here.clone(),
+            as_leader: here.clone(),
             lease: lease.clone(),
         };
         let gated = follower.clone();
-        let rounds_active = rounds(active_queue, timing.clone(), move |deadline| {
+        let rounds_active = run_rounds(active_queue, timing.clone(), move |deadline| {
             let follower = gated.clone();
             async move { follower.active_index(deadline).await }
         });
-        let rounds_anywhere = rounds(anywhere_queue, timing, move |deadline| {
+        let rounds_anywhere = run_rounds(anywhere_queue, timing, move |deadline| {
             let follower = follower.clone();
             async move { follower.index(deadline).await }
         });
         let reads = Self {
-            anywhere,
-            here,
+            via_leader: anywhere,
+            as_leader: here,
             confirmed,
             active,
             lease,
@@ -109,32 +109,34 @@ impl Reads {
 
     /// Returns the read index, from the local or a remote leader.
     pub(crate) async fn index(&self, deadline: Instant) -> Result<u64, Error> {
-        ask(&self.anywhere, deadline).await
+        await_round(&self.via_leader, deadline).await
     }
 
     /// Returns the read index if a majority confirms this node's leadership in a round that starts after the call.
     pub(crate) async fn index_confirmed(&self, deadline: Instant) -> Result<u64, Error> {
-        ask(&self.confirmed, deadline).await
+        await_round(&self.confirmed, deadline).await
     }
 
     /// Returns the read index if the leader, wherever it is, may serve the mesh.
     pub(crate) async fn active_index(&self, deadline: Instant) -> Result<ActiveIndex, Error> {
-        ask(&self.active, deadline).await
+        await_round(&self.active, deadline).await
     }
 
     /// Returns the read index if this node leads and may serve the mesh.
-    pub(crate) async fn active_index_here(&self, deadline: Instant) -> Result<ActiveIndex, Error> {
-        self.lease.admit_read(self.index_here(deadline).await?, deadline).await
+    pub(crate) async fn active_index_as_leader(&self, deadline: Instant) -> Result<ActiveIndex, Error> {
+        self.lease
+            .admit_read(self.index_as_leader(deadline).await?, deadline)
+            .await
     }
 
     /// Returns the read index if this node is the leader.
-    pub(crate) async fn index_here(&self, deadline: Instant) -> Result<u64, Error> {
-        ask(&self.here, deadline).await
+    pub(crate) async fn index_as_leader(&self, deadline: Instant) -> Result<u64, Error> {
+        await_round(&self.as_leader, deadline).await
     }
 }
 
-async fn ask<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> Result<T, Error> {
-    let (waiter, answer) = oneshot::channel();
+async fn await_round<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> Result<T, Error> {
+    let (waiter, response) = oneshot::channel();
     match queue.try_send(waiter) {
         Ok(()) => {}
         Err(mpsc::error::TrySendError::Full(_)) => {
@@ -144,15 +146,15 @@ async fn ask<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> Result<T,
         }
         Err(mpsc::error::TrySendError::Closed(_)) => return Err(Error::unavailable("shutting down")),
     }
-    match timeout_at(deadline, answer).await {
-        Ok(Ok(answer)) => answer,
+    match timeout_at(deadline, response).await {
+        Ok(Ok(response)) => response,
         Ok(Err(_)) => Err(Error::unavailable("shutting down")),
         Err(_) => Err(Error::DeadlineExceeded { maybe_applied: false }),
     }
 }
 
 /// Runs rounds one at a time. Each serves all reads that wait at its start.
-async fn rounds<T: Clone, F, R>(mut queue: mpsc::Receiver<Waiter<T>>, timing: Arc<Timing>, round: F)
+async fn run_rounds<T: Clone, F, R>(mut queue: mpsc::Receiver<Waiter<T>>, timing: Arc<Timing>, round: F)
 where
     F: Fn(Instant) -> R + Send,
     R: Future<Output = Result<T, Error>> + Send,
@@ -162,7 +164,7 @@ where
         while let Ok(waiter) = queue.try_recv() {
             waiters.push(waiter);
         }
-        let deadline = Instant::now() + timing.answer();
+        let deadline = Instant::now() + timing.request_timeout();
         let outcome = match timeout_at(deadline, round(deadline)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::unavailable("no majority confirmed the leader in time")),
@@ -174,8 +176,8 @@ where
 }
 
 /// Runs the leader's rounds.
-fn rounds_of(leader: Leader, queue: mpsc::Receiver<Waiter>) -> impl Future<Output = ()> + Send {
-    rounds(queue, leader.timing.clone(), move |deadline| {
+fn run_leader_rounds(leader: Leader, queue: mpsc::Receiver<Waiter>) -> impl Future<Output = ()> + Send {
+    run_rounds(queue, leader.timing.clone(), move |deadline| {
         let leader = leader.clone();
         async move { leader.index(deadline).await }
     })
@@ -191,7 +193,7 @@ struct Leader {
 impl Leader {
     async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         if self.mode == ReadMode::Lease
-            && let Ok(index) = self.confirm(self.by_lease()).await
+            && let Ok(index) = self.confirm(self.lease_option()).await
         {
             return Ok(index);
         }
@@ -204,7 +206,7 @@ impl Leader {
 
     /// Returns the option for a lease read. It needs no round if a majority confirmed the leader within the lease that
     /// every follower grants.
-    fn by_lease(&self) -> LinearizerOption {
+    fn lease_option(&self) -> LinearizerOption {
         LinearizerOption::new(Some(self.timing.lease()), false).with_wait_timeout(Duration::ZERO)
     }
 
@@ -212,7 +214,7 @@ impl Leader {
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(forwarded(&forward, false))
+                Err(redirect_error(&forward, false))
             }
             Err(RaftError::APIError(error)) => Err(Error::unavailable(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(Error::unavailable(fatal.to_string())),
@@ -224,14 +226,14 @@ impl Leader {
 struct Follower {
     raft: Raft,
     pool: Pool,
-    here: mpsc::Sender<Waiter>,
+    as_leader: mpsc::Sender<Waiter>,
     lease: Arc<MeshLease>,
 }
 
 impl Follower {
     async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         match self.request(Message::ReadIndex, deadline).await? {
-            None => ask(&self.here, deadline).await,
+            None => await_round(&self.as_leader, deadline).await,
             Some(Message::ReadIndexIs { index }) => Ok(index),
             Some(other) => Err(unexpected(&other)),
         }
@@ -239,7 +241,11 @@ impl Follower {
 
     async fn active_index(&self, deadline: Instant) -> Result<ActiveIndex, Error> {
         match self.request(Message::ReadActive, deadline).await? {
-            None => self.lease.admit_read(ask(&self.here, deadline).await?, deadline).await,
+            None => {
+                self.lease
+                    .admit_read(await_round(&self.as_leader, deadline).await?, deadline)
+                    .await
+            }
             Some(Message::ReadIndexIs { index }) => {
                 self.lease.set_cleared();
                 Ok(Ok(index))
@@ -252,7 +258,7 @@ impl Follower {
     /// Sends a request to the leader. Returns `None` if this node is the leader.
     async fn request(&self, message: Message, deadline: Instant) -> Result<Option<Message>, Error> {
         let own = self.pool.dialer.own.node.0;
-        let (leader, endpoint) = match leader_of(&self.raft) {
+        let (leader, endpoint) = match current_leader(&self.raft) {
             Some((leader, _)) if leader == own => return Ok(None),
             Some((leader, Some(endpoint))) => (leader, endpoint),
             Some((_, None)) | None => return Err(Error::unavailable("no leader is known")),
@@ -262,13 +268,13 @@ impl Follower {
             let conn = link.conn(deadline).await?;
             conn.request(message.clone(), Vec::new(), deadline).await
         };
-        let answer = match ask_leader().await {
+        let response = match ask_leader().await {
             // Connections can close for benign reasons, such as certificate rotation. The request is safe to retry.
             Err(NetError::Lost(_)) => ask_leader().await,
-            answer => answer,
+            response => response,
         };
-        match answer {
-            Ok(answer) => Ok(Some(answer)),
+        match response {
+            Ok(response) => Ok(Some(response)),
             Err(NetError::Timeout) => Err(Error::unavailable("the leader does not answer")),
             Err(error) => Err(Error::unavailable(format!(
                 "cannot get a read index from the leader: {error}"
@@ -277,6 +283,6 @@ impl Follower {
     }
 }
 
-fn unexpected(answer: &Message) -> Error {
-    Error::unavailable(format!("unexpected response from the leader: {answer:?}"))
+fn unexpected(response: &Message) -> Error {
+    Error::unavailable(format!("unexpected response from the leader: {response:?}"))
 }

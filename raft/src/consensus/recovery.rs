@@ -23,7 +23,7 @@ use crate::consensus::reads::Reads;
 use crate::engine::checksum::seal;
 use crate::engine::fatal::FatalLatch;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
-use crate::net::life::OwnLife;
+use crate::net::life::OwnIncarnation;
 use crate::runtime::blocking::Threads;
 use crate::state::publish::Publisher;
 
@@ -45,9 +45,9 @@ pub(crate) struct Recovery {
     fatal: FatalLatch,
     recovering: AtomicBool,
     own: NodeId,
-    life: Arc<OwnLife>,
+    incarnation: Arc<OwnIncarnation>,
     /// The time at which all leases granted before this process started have expired.
-    leases_over: Instant,
+    leases_expire_at: Instant,
 }
 
 impl Recovery {
@@ -67,8 +67,8 @@ impl Recovery {
             fatal,
             recovering: AtomicBool::new(recovering),
             own,
-            life: Arc::new(OwnLife::new(incarnation, recovering)),
-            leases_over,
+            incarnation: Arc::new(OwnIncarnation::new(incarnation, recovering)),
+            leases_expire_at: leases_over,
         })
     }
 
@@ -76,42 +76,48 @@ impl Recovery {
         self.recovering.load(Ordering::Acquire)
     }
 
-    /// Returns the data directory's life, which this node reports to others.
-    pub(crate) fn life(&self) -> &Arc<OwnLife> {
-        &self.life
+    /// Returns the data directory's incarnation, which this node reports to others.
+    pub(crate) fn own_incarnation(&self) -> &Arc<OwnIncarnation> {
+        &self.incarnation
     }
 
-    /// Returns true if the cluster's record accepts this life, so that the next start is not mistaken for a stale copy.
-    fn is_known(&self, publisher: &Publisher) -> bool {
+    /// Returns true if the cluster's record accepts this incarnation, so that the next start is not mistaken for a
+    /// stale copy.
+    fn is_incarnation_accepted(&self, publisher: &Publisher) -> bool {
         let view = publisher.view();
         let facts = view.state().cluster.node(self.own);
-        facts.is_none_or(|facts| facts.incarnation.followed_by(self.life.incarnation(), false).is_ok())
+        facts.is_none_or(|facts| {
+            facts
+                .incarnation
+                .check_successor(self.incarnation.incarnation(), false)
+                .is_ok()
+        })
     }
 
     /// Returns true if this node's copy of the cluster state records this process. Always true if the node reports no
-    /// life.
-    pub(crate) fn is_introduced(&self, publisher: &Publisher) -> bool {
-        let own = self.life.incarnation();
+    /// incarnation.
+    pub(crate) fn is_start_recorded(&self, publisher: &Publisher) -> bool {
+        let own = self.incarnation.incarnation();
         let view = publisher.view();
         let facts = view.state().cluster.node(self.own);
         own.directory == 0 || facts.is_some_and(|facts| facts.incarnation == *own)
     }
 
-    /// Returns the reason if this node must deny a vote regardless of Raft's rules. `own` and `candidate` are the last
-    /// log indexes. `handed_over` is true if the leader asked the candidate to campaign.
+    /// Returns the reason if this node must deny a vote regardless of Raft's rules. `own_last` and `candidate_last` are
+    /// the last log indexes. `is_transfer` is true if the leader asked the candidate to campaign.
     ///
     /// # Errors
     /// The disk failed.
-    pub(crate) async fn abstains(
+    pub(crate) async fn vote_denial_reason(
         &self,
         pre: bool,
-        own: Option<u64>,
-        candidate: Option<u64>,
-        handed_over: bool,
+        own_last: Option<u64>,
+        candidate_last: Option<u64>,
+        is_transfer: bool,
     ) -> Result<Option<&'static str>, String> {
         if self.is_recovering() {
             // A log with only the first membership entry means that the cluster is being formed.
-            let forming = own.is_none_or(|index| index == 0) && candidate == Some(0);
+            let forming = own_last.is_none_or(|index| index == 0) && candidate_last == Some(0);
             if forming && !pre {
                 // The node's history starts with this vote, so there is nothing to recover.
                 self.finish().await?;
@@ -119,8 +125,9 @@ impl Recovery {
             return Ok((!forming).then_some("its log is new and still lacks acknowledged entries"));
         }
         // A node without a log has had no leader.
-        let free = own.is_none() || own == Some(0) || handed_over || Instant::now() >= self.leases_over;
-        Ok((!free).then_some("it has just started, and a leader's lease may still depend on it"))
+        let may_vote =
+            own_last.is_none() || own_last == Some(0) || is_transfer || Instant::now() >= self.leases_expire_at;
+        Ok((!may_vote).then_some("it has just started, and a leader's lease may still depend on it"))
     }
 
     /// Durably marks the node as recovered. Call it before acting as a recovered node.
@@ -136,7 +143,7 @@ impl Recovery {
         batch.delete(Table::LogMeta, KEY);
         let written = self.threads.run(move || log.write(batch, Durability::Synced)).await;
         written.map_err(|e| e.to_string())?.map_err(|e| {
-            self.fatal.engine(&e);
+            self.fatal.set_engine_error(&e);
             e.to_string()
         })?;
         self.recovering.store(false, Ordering::Release);
@@ -156,7 +163,7 @@ impl Recovery {
             // The read index covers everything that was acknowledged before this request.
             let index = reads.index(Instant::now() + Duration::from_secs(5)).await;
             if let Ok(index) = index {
-                let mut applied = publisher.applied();
+                let mut applied = publisher.watch_applied();
                 if applied
                     .wait_for(|applied| applied.is_some_and(|applied| applied >= index))
                     .await
@@ -164,7 +171,7 @@ impl Recovery {
                 {
                     return;
                 }
-                if self.is_known(&publisher) {
+                if self.is_incarnation_accepted(&publisher) {
                     if self.finish().await.is_err() {
                         return;
                     }

@@ -14,25 +14,25 @@ use crate::consensus::raft::Raft;
 use crate::types::LogId;
 
 /// A joint configuration counts as abandoned after this long. Normally the second step follows immediately.
-const LEFT_AFTER: Duration = Duration::from_secs(2);
+const ABANDONED_AFTER: Duration = Duration::from_secs(2);
 
 /// Timeout for committing the second step.
-const WITHIN: Duration = Duration::from_secs(10);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the task is aborted. Acts only on the leader.
 pub(crate) async fn run(raft: Raft) {
-    let mut seen = None;
+    let mut previous = None;
     loop {
-        sleep(LEFT_AFTER).await;
-        let found = halfway(&raft);
-        if found.is_none() || found != seen {
-            seen = found;
+        sleep(ABANDONED_AFTER).await;
+        let current = committed_joint_config(&raft);
+        if current.is_none() || current != previous {
+            previous = current;
             continue;
         }
         // An empty change performs only the second step. A former voter stays as a learner: to remove it, the caller
         // must repeat the request.
         let step = ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
-        match timeout(WITHIN, raft.change_membership(step, true)).await {
+        match timeout(COMMIT_TIMEOUT, raft.change_membership(step, true)).await {
             Ok(Ok(_)) => tracing::info!("completed an abandoned voter change"),
             Ok(Err(error)) => tracing::info!(%error, "cannot complete an abandoned voter change"),
             Err(_) => tracing::info!("timed out completing an abandoned voter change"),
@@ -41,7 +41,7 @@ pub(crate) async fn run(raft: Raft) {
 }
 
 /// Returns the log id of the joint configuration if it is committed and this node is the leader.
-fn halfway(raft: &Raft) -> Option<LogId> {
+fn committed_joint_config(raft: &Raft) -> Option<LogId> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let effective = &metrics.membership_config;

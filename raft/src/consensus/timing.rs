@@ -54,7 +54,7 @@ impl Timing {
     }
 
     /// Returns the interval between a leader's heartbeats.
-    pub(crate) fn heartbeat(&self) -> Duration {
+    pub(crate) fn heartbeat_interval(&self) -> Duration {
         self.configured.heartbeat_interval
     }
 
@@ -65,17 +65,17 @@ impl Timing {
 
     /// Returns how long a follower denies votes after leader contact. This is longer than the lease, to allow for clock
     /// drift, and ends before the first follower campaigns.
-    pub(crate) fn loyalty(&self) -> Duration {
-        self.silence() + self.configured.election_timeout_min / 2
+    pub(crate) fn vote_denial_period(&self) -> Duration {
+        self.silence_timeout() + self.configured.election_timeout_min / 2
     }
 
     /// Returns how long a leader may be silent before followers start their campaign delay.
-    pub(crate) fn silence(&self) -> Duration {
+    pub(crate) fn silence_timeout(&self) -> Duration {
         self.lease() + self.round_trip()
     }
 
-    /// Returns a follower's delay between [`Timing::silence`] and its campaign. It is random, so that the earlier
-    /// candidate's request usually reaches the later one first.
+    /// Returns a follower's delay between [`Timing::silence_timeout`] and its campaign. It is random, so that the
+    /// earlier candidate's request usually reaches the later one first.
     pub(crate) fn campaign_delay(&self) -> Duration {
         let ConfiguredTimeouts {
             election_timeout_min: min,
@@ -86,7 +86,7 @@ impl Timing {
     }
 
     /// Returns the duration of a campaign: one round for the pre-vote and one for the vote.
-    pub(crate) fn campaign(&self) -> Duration {
+    pub(crate) fn campaign_duration(&self) -> Duration {
         self.round_trip() * 2
     }
 
@@ -102,22 +102,22 @@ impl Timing {
     }
 
     /// Returns the usual upper bound of an election, including the dead leader's lease.
-    pub(crate) fn election(&self) -> Duration {
+    pub(crate) fn election_duration(&self) -> Duration {
         self.lease() * 2 + self.round_trip() * 8
     }
 
     /// Returns the timeout of a vote, read index or append request.
-    pub(crate) fn answer(&self) -> Duration {
+    pub(crate) fn request_timeout(&self) -> Duration {
         self.configured
             .request_timeout
             .max(request_timeout_for(self.round_trip()))
     }
 
     /// Returns the timeout of a heartbeat, including the time to connect.
-    pub(crate) fn heartbeat_answer(&self) -> Duration {
+    pub(crate) fn heartbeat_timeout(&self) -> Duration {
         match self.safeguards.has(Safeguard::LatencyTolerance) {
-            true => self.answer() * 2,
-            false => self.heartbeat(),
+            true => self.request_timeout() * 2,
+            false => self.heartbeat_interval(),
         }
     }
 }

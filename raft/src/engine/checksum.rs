@@ -21,7 +21,9 @@ pub(crate) fn unseal(sealed: &Bytes) -> Result<Bytes, String> {
     };
     let (found, expected) = (u32::from_be_bytes(*sum), crc32fast::hash(value));
     if found != expected {
-        return Err(format!("checksum is {found:08x}, its bytes have {expected:08x}"));
+        return Err(format!(
+            "checksum mismatch: stored {found:08x}, computed {expected:08x}"
+        ));
     }
     Ok(sealed.slice(..value.len()))
 }

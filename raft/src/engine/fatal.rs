@@ -36,7 +36,7 @@ impl FatalLatch {
     }
 
     /// Records an engine error as fatal.
-    pub(crate) fn engine(&self, error: &EngineError) {
+    pub(crate) fn set_engine_error(&self, error: &EngineError) {
         self.set(error.to_fatal());
     }
 

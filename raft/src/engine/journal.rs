@@ -59,13 +59,13 @@ struct Fault {
     at: usize,
     end: usize,
     /// True if the record ends with the file, or is missing altogether.
-    short: bool,
-    what: &'static str,
+    is_truncated: bool,
+    description: &'static str,
 }
 
 /// Parses the fragment at `at`, or the first one of the next block if only padding is left. Returns `None` at the end
 /// of the file.
-fn fragment(bytes: &[u8], at: usize) -> Result<Option<Fragment<'_>>, Fault> {
+fn parse_fragment(bytes: &[u8], at: usize) -> Result<Option<Fragment<'_>>, Fault> {
     let mut at = at;
     let mut block_end = (at / BLOCK + 1) * BLOCK;
     if block_end - at < HEADER {
@@ -80,8 +80,8 @@ fn fragment(bytes: &[u8], at: usize) -> Result<Option<Fragment<'_>>, Fault> {
         start: at,
         at,
         end: end.min(limit),
-        short,
-        what,
+        is_truncated: short,
+        description: what,
     };
     let Some(header) = bytes[at..limit].first_chunk::<HEADER>() else {
         return Err(fault(limit, true, "the file ends within a record's header"));
@@ -122,7 +122,7 @@ struct Head {
 }
 
 impl Head {
-    fn of(payload: &[u8]) -> Option<Self> {
+    fn parse(payload: &[u8]) -> Option<Self> {
         let (first, rest) = payload.split_first_chunk()?;
         let (changes, rest) = rest.split_first_chunk()?;
         let mark = rest.strip_prefix(&MARK_TAG);
@@ -157,8 +157,8 @@ struct Record {
 }
 
 /// Parses the record at `at`. Returns `None` at the end of the file.
-fn record(bytes: &[u8], at: usize) -> Result<Option<Record>, Fault> {
-    let Some(first) = fragment(bytes, at)? else {
+fn parse_record(bytes: &[u8], at: usize) -> Result<Option<Record>, Fault> {
+    let Some(first) = parse_fragment(bytes, at)? else {
         return Ok(None);
     };
     let (start, mut next) = (first.at, first);
@@ -170,8 +170,8 @@ fn record(bytes: &[u8], at: usize) -> Result<Option<Record>, Fault> {
                 start,
                 at: next.at,
                 end: next.at,
-                short: false,
-                what: "a record fragment that is out of order",
+                is_truncated: false,
+                description: "a record fragment that is out of order",
             });
         }
         begun = true;
@@ -181,15 +181,15 @@ fn record(bytes: &[u8], at: usize) -> Result<Option<Record>, Fault> {
             let end = next.end;
             return Ok(Some(Record { start, end, head }));
         }
-        next = match fragment(bytes, next.end) {
+        next = match parse_fragment(bytes, next.end) {
             Ok(Some(next)) => next,
             Ok(None) => {
                 return Err(Fault {
                     start,
                     at: bytes.len(),
                     end: bytes.len(),
-                    short: true,
-                    what: "the file ends within a record",
+                    is_truncated: true,
+                    description: "the file ends within a record",
                 });
             }
             Err(fault) => return Err(Fault { start, ..fault }),

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use self::device::{Device, RowKey, eio};
 use super::{Batch, Durability, Engine, EngineError, KeyRange, Row, Store, Table, Visit};
 
-pub use self::device::{Fault, Lost};
+pub use self::device::{Fault, LostWrites};
 pub use self::journal::Tail;
 
 /// A simulated disk with the tables of one [`Store`].
@@ -48,16 +48,16 @@ impl Disk {
 
     /// Opens an engine. Any number may be open at a time, and they see the same content.
     pub fn open(&self) -> Arc<dyn Engine> {
-        let life = self.device.lock().life;
-        Arc::new(Memory {
+        let life = self.device.lock().crashes;
+        Arc::new(MemoryEngine {
             disk: self.clone(),
-            life,
+            crashes: life,
         })
     }
 
     /// Simulates a power loss. The first `survivors(n)` of the `n` logged but unsynced writes survive. All unlogged
     /// writes are lost.
-    pub fn power_loss(&self, survivors: impl FnOnce(usize) -> usize) -> Lost {
+    pub fn power_loss(&self, survivors: impl FnOnce(usize) -> usize) -> LostWrites {
         let mut device = self.device.lock();
         let logged = device.pending_logged();
         device.restart(survivors(logged).min(logged))
@@ -65,9 +65,9 @@ impl Disk {
 
     /// Simulates a power loss with torn writes. `tear` drops pages or the end of the journal's unsynced bytes, and the
     /// journal is then truncated at the tear. A write in progress may be partly on disk.
-    pub fn power_loss_torn(&self, tear: impl FnOnce(&mut Tail<'_>)) -> Lost {
+    pub fn power_loss_torn(&self, tear: impl FnOnce(&mut Tail<'_>)) -> LostWrites {
         let mut device = self.device.lock();
-        device.journal_under_way();
+        device.journal_slow_write();
         tear(&mut device.journal.tail());
         device.restart_torn()
     }
@@ -79,10 +79,10 @@ impl Disk {
 
     /// Returns a copy of this disk, including unsynced writes.
     pub fn fork(&self) -> Self {
-        self.with(self.device.lock().clone())
+        self.with_device(self.device.lock().clone())
     }
 
-    fn with(&self, device: Device) -> Self {
+    fn with_device(&self, device: Device) -> Self {
         Self {
             store: self.store,
             device: Arc::new(Mutex::new(device)),
@@ -101,12 +101,12 @@ impl Disk {
         let steps = self.device.lock().steps.take().unwrap_or_default();
         steps
             .into_iter()
-            .map(|(number, device)| (number, self.with(device)))
+            .map(|(number, device)| (number, self.with_device(device)))
             .collect()
     }
 
     /// Simulates a process crash: logged writes survive, unlogged ones are lost.
-    pub fn process_death(&self) -> Lost {
+    pub fn process_death(&self) -> LostWrites {
         self.device.lock().restart(usize::MAX)
     }
 
@@ -168,11 +168,11 @@ impl Disk {
     }
 
     /// Removes a row, bypassing the engine. Returns false if the row is missing.
-    pub fn lose(&self, table: Table, key: &[u8]) -> bool {
+    pub fn lose_row(&self, table: Table, key: &[u8]) -> bool {
         let mut device = self.device.lock();
         let row = (table, key.to_vec());
         let found = device.current.remove(&row).is_some();
-        device.safe.remove(&row);
+        device.durable.remove(&row);
         found
     }
 
@@ -190,7 +190,7 @@ impl Disk {
     /// Returns a new disk with the content of a checkpoint, if it exists.
     pub fn from_checkpoint(&self, at: &Path) -> Option<Self> {
         let rows = self.device.lock().checkpoints.get(at).cloned()?;
-        Some(self.with(Device::holding(rows)))
+        Some(self.with_device(Device::from_rows(rows)))
     }
 
     fn edit(&self, table: Table, key: &[u8], change: impl Fn(&mut Vec<u8>)) -> bool {
@@ -198,7 +198,7 @@ impl Disk {
         let row = (table, key.to_vec());
         let mut found = false;
         let device = &mut *device;
-        for rows in [&mut device.current, &mut device.safe] {
+        for rows in [&mut device.current, &mut device.durable] {
             if let Some(value) = rows.get_mut(&row) {
                 let mut bytes = value.to_vec();
                 change(&mut bytes);
@@ -211,16 +211,16 @@ impl Disk {
 }
 
 /// An open engine on a [`Disk`].
-struct Memory {
+struct MemoryEngine {
     disk: Disk,
-    life: u64,
+    crashes: u64,
 }
 
-impl Memory {
-    fn with<T>(&self, context: &str, work: impl FnOnce(&mut Device) -> io::Result<T>) -> Result<T, EngineError> {
+impl MemoryEngine {
+    fn access<T>(&self, context: &str, work: impl FnOnce(&mut Device) -> io::Result<T>) -> Result<T, EngineError> {
         let mut device = self.disk.device.lock();
         let place = || format!("simulated {} disk: {context}", self.disk.store.as_str());
-        if device.life != self.life {
+        if device.crashes != self.crashes {
             return Err(EngineError::io(place(), io::Error::other("the process has died")));
         }
         if let Some(damage) = &device.corrupt {
@@ -241,9 +241,9 @@ fn row((key, value): (&(Table, Vec<u8>), &Bytes)) -> Row {
     (Bytes::copy_from_slice(&key.1), value.clone())
 }
 
-impl Engine for Memory {
+impl Engine for MemoryEngine {
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError> {
-        self.with("write", |device| device.write(batch, durability))
+        self.access("write", |device| device.write(batch, durability))
     }
 
     fn delete_range(&self, table: Table, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
@@ -253,12 +253,12 @@ impl Engine for Memory {
     }
 
     fn flush(&self) -> Result<(), EngineError> {
-        self.with("flush", |device| device.sync(Device::sync_all))
+        self.access("flush", |device| device.sync(Device::sync_all))
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.with("read", |device| {
-            if device.fires(Fault::ReadError) {
+        self.access("read", |device| {
+            if device.try_fire(Fault::ReadError) {
                 return Err(eio());
             }
             Ok(device.current.get(&(table, key.to_vec())).cloned())
@@ -266,8 +266,8 @@ impl Engine for Memory {
     }
 
     fn scan(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, EngineError> {
-        self.with("scan", |device| {
-            if device.fires(Fault::ReadError) {
+        self.access("scan", |device| {
+            if device.try_fire(Fault::ReadError) {
                 return Err(eio());
             }
             if from >= to {
@@ -283,8 +283,8 @@ impl Engine for Memory {
     }
 
     fn last(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Option<Row>, EngineError> {
-        self.with("scan", |device| {
-            if device.fires(Fault::ReadError) {
+        self.access("scan", |device| {
+            if device.try_fire(Fault::ReadError) {
                 return Err(eio());
             }
             if from >= to {
@@ -314,7 +314,7 @@ impl Engine for Memory {
     }
 
     fn checkpoint(&self, to: &Path) -> Result<(), EngineError> {
-        self.with("checkpoint", |device| {
+        self.access("checkpoint", |device| {
             if device.checkpoints.contains_key(to) {
                 return Err(io::Error::from(io::ErrorKind::AlreadyExists));
             }
@@ -326,10 +326,10 @@ impl Engine for Memory {
 
     fn simulated_delay(&self, batch: &Batch) -> Option<Duration> {
         let mut device = self.disk.device.lock();
-        if !device.fires(Fault::Slow) {
+        if !device.try_fire(Fault::Slow) {
             return None;
         }
-        device.under_way = Some(batch.clone());
+        device.slow_write = Some(batch.clone());
         Some(device.delay)
     }
 }

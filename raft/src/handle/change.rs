@@ -10,7 +10,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{Error, listed};
+use crate::error::{Error, format_ids};
 use crate::handle::Handle;
 use crate::types::Endpoint;
 
@@ -19,7 +19,7 @@ const REPORT_TIME: Duration = Duration::from_millis(250);
 
 impl Handle {
     /// Changes the membership. With `retain`, former voters stay as learners.
-    pub(super) async fn change(
+    pub(super) async fn run_change(
         &self,
         change: ChangeMembers<u64, Endpoint>,
         retain: bool,
@@ -35,7 +35,7 @@ impl Handle {
         let steps = self.node.raft.change_membership(change, retain);
         let error = match timeout_at(step_deadline(deadline), steps).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) => self.node.proposer.explain(error),
+            Ok(Err(error)) => self.node.proposer.convert_with_leader(error),
             Err(_) => Error::DeadlineExceeded { maybe_applied: true },
         };
         if from == to || self.voters() != to {
@@ -43,12 +43,12 @@ impl Handle {
         }
         let state = format!(
             "the change of the voters from {} to {} has started but is not confirmed",
-            listed(&from),
-            listed(&to)
+            format_ids(&from),
+            format_ids(&to)
         );
-        let cure = "Until it ends, writes may need a majority of both sets. Start the voters that are down, then repeat \
+        let remedy = "Until it ends, writes may need a majority of both sets. Start the voters that are down, then repeat \
                     the request. `mesh members list --consistency local` shows the change";
-        Err(unfinished(error, &state, cure))
+        Err(unfinished_error(error, &state, remedy))
     }
 
     /// Returns the voters, or during a change the new voters.
@@ -66,12 +66,12 @@ pub(super) fn step_deadline(deadline: Instant) -> Instant {
 }
 
 /// Converts the error of a later step, which by itself would claim that nothing was changed.
-pub(super) fn unfinished(error: Error, state: &str, cure: &str) -> Error {
+pub(super) fn unfinished_error(error: Error, state: &str, remedy: &str) -> Error {
     if let Error::Fatal(_) = error {
         return error;
     }
     Error::Unavailable {
-        reason: format!("{state} ({error}). {cure}"),
+        reason: format!("{state} ({error}). {remedy}"),
         maybe_applied: true,
     }
 }

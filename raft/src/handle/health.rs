@@ -18,12 +18,12 @@ use crate::types::Endpoint;
 impl Handle {
     /// Returns this node's own health.
     pub fn health(&self) -> &Arc<Health> {
-        &self.node.soundness.health
+        &self.node.integrity.health
     }
 
     /// Returns the reason if this node's state is corrupt. The state must then not be served.
-    pub fn corrupt(&self) -> Option<String> {
-        self.node.soundness.corrupt()
+    pub fn corruption(&self) -> Option<String> {
+        self.node.integrity.corruption()
     }
 
     /// Requests the vitals of a node, which may be this one. `revision` selects the digest to report.
@@ -31,31 +31,31 @@ impl Handle {
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::DeadlineExceeded`] if the node does not respond.
     pub async fn checkup(&self, node: NodeId, revision: Revision, deadline: Instant) -> Result<Checkup, Error> {
-        let asked = self.node.examiner.ask(&self.node.pool, node, revision, deadline);
-        asked.await.map_err(|error| match error {
+        let response = self.node.prober.probe(&self.node.pool, node, revision, deadline);
+        response.await.map_err(|error| match error {
             NetError::Timeout => Error::DeadlineExceeded { maybe_applied: false },
             error => Error::unavailable(error.to_string()),
         })
     }
 
     /// Asks nodes whether they hold data of this node's cluster and have this node as a member. Returns the first that does.
-    pub async fn known_to(&self, nodes: &[(NodeId, Endpoint)], deadline: Instant) -> Option<NodeId> {
+    pub async fn find_node_with_data(&self, nodes: &[(NodeId, Endpoint)], deadline: Instant) -> Option<NodeId> {
         let others = nodes.iter().filter(|(node, _)| *node != self.node());
-        let mut asked: FuturesUnordered<_> = others
+        let mut probes: FuturesUnordered<_> = others
             .map(async |(node, endpoint)| {
                 let link = self.node.pool.link(node.0, endpoint, Lane::Control);
                 let conn = link.conn(deadline).await.ok()?;
                 // Nodes report their vitals only to members.
-                let ask = Message::Checkup { revision: 0 };
-                match conn.request(ask, Vec::new(), deadline).await {
+                let message = Message::Checkup { revision: 0 };
+                match conn.request(message, Vec::new(), deadline).await {
                     Ok(Message::CheckedUp(vitals)) if vitals.revision > 0 => Some(*node),
                     _ => None,
                 }
             })
             .collect();
-        while let Some(answer) = asked.next().await {
-            if answer.is_some() {
-                return answer;
+        while let Some(result) = probes.next().await {
+            if result.is_some() {
+                return result;
             }
         }
         None

@@ -12,6 +12,6 @@ impl Handle {
     pub async fn probe_progress(&self) -> Result<(), Error> {
         self.check_running()?;
         let probe = self.node.raft.with_state_machine(|_| Box::pin(async {}));
-        probe.await.map_err(|error| self.stopped(error.to_string()))
+        probe.await.map_err(|error| self.stopped_error(error.to_string()))
     }
 }

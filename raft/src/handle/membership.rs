@@ -7,10 +7,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::{NodeId, Stamp, cluster};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consensus::raft::leader_of;
+use crate::consensus::raft::current_leader;
 use crate::error::{Error, Leader, MembershipRefusal};
 use crate::handle::Handle;
-use crate::handle::change::{step_deadline, unfinished};
+use crate::handle::change::{step_deadline, unfinished_error};
 use crate::handle::quorum_check::Change;
 use crate::net::join::{self, JoinError, JoinRequest};
 use crate::server::join::check_new;
@@ -41,18 +41,18 @@ impl Handle {
     /// The error that the real change would return.
     pub async fn check_change(&self, change: MemberChange, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
-        self.check_leads()?;
+        self.check_is_leader()?;
         match change {
             MemberChange::Add(node, endpoint) => {
                 check_new(&self.node.raft, &self.node.publisher, node, &endpoint).map(|_| ())
             }
             MemberChange::Promote(node) => self.check_quorum_after(Change::Add(node), deadline).await,
             MemberChange::Remove { node, force } => self.check_removal(node, force, deadline).await.map(|_| ()),
-            MemberChange::Transfer(to) => self.successor(to, deadline).await.map(|_| ()),
+            MemberChange::Transfer(to) => self.choose_successor(to, deadline).await.map(|_| ()),
         }
     }
 
-    fn check_leads(&self) -> Result<(), Error> {
+    fn check_is_leader(&self) -> Result<(), Error> {
         let status = self.status();
         if status.is_leader() {
             return Ok(());
@@ -67,12 +67,12 @@ impl Handle {
     /// [`Error::Membership`] if the node was permanently removed, or another member has its id.
     pub async fn add_learner(&self, node: NodeId, endpoint: Endpoint, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
-        self.check_leads()?;
+        self.check_is_leader()?;
         if !check_new(&self.node.raft, &self.node.publisher, node, &endpoint)? {
             return Ok(());
         }
         let change = ChangeMembers::AddNodes(BTreeMap::from([(node.0, endpoint)]));
-        self.change(change, true, deadline).await
+        self.run_change(change, true, deadline).await
     }
 
     /// Joins a cluster with a join token, trying one member after another until the leader responds. Safe to repeat,
@@ -81,7 +81,7 @@ impl Handle {
     /// # Errors
     /// The cluster rejected the request, or no leader responded in time.
     pub async fn join(&self, request: &JoinRequest, deadline: Instant) -> Result<(), JoinError> {
-        join::ask(
+        join::join_cluster(
             &self.node.pool,
             &self.node.pins,
             request,
@@ -99,7 +99,7 @@ impl Handle {
         self.check_running()?;
         self.check_quorum_after(Change::Add(node), deadline).await?;
         let change = ChangeMembers::AddVoterIds(BTreeSet::from([node.0]));
-        self.change(change, true, deadline).await
+        self.run_change(change, true, deadline).await
     }
 
     /// Makes exactly these members the voters; others that vote now become learners. Leader only.
@@ -109,7 +109,7 @@ impl Handle {
     pub async fn change_membership(&self, voters: BTreeSet<NodeId>, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         let voters: BTreeSet<u64> = voters.into_iter().map(|n| n.0).collect();
-        self.change(ChangeMembers::ReplaceAllVoters(voters), true, deadline)
+        self.run_change(ChangeMembers::ReplaceAllVoters(voters), true, deadline)
             .await
     }
 
@@ -133,21 +133,21 @@ impl Handle {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.check_running()?;
-        self.check_leads()?;
-        let standing = self.check_removal(node, force, deadline).await?;
-        let gone = BTreeSet::from([node.0]);
-        let change = match standing {
+        self.check_is_leader()?;
+        let state = self.check_removal(node, force, deadline).await?;
+        let nodes = BTreeSet::from([node.0]);
+        let change = match state {
             RemovalState::Gone => return Ok(()),
-            RemovalState::Unlisted => return self.list_removed(node, actor, reason, deadline).await,
-            RemovalState::Voter => ChangeMembers::RemoveVoters(gone),
-            RemovalState::Learner => ChangeMembers::RemoveNodes(gone),
+            RemovalState::Unlisted => return self.record_removal(node, actor, reason, deadline).await,
+            RemovalState::Voter => ChangeMembers::RemoveVoters(nodes),
+            RemovalState::Learner => ChangeMembers::RemoveNodes(nodes),
         };
         if node == self.node() {
             self.transfer_leadership(None, deadline).await?;
             return Err(Error::NotLeader { leader: self.leader() });
         }
-        self.change(change, false, deadline).await?;
-        self.list_removed(node, actor, reason, deadline).await
+        self.run_change(change, false, deadline).await?;
+        self.record_removal(node, actor, reason, deadline).await
     }
 
     /// Validates a removal, and returns the node's current membership state.
@@ -160,7 +160,9 @@ impl Handle {
                 return Ok(RemovalState::Gone);
             }
             let known = cluster.node(node).is_some();
-            return known.then_some(RemovalState::Unlisted).ok_or_else(|| no_member(node));
+            return known
+                .then_some(RemovalState::Unlisted)
+                .ok_or_else(|| not_a_member(node));
         };
         self.check_quorum_after(Change::Remove { node, force }, deadline)
             .await?;
@@ -171,7 +173,13 @@ impl Handle {
     }
 
     /// Adds a former member to the list of removed nodes.
-    async fn list_removed(&self, node: NodeId, actor: String, reason: String, deadline: Instant) -> Result<(), Error> {
+    async fn record_removal(
+        &self,
+        node: NodeId,
+        actor: String,
+        reason: String,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let stamp = Stamp::default();
         let command = cluster::Command::RemoveNode {
             stamp,
@@ -182,12 +190,12 @@ impl Handle {
         let proposed = self.propose_cluster(command, step_deadline(deadline)).await;
         proposed.map(drop).map_err(|error| {
             let state = format!("node {node} is no longer a member, but may not be on the list of removed nodes yet");
-            unfinished(error, &state, &format!("Repeat `mesh members remove {node}`"))
+            unfinished_error(error, &state, &format!("Repeat `mesh members remove {node}`"))
         })
     }
 
     fn leader(&self) -> Option<Leader> {
-        let (node, endpoint) = leader_of(&self.node.raft)?;
+        let (node, endpoint) = current_leader(&self.node.raft)?;
         Some(Leader {
             node: NodeId(node),
             api: endpoint.map(|e| e.api).unwrap_or_default(),
@@ -202,18 +210,18 @@ impl Handle {
     /// exists.
     pub async fn transfer_leadership(&self, to: Option<NodeId>, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
-        let Some(target) = self.successor(to, deadline).await? else {
+        let Some(target) = self.choose_successor(to, deadline).await? else {
             return Ok(());
         };
         let mut metrics = self.node.raft.metrics();
         let own = self.node().0;
-        self.node.lead.offered();
+        self.node.lead.record_transfer();
         self.node
             .raft
             .trigger()
             .transfer_leader(target.0)
             .await
-            .map_err(|e| self.stopped(e.to_string()))?;
+            .map_err(|e| self.stopped_error(e.to_string()))?;
         loop {
             let leader = metrics.borrow_and_update().current_leader;
             if leader.is_some_and(|leader| leader != own) {
@@ -238,7 +246,7 @@ enum RemovalState {
     Learner,
 }
 
-pub(super) fn no_member(node: NodeId) -> Error {
+pub(super) fn not_a_member(node: NodeId) -> Error {
     let reason = format!("node {node} is not a member");
     Error::membership(MembershipRefusal::NotAMember, reason, ("no member", "a member"))
 }

@@ -4,7 +4,7 @@ use statemachine::{Batch, Rejection};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::consensus::mesh_lease::{MeshLease, Serving};
+use crate::consensus::mesh_lease::{MeshLease, ServingPeriod};
 use crate::error::Error;
 use crate::handle::{Committed, Consistency, Handle};
 use crate::runtime::safeguards::Safeguard;
@@ -38,13 +38,13 @@ impl Handle {
     }
 
     /// Watches [`Handle::may_serve`], with a short delay. The value also changes with either term.
-    pub fn watch_serving(&self) -> watch::Receiver<Option<Serving>> {
+    pub fn watch_serving(&self) -> watch::Receiver<Option<ServingPeriod>> {
         self.mesh_lease().watch_serving()
     }
 
     /// Watches [`View::seeded_at`]. After a change the revision may be lower, and known revisions may hold other units.
     pub fn watch_reseeded(&self) -> watch::Receiver<u64> {
-        self.node.publisher.seeded_at()
+        self.node.publisher.watch_seeded_at()
     }
 
     /// Reads a state that contains every write acknowledged by any cluster, on leader and follower alike.
@@ -63,10 +63,13 @@ impl Handle {
             }
         }
         match self
-            .across_elections(deadline, || self.node.reads.active_index(deadline))
+            .retry_across_elections(deadline, || self.node.reads.active_index(deadline))
             .await?
         {
-            Ok(index) => self.applied(index, deadline, false).await.map(|()| Ok(self.view())),
+            Ok(index) => self
+                .wait_applied(index, deadline, false)
+                .await
+                .map(|()| Ok(self.view())),
             Err(rejection) => Ok(Err(rejection)),
         }
     }
@@ -92,7 +95,7 @@ impl Handle {
         outcome.map_err(|error| Error::unavailable(error.to_string()))
     }
 
-    /// Returns true unless a simulation has taken the safeguard out.
+    /// Returns true unless a simulation has disabled the safeguard.
     pub fn has_safeguard(&self, safeguard: Safeguard) -> bool {
         self.node.safeguards.has(safeguard)
     }

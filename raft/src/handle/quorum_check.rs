@@ -12,7 +12,7 @@ use std::time::Duration;
 use statemachine::NodeId;
 use tokio::time::{Instant, sleep};
 
-use crate::error::{Error, MembershipRefusal, listed};
+use crate::error::{Error, MembershipRefusal, format_ids};
 use crate::handle::Handle;
 
 /// Poll interval for voter responses.
@@ -35,88 +35,89 @@ impl Handle {
     /// # Errors
     /// [`Error::Membership`] if too few voters respond, or none would remain. Nothing was changed.
     pub(super) async fn check_quorum_after(&self, change: Change, deadline: Instant) -> Result<(), Error> {
-        let asked = Instant::now();
-        let give_up = deadline.min(asked + self.node.timing.election());
+        let started = Instant::now();
+        let retry_deadline = deadline.min(started + self.node.timing.election_duration());
         loop {
-            let waited = asked.elapsed();
+            let waited = started.elapsed();
             let status = self.status();
             if !status.is_leader() {
                 return Err(Error::NotLeader { leader: status.leader });
             }
             let fresh = |since: Option<Duration>| since.is_some_and(|since| since <= waited);
-            let answering = status.members.iter().filter(|member| fresh(member.last_contact));
-            let answering = answering.map(|member| member.node.0).collect();
-            match validate_change(&self.voters(), &answering, change) {
+            let responsive = status.members.iter().filter(|member| fresh(member.last_contact));
+            let responsive = responsive.map(|member| member.node.0).collect();
+            match validate_change(&self.voters(), &responsive, change) {
                 Err(Error::Membership {
                     refusal: MembershipRefusal::QuorumAtRisk,
                     ..
-                }) if Instant::now() + POLL_INTERVAL < give_up => sleep(POLL_INTERVAL).await,
-                judged => return judged,
+                }) if Instant::now() + POLL_INTERVAL < retry_deadline => sleep(POLL_INTERVAL).await,
+                result => return result,
             }
         }
     }
 }
 
-/// Checks that `answering` can commit a change to the voters `now`, and that the resulting cluster is safe to operate.
-fn validate_change(now: &BTreeSet<u64>, answering: &BTreeSet<u64>, change: Change) -> Result<(), Error> {
-    let mut then = now.clone();
-    let (what, spared) = match change {
+/// Checks that `responsive` can commit a change to the `current` voters, and that the resulting cluster is safe to
+/// operate.
+fn validate_change(current: &BTreeSet<u64>, responsive: &BTreeSet<u64>, change: Change) -> Result<(), Error> {
+    let mut proposed = current.clone();
+    let (prefix, unforced_live_voter) = match change {
         Change::Add(node) => {
-            then.insert(node.0);
+            proposed.insert(node.0);
             (format!("With node {node}"), None)
         }
         Change::Remove { node, force } => {
-            then.remove(&node.0);
-            let lives = now.contains(&node.0) && answering.contains(&node.0);
-            (format!("Without node {node}"), Some(node).filter(|_| lives && !force))
+            proposed.remove(&node.0);
+            let is_live = current.contains(&node.0) && responsive.contains(&node.0);
+            (format!("Without node {node}"), Some(node).filter(|_| is_live && !force))
         }
     };
-    if then.is_empty() {
+    if proposed.is_empty() {
         return Err(Error::membership(
             MembershipRefusal::LastVoter,
-            format!("{what}, no voter would remain"),
+            format!("{prefix}, no voter would remain"),
             ("0 voters left", "1 voter left"),
         ));
     }
     let at_risk = |reason: String, voters: &BTreeSet<u64>, limit: usize| {
-        let measured = format!("{} voters answer", voters.intersection(answering).count());
+        let measured = format!("{} voters answer", voters.intersection(responsive).count());
         let measure = (measured, format!("at least {limit} of {}", voters.len()));
         Err(Error::membership(MembershipRefusal::QuorumAtRisk, reason, measure))
     };
-    if let Some(lack) = lacks(now, answering) {
-        let reason = format!("Nothing can be committed now: {lack}");
-        return at_risk(reason, now, needed(now));
+    if let Some(shortfall) = quorum_shortfall(current, responsive) {
+        let reason = format!("Nothing can be committed now: {shortfall}");
+        return at_risk(reason, current, majority_of(current));
     }
-    if let Some(lack) = lacks(&then, answering) {
-        let reason = format!("{what}, nothing could be committed, not even the change itself: {lack}");
-        return at_risk(reason, &then, needed(&then));
+    if let Some(shortfall) = quorum_shortfall(&proposed, responsive) {
+        let reason = format!("{prefix}, nothing could be committed, not even the change itself: {shortfall}");
+        return at_risk(reason, &proposed, majority_of(&proposed));
     }
-    let silent: BTreeSet<u64> = then.difference(answering).copied().collect();
-    if spared.is_some() && !silent.is_empty() && then.len() - silent.len() == needed(&then) {
+    let silent: BTreeSet<u64> = proposed.difference(responsive).copied().collect();
+    if unforced_live_voter.is_some() && !silent.is_empty() && proposed.len() - silent.len() == majority_of(&proposed) {
         let reason = format!(
-            "{what}, the cluster could tolerate no further failure (no response: {}): remove or start the unreachable voters first",
-            listed(&silent)
+            "{prefix}, the cluster could tolerate no further failure (no response: {}): remove or start the unreachable voters first",
+            format_ids(&silent)
         );
-        return at_risk(reason, &then, needed(&then) + 1);
+        return at_risk(reason, &proposed, majority_of(&proposed) + 1);
     }
     Ok(())
 }
 
-fn needed(voters: &BTreeSet<u64>) -> usize {
+fn majority_of(voters: &BTreeSet<u64>) -> usize {
     voters.len() / 2 + 1
 }
 
 /// Describes the shortfall if a set of voters lacks a responding majority.
-fn lacks(voters: &BTreeSet<u64>, answering: &BTreeSet<u64>) -> Option<String> {
-    let answer: BTreeSet<u64> = voters.intersection(answering).copied().collect();
-    let silent: BTreeSet<u64> = voters.difference(answering).copied().collect();
-    (answer.len() < needed(voters)).then(|| {
+fn quorum_shortfall(voters: &BTreeSet<u64>, responsive: &BTreeSet<u64>) -> Option<String> {
+    let responded: BTreeSet<u64> = voters.intersection(responsive).copied().collect();
+    let silent: BTreeSet<u64> = voters.difference(responsive).copied().collect();
+    (responded.len() < majority_of(voters)).then(|| {
         format!(
             "quorum needs {} of voters {}; only {} responded (no response: {})",
-            needed(voters),
-            listed(voters),
-            answer.len(),
-            listed(&silent)
+            majority_of(voters),
+            format_ids(voters),
+            responded.len(),
+            format_ids(&silent)
         )
     })
 }
@@ -126,9 +127,9 @@ fn lacks(voters: &BTreeSet<u64>, answering: &BTreeSet<u64>) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn refused(now: &[u64], answering: &[u64], change: Change) -> Option<String> {
+    fn refused(now: &[u64], responsive: &[u64], change: Change) -> Option<String> {
         let set = |nodes: &[u64]| nodes.iter().copied().collect();
-        match validate_change(&set(now), &set(answering), change) {
+        match validate_change(&set(now), &set(responsive), change) {
             Ok(()) => None,
             Err(Error::Membership {
                 refusal,

@@ -56,7 +56,7 @@ impl Seeder {
     /// See [`SeedError`].
     pub async fn push(&mut self, bytes: &[u8], deadline: Instant) -> Result<(), SeedError> {
         self.decoder.push(bytes);
-        while let Some(part) = self.decoder.part()? {
+        while let Some(part) = self.decoder.next_part()? {
             match part {
                 Part::Header(header) if header.mesh != self.handle.identity().mesh => {
                     return Err(Refused::OtherMesh.into());

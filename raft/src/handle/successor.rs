@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::{Error, MembershipRefusal};
 use crate::handle::Handle;
-use crate::handle::membership::no_member;
+use crate::handle::membership::not_a_member;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::runtime::safeguards::Safeguard;
-use crate::state::health::unfit_to_lead;
+use crate::state::health::disqualifying_alarm;
 use crate::status::{Member, Role, Status};
 use crate::types::VoteRow;
 
@@ -33,23 +33,23 @@ impl Handle {
     ///
     /// # Errors
     /// One line with the reason why each other voter cannot take over.
-    pub async fn fit_successor(&self, deadline: Instant) -> Result<NodeId, String> {
+    pub async fn find_fit_successor(&self, deadline: Instant) -> Result<NodeId, String> {
         let status = self.status();
         let view = self.view();
         let cluster = &view.state().cluster;
         let mut reasons = Vec::new();
         for member in self.candidates(&status) {
             // Its alarm may not be committed yet.
-            let own_word = self.node.timing.contacts.unfit(member.node.0);
-            let reason = match (unfit_to_lead(cluster, member.node), own_word) {
+            let self_reported = self.node.timing.contacts.unfit(member.node.0);
+            let reason = match (disqualifying_alarm(cluster, member.node), self_reported) {
                 (Some(alarm), _) => Some(format!("has the alarm {}", alarm.word())),
                 (None, Some(why)) => Some(why.to_owned()),
-                (None, None) => self.unready(&member, deadline).await,
+                (None, None) => self.unready_reason(&member, deadline).await,
             };
             match reason {
                 None => {
-                    let lack = self.lack_of_votes(&status, deadline).await;
-                    return lack.map_or(Ok(member.node), Err);
+                    let shortfall = self.vote_shortfall(&status, deadline).await;
+                    return shortfall.map_or(Ok(member.node), Err);
                 }
                 Some(reason) => reasons.push(format!("node {} {reason}", member.node)),
             }
@@ -59,8 +59,12 @@ impl Handle {
 
     /// Returns the transfer target, or `None` if that is this node. Waits up to one election for a voter to become
     /// ready.
-    pub(super) async fn successor(&self, to: Option<NodeId>, deadline: Instant) -> Result<Option<NodeId>, Error> {
-        let give_up = deadline.min(Instant::now() + self.node.timing.election());
+    pub(super) async fn choose_successor(
+        &self,
+        to: Option<NodeId>,
+        deadline: Instant,
+    ) -> Result<Option<NodeId>, Error> {
+        let retry_deadline = deadline.min(Instant::now() + self.node.timing.election_duration());
         loop {
             let status = self.status();
             if status.role != Role::Leader {
@@ -70,18 +74,18 @@ impl Handle {
                 return Ok(None);
             }
             let mut reasons = Vec::new();
-            for member in self.eligible(to, &status)? {
-                if let Some(reason) = self.unready(&member, deadline).await {
+            for member in self.eligible_targets(to, &status)? {
+                if let Some(reason) = self.unready_reason(&member, deadline).await {
                     reasons.push(format!("node {} {reason}", member.node));
                     continue;
                 }
-                let Some(lack) = self.lack_of_votes(&status, deadline).await else {
+                let Some(shortfall) = self.vote_shortfall(&status, deadline).await else {
                     return Ok(Some(member.node));
                 };
-                reasons.push(lack);
+                reasons.push(shortfall);
                 break;
             }
-            if Instant::now() + POLL_INTERVAL >= give_up {
+            if Instant::now() + POLL_INTERVAL >= retry_deadline {
                 let reason = format!("cannot transfer leadership: {}", reasons.join(", "));
                 let measure = ("0 voters that can lead at once", "1 voter that can");
                 return Err(Error::membership(MembershipRefusal::Other, reason, measure));
@@ -91,9 +95,9 @@ impl Handle {
     }
 
     /// Returns the possible transfer targets, best first.
-    fn eligible(&self, to: Option<NodeId>, status: &Status) -> Result<Vec<Member>, Error> {
+    fn eligible_targets(&self, to: Option<NodeId>, status: &Status) -> Result<Vec<Member>, Error> {
         let view = self.view();
-        let alarm = |node| unfit_to_lead(&view.state().cluster, node);
+        let alarm = |node| disqualifying_alarm(&view.state().cluster, node);
         if let Some((node, alarm)) = to.and_then(|node| Some((node, alarm(node)?))) {
             let word = alarm.word();
             let reason = format!("node {node} has the alarm {word}, so it cannot lead");
@@ -121,7 +125,7 @@ impl Handle {
     }
 
     /// Returns the reason if a voter cannot lead immediately. The text follows the voter's name in a message.
-    async fn unready(&self, member: &Member, deadline: Instant) -> Option<String> {
+    async fn unready_reason(&self, member: &Member, deadline: Instant) -> Option<String> {
         let node = &self.node;
         if !node.safeguards.has(Safeguard::ReadySuccessor) {
             return None;
@@ -137,12 +141,12 @@ impl Handle {
             Some(lag) if lag > LAG_MAX => return Some(format!("lacks {lag} entries of the log")),
             Some(_) => {}
         }
-        if node.soundness.corrupt().is_some() {
+        if node.integrity.corruption().is_some() {
             // Other nodes deny every pre-vote of a corrupt node, so the probe would prove nothing.
             return None;
         }
         match self
-            .has_vote(member, deadline.min(Instant::now() + node.timing.answer()))
+            .can_vote(member, deadline.min(Instant::now() + node.timing.request_timeout()))
             .await
         {
             Ok(true) => None,
@@ -152,24 +156,24 @@ impl Handle {
     }
 
     /// Returns the reason if no other node could be elected now. Assumes that this node votes for it.
-    async fn lack_of_votes(&self, status: &Status, deadline: Instant) -> Option<String> {
+    async fn vote_shortfall(&self, status: &Status, deadline: Instant) -> Option<String> {
         let node = &self.node;
-        if !node.safeguards.has(Safeguard::ReadySuccessor) || node.soundness.corrupt().is_some() {
+        if !node.safeguards.has(Safeguard::ReadySuccessor) || node.integrity.corruption().is_some() {
             return None;
         }
         let (needed, voters) = (status.quorum.needed, status.quorum.voters);
-        let deadline = deadline.min(Instant::now() + node.timing.answer());
+        let deadline = deadline.min(Instant::now() + node.timing.request_timeout());
         let others = self.candidates(status);
-        let mut asked: FuturesUnordered<_> = others.iter().map(|member| self.has_vote(member, deadline)).collect();
+        let mut probes: FuturesUnordered<_> = others.iter().map(|member| self.can_vote(member, deadline)).collect();
         let mut votes = 1;
         while votes < needed
-            && let Some(answer) = asked.next().await
+            && let Some(result) = probes.next().await
         {
-            votes += usize::from(answer.is_ok_and(|has_vote| has_vote));
+            votes += usize::from(result.is_ok_and(|has_vote| has_vote));
         }
         (votes < needed).then(|| {
             format!(
-                "only {votes} of the {voters} voters have a vote now, and an election needs {needed}: the others are down or \
+                "only {votes} of the {voters} voters can vote now, and an election needs {needed}: the others are down or \
                  being rebuilt"
             )
         })
@@ -177,7 +181,7 @@ impl Handle {
 
     /// Returns true if a node can vote. Probes with a pre-vote, which has no side effects. A node that cannot vote
     /// omits its log id from the response.
-    async fn has_vote(&self, member: &Member, deadline: Instant) -> Result<bool, NetError> {
+    async fn can_vote(&self, member: &Member, deadline: Instant) -> Result<bool, NetError> {
         let endpoint = super::Endpoint {
             raft: member.raft.clone(),
             api: member.api.clone(),
@@ -187,14 +191,19 @@ impl Handle {
             node: self.node().0,
             committed: false,
         };
-        let ask = Message::Vote {
+        let message = Message::Vote {
             pre: true,
             vote,
             last: None,
             transfer: false,
         };
         let link = self.node.pool.link(member.node.0, &endpoint, Lane::Control);
-        match link.conn(deadline).await?.request(ask, Vec::new(), deadline).await? {
+        match link
+            .conn(deadline)
+            .await?
+            .request(message, Vec::new(), deadline)
+            .await?
+        {
             Message::Voted { last, .. } => Ok(last.is_some()),
             other => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
         }
@@ -207,7 +216,7 @@ fn no_candidate(to: Option<NodeId>, status: &Status) -> Error {
             let reason = format!("node {node} does not vote");
             Error::membership(MembershipRefusal::NotAVoter, reason, ("a learner", "a voter"))
         }
-        Some(node) => no_member(node),
+        Some(node) => not_a_member(node),
         None => {
             let measure = ("0 other voters", "1 other voter");
             Error::membership(MembershipRefusal::NoOtherVoter, "there is no other voter", measure)

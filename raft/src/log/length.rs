@@ -7,14 +7,14 @@ const STEP: u64 = 1 << 20;
 
 /// Marks in the log, each with the number of bytes before it.
 #[derive(Debug, Default)]
-pub(crate) struct Length {
+pub(crate) struct SizeIndex {
     /// Total bytes ever appended.
     total: u64,
     /// Index of an entry, and the total before it; the oldest first.
     marks: VecDeque<(u64, u64)>,
 }
 
-impl Length {
+impl SizeIndex {
     /// Records an appended entry.
     pub(crate) fn push(&mut self, index: u64, bytes: usize) {
         if self.marks.back().is_none_or(|(_, before)| self.total - before >= STEP) {
@@ -46,7 +46,7 @@ impl Length {
     }
 
     /// Returns the bytes of the entries from `index` on, overestimated by at most [`STEP`].
-    pub(crate) fn since(&self, index: u64) -> u64 {
+    pub(crate) fn bytes_since(&self, index: u64) -> u64 {
         let after = self.marks.partition_point(|(mark, _)| *mark <= index);
         let before = self
             .marks
@@ -62,14 +62,14 @@ mod tests {
 
     #[test]
     fn bytes_are_counted_to_within_a_step() {
-        let mut length = Length::default();
-        assert_eq!(length.since(0), 0);
+        let mut length = SizeIndex::default();
+        assert_eq!(length.bytes_since(0), 0);
         let bytes = 1000;
         for index in 0..10_000 {
             length.push(index, bytes);
         }
-        let is_close = |length: &Length, from: u64, to: u64| {
-            let (found, exact) = (length.since(from), (to - from) * bytes as u64);
+        let is_close = |length: &SizeIndex, from: u64, to: u64| {
+            let (found, exact) = (length.bytes_since(from), (to - from) * bytes as u64);
             assert!((exact..=exact + STEP + 1000).contains(&found), "{from}: {found}");
         };
         for from in [0, 1, 1_234, 5_000, 9_999] {
@@ -82,7 +82,7 @@ mod tests {
         for index in 8_000..9_000 {
             length.push(index, bytes);
         }
-        let found = length.since(6_000);
+        let found = length.bytes_since(6_000);
         assert!(found.abs_diff(3_000_000) <= 2 * STEP, "{found}");
     }
 }

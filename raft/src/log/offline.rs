@@ -4,7 +4,7 @@ use openraft::entry::RaftEntry;
 
 use crate::engine::checksum::seal;
 use crate::engine::{Batch, EngineError, Table};
-use crate::log::tail::{Tail, next};
+use crate::log::tail::{Tail, index_after};
 use crate::log::{key, meta};
 use crate::types::entry::LogEntry;
 use crate::types::{LogId, LogIdRow, Payload, log_id};
@@ -16,21 +16,21 @@ use statemachine::codec::{self, Format};
 /// # Errors
 /// [`EngineError::Corrupt`] names the entries that are missing.
 pub(crate) fn check(tail: &Tail, applied: Option<LogId>, installed: Option<LogId>) -> Result<(), EngineError> {
-    let end = tail.end_index().max(next(installed));
-    for (what, needed) in [("applied", applied), ("committed", tail.committed)] {
-        if next(needed) > end {
+    let end = tail.end_index().max(index_after(installed));
+    for (label, needed) in [("applied", applied), ("committed", tail.committed)] {
+        if index_after(needed) > end {
             let detail = format!(
-                "it ends before entry {}, which was {what}: entries are missing",
-                next(needed).saturating_sub(1)
+                "it ends before entry {}, which was {label}: entries are missing",
+                index_after(needed).saturating_sub(1)
             );
             return Err(EngineError::corrupt("table log", detail));
         }
     }
-    if next(tail.purged) > next(applied) {
+    if index_after(tail.purged) > index_after(applied) {
         let detail = format!(
-            "it ends at entry {}, the log begins only after entry {}",
-            next(applied).saturating_sub(1),
-            next(tail.purged).saturating_sub(1)
+            "entries are missing: the state ends at entry {}, but the log is purged up to entry {}",
+            index_after(applied).saturating_sub(1),
+            index_after(tail.purged).saturating_sub(1)
         );
         return Err(EngineError::corrupt("table state_meta, row current", detail));
     }
@@ -39,17 +39,17 @@ pub(crate) fn check(tail: &Tail, applied: Option<LogId>, installed: Option<LogId
 
 /// The end of a stopped node's log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     /// The last entry that the node holds, in its log or as a part of its state.
     pub last: Option<LogId>,
     /// True if the log ends before the state does: a snapshot was installed, and the entries that it replaces are not purged.
     is_behind: bool,
 }
 
-impl End {
+impl LogEnd {
     /// `applied` is the last entry in the state.
     pub(crate) fn of(tail: &Tail, applied: Option<LogId>) -> Self {
-        let is_behind = next(applied) > tail.end_index();
+        let is_behind = index_after(applied) > tail.end_index();
         Self {
             last: if is_behind { applied } else { tail.last },
             is_behind,
@@ -71,7 +71,7 @@ impl End {
             batch.delete_range(Table::Log, key(0), key(applied.index + 1));
             batch.put(Table::LogMeta, meta::PURGED, seal(purged));
         }
-        for (index, payload) in (next(self.last)..).zip(payloads) {
+        for (index, payload) in (index_after(self.last)..).zip(payloads) {
             let row = LogEntry::new(log_id(term, index), payload).row();
             batch.put(Table::Log, key(index), row);
         }

@@ -13,7 +13,7 @@ use crate::engine::fatal::FatalLatch;
 use crate::engine::{Engine, EngineError, Table};
 use crate::log::reader::{LogReader, decode};
 use crate::log::store::LogStore;
-use crate::log::tail::{Tail, next};
+use crate::log::tail::{Tail, index_after};
 use crate::log::writer::{LogCounters, LogWriter};
 use crate::log::{Limits, key, meta};
 use crate::runtime::blocking::Threads;
@@ -74,7 +74,7 @@ pub(crate) fn load(engine: &dyn Engine, tail_bytes: usize) -> Result<Tail, Engin
         }
         for row in rows {
             let entry = decode(row)?;
-            let (id, expected) = (entry.log_id(), next(tail.last));
+            let (id, expected) = (entry.log_id(), index_after(tail.last));
             if id.index != expected {
                 let detail = format!("entries {expected} to {} are missing", id.index - 1);
                 return Err(EngineError::corrupt("table log", detail));

@@ -50,7 +50,7 @@ impl LogReader {
                 .run(move || reader.read_disk(first, memory_from, budget))
                 .await?
                 .map_err(|e| {
-                    self.fatal.engine(&e);
+                    self.fatal.set_engine_error(&e);
                     io::Error::from(e)
                 })?;
         }
@@ -132,7 +132,7 @@ pub(crate) fn decode((row_key, row): Row) -> Result<LogEntry, EngineError> {
     if entry.index() != index {
         return Err(EngineError::corrupt(
             place(),
-            format!("the row is that of entry {}", entry.index()),
+            format!("the row contains entry {} instead", entry.index()),
         ));
     }
     Ok(entry)

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::log::reader::LogReader;
-use crate::log::tail::{Tail, next};
+use crate::log::tail::{Tail, index_after};
 use crate::log::writer::{LogCounters, Operation};
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -24,7 +24,7 @@ pub(crate) struct LogProgress(Arc<Mutex<Tail>>);
 impl LogProgress {
     /// Waits until the entry at `index` is durable, if it is in the log. Never returns if the log writer has failed,
     /// which stops the node.
-    pub(crate) async fn wait(&self, index: u64) {
+    pub(crate) async fn wait_durable(&self, index: u64) {
         let unsynced = self.0.lock().unsynced(index);
         if let Some((operation, mut completions)) = unsynced {
             completions.wait_for(|completed| *completed >= operation).await.ok();
@@ -38,7 +38,7 @@ impl LogProgress {
 
     /// Returns the approximate bytes of the entries from `index` on.
     pub(crate) fn bytes_since(&self, index: u64) -> u64 {
-        self.0.lock().length.since(index)
+        self.0.lock().length.bytes_since(index)
     }
 }
 
@@ -53,7 +53,7 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    pub(crate) fn synced(&self) -> LogProgress {
+    pub(crate) fn progress(&self) -> LogProgress {
         LogProgress(self.reader.tail.clone())
     }
 
@@ -101,7 +101,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (done, saved) = oneshot::channel();
-        let number = self.reader.tail.lock().issue();
+        let number = self.reader.tail.lock().next_operation();
         self.send(number, Operation::Vote { vote: *vote, done }).await?;
         saved.await.map_err(|_| stopped())??;
         self.reader.tail.lock().vote = Some(*vote);
@@ -128,7 +128,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (number, rows, committed) = {
             let mut rows = Vec::new();
             let mut tail = self.reader.tail.lock();
-            let number = tail.issue();
+            let number = tail.next_operation();
             for mut entry in entries {
                 if !tail.continues_at(entry.index()) {
                     let (index, end) = (entry.index(), tail.end_index());
@@ -152,7 +152,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             if tail.end_index() == to {
                 return Ok(());
             }
-            (tail.issue(), tail.end_index(), to)
+            (tail.next_operation(), tail.end_index(), to)
         };
         self.send(number, Operation::Truncate { from, to, done }).await?;
         truncated.await.map_err(|_| stopped())?
@@ -164,9 +164,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             if tail.purged >= Some(upto) {
                 return Ok(());
             }
-            let from = next(tail.purged);
+            let from = index_after(tail.purged);
             tail.purge(upto);
-            (tail.issue(), from)
+            (tail.next_operation(), from)
         };
         self.send(number, Operation::Purge { from, upto }).await
     }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use openraft::entry::RaftEntry;
 use tokio::sync::watch;
 
-use crate::log::length::Length;
+use crate::log::length::SizeIndex;
 use crate::types::entry::LogEntry;
 use crate::types::{LogId, Vote};
 
@@ -26,8 +26,8 @@ pub(crate) struct Tail {
     bytes: usize,
     bytes_max: usize,
     /// Size of the whole log, including the part on disk.
-    pub length: Length,
-    /// Index of the first entry appended while nothing had been purged.
+    pub length: SizeIndex,
+    /// Index of the first entry that was appended to an empty log.
     begin: u64,
     /// True if an empty log may begin at any entry, as in the consensus library's own tests.
     pub begins_anywhere: bool,
@@ -50,7 +50,7 @@ impl Tail {
             entries: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            length: Length::default(),
+            length: SizeIndex::default(),
             begin: 0,
             begins_anywhere: false,
             durable: 0,
@@ -60,13 +60,13 @@ impl Tail {
     }
 
     /// Returns the next operation number.
-    pub(crate) fn issue(&mut self) -> u64 {
+    pub(crate) fn next_operation(&mut self) -> u64 {
         self.issued += 1;
         self.issued
     }
 
     /// Marks operations up to `operation` as durable, so that their entries can be evicted.
-    pub(crate) fn completed(&mut self, operation: u64) {
+    pub(crate) fn mark_durable(&mut self, operation: u64) {
         self.durable = self.durable.max(operation);
         self.completions.send_replace(self.durable);
         self.evict();
@@ -115,17 +115,17 @@ impl Tail {
 
     /// Returns the index at which the log starts, even if it is empty.
     pub(crate) fn first_index(&self) -> u64 {
-        next(self.purged).max(self.begin)
+        index_after(self.purged).max(self.begin)
     }
 
     /// Index after the last entry.
     pub(crate) fn end_index(&self) -> u64 {
-        next(self.last)
+        index_after(self.last)
     }
 
     /// Forgets entries after `keep`.
     pub(crate) fn truncate_after(&mut self, keep: Option<LogId>) {
-        let end = next(keep);
+        let end = index_after(keep);
         if end >= self.end_index() {
             return;
         }
@@ -175,7 +175,7 @@ impl Tail {
 }
 
 /// The index after a log id.
-pub(crate) fn next(id: Option<LogId>) -> u64 {
+pub(crate) fn index_after(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
@@ -187,7 +187,7 @@ mod tests {
     fn tail(range: std::ops::Range<u64>, bytes_max: usize) -> Tail {
         let mut tail = Tail::new(bytes_max);
         for index in range {
-            let operation = tail.issue();
+            let operation = tail.next_operation();
             tail.push(operation, LogEntry::new_blank(log_id(1, index)));
         }
         tail
@@ -201,7 +201,7 @@ mod tests {
     fn entries_are_not_evicted_before_they_are_durable() {
         let mut tail = tail(0..10, 0);
         assert_eq!(indexes(tail.read(0, 100)), (0, (0..10).collect()));
-        tail.completed(4);
+        tail.mark_durable(4);
         assert_eq!(indexes(tail.read(0, 100)), (4, (4..10).collect()));
         assert_eq!(indexes(tail.read(6, 8)), (6, vec![6, 7]));
         assert_eq!(indexes(tail.read(0, 3)), (3, vec![]));
@@ -211,22 +211,22 @@ mod tests {
     fn an_entry_rewritten_after_a_truncation_stays_until_it_is_durable_itself() {
         let mut tail = tail(0..5, 0);
         tail.truncate_after(Some(log_id(1, 1)));
-        let operation = tail.issue();
+        let operation = tail.next_operation();
         tail.push(operation, LogEntry::new_blank(log_id(2, 2)));
-        tail.completed(5);
+        tail.mark_durable(5);
         assert_eq!(indexes(tail.read(0, 9)), (2, vec![2]));
     }
 
     #[test]
     fn an_entry_is_unsynced_until_its_own_operation_is_completed() {
         let mut tail = tail(3..8, 1 << 20);
-        tail.completed(2);
+        tail.mark_durable(2);
         assert!(tail.unsynced(4).is_none());
         assert_eq!(tail.unsynced(5).map(|(operation, _)| operation), Some(3));
         tail.truncate_after(Some(log_id(1, 5)));
-        let operation = tail.issue();
+        let operation = tail.next_operation();
         tail.push(operation, LogEntry::new_blank(log_id(2, 6)));
-        tail.completed(5);
+        tail.mark_durable(5);
         assert_eq!(tail.unsynced(6).map(|(operation, _)| operation), Some(6));
         assert!(tail.unsynced(2).is_none() && tail.unsynced(9).is_none());
     }

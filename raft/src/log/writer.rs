@@ -123,13 +123,13 @@ impl Group {
     }
 
     fn notify_waiters(self, result: Result<(), &EngineError>) {
-        let answer = || result.map_err(|e| io::Error::other(e.to_string()));
+        let io_result = || result.map_err(|e| io::Error::other(e.to_string()));
         for append in self.appends {
-            append.io_completed(answer());
+            append.io_completed(io_result());
         }
         for waiter in self.waiters {
             // The caller may have stopped waiting. The write still takes effect.
-            waiter.send(answer()).ok();
+            waiter.send(io_result()).ok();
         }
     }
 }
@@ -181,13 +181,13 @@ impl LogWriter {
                 self.counters.entries.fetch_add(group.entries, Ordering::Relaxed);
                 self.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
                 // An unsynced group holds no entries, so marking it complete evicts only durable entries.
-                self.tail.lock().completed(group.last);
+                self.tail.lock().mark_durable(group.last);
                 group.notify_waiters(Ok(()));
                 Ok(())
             }
             Err(error) => {
                 // The batch may be partly on disk. No later write can be acknowledged, so the node stops.
-                self.fatal.engine(&error);
+                self.fatal.set_engine_error(&error);
                 group.notify_waiters(Err(&error));
                 Err(())
             }

@@ -19,22 +19,22 @@ use crate::runtime::task::{AbortOnDrop, spawn};
 /// Pieces of frames are gathered up to this size.
 const WRITE_BUFFER_BYTES: usize = 64 << 10;
 
-type Waiting = oneshot::Sender<Result<Frame, NetError>>;
+type ResponseSender = oneshot::Sender<Result<Frame, NetError>>;
 
 /// Requests that await a response. `None` once the connection is closed.
-type Pending = Arc<Mutex<Option<BTreeMap<u64, Waiting>>>>;
+type PendingRequests = Arc<Mutex<Option<BTreeMap<u64, ResponseSender>>>>;
 
 /// A pending response.
 pub(crate) struct PendingResponse {
     id: u64,
-    pending: Pending,
-    answer: oneshot::Receiver<Result<Frame, NetError>>,
+    pending: PendingRequests,
+    receiver: oneshot::Receiver<Result<Frame, NetError>>,
 }
 
 /// An open connection that has completed the hello.
 pub(crate) struct Conn {
     outgoing: mpsc::Sender<Frame>,
-    pending: Pending,
+    pending: PendingRequests,
     next_id: AtomicU64,
     lost: watch::Sender<Option<String>>,
     _tasks: [AbortOnDrop; 2],
@@ -45,7 +45,7 @@ impl Conn {
     pub(crate) fn new(stream: BoxStream, limits: &Limits) -> Arc<Self> {
         let (read, write) = tokio::io::split(stream);
         let (outgoing, frames) = mpsc::channel(limits.outgoing_frames);
-        let pending: Pending = Arc::new(Mutex::new(Some(BTreeMap::new())));
+        let pending: PendingRequests = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let lost = watch::Sender::new(None);
         let writer = write_all(write, frames, limits.clone(), pending.clone(), lost.clone());
         let reader = read_all(read, limits.clone(), pending.clone(), lost.clone());
@@ -66,20 +66,20 @@ impl Conn {
         deadline: Instant,
     ) -> Result<PendingResponse, NetError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let (waiting, answer) = oneshot::channel();
+        let (waiter, response) = oneshot::channel();
         match &mut *self.pending.lock() {
-            Some(pending) => pending.insert(id, waiting),
-            None => return Err(NetError::Lost(self.why_lost())),
+            Some(pending) => pending.insert(id, waiter),
+            None => return Err(NetError::Lost(self.close_reason())),
         };
-        let answer = PendingResponse {
+        let response = PendingResponse {
             id,
             pending: self.pending.clone(),
-            answer,
+            receiver: response,
         };
         let frame = Frame { id, message, parts };
         match timeout_at(deadline, self.outgoing.send(frame)).await {
-            Ok(Ok(())) => Ok(answer),
-            Ok(Err(_)) => Err(NetError::Lost(self.why_lost())),
+            Ok(Ok(())) => Ok(response),
+            Ok(Err(_)) => Err(NetError::Lost(self.close_reason())),
             Err(_) => Err(NetError::Timeout),
         }
     }
@@ -91,8 +91,8 @@ impl Conn {
         parts: Vec<Bytes>,
         deadline: Instant,
     ) -> Result<Message, NetError> {
-        let answer = self.send(message, parts, deadline).await?;
-        let outcome = answer.wait(deadline).await;
+        let response = self.send(message, parts, deadline).await?;
+        let outcome = response.wait(deadline).await;
         if matches!(outcome, Err(NetError::Timeout)) {
             // One permanently lost packet blocks the whole connection, so reconnect.
             self.close("request timed out");
@@ -102,7 +102,7 @@ impl Conn {
 
     /// Closes the connection.
     pub(crate) fn close(&self, why: &str) {
-        end(&self.pending, &self.lost, NetError::Lost(why.to_owned()));
+        mark_lost(&self.pending, &self.lost, NetError::Lost(why.to_owned()));
     }
 
     /// Resolves with the reason when the connection is closed.
@@ -118,7 +118,7 @@ impl Conn {
         self.lost.borrow().is_some()
     }
 
-    fn why_lost(&self) -> String {
+    fn close_reason(&self) -> String {
         self.lost.borrow().clone().unwrap_or_default()
     }
 }
@@ -126,8 +126,8 @@ impl Conn {
 impl PendingResponse {
     /// Waits for the response. Converts a failure response to an error.
     pub(crate) async fn wait(mut self, deadline: Instant) -> Result<Message, NetError> {
-        let frame = match timeout_at(deadline, &mut self.answer).await {
-            Ok(Ok(answer)) => answer?,
+        let frame = match timeout_at(deadline, &mut self.receiver).await {
+            Ok(Ok(response)) => response?,
             Ok(Err(_)) => return Err(NetError::Lost("closed".into())),
             Err(_) => return Err(NetError::Timeout),
         };
@@ -148,8 +148,8 @@ impl Drop for PendingResponse {
 }
 
 /// Marks the connection as lost, and fails all pending requests. Only the first call has an effect.
-fn end(pending: &Pending, lost: &watch::Sender<Option<String>>, error: NetError) {
-    let waiting = pending.lock().take();
+fn mark_lost(pending: &PendingRequests, lost: &watch::Sender<Option<String>>, error: NetError) {
+    let waiters = pending.lock().take();
     lost.send_if_modified(|why| {
         let first = why.is_none();
         if first {
@@ -157,8 +157,8 @@ fn end(pending: &Pending, lost: &watch::Sender<Option<String>>, error: NetError)
         }
         first
     });
-    for (_, waiting) in waiting.into_iter().flatten() {
-        waiting.send(Err(error.clone())).ok();
+    for (_, waiter) in waiters.into_iter().flatten() {
+        waiter.send(Err(error.clone())).ok();
     }
 }
 
@@ -166,10 +166,10 @@ async fn write_all(
     write: WriteHalf<BoxStream>,
     mut frames: mpsc::Receiver<Frame>,
     limits: Limits,
-    pending: Pending,
+    pending: PendingRequests,
     lost: watch::Sender<Option<String>>,
 ) {
-    // Without it every piece of a frame, two per entry, would be a TLS record and a system call of its own.
+    // Without buffering, each piece of a frame (two per entry) would need its own TLS record and system call.
     let mut write = BufWriter::with_capacity(WRITE_BUFFER_BYTES, write);
     while let Some(frame) = frames.recv().await {
         let work = async {
@@ -184,12 +184,17 @@ async fn write_all(
             Err(_) => Err("write timed out: the other side is not reading".into()),
         };
         if let Err(why) = outcome {
-            return end(&pending, &lost, NetError::Lost(why));
+            return mark_lost(&pending, &lost, NetError::Lost(why));
         }
     }
 }
 
-async fn read_all(read: ReadHalf<BoxStream>, limits: Limits, pending: Pending, lost: watch::Sender<Option<String>>) {
+async fn read_all(
+    read: ReadHalf<BoxStream>,
+    limits: Limits,
+    pending: PendingRequests,
+    lost: watch::Sender<Option<String>>,
+) {
     let mut read = BufReader::with_capacity(64 << 10, read);
     let error = loop {
         match frame::read(&mut read, limits.frame_bytes).await {
@@ -201,14 +206,14 @@ async fn read_all(read: ReadHalf<BoxStream>, limits: Limits, pending: Pending, l
                         detail: detail.clone(),
                     };
                 }
-                let waiting = pending.lock().as_mut().and_then(|pending| pending.remove(&frame.id));
-                if let Some(waiting) = waiting {
-                    waiting.send(Ok(frame)).ok();
+                let waiter = pending.lock().as_mut().and_then(|pending| pending.remove(&frame.id));
+                if let Some(waiter) = waiter {
+                    waiter.send(Ok(frame)).ok();
                 }
             }
             Ok(None) => break NetError::Lost("closed by the other side".into()),
             Err(error) => break NetError::Lost(error.to_string()),
         }
     };
-    end(&pending, &lost, error);
+    mark_lost(&pending, &lost, error);
 }

@@ -59,17 +59,17 @@ impl Frame {
             return Err(format!("a frame of {} bytes is too short", bytes.len()));
         }
         let id = bytes.get_u64();
-        let message = Message::decode(&take(&mut bytes)?).map_err(|e| e.to_string())?;
+        let message = Message::decode(&take_prefixed(&mut bytes)?).map_err(|e| e.to_string())?;
         let mut parts = Vec::new();
         while bytes.has_remaining() {
-            parts.push(take(&mut bytes)?);
+            parts.push(take_prefixed(&mut bytes)?);
         }
         Ok(Self { id, message, parts })
     }
 }
 
 /// Consumes a length-prefixed byte string.
-fn take(bytes: &mut Bytes) -> Result<Bytes, String> {
+fn take_prefixed(bytes: &mut Bytes) -> Result<Bytes, String> {
     if bytes.remaining() < LENGTH_BYTES {
         return Err("a frame ends inside a length prefix".into());
     }

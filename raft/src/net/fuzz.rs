@@ -14,9 +14,9 @@ use statemachine::codec::{self, Format};
 use crate::engine::checksum::seal;
 use crate::net::frame::{self, Frame};
 use crate::net::golden::{current, messages};
-use crate::net::life::Life;
+use crate::net::life::IncarnationReport;
 use crate::net::message::Message;
-use crate::state::rows::Current;
+use crate::state::rows::CurrentRow;
 use crate::state::snapshot::{ChunkRow, decode_chunk, encode_chunk};
 use crate::types::entry::LogEntry;
 use crate::types::{Command, Membership, log_id};
@@ -54,7 +54,7 @@ impl Samples {
             };
             frame.encode().concat()
         });
-        let life = Life {
+        let life = IncarnationReport {
             incarnation: Incarnation {
                 directory: 7,
                 boots: 3,
@@ -85,13 +85,16 @@ impl Samples {
                 .iter()
                 .map(|message| codec::encode(Format::Wire, message))
                 .collect(),
-            lives: vec![life.to_parts().concat(), Life::default().to_parts().concat()],
+            lives: vec![
+                life.to_parts().concat(),
+                IncarnationReport::default().to_parts().concat(),
+            ],
             entries: entries.into(),
             chunks: [vec![], vec![row(1)], vec![row(2), row(4)]]
                 .iter()
                 .map(|rows| unsealed(&encode_chunk(rows)))
                 .collect(),
-            currents: vec![unsealed(&current().encode()), unsealed(&Current::empty().encode())],
+            currents: vec![unsealed(&current().encode()), unsealed(&CurrentRow::empty().encode())],
         }
     }
 }
@@ -137,8 +140,8 @@ fn lives(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
         0 => vec![Bytes::copy_from_slice(one), Bytes::copy_from_slice(other)],
         _ => vec![Bytes::copy_from_slice(bytes)],
     };
-    if let Ok(life) = Life::of_parts(&parts) {
-        assert_eq!(Life::of_parts(&life.to_parts()), Ok(life));
+    if let Ok(life) = IncarnationReport::from_parts(&parts) {
+        assert_eq!(IncarnationReport::from_parts(&life.to_parts()), Ok(life));
     }
 }
 
@@ -159,8 +162,8 @@ fn chunks(_: &Samples, _: &mut Rng, bytes: &[u8]) {
 
 /// Decodes a snapshot's description, both as a stored row and as part of a message.
 fn currents(_: &Samples, _: &mut Rng, bytes: &[u8]) {
-    if let Ok(read) = Current::decode(&seal(bytes.to_vec())) {
-        assert!(Current::decode(&read.encode()).is_ok_and(|again| again == read));
+    if let Ok(read) = CurrentRow::decode(&seal(bytes.to_vec())) {
+        assert!(CurrentRow::decode(&read.encode()).is_ok_and(|again| again == read));
         again(&Frame::new(1, Message::SnapshotBegin { current: read }));
     }
 }
@@ -189,7 +192,7 @@ fn samples_are_valid() {
         samples
             .lives
             .iter()
-            .all(|one| Life::of_parts(&[Bytes::copy_from_slice(one)]).is_ok())
+            .all(|one| IncarnationReport::from_parts(&[Bytes::copy_from_slice(one)]).is_ok())
     );
     assert!(
         samples
@@ -207,6 +210,6 @@ fn samples_are_valid() {
         samples
             .currents
             .iter()
-            .all(|one| Current::decode(&seal(one.clone())).is_ok())
+            .all(|one| CurrentRow::decode(&seal(one.clone())).is_ok())
     );
 }

@@ -12,9 +12,9 @@ use statemachine::codec::{self, Format};
 
 use crate::net::frame::Frame;
 use crate::net::identity::RefusalCode;
-use crate::net::life::Life;
+use crate::net::life::IncarnationReport;
 use crate::net::message::{AppendOutcome, JoinRefusal, Lane, Message, Secret, TransferOutcome, Vitals};
-use crate::state::rows::Current;
+use crate::state::rows::CurrentRow;
 use crate::state::snapshot::{ChunkRow, encode_chunk};
 use crate::types::entry::LogEntry;
 use crate::types::{Command, LogIdRow, MembershipRow, StoredMembershipRow, VoteRow, log_id};
@@ -128,13 +128,13 @@ fn endpoint() -> crate::Endpoint {
     }
 }
 
-pub(super) fn current() -> Current {
+pub(super) fn current() -> CurrentRow {
     let id = LogIdRow { term: 3, index: 300 };
     let membership = MembershipRow {
         configs: vec![vec![1]],
         nodes: vec![(1, endpoint())],
     };
-    Current {
+    CurrentRow {
         generation: 2,
         applied: Some(id),
         installed: None,
@@ -165,7 +165,7 @@ fn version_1() {
         parts: vec![Bytes::from_static(b"part")],
     };
     writeln!(text, "frame {}", hex(&frame.encode().concat())).unwrap();
-    let life = Life {
+    let life = IncarnationReport {
         incarnation: Incarnation {
             directory: 7,
             boots: 3,

@@ -105,7 +105,7 @@ impl RefusalCode {
     }
 
     /// Maps the code to one that a node with this protocol version can decode.
-    pub(crate) fn in_version(self, version: u32) -> Self {
+    pub(crate) fn for_version(self, version: u32) -> Self {
         match self {
             Self::NotAMember if version < 2 => Self::NotPinned,
             Self::OldKey if version < 2 => Self::Expired,
@@ -130,7 +130,7 @@ impl RefusalCounters {
         self.slot(code).map_or(0, |slot| slot.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn count(&self, code: RefusalCode) {
+    pub(crate) fn increment(&self, code: RefusalCode) {
         if let Some(slot) = self.slot(code) {
             slot.fetch_add(1, Ordering::Relaxed);
         }
@@ -148,12 +148,17 @@ impl RefusalCounters {
 pub(crate) type Refusal = (RefusalCode, String);
 
 /// Returns the node id in a certificate, if it belongs to `own`'s cluster.
-pub(crate) fn node_of(own: &Identity, shown: Option<&PeerIdentity>) -> Result<NodeId, Refusal> {
-    let Some(shown) = shown else {
+pub(crate) fn authenticate_node(own: &Identity, presented: Option<&PeerIdentity>) -> Result<NodeId, Refusal> {
+    let Some(presented) = presented else {
         return Err((RefusalCode::NoCertificate, "a node certificate is required".into()));
     };
-    let not_a_node = || (RefusalCode::NotANode, format!("{} is not a node", shorten(&shown.uri)));
-    let path = shown.uri.strip_prefix("spiffe://").ok_or_else(not_a_node)?;
+    let not_a_node = || {
+        (
+            RefusalCode::NotANode,
+            format!("{} is not a node", shorten(&presented.uri)),
+        )
+    };
+    let path = presented.uri.strip_prefix("spiffe://").ok_or_else(not_a_node)?;
     let parts: Vec<&str> = path.split('/').collect();
     let [mesh, "cluster", cluster, "node", node] = parts[..] else {
         return Err(not_a_node());
@@ -183,13 +188,13 @@ pub(crate) fn node_of(own: &Identity, shown: Option<&PeerIdentity>) -> Result<No
 }
 
 /// Checks that a certificate has not expired at `now_s`, in seconds since 1970.
-pub(crate) fn check_not_expired(shown: Option<&PeerIdentity>, now_s: u64) -> Result<(), Refusal> {
-    match shown {
-        Some(shown) if shown.has_expired(now_s) => Err((
+pub(crate) fn check_not_expired(presented: Option<&PeerIdentity>, now_s: u64) -> Result<(), Refusal> {
+    match presented {
+        Some(presented) if presented.has_expired(now_s) => Err((
             RefusalCode::Expired,
             format!(
                 "the certificate of {} has expired: renew it with `meshkit-node certs renew`, or check the clocks",
-                shorten(&shown.uri)
+                shorten(&presented.uri)
             ),
         )),
         _ => Ok(()),
@@ -212,8 +217,8 @@ mod tests {
             cluster: ClusterId::new("c1").unwrap(),
             node: NodeId(1),
         };
-        let shown = PeerIdentity::stated(uri);
-        node_of(&own, Some(&shown)).map_err(|(code, _)| code)
+        let shown = PeerIdentity::without_certificate(uri);
+        authenticate_node(&own, Some(&shown)).map_err(|(code, _)| code)
     }
 
     #[test]
@@ -239,7 +244,7 @@ mod tests {
     fn certificate_is_valid_through_its_last_second() {
         let ends = |not_after_s| PeerIdentity {
             not_after_s,
-            ..PeerIdentity::stated("spiffe://m1/cluster/c1/node/2")
+            ..PeerIdentity::without_certificate("spiffe://m1/cluster/c1/node/2")
         };
         assert!(check_not_expired(Some(&ends(Some(100))), 100).is_ok());
         let refusal = check_not_expired(Some(&ends(Some(100))), 101).unwrap_err();
@@ -251,8 +256,8 @@ mod tests {
     #[test]
     fn refusals_are_counted_by_code() {
         let counters = RefusalCounters::default();
-        counters.count(RefusalCode::Removed);
-        counters.count(RefusalCode::Removed);
+        counters.increment(RefusalCode::Removed);
+        counters.increment(RefusalCode::Removed);
         assert_eq!(
             (counters.get(RefusalCode::Removed), counters.get(RefusalCode::Protocol)),
             (2, 0)

@@ -11,12 +11,12 @@ use crate::error::Fatal;
 use crate::net::NetError;
 use crate::net::identity::RefusalCode;
 use crate::net::message::{JoinRefusal, Lane, Message, Secret};
-use crate::net::pins::Pins;
+use crate::net::pins::PinnedNodes;
 use crate::net::pool::Pool;
 use crate::types::Endpoint;
 
 /// Timeout of one join request, during which the leader commits two changes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between rounds over all known members.
 const PAUSE: Duration = Duration::from_millis(300);
 
@@ -50,7 +50,7 @@ pub enum JoinError {
     },
     /// A member refused the connection. A retry will not help.
     #[error("node {node} refuses the connection ({code}): {detail}")]
-    Shut {
+    ConnectionRefused {
         /// The member.
         node: NodeId,
         /// The reason.
@@ -60,7 +60,7 @@ pub enum JoinError {
     },
     /// No leader responded in time. Safe to retry.
     #[error("no leader admitted this node in time; last attempt: {last}")]
-    Late {
+    TimedOut {
         /// The result of the last attempt.
         last: String,
     },
@@ -70,32 +70,37 @@ pub enum JoinError {
 }
 
 /// Sends the request to one member after another, until the leader responds.
-pub(crate) async fn ask(
+pub(crate) async fn join_cluster(
     pool: &Pool,
-    pins: &Pins,
+    pins: &PinnedNodes,
     request: &JoinRequest,
     deadline: Instant,
     fatal: impl Future<Output = Fatal>,
 ) -> Result<(), JoinError> {
     tokio::select! {
-        done = rounds(pool, pins, request, deadline) => done,
+        done = try_members(pool, pins, request, deadline) => done,
         fatal = fatal => Err(JoinError::Fatal(fatal)),
     }
 }
 
-async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Instant) -> Result<(), JoinError> {
+async fn try_members(
+    pool: &Pool,
+    pins: &PinnedNodes,
+    request: &JoinRequest,
+    deadline: Instant,
+) -> Result<(), JoinError> {
     let known = request.members.iter().map(|(node, raft)| (node.0, raft.clone()));
     let mut known: BTreeMap<u64, String> = known.collect();
     let mut last = "no member was contacted".to_owned();
     loop {
-        let mut left = known.clone();
+        let mut untried = known.clone();
         // Ask the reported leader next, but no node twice in a round: two nodes may name each other as leader.
-        let mut named = None;
-        while let Some((node, raft)) = named.take().or_else(|| left.pop_first()) {
+        let mut redirect = None;
+        while let Some((node, raft)) = redirect.take().or_else(|| untried.pop_first()) {
             if Instant::now() >= deadline {
-                return Err(JoinError::Late { last });
+                return Err(JoinError::TimedOut { last });
             }
-            match ask_one(pool, (node, &raft), request, deadline).await? {
+            match try_member(pool, (node, &raft), request, deadline).await? {
                 JoinAttempt::Joined(members) => {
                     pins.add(members.into_iter().map(|(node, _)| node));
                     return Ok(());
@@ -105,8 +110,8 @@ async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Insta
                     last = format!("node {node} redirected to the leader, node {leader} at {raft}");
                     pins.add([leader]);
                     let is_new = known.insert(leader, raft.clone()).as_ref() != Some(&raft);
-                    if left.remove(&leader).is_some() || is_new {
-                        named = Some((leader, raft));
+                    if untried.remove(&leader).is_some() || is_new {
+                        redirect = Some((leader, raft));
                     }
                 }
                 JoinAttempt::Failed(why) => {
@@ -116,7 +121,7 @@ async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Insta
             }
         }
         if Instant::now() + PAUSE >= deadline {
-            return Err(JoinError::Late { last });
+            return Err(JoinError::TimedOut { last });
         }
         sleep(PAUSE).await;
     }
@@ -129,13 +134,13 @@ enum JoinAttempt {
     Failed(String),
 }
 
-async fn ask_one(
+async fn try_member(
     pool: &Pool,
     (node, raft): (u64, &str),
     request: &JoinRequest,
     deadline: Instant,
 ) -> Result<JoinAttempt, JoinError> {
-    let deadline = deadline.min(Instant::now() + PATIENCE);
+    let deadline = deadline.min(Instant::now() + JOIN_TIMEOUT);
     let at = Endpoint {
         raft: raft.to_owned(),
         api: String::new(),
@@ -145,11 +150,11 @@ async fn ask_one(
         secret: Secret(request.secret.clone()),
         endpoint: request.own.clone(),
     };
-    let answer = match link.conn(deadline).await {
+    let response = match link.conn(deadline).await {
         Ok(conn) => conn.request(message, Vec::new(), deadline).await,
         Err(error) => Err(error),
     };
-    match answer {
+    match response {
         Ok(Message::Joined { members }) => Ok(JoinAttempt::Joined(members)),
         Ok(Message::JoinElsewhere {
             leader: Some((leader, at)),
@@ -157,7 +162,7 @@ async fn ask_one(
         Ok(Message::JoinElsewhere { leader: None }) => Ok(JoinAttempt::Failed("it knows no leader".to_owned())),
         Ok(Message::JoinRefused { refusal, detail }) => Err(JoinError::Refused { refusal, detail }),
         Ok(other) => Ok(JoinAttempt::Failed(format!("unexpected response {other:?}"))),
-        Err(NetError::Refused { code, detail }) if !is_retryable(code) => Err(JoinError::Shut {
+        Err(NetError::Refused { code, detail }) if !is_retryable(code) => Err(JoinError::ConnectionRefused {
             node: NodeId(node),
             code,
             detail,

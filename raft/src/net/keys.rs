@@ -5,17 +5,17 @@ use statemachine::{Entry, NodeId};
 
 use crate::env::PeerIdentity;
 use crate::net::identity::{Refusal, RefusalCode};
-use crate::net::life::Lives;
+use crate::net::life::NodeVerifier;
 
-/// The first feature level at which [`may_propose`] restricts members' proposals.
+/// The first feature level at which [`check_forwardable`] restricts members' proposals.
 const LEVEL: u32 = 3;
 
-impl Lives {
+impl NodeVerifier {
     /// Rejects a certificate whose key the cluster has recorded as replaced.
-    pub(crate) fn judge_key(&self, node: NodeId, shown: Option<&PeerIdentity>) -> Result<(), Refusal> {
-        let Some(known) = &self.known else { return Ok(()) };
-        let shown = shown.and_then(|identity| identity.key);
-        if known.view().state().cluster.admits_key(node, shown) {
+    pub(crate) fn check_key(&self, node: NodeId, presented: Option<&PeerIdentity>) -> Result<(), Refusal> {
+        let Some(known) = &self.records else { return Ok(()) };
+        let presented = presented.and_then(|identity| identity.key);
+        if known.view().state().cluster.accepts_key(node, presented) {
             return Ok(());
         }
         let detail = format!("the key of node {node} was replaced by the key of a newer certificate");
@@ -28,21 +28,21 @@ impl Lives {
 ///
 /// # Errors
 /// The reason for the rejection.
-pub(crate) fn may_propose(
+pub(crate) fn check_forwardable(
     feature_level: u32,
     node: NodeId,
-    shown: Option<MemberKey>,
+    presented: Option<MemberKey>,
     entry: &Entry,
 ) -> Result<(), String> {
     // Members of the first release do not check this, and use it to begin sessions.
     if feature_level < LEVEL && !matches!(entry, Entry::Batch(_) | Entry::Seed(_)) {
         return Ok(());
     }
-    let (what, may) = match entry {
-        Entry::Cluster(Command::RecordKey { node: of, key, .. }) => {
+    let (subject, is_allowed) = match entry {
+        Entry::Cluster(Command::RecordKey { node: owner, key, .. }) => {
             // The connection's certificate proves that the authority has signed the key.
-            let is_shown = shown.is_none_or(|shown| shown == *key);
-            ("a key that it has not presented", *of == node && is_shown)
+            let is_presented = presented.is_none_or(|presented| presented == *key);
+            ("a key that it has not presented", *owner == node && is_presented)
         }
         Entry::Cluster(command) => ("a report of another node", command.is_report_of(node)),
         Entry::Command(proposal) => {
@@ -51,8 +51,9 @@ pub(crate) fn may_propose(
         }
         Entry::Replicated(_) | Entry::Batch(_) | Entry::Seed(_) => ("entries of another cluster", false),
     };
-    may.then_some(())
-        .ok_or_else(|| format!("node {node} may not forward {what}: the caller's own credential is required"))
+    is_allowed
+        .then_some(())
+        .ok_or_else(|| format!("node {node} may not forward {subject}: the caller's own credential is required"))
 }
 
 #[cfg(test)]
@@ -68,7 +69,7 @@ mod tests {
     #[test]
     fn members_may_forward_own_reports_but_not_caller_commands() {
         let (node, stamp) = (NodeId(2), Stamp::default());
-        let may = |level, entry: &Entry| may_propose(level, node, None, entry).is_ok();
+        let may = |level, entry: &Entry| check_forwardable(level, node, None, entry).is_ok();
         let command = |command: MeshCommand| {
             let request = Request {
                 origin: Origin::default(),
@@ -118,7 +119,7 @@ mod tests {
             key: Hash([1; 32]),
             issued_s: 5,
         };
-        let report = |issued_s| may_propose(LEVEL, node, Some(shown), &Entry::Cluster(key(node, issued_s)));
+        let report = |issued_s| check_forwardable(LEVEL, node, Some(shown), &Entry::Cluster(key(node, issued_s)));
         assert!(report(5).is_ok());
         assert!(report(6).is_err(), "a date that no authority has signed");
     }

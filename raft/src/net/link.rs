@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::env::{BoxStream, Clock, Dial, PeerIdentity, Purpose, Target};
 use crate::net::conn::Conn;
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
-use crate::net::identity::{Identity, RefusalCode, check_not_expired, node_of};
-use crate::net::life::{Life, Lives};
+use crate::net::identity::{Identity, RefusalCode, authenticate_node, check_not_expired};
+use crate::net::life::{IncarnationReport, NodeVerifier};
 use crate::net::message::{Lane, Message};
 use crate::net::refused_by::RefusedBy;
-use crate::net::version::SPOKEN;
+use crate::net::version::SUPPORTED;
 use crate::net::{Limits, NetError, vouch};
 use crate::runtime::task::{AbortOnDrop, spawn_seeded};
 use crate::types::Endpoint;
@@ -32,7 +32,7 @@ pub(crate) struct Dialer {
     pub clock: Arc<dyn Clock>,
     pub limits: Limits,
     pub refused_by: RefusedBy,
-    pub lives: Lives,
+    pub verifier: NodeVerifier,
 }
 
 #[derive(Clone)]
@@ -47,23 +47,26 @@ enum LinkState {
 /// The link to one node for one lane. Dropping it closes the connection.
 pub(crate) struct Link {
     pub(crate) endpoint: Endpoint,
-    wanted: Arc<Notify>,
-    way: watch::Receiver<LinkState>,
+    connect_request: Arc<Notify>,
+    state: watch::Receiver<LinkState>,
     _task: AbortOnDrop,
 }
 
 impl Link {
     pub(crate) fn new(dialer: Arc<Dialer>, node: u64, endpoint: Endpoint, lane: Lane) -> Self {
         let wanted = Arc::new(Notify::new());
-        let (sender, way) = watch::channel(LinkState::None);
+        let (sender, state) = watch::channel(LinkState::None);
         // The first user creates the link, possibly from a task outside this crate, which has no seed. A predictable
         // seed is sufficient here.
         let seed = (dialer.own.node.0 << 32) ^ (node << 8) ^ lane as u64;
-        let task = spawn_seeded(seed, keep(dialer, node, endpoint.clone(), lane, wanted.clone(), sender));
+        let task = spawn_seeded(
+            seed,
+            maintain_connection(dialer, node, endpoint.clone(), lane, wanted.clone(), sender),
+        );
         Self {
             endpoint,
-            wanted,
-            way,
+            connect_request: wanted,
+            state,
             _task: AbortOnDrop(task),
         }
     }
@@ -74,19 +77,19 @@ impl Link {
     /// The next attempt failed, or the deadline passed. An attempt continues after its caller times out, because a
     /// handshake may outlast a heartbeat's deadline.
     pub(crate) async fn conn(&self, deadline: Instant) -> Result<Arc<Conn>, NetError> {
-        let mut way = self.way.clone();
-        match &*way.borrow_and_update() {
+        let mut state = self.state.clone();
+        match &*state.borrow_and_update() {
             LinkState::Up(conn) if !conn.is_lost() => return Ok(conn.clone()),
             LinkState::Up(_) | LinkState::None | LinkState::Down(_) => {}
         }
-        self.wanted.notify_one();
+        self.connect_request.notify_one();
         loop {
-            match timeout_at(deadline, way.changed()).await {
+            match timeout_at(deadline, state.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(NetError::Unreachable("shutting down".into())),
                 Err(_) => return Err(NetError::Timeout),
             }
-            match &*way.borrow_and_update() {
+            match &*state.borrow_and_update() {
                 LinkState::Up(conn) if !conn.is_lost() => return Ok(conn.clone()),
                 LinkState::Down(error) => return Err(error.clone()),
                 LinkState::Up(_) | LinkState::None => {}
@@ -96,13 +99,13 @@ impl Link {
 }
 
 /// Maintains the connection until the link is dropped.
-async fn keep(
+async fn maintain_connection(
     dialer: Arc<Dialer>,
     node: u64,
     endpoint: Endpoint,
     lane: Lane,
     wanted: Arc<Notify>,
-    way: watch::Sender<LinkState>,
+    state: watch::Sender<LinkState>,
 ) {
     let mut backoff = BACKOFF_FIRST;
     loop {
@@ -122,7 +125,7 @@ async fn keep(
         match outcome {
             Ok((conn, identity)) => {
                 backoff = BACKOFF_FIRST;
-                way.send_replace(LinkState::Up(conn.clone()));
+                state.send_replace(LinkState::Up(conn.clone()));
                 let why = tokio::select! {
                     biased;
                     why = conn.lost() => why,
@@ -132,11 +135,11 @@ async fn keep(
                     }
                 };
                 tracing::debug!(node, ?lane, why, "connection lost");
-                way.send_replace(LinkState::None);
+                state.send_replace(LinkState::None);
             }
             Err(error) => {
                 tracing::debug!(node, ?lane, %error, "no connection");
-                way.send_replace(LinkState::Down(error));
+                state.send_replace(LinkState::Down(error));
                 sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             }
@@ -150,9 +153,9 @@ impl Dialer {
         let Some(identity) = identity else {
             return std::future::pending().await;
         };
-        let node = node_of(&self.own, Some(identity)).ok();
+        let node = authenticate_node(&self.own, Some(identity)).ok();
         loop {
-            let look = async {
+            let next_check = async {
                 match identity.not_after_s {
                     Some(_) => sleep(EXPIRY_CHECK_INTERVAL).await,
                     None => std::future::pending().await,
@@ -160,13 +163,13 @@ impl Dialer {
             };
             tokio::select! {
                 biased;
-                () = identity.standing.withdrawn() => return "the other side's authority is not trusted any more",
-                () = look => {}
+                () = identity.status.revoked() => return "the other side's authority is not trusted any more",
+                () = next_check => {}
             }
             if identity.has_expired(self.clock.wall_ms() / 1000) {
                 return "the other side's certificate has expired: renew it with `meshkit-node certs renew`";
             }
-            if node.is_some_and(|node| self.lives.judge_key(node, Some(identity)).is_err()) {
+            if node.is_some_and(|node| self.verifier.check_key(node, Some(identity)).is_err()) {
                 return "the other side's key was replaced";
             }
         }
@@ -189,9 +192,9 @@ impl Dialer {
             .dial(&target)
             .await
             .map_err(|e| NetError::Unreachable(format!("{}: {e}", target.address)))?;
-        let good = check_not_expired(info.identity.as_ref(), self.clock.wall_ms() / 1000);
-        let found = good.and_then(|()| node_of(&self.own, info.identity.as_ref()));
-        match found.and_then(|found| self.lives.judge_key(found, info.identity.as_ref()).map(|()| found)) {
+        let unexpired = check_not_expired(info.identity.as_ref(), self.clock.wall_ms() / 1000);
+        let found = unexpired.and_then(|()| authenticate_node(&self.own, info.identity.as_ref()));
+        match found.and_then(|found| self.verifier.check_key(found, info.identity.as_ref()).map(|()| found)) {
             Ok(found) if found == expected => {}
             Ok(found) => {
                 return Err(NetError::Unreachable(format!(
@@ -204,13 +207,13 @@ impl Dialer {
                 )));
             }
         }
-        self.hello(&mut stream, node, lane).await?;
+        self.handshake(&mut stream, node, lane).await?;
         Ok((Conn::new(stream, &self.limits), info.identity))
     }
 
-    async fn hello(&self, stream: &mut BoxStream, to: u64, lane: Lane) -> Result<(), NetError> {
+    async fn handshake(&self, stream: &mut BoxStream, to: u64, lane: Lane) -> Result<(), NetError> {
         let hello = Message::Hello {
-            protocol: SPOKEN.lowest,
+            protocol: SUPPORTED.lowest,
             mesh: self.own.mesh.to_string(),
             cluster: self.own.cluster.to_string(),
             from: self.own.node.0,
@@ -219,26 +222,27 @@ impl Dialer {
         };
         let lost = |e: std::io::Error| NetError::Lost(e.to_string());
         let hello = Frame {
-            id: SPOKEN.highest.into(),
+            id: SUPPORTED.highest.into(),
             message: hello,
-            parts: self.lives.own.to_report().to_parts(),
+            parts: self.verifier.own.to_report().to_parts(),
         };
         frame::write(stream, &hello).await.map_err(lost)?;
         stream.flush().await.map_err(lost)?;
-        let answer = frame::read(stream, HELLO_BYTES_MAX).await.map_err(lost)?;
-        let parts = answer.as_ref().map(|frame| frame.parts.clone()).unwrap_or_default();
-        match answer.map(|frame| frame.message) {
-            Some(Message::Welcome { protocol }) if SPOKEN.contains(protocol) => {
+        let response = frame::read(stream, HELLO_BYTES_MAX).await.map_err(lost)?;
+        let parts = response.as_ref().map(|frame| frame.parts.clone()).unwrap_or_default();
+        match response.map(|frame| frame.message) {
+            Some(Message::Welcome { protocol }) if SUPPORTED.contains(protocol) => {
                 self.refused_by.clear(to);
-                let (life, question) = parts.split_at(parts.len().min(1));
-                let life = Life::of_parts(life);
-                let verdict = life.and_then(|life| self.lives.judge(statemachine::NodeId(to), &life));
+                let (report, challenge) = parts.split_at(parts.len().min(1));
+                let report = IncarnationReport::from_parts(report);
+                let verdict =
+                    report.and_then(|report| self.verifier.check_incarnation(statemachine::NodeId(to), &report));
                 verdict.map_err(|(code, detail)| {
                     tracing::warn!(node = to, %code, detail, "refused another node's data directory");
                     NetError::Unreachable(format!("this node refuses it ({code}): {detail}"))
                 })?;
-                if let Some(answer) = vouch::answer(&self.lives, self.own.node, to, question) {
-                    frame::write(stream, &Frame::new(0, answer)).await.map_err(lost)?;
+                if let Some(response) = vouch::answer_challenge(&self.verifier, self.own.node, to, challenge) {
+                    frame::write(stream, &Frame::new(0, response)).await.map_err(lost)?;
                 }
                 stream.flush().await.map_err(lost)
             }
@@ -247,7 +251,7 @@ impl Dialer {
             ))),
             Some(Message::Refused { code, detail }) => {
                 if matches!(code, RefusalCode::Removed | RefusalCode::StaleDirectory) {
-                    self.refused_by.note(to, code);
+                    self.refused_by.record(to, code);
                 }
                 tracing::warn!(node = to, %code, detail, "another node refuses this one");
                 Err(NetError::Refused { code, detail })

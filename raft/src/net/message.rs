@@ -10,7 +10,7 @@ use statemachine::codec::{self, Format};
 use statemachine::{Hash, Rejection};
 
 use crate::net::identity::RefusalCode;
-use crate::state::rows::Current;
+use crate::state::rows::CurrentRow;
 use crate::types::{Endpoint, LogIdRow, VoteRow};
 
 /// Number of variants of [`Message`].
@@ -79,7 +79,7 @@ pub(crate) enum Message {
     },
     /// Starts the snapshot that `current` describes.
     SnapshotBegin {
-        current: Current,
+        current: CurrentRow,
     },
     /// Snapshot rows. The chunk is the only part.
     SnapshotChunk {

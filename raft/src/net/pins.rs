@@ -8,9 +8,9 @@ use statemachine::NodeId;
 
 /// The nodes that a node without a membership accepts. `None` accepts every node of its cluster.
 #[derive(Clone, Default)]
-pub(crate) struct Pins(Arc<Mutex<Option<BTreeSet<u64>>>>);
+pub(crate) struct PinnedNodes(Arc<Mutex<Option<BTreeSet<u64>>>>);
 
-impl Pins {
+impl PinnedNodes {
     pub(crate) fn new(nodes: Option<&[NodeId]>) -> Self {
         let nodes = nodes.map(|nodes| nodes.iter().map(|node| node.0).collect());
         Self(Arc::new(Mutex::new(nodes)))

@@ -20,7 +20,7 @@ impl RefusedBy {
         }
     }
 
-    pub(crate) fn note(&self, node: u64, code: RefusalCode) {
+    pub(crate) fn record(&self, node: u64, code: RefusalCode) {
         self.nodes
             .send_if_modified(|nodes| nodes.insert(node, code) != Some(code));
     }

@@ -19,7 +19,7 @@ use statemachine::{
 use tokio::time::Instant;
 
 use crate::net::NetError;
-use crate::net::life::Lives;
+use crate::net::life::NodeVerifier;
 use crate::net::link::{Dialer, Link};
 use crate::net::message::{Lane, Message};
 use crate::net::refused_by::RefusedBy;
@@ -165,9 +165,9 @@ impl Line {
             clock: Arc::new(SystemClock::default()),
             limits: crate::net::Limits::default(),
             refused_by: RefusedBy::new(),
-            lives: Lives {
+            verifier: NodeVerifier {
                 own: Default::default(),
-                known: None,
+                records: None,
             },
         };
         Self(Link::new(Arc::new(dialer), to, at.clone(), lane))

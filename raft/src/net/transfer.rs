@@ -10,9 +10,9 @@ use crate::engine::EngineError;
 use crate::net::link::Link;
 use crate::net::message::Message;
 use crate::net::{Limits, NetError};
-use crate::state::install::{Stage, StageError, Staged};
-use crate::state::rows::Current;
-use crate::state::shared::Shared;
+use crate::state::install::{IncomingSnapshot, StageError, StagedSnapshot};
+use crate::state::rows::CurrentRow;
+use crate::state::shared::StateStore;
 use crate::state::snapshot_data::{Content, SnapshotData};
 use crate::types::{Vote, VoteRow};
 
@@ -31,12 +31,12 @@ impl From<NetError> for SendError {
 }
 
 /// Rate limiter for chunks. Unused budget does not accumulate, so there is no burst after waiting for the receiver.
-struct Pace {
+struct RateLimiter {
     bytes_per_s: u64,
     next: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     fn new(bytes_per_s: u64) -> Self {
         Self {
             bytes_per_s: bytes_per_s.max(1),
@@ -45,11 +45,11 @@ impl Pace {
     }
 
     /// Waits until these bytes may be sent.
-    async fn turn(&mut self, bytes: usize) {
+    async fn acquire(&mut self, bytes: usize) {
         sleep_until(self.next).await;
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let taken = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_s);
-        self.next = Instant::now() + taken;
+        let delay = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_s);
+        self.next = Instant::now() + delay;
     }
 }
 
@@ -65,30 +65,30 @@ pub(crate) async fn send(
         return Err(SendError::Local(error));
     };
     let conn = link.conn(Instant::now() + limits.connect_timeout).await?;
-    outgoing.hold.send_to(to, outgoing.total_bytes);
-    let soon = || Instant::now() + limits.chunk_timeout;
+    outgoing.hold.start_transfer(to, outgoing.total_bytes);
+    let chunk_deadline = || Instant::now() + limits.chunk_timeout;
     let begin = Message::SnapshotBegin {
         current: outgoing.current.clone(),
     };
-    expect_taken(conn.request(begin, Vec::new(), soon()).await?)?;
+    expect_ack(conn.request(begin, Vec::new(), chunk_deadline()).await?)?;
     let mut number = 0;
     // Keeps one chunk in flight while the receiver writes the previous one.
-    let mut before = None;
-    let mut pace = Pace::new(limits.snapshot_bytes_per_s);
+    let mut in_flight = None;
+    let mut limiter = RateLimiter::new(limits.snapshot_bytes_per_s);
     while let Some(chunk) = outgoing.next().await.map_err(SendError::Local)? {
-        pace.turn(chunk.len()).await;
-        outgoing.hold.sent(chunk.len());
-        let deadline = soon();
-        let answer = conn
+        limiter.acquire(chunk.len()).await;
+        outgoing.hold.record_sent(chunk.len());
+        let deadline = chunk_deadline();
+        let response = conn
             .send(Message::SnapshotChunk { number }, vec![chunk], deadline)
             .await?;
-        if let Some((answer, deadline)) = before.replace((answer, deadline)) {
-            expect_taken(answer.wait(deadline).await?)?;
+        if let Some((response, deadline)) = in_flight.replace((response, deadline)) {
+            expect_ack(response.wait(deadline).await?)?;
         }
         number += 1;
     }
-    if let Some((answer, deadline)) = before {
-        expect_taken(answer.wait(deadline).await?)?;
+    if let Some((response, deadline)) = in_flight {
+        expect_ack(response.wait(deadline).await?)?;
     }
     let end = Message::SnapshotEnd {
         chunks: number,
@@ -97,68 +97,68 @@ pub(crate) async fn send(
     let deadline = Instant::now() + limits.install_timeout;
     match conn.request(end, Vec::new(), deadline).await? {
         Message::SnapshotInstalled { vote } => {
-            outgoing.hold.installed();
+            outgoing.hold.mark_installed();
             Ok(vote.into())
         }
         other => Err(NetError::Protocol(format!("unexpected response {other:?}")).into()),
     }
 }
 
-fn expect_taken(answer: Message) -> Result<(), NetError> {
-    match answer {
+fn expect_ack(response: Message) -> Result<(), NetError> {
+    match response {
         Message::SnapshotTaken => Ok(()),
         other => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
     }
 }
 
 /// The receiving end of one connection.
-pub(crate) struct Receiver {
-    shared: Arc<Shared>,
-    stage: Option<Stage>,
+pub(crate) struct SnapshotReceiver {
+    shared: Arc<StateStore>,
+    stage: Option<IncomingSnapshot>,
 }
 
-impl Receiver {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+impl SnapshotReceiver {
+    pub(crate) fn new(shared: Arc<StateStore>) -> Self {
         Self { shared, stage: None }
     }
 
     /// Starts a transfer, and discards any unfinished one on this connection.
-    pub(crate) async fn begin(&mut self, current: Current) -> Result<(), String> {
+    pub(crate) async fn begin(&mut self, current: CurrentRow) -> Result<(), String> {
         tracing::info!(applied = ?current.applied, "a snapshot begins");
         self.stage = None;
-        self.clean().await?;
-        self.stage = Some(Stage::begin(self.shared.clone(), current));
+        self.remove_abandoned().await?;
+        self.stage = Some(IncomingSnapshot::begin(self.shared.clone(), current));
         Ok(())
     }
 
     /// Removes the rows of abandoned transfers.
-    async fn clean(&self) -> Result<(), String> {
+    async fn remove_abandoned(&self) -> Result<(), String> {
         let shared = self.shared.clone();
-        self.run(move || shared.forget_retired().map_err(StageError::Engine))
+        self.run(move || shared.remove_retired().map_err(StageError::Engine))
             .await
     }
 
-    pub(crate) async fn chunk(&mut self, number: u64, parts: Vec<Bytes>) -> Result<(), String> {
+    pub(crate) async fn receive_chunk(&mut self, number: u64, parts: Vec<Bytes>) -> Result<(), String> {
         let [chunk] = <[Bytes; 1]>::try_from(parts).map_err(|_| "a chunk must have exactly one part".to_owned())?;
         let mut stage = self.stage.take().ok_or("no snapshot has begun")?;
-        let work = move || stage.chunk(number, &chunk).map(|()| stage);
+        let work = move || stage.write_chunk(number, &chunk).map(|()| stage);
         match self.run(work).await {
             Ok(stage) => {
                 self.stage = Some(stage);
                 Ok(())
             }
             Err(error) => {
-                self.clean().await?;
+                self.remove_abandoned().await?;
                 Err(error)
             }
         }
     }
 
-    pub(crate) async fn end(&mut self, chunks: u64) -> Result<Staged, String> {
+    pub(crate) async fn end(&mut self, chunks: u64) -> Result<StagedSnapshot, String> {
         let stage = self.stage.take().ok_or("no snapshot has begun")?;
         let finished = self.run(move || stage.finish(chunks)).await;
         if finished.is_err() {
-            self.clean().await?;
+            self.remove_abandoned().await?;
         }
         finished
     }
@@ -171,7 +171,7 @@ impl Receiver {
         outcome.map_err(|error| {
             match &error {
                 // A full or failing disk always stops this node.
-                StageError::Engine(error) => self.shared.fatal.engine(error),
+                StageError::Engine(error) => self.shared.fatal.set_engine_error(error),
                 StageError::Refused(why) => tracing::warn!(why, "snapshot refused"),
             }
             error.to_string()
@@ -186,15 +186,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn chunks_are_rate_limited_without_burst_after_wait() {
         let began = Instant::now();
-        let mut pace = Pace::new(1_000);
-        pace.turn(500).await;
+        let mut limiter = RateLimiter::new(1_000);
+        limiter.acquire(500).await;
         assert_eq!(began.elapsed(), Duration::ZERO, "the first one need not wait");
-        pace.turn(500).await;
+        limiter.acquire(500).await;
         assert_eq!(began.elapsed().as_millis(), 500);
         // A slow receiver does not earn a burst.
         tokio::time::sleep(Duration::from_secs(10)).await;
-        pace.turn(500).await;
-        pace.turn(500).await;
+        limiter.acquire(500).await;
+        limiter.acquire(500).await;
         assert_eq!(began.elapsed().as_millis(), 11_000);
     }
 }

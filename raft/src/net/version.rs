@@ -19,7 +19,7 @@ pub(crate) struct Versions {
 /// |---|---|
 /// | 1 | every message up to `JoinRefused` |
 /// | 2 | `Unsupported` to `CheckupSeeded`; a second part in the welcome |
-pub(crate) const SPOKEN: Versions = Versions { lowest: 1, highest: 2 };
+pub(crate) const SUPPORTED: Versions = Versions { lowest: 1, highest: 2 };
 
 impl Versions {
     /// Returns the range that a hello offers.
@@ -32,7 +32,7 @@ impl Versions {
     }
 
     /// Returns the highest version in both ranges.
-    pub(crate) fn agree(self, other: Self) -> Option<u32> {
+    pub(crate) fn negotiate(self, other: Self) -> Option<u32> {
         let highest = self.highest.min(other.highest);
         (highest >= self.lowest.max(other.lowest)).then_some(highest)
     }
@@ -59,15 +59,15 @@ mod tests {
     fn highest_common_version_is_agreed_on() {
         let offered = Versions::offered;
         for (ours, theirs, agreed) in [
-            (SPOKEN, offered(1, 0), Some(1)),
-            (SPOKEN, offered(1, 2), Some(2)),
-            (SPOKEN, offered(1, 9), Some(2)),
-            (SPOKEN, offered(2, u64::MAX), Some(2)),
-            (SPOKEN, offered(3, 9), None),
+            (SUPPORTED, offered(1, 0), Some(1)),
+            (SUPPORTED, offered(1, 2), Some(2)),
+            (SUPPORTED, offered(1, 9), Some(2)),
+            (SUPPORTED, offered(2, u64::MAX), Some(2)),
+            (SUPPORTED, offered(3, 9), None),
             (offered(2, 3), offered(1, 0), None),
         ] {
-            assert_eq!(ours.agree(theirs), agreed, "{ours}, {theirs}");
-            assert_eq!(theirs.agree(ours), agreed, "{theirs}, {ours}");
+            assert_eq!(ours.negotiate(theirs), agreed, "{ours}, {theirs}");
+            assert_eq!(theirs.negotiate(ours), agreed, "{theirs}, {ours}");
         }
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::codec::{self, Format};
 use statemachine::{Hash, NodeId, audit};
 
-use crate::net::life::Lives;
+use crate::net::life::NodeVerifier;
 use crate::net::message::Message;
 use crate::state::view::View;
 
@@ -38,12 +38,12 @@ pub(crate) fn chain_at(view: &View, sequence: u64) -> Option<Hash> {
 
 /// Builds the response to a welcome's challenge. Returns `None` if there is no challenge, or this node has no chain
 /// yet.
-pub(super) fn answer(lives: &Lives, from: NodeId, to: u64, question: &[Bytes]) -> Option<Message> {
-    let question: Challenge = codec::decode(Format::Wire, question.first()?).ok()?;
-    let view = lives.known.as_ref()?.view();
+pub(super) fn answer_challenge(verifier: &NodeVerifier, from: NodeId, to: u64, challenge: &[Bytes]) -> Option<Message> {
+    let challenge: Challenge = codec::decode(Format::Wire, challenge.first()?).ok()?;
+    let view = verifier.records.as_ref()?.view();
     // The latest entry that both have.
     let (_, own) = view.state().cluster.audit_head();
-    let sequence = question.sequence.min(own);
+    let sequence = challenge.sequence.min(own);
     let chain = chain_at(&view, sequence)?;
     Some(Message::Vouch {
         sequence,

@@ -28,7 +28,7 @@ pub struct Boot {
     pub listen: Box<dyn Listen>,
     /// Seeds all randomness of consensus. Random in production.
     pub seed: u64,
-    /// The life of the data directory that it runs on.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
     /// The only nodes that it accepts until it has a membership. `None` accepts every node of its cluster.
     pub pinned: Option<Vec<NodeId>>,

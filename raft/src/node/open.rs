@@ -65,7 +65,7 @@ impl StoreOpener {
             (applier.applied, applier.installed)
         };
         log::offline::check(&log_store.reader.tail.lock(), applied, installed)?;
-        machine.follow(log_store.synced());
+        machine.attach_log(log_store.progress());
         Ok((log_store, writer, machine, recovery))
     }
 }
@@ -80,7 +80,7 @@ pub(crate) fn run_writer(writer: LogWriter, threads: Threads) -> oneshot::Receiv
     match threads {
         // Uses a runtime thread, so that runtime shutdown waits for it even if the node failed to start. No thread may
         // use a store when the process exits.
-        Threads::Own => drop(tokio::task::spawn_blocking(move || futures::executor::block_on(run))),
+        Threads::Dedicated => drop(tokio::task::spawn_blocking(move || futures::executor::block_on(run))),
         Threads::Inline => {
             spawn(run);
         }

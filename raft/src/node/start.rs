@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::consensus::campaign::Campaign;
-use crate::consensus::checkup::Examiner;
+use crate::consensus::checkup::HealthProber;
 use crate::consensus::client::Factory;
-use crate::consensus::lead::Lead;
+use crate::consensus::lead::LeaderRole;
 use crate::consensus::propose::Proposer;
 use crate::consensus::purge::Purger;
 use crate::consensus::raft::Raft;
@@ -21,9 +21,9 @@ use crate::engine::fatal::FatalLatch;
 use crate::env::Listen;
 use crate::error::{Fatal, FatalKind};
 use crate::log::store::LogProgress;
-use crate::net::life::Lives;
+use crate::net::life::NodeVerifier;
 use crate::net::link::Dialer;
-use crate::net::pins::Pins;
+use crate::net::pins::PinnedNodes;
 use crate::net::pool::Pool;
 use crate::net::refused_by::RefusedBy;
 use crate::node::Node;
@@ -31,7 +31,7 @@ use crate::node::boot::Boot;
 use crate::node::open::{StoreOpener, run_writer};
 use crate::runtime::task::{AbortOnDrop, spawn};
 use crate::server::Server;
-use crate::state::health::Soundness;
+use crate::state::health::Integrity;
 use crate::state::publish::Publisher;
 use crate::state::scrub;
 use crate::status::watchdog::StatusMonitor;
@@ -42,21 +42,21 @@ impl Node {
     pub(crate) async fn start(boot: Boot) -> Result<Self, Fatal> {
         let (own, config) = (boot.identity.node, &boot.config);
         let fatal = FatalLatch::new();
-        let (opening, latch) = (StoreOpener::new(&boot), fatal.clone());
-        let opened = config.threads.run(move || opening.open(latch)).await;
+        let (opener, latch) = (StoreOpener::new(&boot), fatal.clone());
+        let opened = config.threads.run(move || opener.open(latch)).await;
         let (log_store, writer, machine, recovery) = opened.map_err(internal)?.map_err(|e| e.to_fatal())?;
         let writer_done = run_writer(writer, config.threads);
-        let (log_counters, synced) = (log_store.counters.clone(), log_store.synced());
+        let (log_counters, log_progress) = (log_store.counters.clone(), log_store.progress());
         let commit_marks = log_store.clone().save_commit_marks();
         let publisher = machine.publisher().clone();
 
         let pool = Pool::new(dialer(&boot, &recovery, &publisher));
-        let soundness = Soundness::new(own, publisher.clone());
+        let soundness = Integrity::new(own, publisher.clone());
         let safeguards = machine.shared.applier.lock().safeguards.clone();
         let timing = Arc::new(Timing::new(config.into(), safeguards));
         let factory = Factory {
             pool: pool.clone(),
-            soundness: soundness.clone(),
+            integrity: soundness.clone(),
             timing: timing.clone(),
         };
         let settings = config.to_openraft(boot.identity.cluster.as_str()).map_err(internal)?;
@@ -64,20 +64,20 @@ impl Node {
         let raft = raft.map_err(|e| fatal.get().unwrap_or_else(|| internal(e)))?;
 
         let campaign = Campaign::new(raft.clone(), soundness.clone(), recovery.clone(), timing.clone());
-        let lead = Arc::new(Lead::new(own, raft.clone(), publisher.clone(), timing.clone()));
+        let lead = Arc::new(LeaderRole::new(own, raft.clone(), publisher.clone(), timing.clone()));
         let (proposer, submitter) = Proposer::new(lead, boot.clock.clone(), fatal.clone(), config.proposals.clone());
         let (campaign, proposer) = (Arc::new(campaign), Arc::new(proposer));
-        let watched = StatusMonitor::new(proposer.clone(), campaign.clone(), machine.clone(), pool.clone());
+        let monitor = StatusMonitor::new(proposer.clone(), campaign.clone(), machine.clone(), pool.clone());
         let (mode, queue, lease) = (config.reads, config.reads_waiting, proposer.lease.clone());
         let (reads, read_rounds) = Reads::new(raft.clone(), pool.clone(), mode, queue, timing.clone(), lease);
-        let (status_sender, status) = watch::channel(watched.status());
+        let (status_sender, status) = watch::channel(monitor.status());
         let node = Self {
             own: boot.identity,
             config: boot.config,
-            examiner: Arc::new(Examiner {
+            prober: Arc::new(HealthProber {
                 clock: boot.clock,
                 raft: raft.clone(),
-                soundness: soundness.clone(),
+                integrity: soundness.clone(),
                 recovery: recovery.clone(),
             }),
             lead: proposer.lead.clone(),
@@ -91,10 +91,10 @@ impl Node {
             fatal,
             log_counters,
             recovery,
-            pins: Pins::new(boot.pinned.as_deref()),
+            pins: PinnedNodes::new(boot.pinned.as_deref()),
             refusals: Arc::default(),
-            watched: Arc::new(watched),
-            soundness,
+            monitor: Arc::new(monitor),
+            integrity: soundness,
             timing,
             campaign,
             status,
@@ -102,7 +102,7 @@ impl Node {
             writer_done: Mutex::new(Some(writer_done)),
             stopped: AtomicBool::new(false),
         };
-        node.spawn_tasks(boot.listen, read_rounds, status_sender, synced);
+        node.spawn_tasks(boot.listen, read_rounds, status_sender, log_progress);
         let proposer = node.proposer.clone();
         node.spawn(submitter.run(move || proposer.linger()));
         node.spawn(commit_marks);
@@ -120,9 +120,9 @@ impl Node {
         let Self {
             raft, reads, timing, ..
         } = self;
-        let (state, health) = (&self.machine.shared, &self.soundness.health);
+        let (state, health) = (&self.machine.shared, &self.integrity.health);
         let (recovery, contacts) = (self.recovery.clone(), timing.contacts.clone());
-        let (leader_check, leader_contact) = (self.watched.leader_check.clone(), self.campaign.leader_contact.clone());
+        let (leader_check, leader_contact) = (self.monitor.leader_check.clone(), self.campaign.leader_contact.clone());
         let purger = Purger {
             raft: raft.clone(),
             log,
@@ -134,7 +134,7 @@ impl Node {
         for rounds in read_rounds {
             self.spawn(rounds);
         }
-        self.spawn(self.watched.clone().run(status));
+        self.spawn(self.monitor.clone().run(status));
         self.spawn(recovery.run(raft.clone(), reads.clone(), self.publisher.clone()));
         self.spawn(contacts.run(self.own.node, raft.clone(), self.pool.clone()));
         self.spawn(leader_check.run(raft.clone(), reads.clone(), leader_contact, timing.clone()));
@@ -162,13 +162,13 @@ impl Node {
             reads: self.reads.clone(),
             proposer: self.proposer.clone(),
             recovery: self.recovery.clone(),
-            soundness: self.soundness.clone(),
-            examiner: self.examiner.clone(),
+            integrity: self.integrity.clone(),
+            prober: self.prober.clone(),
             leader_contact: self.campaign.leader_contact.clone(),
             timing: self.timing.clone(),
             limits: self.config.net.clone(),
             refusals: self.refusals.clone(),
-            lives: self.pool.dialer.lives.clone(),
+            verifier: self.pool.dialer.verifier.clone(),
             pins: self.pins.clone(),
         }
     }
@@ -181,9 +181,9 @@ fn dialer(boot: &Boot, recovery: &Recovery, publisher: &Publisher) -> Dialer {
         clock: boot.clock.clone(),
         limits: boot.config.net.clone(),
         refused_by: RefusedBy::new(),
-        lives: Lives {
-            own: recovery.life().clone(),
-            known: Some(publisher.clone()),
+        verifier: NodeVerifier {
+            own: recovery.own_incarnation().clone(),
+            records: Some(publisher.clone()),
         },
     }
 }

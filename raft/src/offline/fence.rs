@@ -4,7 +4,7 @@ use statemachine::cluster::{Command, FenceCause, Note, NoteKind};
 use statemachine::{Entry, Proposal, Term, target_of};
 
 /// Returns the entries that replace `RecoverMesh` or `RestoreMesh`: a note in the cluster's own trail, and the fence.
-pub(super) fn instead_of(proposal: &Proposal, term: Term) -> Vec<Entry> {
+pub(super) fn fencing_entries(proposal: &Proposal, term: Term) -> Vec<Entry> {
     let (handler, stamp) = (proposal.command.handler(), proposal.stamp);
     let target = handler
         .target()

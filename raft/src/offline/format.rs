@@ -28,17 +28,17 @@ struct Marker {
 pub(crate) fn claim(log: &dyn Engine, state: &dyn Engine, own: &Identity) -> Result<(), EngineError> {
     let (has_log, has_state) = (is_own(log, Store::Log, own)?, is_own(state, Store::State, own)?);
     if has_state && !has_log {
-        let detail = "it is empty, and the state store is not: the log was lost. Remove both stores, and the node \
-                      rebuilds itself from the others";
+        let detail = "the log was lost: this store is empty, but the state store is not. Remove both stores and \
+                      restart the node: the cluster rebuilds it";
         return Err(EngineError::corrupt("log store", detail));
     }
     if !has_log {
-        let mut batch = marked(Store::Log, own);
+        let mut batch = marker_batch(Store::Log, own);
         batch.put(Table::LogMeta, recovery::KEY, recovery::marker());
         log.write(batch, Durability::Synced)?;
     }
     if !has_state {
-        state.write(marked(Store::State, own), Durability::Unlogged)?;
+        state.write(marker_batch(Store::State, own), Durability::Unlogged)?;
         state.flush()?;
     }
     Ok(())
@@ -61,7 +61,7 @@ fn marker(store: Store, own: &Identity) -> Marker {
     }
 }
 
-fn marked(store: Store, own: &Identity) -> Batch {
+fn marker_batch(store: Store, own: &Identity) -> Batch {
     let mut batch = Batch::new();
     let row = seal(codec::encode(Format::Raft, &marker(store, own)));
     batch.put(table_of(store), KEY, row);

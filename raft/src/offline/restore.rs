@@ -20,7 +20,7 @@ use crate::log::meta;
 use crate::net::Identity;
 use crate::offline::{fence, format};
 use crate::state::load;
-use crate::state::rows::{CURRENT, Current, engine_table, full_key};
+use crate::state::rows::{CURRENT, CurrentRow, engine_table, full_key};
 use crate::types::{Endpoint, LogIdRow, MembershipRow, StoredMembershipRow};
 
 /// The generation that is written: the first of a new store.
@@ -77,7 +77,7 @@ impl Restore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn rows(&mut self, rows: Vec<Row>) -> Result<(), EngineError> {
+    pub fn write_rows(&mut self, rows: Vec<Row>) -> Result<(), EngineError> {
         let mut batch = Batch::new();
         for row in rows {
             let Some(table) = row.table() else {
@@ -106,7 +106,7 @@ impl Restore {
         members: &[(NodeId, Endpoint)],
         proposal: Proposal,
     ) -> Result<RestoreSummary, RestoreError> {
-        let mut current = Current {
+        let mut current = CurrentRow {
             generation: GENERATION,
             applied: Some(FIRST),
             installed: Some(FIRST),
@@ -120,7 +120,7 @@ impl Restore {
             },
             head: header.head.clone(),
         };
-        let mut state = load::generation(&*self.state, &current)?;
+        let mut state = load::load_generation(&*self.state, &current)?;
         let mut batch = Batch::new();
         for row in apply_first(&mut state, proposal)? {
             let (table, key) = (engine_table(row.table), full_key(GENERATION, &row.key));
@@ -150,7 +150,7 @@ impl Restore {
 /// Applies the new cluster's first entries, and returns their rows.
 fn apply_first(state: &mut State, proposal: Proposal) -> Result<Vec<rows::RowChange>, RestoreError> {
     if state.mesh.is_replicated() {
-        let entries = fence::instead_of(&proposal, state.mesh.term());
+        let entries = fence::fencing_entries(&proposal, state.mesh.term());
         return Ok(entries
             .iter()
             .flat_map(|entry| statemachine::apply(state, entry).rows)

@@ -17,9 +17,9 @@ use statemachine::{
 use crate::consensus::recovery;
 use crate::engine::checksum::seal;
 use crate::engine::{Durability, Engine, EngineError, Table};
-use crate::log::offline::{self, End};
+use crate::log::offline::{self, LogEnd};
 use crate::log::reader::decode;
-use crate::log::tail::next;
+use crate::log::tail::index_after;
 use crate::log::{key, meta, open};
 use crate::net::Identity;
 use crate::offline::{fence, format};
@@ -46,7 +46,7 @@ pub struct OfflineNode {
     pub position: Position,
     /// True if the mesh has other clusters, so that the recovered cluster starts fenced.
     pub has_other_clusters: bool,
-    end: End,
+    end: LogEnd,
     vote_term: u64,
     /// The state after the whole log, except for seeds.
     state: State,
@@ -79,7 +79,7 @@ impl OfflineNode {
         let (position, mut membership) = (state.mesh.position(), membership.membership().clone());
         let mut is_seeded = false;
         // The state on disk can be behind the log, which may enroll another cluster.
-        each_payload(log, next(applied), |payload| {
+        each_payload(log, index_after(applied), |payload| {
             match payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(later) => membership = later.clone(),
@@ -94,7 +94,7 @@ impl OfflineNode {
             }
             Ok(())
         })?;
-        let end = End::of(&tail, applied);
+        let end = LogEnd::of(&tail, applied);
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         Ok(Self {
             voters: membership.voter_ids().map(NodeId).collect(),
@@ -120,12 +120,7 @@ impl OfflineNode {
     ///
     /// # Errors
     /// The disk failed, or `own` is not a member, in which case nothing was changed.
-    pub fn force_single(
-        &self,
-        log: &dyn Engine,
-        own: &Identity,
-        recovered: RecoveryRequest,
-    ) -> Result<(), EngineError> {
+    pub fn force_single(&self, log: &dyn Engine, own: &Identity, request: RecoveryRequest) -> Result<(), EngineError> {
         let Some(endpoint) = self.members.get(&own.node) else {
             return Err(EngineError::Foreign {
                 place: "log store".to_owned(),
@@ -137,7 +132,7 @@ impl OfflineNode {
         let alone = Membership::new(vec![BTreeSet::from([own.node.0])], nodes)
             .map_err(|e| EngineError::corrupt("membership", e.to_string()))?;
         let mut payloads: Vec<Payload> = vec![EntryPayload::Membership(alone)];
-        payloads.extend(self.entries(own, &recovered).iter().map(|entry| {
+        payloads.extend(self.entries(own, &request).iter().map(|entry| {
             let bytes = codec::encode(Format::Entry, entry);
             EntryPayload::Normal(Command(bytes.into()))
         }));
@@ -153,12 +148,12 @@ impl OfflineNode {
     }
 
     /// Returns the entries that record the recovery in both trails, and list the lost nodes as removed.
-    fn entries(&self, own: &Identity, recovered: &RecoveryRequest) -> Vec<Entry> {
+    fn entries(&self, own: &Identity, request: &RecoveryRequest) -> Vec<Entry> {
         let RecoveryRequest {
             origin,
             timeline,
             wall_ms,
-        } = recovered;
+        } = request;
         // Apply takes the later of this and its own time.
         let stamp = Stamp {
             mesh_time_ms: self.state.mesh.stamp().mesh_time_ms,
@@ -185,7 +180,7 @@ impl OfflineNode {
             })
         });
         let first = match self.has_other_clusters {
-            true => fence::instead_of(&recover, self.state.mesh.term()),
+            true => fence::fencing_entries(&recover, self.state.mesh.term()),
             false => vec![Entry::Command(Box::new(recover))],
         };
         first.into_iter().chain(removals).collect()

@@ -35,7 +35,7 @@ impl Safeguards {
 
     /// Disables a safeguard until the process ends.
     #[cfg(feature = "simulation")]
-    pub(crate) fn take_out(&self, safeguard: Safeguard) {
+    pub(crate) fn disable(&self, safeguard: Safeguard) {
         self.0.fetch_or(safeguard as u8, Ordering::Relaxed);
     }
 }

@@ -14,7 +14,7 @@ use tracing::Span;
 pub const TARGET: &str = "meshkit::trace";
 
 /// Maximum number of tracked proposals. Further ones are applied outside their traces.
-const FOLLOWED_MAX: usize = 4096;
+const TRACKED_MAX: usize = 4096;
 
 /// Spans by request id.
 #[derive(Clone, Default)]
@@ -34,9 +34,9 @@ pub(crate) struct TraceGuard {
 }
 
 /// Returns the span for a request's proposal, or a disabled span for the node's own proposals.
-pub(crate) fn proposing() -> Span {
+pub(crate) fn propose_span() -> Span {
     let current = Span::current();
-    if current.metadata().is_some_and(|of| of.target() == TARGET) {
+    if current.metadata().is_some_and(|metadata| metadata.target() == TARGET) {
         tracing::error_span!(target: TARGET, "propose")
     } else {
         Span::none()
@@ -45,10 +45,10 @@ pub(crate) fn proposing() -> Span {
 
 impl Traces {
     /// Tracks a proposal if tracing is enabled. Blocks only briefly, and memory is bounded.
-    pub(crate) fn follow(&self, entry: &Entry, span: &Span) -> Option<TraceGuard> {
-        let request_id = request_of(entry).filter(|_| !span.is_disabled())?;
+    pub(crate) fn track(&self, entry: &Entry, span: &Span) -> Option<TraceGuard> {
+        let request_id = request_id_of(entry).filter(|_| !span.is_disabled())?;
         let mut spans = self.0.spans.lock();
-        if spans.len() >= FOLLOWED_MAX || spans.contains_key(request_id) {
+        if spans.len() >= TRACKED_MAX || spans.contains_key(request_id) {
             return None;
         }
         spans.insert(request_id.to_owned(), span.clone());
@@ -60,12 +60,12 @@ impl Traces {
     }
 
     /// Returns the span for applying an entry, or a disabled span if its proposal is not tracked.
-    pub(crate) fn applying(&self, entry: &Entry, log_index: u64) -> Span {
+    pub(crate) fn apply_span(&self, entry: &Entry, log_index: u64) -> Span {
         if self.0.count.load(Ordering::Relaxed) == 0 {
             return Span::none();
         }
-        let followed = request_of(entry).and_then(|request_id| self.0.spans.lock().get(request_id).cloned());
-        match followed {
+        let tracked = request_id_of(entry).and_then(|request_id| self.0.spans.lock().get(request_id).cloned());
+        match tracked {
             Some(parent) => tracing::error_span!(target: TARGET, parent: &parent, "apply", log_index),
             None => Span::none(),
         }
@@ -80,7 +80,7 @@ impl Drop for TraceGuard {
     }
 }
 
-fn request_of(entry: &Entry) -> Option<&str> {
+fn request_id_of(entry: &Entry) -> Option<&str> {
     match entry {
         Entry::Command(proposal) => Some(proposal.origin.request_id.as_str()).filter(|id| !id.is_empty()),
         Entry::Replicated(_) | Entry::Cluster(_) | Entry::Batch(_) | Entry::Seed(_) => None,

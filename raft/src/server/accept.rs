@@ -17,13 +17,13 @@ use crate::server::{ACCEPT_PAUSE, LOG_TARGET, Server};
 impl Server {
     /// Accepts connections until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>, mut listen: Box<dyn Listen>) {
-        let room = Arc::new(Semaphore::new(self.limits.connections));
+        let permits = Arc::new(Semaphore::new(self.limits.connections));
         let mut connections: Vec<AbortOnDrop> = Vec::new();
         loop {
             let accepted = listen.accept().await;
             connections.retain(|connection| !connection.0.is_finished());
             match accepted {
-                Ok((mut stream, info)) => match room.clone().try_acquire_owned() {
+                Ok((mut stream, info)) => match permits.clone().try_acquire_owned() {
                     Ok(permit) => {
                         let server = self.clone();
                         connections.push(AbortOnDrop(spawn(async move {
@@ -33,7 +33,7 @@ impl Server {
                     }
                     Err(_) => {
                         let refusal = (RefusalCode::TooMany, "too many connections".to_owned());
-                        self.note(&info, &refusal);
+                        self.record_refusal(&info, &refusal);
                         timeout(ACCEPT_PAUSE, refuse(&mut stream, refusal)).await.ok();
                     }
                 },
@@ -46,7 +46,7 @@ impl Server {
     }
 
     async fn serve(self: Arc<Self>, mut stream: BoxStream, info: ConnInfo) {
-        match timeout(self.limits.connect_timeout, self.greet(&mut stream, &info)).await {
+        match timeout(self.limits.connect_timeout, self.handshake(&mut stream, &info)).await {
             Ok(Ok(Ok(sender))) => {
                 let Sender { node, lane, .. } = sender;
                 if let Err(why) = self.clone().serve_connection(stream, &info, sender).await {
@@ -54,9 +54,9 @@ impl Server {
                 }
             }
             Ok(Ok(Err((refusal, version)))) => {
-                self.note(&info, &refusal);
+                self.record_refusal(&info, &refusal);
                 let (code, detail) = refusal;
-                let refusal = (code.in_version(version), detail);
+                let refusal = (code.for_version(version), detail);
                 timeout(self.limits.write_timeout, refuse(&mut stream, refusal))
                     .await
                     .ok();

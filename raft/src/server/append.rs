@@ -13,7 +13,7 @@ use crate::types::entry::LogEntry;
 use crate::types::{LogIdRow, TypeConfig, VoteRow};
 
 /// The appends of one connection.
-pub(crate) struct Appends {
+pub(crate) struct AppendHandler {
     raft: Raft,
     outgoing: mpsc::Sender<Frame>,
     in_flight: usize,
@@ -25,7 +25,7 @@ struct Session {
     number: u64,
     requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
     ids: mpsc::Sender<u64>,
-    _answering: AbortOnDrop,
+    _responder: AbortOnDrop,
 }
 
 /// The parts of [`Message::Append`].
@@ -37,7 +37,7 @@ pub(crate) struct Append {
     pub rows: Vec<Bytes>,
 }
 
-impl Appends {
+impl AppendHandler {
     pub(crate) fn new(raft: Raft, outgoing: mpsc::Sender<Frame>, in_flight: usize) -> Self {
         Self {
             raft,
@@ -51,7 +51,7 @@ impl Appends {
     ///
     /// # Errors
     /// A row is damaged, so the connection must be closed.
-    pub(crate) async fn take(&mut self, id: u64, append: Append) -> Result<(), String> {
+    pub(crate) async fn handle(&mut self, id: u64, append: Append) -> Result<(), String> {
         let entries = append
             .rows
             .into_iter()
@@ -69,7 +69,7 @@ impl Appends {
             .as_ref()
             .is_none_or(|session| session.number != append.session)
         {
-            self.session = Some(self.begin(append.session));
+            self.session = Some(self.begin_session(append.session));
         }
         if let Some(session) = &self.session {
             // Both sends fail once the session has failed. The leader has received the failure and starts a new
@@ -81,29 +81,29 @@ impl Appends {
         Ok(())
     }
 
-    fn begin(&self, number: u64) -> Session {
+    fn begin_session(&self, number: u64) -> Session {
         let (requests, queue) = mpsc::channel(self.in_flight);
         let (ids, ids_queue) = mpsc::channel(self.in_flight);
         let queue = futures::stream::unfold(queue, |mut queue| async move {
             queue.recv().await.map(|request| (request, queue))
         });
-        let answers = self.raft.stream_append(queue);
-        let answering = spawn(answer(Box::pin(answers), ids_queue, self.outgoing.clone()));
+        let responses = self.raft.stream_append(queue);
+        let responder = spawn(send_responses(Box::pin(responses), ids_queue, self.outgoing.clone()));
         Session {
             number,
             requests,
             ids,
-            _answering: AbortOnDrop(answering),
+            _responder: AbortOnDrop(responder),
         }
     }
 }
 
-async fn answer<S, E>(mut answers: S, mut ids: mpsc::Receiver<u64>, outgoing: mpsc::Sender<Frame>)
+async fn send_responses<S, E>(mut responses: S, mut ids: mpsc::Receiver<u64>, outgoing: mpsc::Sender<Frame>)
 where
     S: futures::Stream<Item = Result<openraft::raft::StreamAppendResult<TypeConfig>, E>> + Unpin,
     E: std::fmt::Display,
 {
-    while let (Some(answer), Some(id)) = (answers.next().await, ids.recv().await) {
+    while let (Some(answer), Some(id)) = (responses.next().await, ids.recv().await) {
         let message = match answer {
             Ok(Ok(upto)) => Message::Appended(AppendOutcome::Upto(upto.map(Into::into))),
             Ok(Err(StreamAppendError::Conflict(at))) => Message::Appended(AppendOutcome::Conflict(at.into())),
@@ -114,8 +114,8 @@ where
                 reason: fatal.to_string(),
             },
         };
-        let over = !matches!(message, Message::Appended(AppendOutcome::Upto(_)));
-        if outgoing.send(Frame::new(id, message)).await.is_err() || over {
+        let is_final = !matches!(message, Message::Appended(AppendOutcome::Upto(_)));
+        if outgoing.send(Frame::new(id, message)).await.is_err() || is_final {
             return;
         }
     }

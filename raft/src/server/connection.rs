@@ -12,16 +12,16 @@ use crate::env::{BoxStream, ConnInfo};
 use crate::net::frame::{self, Frame};
 use crate::net::identity::{Refusal, RefusalCode};
 use crate::net::message::{Lane, Message};
-use crate::net::transfer::Receiver;
+use crate::net::transfer::SnapshotReceiver;
 use crate::runtime::task::{AbortOnDrop, spawn};
-use crate::server::append::{Append, Appends};
+use crate::server::append::{Append, AppendHandler};
 use crate::server::greet::Sender;
 use crate::server::{ACCEPT_PAUSE, LOG_TARGET, Server};
 
 /// The state of one connection's request handlers.
 struct Handlers {
-    snapshots: Receiver,
-    appends: Appends,
+    snapshots: SnapshotReceiver,
+    appends: AppendHandler,
     /// One permit for each control request in progress.
     in_flight: Arc<Semaphore>,
 }
@@ -40,7 +40,7 @@ impl Server {
             is_challenged,
             ..
         } = sender;
-        let mut vouched = false;
+        let mut has_proof = false;
         let (read, write) = tokio::io::split(stream);
         let mut read = BufReader::with_capacity(64 << 10, read);
         let (outgoing, frames) = mpsc::channel(self.limits.outgoing_frames);
@@ -48,19 +48,19 @@ impl Server {
         let _writer = AbortOnDrop(writer);
         let mut handlers = Handlers {
             in_flight: Arc::new(Semaphore::new(self.limits.requests_in_flight)),
-            appends: Appends::new(self.raft.clone(), outgoing.clone(), self.limits.appends_in_flight),
-            snapshots: Receiver::new(self.shared.clone()),
+            appends: AppendHandler::new(self.raft.clone(), outgoing.clone(), self.limits.appends_in_flight),
+            snapshots: SnapshotReceiver::new(self.shared.clone()),
         };
-        let standing = info.identity.as_ref().map(|identity| identity.standing.clone());
-        let standing = standing.unwrap_or_default();
-        let withdrawn = standing.withdrawn();
+        let status = info.identity.as_ref().map(|identity| identity.status.clone());
+        let status = status.unwrap_or_default();
+        let withdrawn = status.revoked();
         tokio::pin!(withdrawn);
         loop {
             let read = frame::read(&mut read, self.limits.frame_bytes);
             let read = tokio::select! {
                 biased;
                 () = &mut withdrawn => {
-                    self.finish(&handlers.in_flight).await;
+                    self.drain_requests(&handlers.in_flight).await;
                     return Err("the node's authority is not trusted any more".into());
                 }
                 read = timeout(self.limits.idle_timeout, read) => read,
@@ -71,27 +71,27 @@ impl Server {
                 Ok(Err(error)) => return Err(error.to_string()),
                 Err(_) => return Err("idle".into()),
             };
-            if self.lives.judge_key(node, info.identity.as_ref()).is_err() {
+            if self.verifier.check_key(node, info.identity.as_ref()).is_err() {
                 // As with a distrusted authority, a node that has the new key reconnects with it.
                 return Err("the node's key was replaced".into());
             }
             let verdict = self
-                .not_removed(node)
+                .check_not_removed(node)
                 .and_then(|()| self.check_not_expired(info))
-                .and_then(|()| speaks_for_itself(node, &frame.message))
-                .and_then(|()| self.is_of_member(node, vouched, &frame.message));
+                .and_then(|()| check_sender(node, &frame.message))
+                .and_then(|()| self.check_membership(node, has_proof, &frame.message));
             if let Err(refusal) = verdict {
                 if refusal.0 == RefusalCode::NotAMember && version >= 2 && !is_challenged {
                     // This node had no chain yet when it greeted the sender. It sends the challenge on the next
                     // connection.
                     return Err("the sender must prove its membership".into());
                 }
-                return Err(self.end(info, refusal, version, &outgoing).await);
+                return Err(self.send_refusal(info, refusal, version, &outgoing).await);
             }
             match frame.message {
-                Message::Vouch { sequence, proof } => match self.check_vouch(node, sequence, proof) {
-                    Ok(()) => vouched = true,
-                    Err(refusal) => return Err(self.end(info, refusal, version, &outgoing).await),
+                Message::Vouch { sequence, proof } => match self.check_proof(node, sequence, proof) {
+                    Ok(()) => has_proof = true,
+                    Err(refusal) => return Err(self.send_refusal(info, refusal, version, &outgoing).await),
                 },
                 _ => self.dispatch(frame, info, sender, &mut handlers, &outgoing).await?,
             }
@@ -113,8 +113,8 @@ impl Server {
         match (lane, frame.message) {
             (_, Message::Unsupported { message }) => {
                 tracing::debug!(target: LOG_TARGET, %node, message, "received a message of a later protocol version");
-                let answer = Frame::new(frame.id, unsupported(message, version));
-                outgoing.send(answer).await.map_err(|e| e.to_string())?;
+                let response = Frame::new(frame.id, unsupported(message, version));
+                outgoing.send(response).await.map_err(|e| e.to_string())?;
             }
             (
                 Lane::Append | Lane::Control,
@@ -133,16 +133,18 @@ impl Server {
                     commit,
                     rows: frame.parts,
                 };
-                handlers.appends.take(frame.id, append).await?;
+                handlers.appends.handle(frame.id, append).await?;
             }
             (
                 Lane::Snapshot,
                 message @ (Message::SnapshotBegin { .. } | Message::SnapshotChunk { .. } | Message::SnapshotEnd { .. }),
             ) => {
-                let answer = self.snapshot(&mut handlers.snapshots, message, frame.parts).await;
-                let answer = answer.unwrap_or_else(|reason| Message::Failed { reason });
+                let response = self
+                    .handle_snapshot(&mut handlers.snapshots, message, frame.parts)
+                    .await;
+                let response = response.unwrap_or_else(|reason| Message::Failed { reason });
                 outgoing
-                    .send(Frame::new(frame.id, answer))
+                    .send(Frame::new(frame.id, response))
                     .await
                     .map_err(|e| e.to_string())?;
             }
@@ -150,10 +152,10 @@ impl Server {
                 let permit = handlers.in_flight.clone().acquire_owned().await;
                 let permit = permit.map_err(|e| e.to_string())?;
                 let (server, outgoing) = (self.clone(), outgoing.clone());
-                let shown = info.identity.as_ref().and_then(|identity| identity.key);
+                let key = info.identity.as_ref().and_then(|identity| identity.key);
                 spawn(async move {
-                    let answer = server.control((node, shown), message, frame.parts).await;
-                    outgoing.send(Frame::new(frame.id, answer)).await.ok();
+                    let response = server.handle_control((node, key), message, frame.parts).await;
+                    outgoing.send(Frame::new(frame.id, response)).await.ok();
                     drop(permit);
                 });
             }
@@ -163,19 +165,25 @@ impl Server {
     }
 
     /// Sends a refusal on an established connection. Returns the reason to log.
-    async fn end(&self, info: &ConnInfo, refusal: Refusal, version: u32, outgoing: &mpsc::Sender<Frame>) -> String {
-        self.note(info, &refusal);
+    async fn send_refusal(
+        &self,
+        info: &ConnInfo,
+        refusal: Refusal,
+        version: u32,
+        outgoing: &mpsc::Sender<Frame>,
+    ) -> String {
+        self.record_refusal(info, &refusal);
         let (code, detail) = refusal;
-        let (code, said) = (code.in_version(version), detail.clone());
+        let (code, reason) = (code.for_version(version), detail.clone());
         let refused = Frame::new(0, Message::Refused { code, detail });
         outgoing.send_timeout(refused, self.limits.write_timeout).await.ok();
         // Give the writer a moment to send it.
         tokio::time::sleep(ACCEPT_PAUSE).await;
-        said
+        reason
     }
 
     /// Waits for the in-flight requests of a connection that is about to close.
-    async fn finish(&self, in_flight: &Semaphore) {
+    async fn drain_requests(&self, in_flight: &Semaphore) {
         let all = u32::try_from(self.limits.requests_in_flight).unwrap_or(u32::MAX);
         timeout(self.limits.request_timeout, in_flight.acquire_many(all))
             .await
@@ -197,7 +205,7 @@ fn unsupported(message: u32, version: u32) -> Message {
 }
 
 /// Refuses a message that names a leader or candidate other than its sender.
-fn speaks_for_itself(node: NodeId, message: &Message) -> Result<(), Refusal> {
+fn check_sender(node: NodeId, message: &Message) -> Result<(), Refusal> {
     let vote = match message {
         Message::Append { vote, .. } | Message::Vote { vote, .. } | Message::SnapshotEnd { vote, .. } => vote,
         Message::Transfer { from, .. } => from,
@@ -210,7 +218,7 @@ fn speaks_for_itself(node: NodeId, message: &Message) -> Result<(), Refusal> {
     Ok(())
 }
 
-async fn write_all(mut write: WriteHalf<BoxStream>, mut frames: mpsc::Receiver<Frame>, patience: Duration) {
+async fn write_all(mut write: WriteHalf<BoxStream>, mut frames: mpsc::Receiver<Frame>, write_timeout: Duration) {
     while let Some(frame) = frames.recv().await {
         let work = async {
             frame::write(&mut write, &frame).await?;
@@ -219,7 +227,7 @@ async fn write_all(mut write: WriteHalf<BoxStream>, mut frames: mpsc::Receiver<F
             }
             write.flush().await
         };
-        match timeout(patience, work).await {
+        match timeout(write_timeout, work).await {
             Ok(Ok(())) => {}
             // The reading side finds the connection closed.
             Ok(Err(_)) | Err(_) => return,

@@ -16,23 +16,23 @@ use crate::server::{LOG_TARGET, Server, join};
 use crate::types::{TypeConfig, VoteRow};
 
 impl Server {
-    pub(super) async fn control(
+    pub(super) async fn handle_control(
         &self,
-        (node, shown): (NodeId, Option<MemberKey>),
+        (node, key): (NodeId, Option<MemberKey>),
         message: Message,
         parts: Vec<Bytes>,
     ) -> Message {
-        let answer = match message {
+        let response = match message {
             Message::Vote {
                 pre,
                 vote,
                 last,
                 transfer,
-            } => self.vote(pre, vote, last, transfer).await,
+            } => self.handle_vote(pre, vote, last, transfer).await,
             Message::Transfer { .. } if self.recovery.is_recovering() => {
                 Err("this node does not campaign before it has recovered".to_owned())
             }
-            Message::Transfer { .. } if self.soundness.corrupt().is_some() => {
+            Message::Transfer { .. } if self.integrity.corruption().is_some() => {
                 Err("this node cannot campaign: its state is corrupt".to_owned())
             }
             // A node without a membership is being rebuilt. Its response reports that to the others.
@@ -52,33 +52,33 @@ impl Server {
                 let last = last.map(Into::into);
                 let request = TransferLeaderRequest::<TypeConfig>::new(from.into(), to, last);
                 let outcome = self.raft.handle_transfer_leader(request).await;
-                outcome.map(transferred).map_err(|e| e.to_string())
+                outcome.map(transfer_response).map_err(|e| e.to_string())
             }
             Message::ReadIndex => {
-                let deadline = Instant::now() + self.timing.answer();
-                let index = self.reads.index_here(deadline).await;
+                let deadline = Instant::now() + self.timing.request_timeout();
+                let index = self.reads.index_as_leader(deadline).await;
                 index
                     .map(|index| Message::ReadIndexIs { index })
                     .map_err(|e| e.to_string())
             }
-            Message::Propose { patience_ms } => self.propose((node, shown), patience_ms, parts).await,
+            Message::Propose { patience_ms } => self.propose((node, key), patience_ms, parts).await,
             Message::Join { secret, endpoint } => join::admit(&self.raft, &self.proposer, node, secret, endpoint).await,
             Message::Checkup { revision } => Ok(self.checkup(revision, 0).await),
             Message::CheckupSeeded { revision, seeded_at } => Ok(self.checkup(revision, seeded_at).await),
             Message::ReadActive => self.read_active().await,
             other => Err(format!("{other:?} is not a request")),
         };
-        answer.unwrap_or_else(|reason| Message::Failed { reason })
+        response.unwrap_or_else(|reason| Message::Failed { reason })
     }
 
     async fn checkup(&self, revision: u64, seeded_at: u64) -> Message {
-        Message::CheckedUp(self.examiner.examine(Revision(revision), seeded_at).await)
+        Message::CheckedUp(self.prober.own_vitals(Revision(revision), seeded_at).await)
     }
 
     async fn read_active(&self) -> Result<Message, String> {
         match self
             .reads
-            .active_index_here(Instant::now() + self.timing.answer())
+            .active_index_as_leader(Instant::now() + self.timing.request_timeout())
             .await
         {
             Ok(Ok(index)) => Ok(Message::ReadIndexIs { index }),
@@ -91,19 +91,19 @@ impl Server {
 
     async fn propose(
         &self,
-        (node, shown): (NodeId, Option<MemberKey>),
+        (node, key): (NodeId, Option<MemberKey>),
         patience_ms: u64,
         parts: Vec<Bytes>,
     ) -> Result<Message, String> {
         let [entry] = <[Bytes; 1]>::try_from(parts).map_err(|_| "an entry must have exactly one part".to_owned())?;
         let entry = codec::decode(Format::Entry, &entry).map_err(|e| e.to_string())?;
         let feature_level = self.publisher.view().state().mesh.feature_level();
-        if let Err(reason) = keys::may_propose(feature_level, node, shown, &entry) {
+        if let Err(reason) = keys::check_forwardable(feature_level, node, key, &entry) {
             tracing::warn!(target: LOG_TARGET, %node, reason, "forwarded proposal refused");
             return Ok(Message::NotProposed { reason });
         }
-        let patience = Duration::from_millis(patience_ms).min(self.limits.install_timeout);
-        match self.proposer.propose_entry(entry, Instant::now() + patience).await {
+        let timeout = Duration::from_millis(patience_ms).min(self.limits.install_timeout);
+        match self.proposer.propose_entry(entry, Instant::now() + timeout).await {
             Ok(ForwardedProposal {
                 refused: Some(rejection),
                 ..
@@ -126,7 +126,7 @@ impl Server {
     }
 }
 
-fn transferred(outcome: Result<(), TransferLeaderError<TypeConfig>>) -> Message {
+fn transfer_response(outcome: Result<(), TransferLeaderError<TypeConfig>>) -> Message {
     Message::Transferred(match outcome {
         Ok(()) => TransferOutcome::Accepted,
         Err(TransferLeaderError::VoteChanged { expected, actual }) => TransferOutcome::VoteChanged {

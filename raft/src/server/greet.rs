@@ -5,10 +5,10 @@ use tokio::io::AsyncWriteExt;
 
 use crate::env::{BoxStream, ConnInfo};
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
-use crate::net::identity::{Refusal, RefusalCode, node_of};
-use crate::net::life::Life;
+use crate::net::identity::{Refusal, RefusalCode, authenticate_node};
+use crate::net::life::IncarnationReport;
 use crate::net::message::{Lane, Message};
-use crate::net::version::{SPOKEN, Versions};
+use crate::net::version::{SUPPORTED, Versions};
 use crate::server::Server;
 
 /// The sender of an accepted connection.
@@ -23,34 +23,34 @@ pub(super) struct Sender {
 }
 
 /// A refusal, and the protocol version in which to send it.
-pub(super) type Rejected = (Refusal, u32);
+pub(super) type VersionedRefusal = (Refusal, u32);
 
 impl Server {
     /// Reads the hello and authenticates its sender.
-    pub(super) async fn greet(
+    pub(super) async fn handshake(
         &self,
         stream: &mut BoxStream,
         info: &ConnInfo,
-    ) -> std::io::Result<Result<Sender, Rejected>> {
+    ) -> std::io::Result<Result<Sender, VersionedRefusal>> {
         // Rejects a certificate that is not a node's before reading any data.
-        let good = self.check_not_expired(info);
-        let node = match good.and_then(|()| node_of(&self.own, info.identity.as_ref())) {
+        let unexpired = self.check_not_expired(info);
+        let node = match unexpired.and_then(|()| authenticate_node(&self.own, info.identity.as_ref())) {
             Ok(node) => node,
-            Err(refusal) => return Ok(Err((refusal, SPOKEN.lowest))),
+            Err(refusal) => return Ok(Err((refusal, SUPPORTED.lowest))),
         };
         let Some(hello) = frame::read(stream, HELLO_BYTES_MAX).await? else {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         };
         let id = hello.id;
-        let known = self.lives.judge_key(node, info.identity.as_ref());
-        let (lane, version) = match known.and_then(|()| self.judge(node, hello)) {
+        let key_check = self.verifier.check_key(node, info.identity.as_ref());
+        let (lane, version) = match key_check.and_then(|()| self.check_hello(node, hello)) {
             Ok(agreed) => agreed,
-            Err(refusal) => return Ok(Err((refusal, Versions::offered(SPOKEN.lowest, id).highest))),
+            Err(refusal) => return Ok(Err((refusal, Versions::offered(SUPPORTED.lowest, id).highest))),
         };
-        let question = (version >= 2).then(|| self.question(node)).flatten();
-        let is_challenged = question.is_some();
-        let mut parts = self.lives.own.to_report().to_parts();
-        parts.extend(question);
+        let challenge = (version >= 2).then(|| self.challenge_for(node)).flatten();
+        let is_challenged = challenge.is_some();
+        let mut parts = self.verifier.own.to_report().to_parts();
+        parts.extend(challenge);
         let welcome = Frame {
             id,
             message: Message::Welcome { protocol: version },
@@ -67,7 +67,7 @@ impl Server {
     }
 
     /// Validates a hello. Returns the lane and the negotiated protocol version.
-    fn judge(&self, node: NodeId, hello: Frame) -> Result<(Lane, u32), Refusal> {
+    fn check_hello(&self, node: NodeId, hello: Frame) -> Result<(Lane, u32), Refusal> {
         let Frame { id, message, parts } = hello;
         let Message::Hello {
             protocol,
@@ -81,9 +81,9 @@ impl Server {
             return Err((RefusalCode::Protocol, "the first message is not a hello".into()));
         };
         let offered = Versions::offered(protocol, id);
-        let Some(version) = SPOKEN.agree(offered) else {
+        let Some(version) = SUPPORTED.negotiate(offered) else {
             let detail = format!(
-                "this node supports {SPOKEN} of the node-to-node protocol, but the other node supports {offered}"
+                "this node supports {SUPPORTED} of the node-to-node protocol, but the other node supports {offered}"
             );
             return Err((RefusalCode::Protocol, detail));
         };
@@ -106,8 +106,9 @@ impl Server {
                 format!("this is node {}, not {to}", self.own.node),
             ));
         }
-        self.not_removed(node)?;
-        self.lives.judge(node, &Life::of_parts(&parts)?)?;
+        self.check_not_removed(node)?;
+        self.verifier
+            .check_incarnation(node, &IncarnationReport::from_parts(&parts)?)?;
         if !self.pins.allows(node) && !self.is_initialized() {
             return Err((
                 RefusalCode::NotPinned,

@@ -9,9 +9,9 @@ use statemachine::{ApplyOutcome, NodeId, Stamp, audit};
 use tokio::time::{Instant, timeout_at};
 
 use crate::consensus::propose::Proposer;
-use crate::consensus::raft::{Raft, leader_of};
+use crate::consensus::raft::{Raft, current_leader};
 use crate::error::{Error, MembershipRefusal};
-use crate::net::join::PATIENCE;
+use crate::net::join::JOIN_TIMEOUT;
 use crate::net::message::{JoinRefusal, Message, Secret};
 use crate::state::publish::Publisher;
 use crate::types::Endpoint;
@@ -40,7 +40,7 @@ pub(crate) fn check_new(raft: &Raft, state: &Publisher, node: NodeId, endpoint: 
         None => Ok(true),
         Some(known) if known == endpoint => Ok(false),
         Some(Endpoint { raft, api }) => {
-            let reason = format!("node {node} is a member, with API {api} and Raft {raft}");
+            let reason = format!("node {node} is already a member, with API address {api} and Raft address {raft}");
             let measure = ("a member with other addresses", "no member");
             Err(Error::membership(MembershipRefusal::MemberExists, reason, measure))
         }
@@ -56,12 +56,12 @@ pub(crate) async fn admit(
     endpoint: Endpoint,
 ) -> Result<Message, String> {
     if raft.as_leader().is_err() {
-        let leader = leader_of(raft).filter(|(leader, _)| *leader != proposer.own.0);
+        let leader = current_leader(raft).filter(|(leader, _)| *leader != proposer.own.0);
         let leader = leader.and_then(|(leader, at)| Some((leader, at?)));
         return Ok(Message::JoinElsewhere { leader });
     }
-    let deadline = Instant::now() + PATIENCE;
-    if let Err((refusal, detail)) = invited(raft, proposer, node, &secret, &endpoint, deadline).await? {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    if let Err((refusal, detail)) = redeem_invitation(raft, proposer, node, &secret, &endpoint, deadline).await? {
         tracing::warn!(target: LOG_TARGET, %node, ?refusal, detail, "join request refused");
         return Ok(Message::JoinRefused { refusal, detail });
     }
@@ -69,7 +69,7 @@ pub(crate) async fn admit(
     // Has no effect if the node is already a member.
     match timeout_at(deadline, raft.change_membership(change, true)).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => return Err(proposer.explain(error).to_string()),
+        Ok(Err(error)) => return Err(proposer.convert_with_leader(error).to_string()),
         Err(_) => return Err("adding the node took too long".to_owned()),
     }
     tracing::info!(target: LOG_TARGET, %node, "node joined by invitation");
@@ -84,7 +84,7 @@ pub(crate) async fn admit(
 type JoinVerdict = Result<(), (JoinRefusal, String)>;
 
 /// Redeems a node's invitation. It is single-use, but the same node may repeat its request.
-async fn invited(
+async fn redeem_invitation(
     raft: &Raft,
     proposer: &Proposer,
     node: NodeId,
@@ -92,7 +92,7 @@ async fn invited(
     endpoint: &Endpoint,
     deadline: Instant,
 ) -> Result<JoinVerdict, String> {
-    if let Err(why) = well_formed(secret, endpoint) {
+    if let Err(why) = check_well_formed(secret, endpoint) {
         return Ok(Err((JoinRefusal::Malformed, why)));
     }
     let command = cluster::Command::AdmitNode {
@@ -142,7 +142,7 @@ fn join_refusal(why: InvitationRefused, node: NodeId) -> (JoinRefusal, String) {
     }
 }
 
-fn well_formed(secret: &Secret, endpoint: &Endpoint) -> Result<(), String> {
+fn check_well_formed(secret: &Secret, endpoint: &Endpoint) -> Result<(), String> {
     if secret.0.is_empty() || secret.0.len() > SECRET_BYTES_MAX {
         return Err(format!("the secret has an invalid length of {} bytes", secret.0.len()));
     }

@@ -4,15 +4,15 @@ use bytes::Bytes;
 use openraft::storage::Snapshot;
 
 use crate::net::message::Message;
-use crate::net::transfer::Receiver;
+use crate::net::transfer::SnapshotReceiver;
 use crate::server::Server;
 use crate::state::snapshot_data::{Content, SnapshotData};
 use crate::types::{Vote, VoteRow};
 
 impl Server {
-    pub(super) async fn snapshot(
+    pub(super) async fn handle_snapshot(
         &self,
-        snapshots: &mut Receiver,
+        snapshots: &mut SnapshotReceiver,
         message: Message,
         parts: Vec<Bytes>,
     ) -> Result<Message, String> {
@@ -22,7 +22,7 @@ impl Server {
                 Ok(Message::SnapshotTaken)
             }
             Message::SnapshotChunk { number } => {
-                snapshots.chunk(number, parts).await?;
+                snapshots.receive_chunk(number, parts).await?;
                 Ok(Message::SnapshotTaken)
             }
             Message::SnapshotEnd { chunks, vote } => {

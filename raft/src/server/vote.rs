@@ -11,7 +11,7 @@ use crate::server::{LOG_TARGET, Server};
 use crate::types::{LogIdRow, TypeConfig, VoteRow};
 
 impl Server {
-    pub(super) async fn vote(
+    pub(super) async fn handle_vote(
         &self,
         pre: bool,
         vote: VoteRow,
@@ -24,10 +24,13 @@ impl Server {
             (VoteRow::from(&metrics.vote), metrics.last_log_index)
         };
         let candidate = last.map(|last| last.index);
-        let mut why = self.recovery.abstains(pre, own_last, candidate, transfer).await?;
-        if self.soundness.corrupt().is_some() {
+        let mut why = self
+            .recovery
+            .vote_denial_reason(pre, own_last, candidate, transfer)
+            .await?;
+        if self.integrity.corruption().is_some() {
             why = Some("its state is corrupt");
-        } else if self.soundness.is_corrupt(NodeId(vote.node)) {
+        } else if self.integrity.is_corrupt(NodeId(vote.node)) {
             why = Some("the candidate's state is corrupt");
         }
         if let Some(why) = why {
@@ -41,38 +44,38 @@ impl Server {
         let mut request = VoteRequest::<TypeConfig>::new(vote.into(), last.map(Into::into));
         request.leadership_transfer = transfer;
         // openraft's lease is longer than any that this node promises. A leader still uses openraft's.
-        let ballot = self.leader_contact.ballot().await;
+        let vote_lock = self.leader_contact.lock_votes().await;
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
-        let loyal = !transfer && !leads && self.leader_contact.is_loyal(self.timing.loyalty());
-        let ballot = (!loyal).then_some(ballot);
-        if !transfer && !leads && !loyal {
+        let is_sticky = !transfer && !leads && self.leader_contact.has_contact_within(self.timing.vote_denial_period());
+        let vote_lock = (!is_sticky).then_some(vote_lock);
+        if !transfer && !leads && !is_sticky {
             release_lease(&self.raft).await;
         }
-        let answer = if pre || loyal {
+        let response = if pre || is_sticky {
             // A pre-vote has no side effects, and reports this node's term and log to the candidate.
             self.raft.pre_vote(request).await
         } else {
             self.raft.vote(request).await
         };
-        drop(ballot);
-        let answer = answer.map_err(|e| e.to_string())?;
-        let granted = answer.vote_granted && !loyal;
+        drop(vote_lock);
+        let response = response.map_err(|e| e.to_string())?;
+        let granted = response.vote_granted && !is_sticky;
         if granted && !pre {
-            self.leader_contact.note_vote();
+            self.leader_contact.record_vote();
         }
         Ok(Message::Voted {
-            vote: VoteRow::from(&answer.vote),
+            vote: VoteRow::from(&response.vote),
             granted,
-            last: answer.last_log_id.map(Into::into),
+            last: response.last_log_id.map(Into::into),
         })
     }
 
     /// Records leader contact before openraft gets the message, because the leader relies on this node once it
     /// responds. A leader of an earlier term is rejected and does not count.
     pub(super) async fn record_leader_contact(&self, leader: &VoteRow) {
-        let _ballot = self.leader_contact.ballot().await;
+        let _vote_lock = self.leader_contact.lock_votes().await;
         if leader.term >= self.raft.metrics().borrow_watched().current_term {
-            self.leader_contact.note();
+            self.leader_contact.record_contact();
         }
     }
 }

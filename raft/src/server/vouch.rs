@@ -18,48 +18,48 @@ const LEVEL: u32 = 3;
 
 impl Server {
     /// Returns the challenge to include in the welcome, if the node is not a known member.
-    pub(super) fn question(&self, node: NodeId) -> Option<Bytes> {
+    pub(super) fn challenge_for(&self, node: NodeId) -> Option<Bytes> {
         let (_, sequence) = self.publisher.view().state().cluster.audit_head();
-        let question = codec::encode(Format::Wire, &Challenge { sequence });
-        (!self.takes_part(node)).then(|| question.into())
+        let challenge = codec::encode(Format::Wire, &Challenge { sequence });
+        (!self.is_exempt_from_proof(node)).then(|| challenge.into())
     }
 
     /// Verifies a node's proof of membership.
     ///
     /// # Errors
     /// The node does not have this cluster's chain.
-    pub(super) fn check_vouch(&self, node: NodeId, sequence: u64, shown: Hash) -> Result<(), Refusal> {
+    pub(super) fn check_proof(&self, node: NodeId, sequence: u64, presented: Hash) -> Result<(), Refusal> {
         // The hash of the empty chain is not secret.
         let chain = (sequence > 0)
             .then(|| chain_at(&self.publisher.view(), sequence))
             .flatten();
-        let vouched = chain.is_some_and(|chain| proof(chain, sequence, node, self.own.node) == shown);
-        if !vouched {
-            return Err(self.stranger(node));
+        let is_valid = chain.is_some_and(|chain| proof(chain, sequence, node, self.own.node) == presented);
+        if !is_valid {
+            return Err(self.non_member_refusal(node));
         }
         tracing::info!(target: LOG_TARGET, %node, sequence, "unknown node proved its membership");
         Ok(())
     }
 
-    fn stranger(&self, node: NodeId) -> Refusal {
+    fn non_member_refusal(&self, node: NodeId) -> Refusal {
         let detail = format!(
-            "node {node} is not a member of this cluster as far as node {} knows, and has not shown that it is one",
+            "node {node} is not a member of this cluster as far as node {} knows, and has not proved its membership",
             self.own.node
         );
         (RefusalCode::NotAMember, detail)
     }
 
     /// Returns true if a node may lead, campaign and send snapshots without a proof.
-    fn takes_part(&self, node: NodeId) -> bool {
+    fn is_exempt_from_proof(&self, node: NodeId) -> bool {
         let view = self.publisher.view();
         let state = view.state();
         // A node with an empty chain cannot verify proofs. Its join token pins the nodes that it accepts.
-        let judges = state.mesh.feature_level() >= LEVEL && state.cluster.audit_head().1 > 0;
-        !judges || self.is_member(node)
+        let requires_proof = state.mesh.feature_level() >= LEVEL && state.cluster.audit_head().1 > 0;
+        !requires_proof || self.is_member(node)
     }
 
     /// Rejects members-only messages from a node that is neither a known member nor has proved its membership.
-    pub(super) fn is_of_member(&self, node: NodeId, vouched: bool, message: &Message) -> Result<(), Refusal> {
+    pub(super) fn check_membership(&self, node: NodeId, has_proof: bool, message: &Message) -> Result<(), Refusal> {
         let is_for_members = match message {
             Message::Append { .. }
             | Message::Vote { .. }
@@ -70,9 +70,9 @@ impl Server {
             // Their handlers check membership, because a non-member may request to join.
             _ => false,
         };
-        if !is_for_members || vouched || self.takes_part(node) {
+        if !is_for_members || has_proof || self.is_exempt_from_proof(node) {
             return Ok(());
         }
-        Err(self.stranger(node))
+        Err(self.non_member_refusal(node))
     }
 }

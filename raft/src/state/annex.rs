@@ -13,9 +13,9 @@ use statemachine::{Hash, Revision};
 use crate::engine::checksum::seal;
 use crate::engine::{Batch, Engine, EngineError, KeyRange, Table};
 use crate::state::generation::Generation;
-use crate::state::rows::{full_key, value};
+use crate::state::rows::{checked_value, full_key};
 
-/// Key of the [`Annex`] row.
+/// Key of the [`SeedMetadata`] row.
 const ANNEX: u8 = 0xf1;
 /// Leading byte of a tail's unit. The tail's id and the revision follow.
 const TAIL_UNIT: u8 = 0xf2;
@@ -24,7 +24,7 @@ const STAGING: &[u8] = b"staging";
 
 /// A cluster's record of its seedings. Equal on all nodes at the same log index.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
-pub(crate) struct Annex {
+pub(crate) struct SeedMetadata {
     /// The log index of the last switch to a seed, or 0.
     pub seeded_at: u64,
     /// The tails, oldest first.
@@ -33,7 +33,7 @@ pub(crate) struct Annex {
     pub seeding: Option<Progress>,
 }
 
-impl Annex {
+impl SeedMetadata {
     pub(crate) fn read(engine: &dyn Engine, generation: u32) -> Result<Self, EngineError> {
         read(engine, Table::Index, full_key(generation, &[ANNEX])).map(Option::unwrap_or_default)
     }
@@ -45,7 +45,7 @@ impl Annex {
 }
 
 /// Returns true if a key of the index table, without its generation, belongs to this module.
-pub(crate) fn owns(key: &[u8]) -> bool {
+pub(crate) fn is_seed_key(key: &[u8]) -> bool {
     matches!(key.first(), Some(&(ANNEX | TAIL_UNIT)))
 }
 
@@ -81,7 +81,7 @@ fn read<T: DeserializeOwned>(engine: &dyn Engine, table: Table, key: Vec<u8>) ->
     let Some(sealed) = engine.get(table, &key)? else {
         return Ok(None);
     };
-    let decoded = codec::decode(Format::Raft, &value(table, &key.into(), &sealed)?);
+    let decoded = codec::decode(Format::Raft, &checked_value(table, &key.into(), &sealed)?);
     decoded
         .map(Some)
         .map_err(|error| EngineError::undecodable(format!("table {table}, seeding"), &error))

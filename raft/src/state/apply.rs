@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::ApplyResponder;
 use statemachine::codec::{self, Format};
-use statemachine::rows::ROWS_USUAL;
+use statemachine::rows::TYPICAL_ROW_COUNT;
 use statemachine::seed::Step;
 use statemachine::{ApplyOutcome, Entry, FEATURE_LEVEL, Recorded, Role, State, TimelineId};
 
@@ -15,11 +15,11 @@ use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::env::Clock;
 use crate::runtime::safeguards::Safeguards;
-use crate::state::annex::Annex;
+use crate::state::annex::SeedMetadata;
 use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
 use crate::state::publish::Publisher;
-use crate::state::rows::{CURRENT, Current, TABLES, engine_table, full_key, generation_range};
+use crate::state::rows::{CURRENT, CurrentRow, TABLES, engine_table, full_key, generation_range};
 use crate::types::entry::LogEntry;
 use crate::types::{LogId, Reply, StoredMembership, StoredMembershipRow, TypeConfig};
 
@@ -37,7 +37,7 @@ pub(crate) struct Applier {
     pub membership: StoredMembership,
     pub generation: Arc<Generation>,
     pub generations: Arc<Generations>,
-    pub annex: Arc<Annex>,
+    pub annex: Arc<SeedMetadata>,
     /// The generation that holds the rows of the seeding in progress.
     pub staging: Option<Arc<Generation>>,
     /// Generations that the pending batch stops using. Their rows must stay until it is written.
@@ -57,7 +57,7 @@ pub(crate) struct Applier {
 pub(crate) type Tamper = Box<dyn FnMut(&mut Entry) + Send>;
 
 /// An entry to apply, and the responder of its local proposer, if any.
-pub(crate) type Item = (LogEntry, Option<ApplyResponder<TypeConfig>>);
+pub(crate) type ApplyItem = (LogEntry, Option<ApplyResponder<TypeConfig>>);
 
 impl Applier {
     /// Applies a run of entries: writes their rows as one batch, publishes one view, and responds to the proposers.
@@ -65,42 +65,42 @@ impl Applier {
     /// # Errors
     /// [`EngineError::Corrupt`] if a committed entry does not decode. The state is then unusable, and the node must
     /// stop.
-    pub(crate) fn apply(&mut self, items: Vec<Item>) -> Result<(), EngineError> {
+    pub(crate) fn apply(&mut self, items: Vec<ApplyItem>) -> Result<(), EngineError> {
         let mut batch = Batch::new();
         let mut units = Vec::new();
-        let mut answers = Vec::new();
+        let mut outcomes = Vec::new();
         for (entry, responder) in items {
             let before = active_timeline(&self.state);
-            let answer = self.entry(&entry, &mut batch, &mut units)?;
+            let outcome = self.apply_entry(&entry, &mut batch, &mut units)?;
             self.applied = Some(entry.log_id());
             if let Some(responder) = responder {
                 // Only the proposer knows that the entry is fresh. Other nodes may be replaying an old log.
                 if active_timeline(&self.state).is_some_and(|now| Some(now) != before) {
                     self.publisher.set_cleared();
                 }
-                answers.push((responder, answer));
+                outcomes.push((responder, outcome));
             }
         }
         self.write(batch)?;
-        self.publish(units, answers);
+        self.publish(units, outcomes);
         Ok(())
     }
 
     /// Applies the quick commands at the front of `items` and removes them. Never waits for the disk, so an async task
     /// may call it. If the engine would wait, nothing is changed and all items stay for [`Applier::apply`].
-    pub(crate) fn apply_quick(&mut self, items: &mut Vec<Item>) -> Result<(), EngineError> {
+    pub(crate) fn apply_quick(&mut self, items: &mut Vec<ApplyItem>) -> Result<(), EngineError> {
         if self.staging.is_some() {
             return Ok(());
         }
         let before = (self.state.clone(), self.applied);
-        let mut batch = Batch::with_capacity(items.len() * ROWS_USUAL + 1);
-        let mut answers = Vec::with_capacity(items.len());
+        let mut batch = Batch::with_capacity(items.len() * TYPICAL_ROW_COUNT + 1);
+        let mut outcomes = Vec::with_capacity(items.len());
         for (entry, _) in items.iter() {
             let Some(command) = quick_command(entry) else { break };
-            answers.push(self.run(&command, entry.index(), &mut batch));
+            outcomes.push(self.run_state_machine(&command, entry.index(), &mut batch));
             self.applied = Some(entry.log_id());
         }
-        if answers.is_empty() {
+        if outcomes.is_empty() {
             return Ok(());
         }
         batch.put(Table::StateMeta, CURRENT, self.current().encode());
@@ -110,10 +110,10 @@ impl Applier {
             return Ok(());
         }
         self.unflushed_bytes += bytes;
-        let units = answers.iter().flat_map(ApplyOutcome::units).cloned().collect();
-        let done = items.drain(..answers.len()).zip(answers);
-        let answers = done.filter_map(|((_, responder), answer)| Some((responder?, Some(answer))));
-        self.publish(units, answers);
+        let units = outcomes.iter().flat_map(ApplyOutcome::units).cloned().collect();
+        let done = items.drain(..outcomes.len()).zip(outcomes);
+        let outcomes = done.filter_map(|((_, responder), outcome)| Some((responder?, Some(outcome))));
+        self.publish(units, outcomes);
         Ok(())
     }
 
@@ -121,18 +121,18 @@ impl Applier {
     fn publish(
         &self,
         units: Vec<Arc<Recorded>>,
-        answers: impl IntoIterator<Item = (ApplyResponder<TypeConfig>, Option<ApplyOutcome>)>,
+        outcomes: impl IntoIterator<Item = (ApplyResponder<TypeConfig>, Option<ApplyOutcome>)>,
     ) {
         self.publisher
             .publish(self.state.clone(), self.applied, self.history(), units);
-        for (responder, answer) in answers {
-            responder.send(Reply(answer));
+        for (responder, outcome) in outcomes {
+            responder.send(Reply(outcome));
         }
     }
 
     /// Runs the state machine on one entry, and adds its rows to the batch.
-    fn run(&mut self, entry: &Entry, log_index: u64, batch: &mut Batch) -> ApplyOutcome {
-        let span = self.publisher.traces().applying(entry, log_index);
+    fn run_state_machine(&mut self, entry: &Entry, log_index: u64, batch: &mut Batch) -> ApplyOutcome {
+        let span = self.publisher.traces().apply_span(entry, log_index);
         let applied = span.in_scope(|| statemachine::apply(&mut self.state, entry));
         for row in applied.rows {
             let (table, key) = (engine_table(row.table), full_key(self.generation.0, &row.key));
@@ -155,7 +155,7 @@ impl Applier {
         Ok(())
     }
 
-    fn entry(
+    fn apply_entry(
         &mut self,
         entry: &LogEntry,
         batch: &mut Batch,
@@ -172,7 +172,7 @@ impl Applier {
                 let decoded: Entry = codec::decode(Format::Entry, &command.0)
                     .map_err(|error| EngineError::undecodable(format!("table log, entry {}", log_id.index), &error))?;
                 #[cfg(feature = "simulation")]
-                let decoded = self.tampered(decoded);
+                let decoded = self.apply_tamper_hook(decoded);
                 let level = decoded.level();
                 if level > FEATURE_LEVEL {
                     return Err(EngineError::Foreign {
@@ -183,36 +183,40 @@ impl Applier {
                         ),
                     });
                 }
-                let answer = self.run(&decoded, log_id.index, batch);
-                if let (Entry::Seed(seed), ApplyOutcome::Seed(Ok(_))) = (decoded, &answer) {
+                let outcome = self.run_state_machine(&decoded, log_id.index, batch);
+                if let (Entry::Seed(seed), ApplyOutcome::Seed(Ok(_))) = (decoded, &outcome) {
                     if matches!(seed.step, Step::Finish { .. }) {
                         // The switch reads the rows of earlier entries.
                         self.write(std::mem::take(batch))?;
                     }
-                    return Ok(Some(ApplyOutcome::Seed(self.seed(log_id.index, seed.step, batch)?)));
+                    return Ok(Some(ApplyOutcome::Seed(self.apply_seed_step(
+                        log_id.index,
+                        seed.step,
+                        batch,
+                    )?)));
                 }
-                let known = units.len();
-                units.extend(answer.units().cloned());
-                if units.len() > known {
+                let units_before = units.len();
+                units.extend(outcome.units().cloned());
+                if units.len() > units_before {
                     // The cluster follows the stream again or was promoted, so a staged seed is abandoned.
                     self.discard_seed(batch);
                 }
-                Ok(Some(answer))
+                Ok(Some(outcome))
             }
         }
     }
 
     #[cfg(feature = "simulation")]
-    fn tampered(&mut self, mut entry: Entry) -> Entry {
+    fn apply_tamper_hook(&mut self, mut entry: Entry) -> Entry {
         if let Some(tamper) = &mut self.tamper {
             tamper(&mut entry);
         }
         entry
     }
 
-    /// Builds the [`Current`] row.
-    pub(crate) fn current(&self) -> Current {
-        Current {
+    /// Builds the [`CurrentRow`] row.
+    pub(crate) fn current(&self) -> CurrentRow {
+        CurrentRow {
             generation: self.generation.0,
             applied: self.applied.map(Into::into),
             installed: self.installed.map(Into::into),

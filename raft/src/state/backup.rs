@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use statemachine::backup::{Encoder, Header, ROWS_BYTES, Row, TABLES};
+use statemachine::backup::{Encoder, Header, PART_FULL_BYTES, Row, TABLES};
 use statemachine::{ClusterId, rows};
 use tokio::sync::{mpsc, oneshot};
 
@@ -15,8 +15,8 @@ use crate::engine::{EngineError, Table, Visit};
 use crate::error::Error;
 use crate::runtime::blocking::Threads;
 use crate::state::prune::is_kept;
-use crate::state::rows::{bare_key, engine_table, generation_range, value};
-use crate::state::shared::Shared;
+use crate::state::rows::{bare_key, checked_value, engine_table, generation_range};
+use crate::state::shared::StateStore;
 
 /// Number of buffered pieces. If the buffer is full, reading pauses.
 const PIECES_READY: usize = 4;
@@ -66,7 +66,7 @@ impl Backup {
     }
 
     /// Begins to read the applied state. `cluster` and `wall_ms` go into the header.
-    pub(crate) async fn begin(shared: Arc<Shared>, cluster: ClusterId, wall_ms: u64) -> Result<Self, Error> {
+    pub(crate) async fn begin(shared: Arc<StateStore>, cluster: ClusterId, wall_ms: u64) -> Result<Self, Error> {
         let threads = shared.threads;
         let source = Source {
             shared,
@@ -74,9 +74,9 @@ impl Backup {
             wall_ms,
         };
         match threads {
-            Threads::Own => {
+            Threads::Dedicated => {
                 let (sender, pieces) = mpsc::channel(PIECES_READY);
-                let (begun, begins) = oneshot::channel();
+                let (begun, header_receiver) = oneshot::channel();
                 tokio::task::spawn_blocking(move || {
                     let mut begun = Some(begun);
                     source.read(&mut |event| match event {
@@ -85,7 +85,7 @@ impl Backup {
                         Event::Piece(piece) => sender.blocking_send(piece).is_ok(),
                     });
                 });
-                let header = begins.await.map_err(|_| not_begun())?;
+                let header = header_receiver.await.map_err(|_| no_mesh_error())?;
                 Ok(Self {
                     header,
                     pieces,
@@ -106,7 +106,7 @@ impl Backup {
                     sender.try_send(piece).ok();
                 }
                 Ok(Self {
-                    header: header.ok_or_else(not_begun)?,
+                    header: header.ok_or_else(no_mesh_error)?,
                     pieces,
                     ended: false,
                 })
@@ -115,7 +115,7 @@ impl Backup {
     }
 }
 
-fn not_begun() -> Error {
+fn no_mesh_error() -> Error {
     Error::unavailable("cannot make a backup: there is no mesh yet")
 }
 
@@ -126,7 +126,7 @@ enum Event {
 
 /// The source of a backup.
 struct Source {
-    shared: Arc<Shared>,
+    shared: Arc<StateStore>,
     cluster: ClusterId,
     wall_ms: u64,
 }
@@ -147,15 +147,15 @@ impl Source {
         let mut beginning = Some((header, Bytes::from(first)));
         let ranges = TABLES.map(|table| generation_range(engine_table(table), generation.0));
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        let (mut failed, mut wanted) = (None, true);
+        let (mut failed, mut keep_reading) = (None, true);
         let outcome = self.shared.engine.export(&ranges, &mut |visit| {
             let (table, (key, sealed)) = match visit {
                 Visit::Pinned => {
                     applier.take();
                     if let Some((header, first)) = beginning.take() {
-                        wanted = sink(Event::Begun(header)) && sink(Event::Piece(Piece::Bytes(first)));
+                        keep_reading = sink(Event::Begun(header)) && sink(Event::Piece(Piece::Bytes(first)));
                     }
-                    return flow(wanted);
+                    return continue_if(keep_reading);
                 }
                 Visit::Row(table, row) => (table, row),
             };
@@ -172,29 +172,29 @@ impl Source {
                     return ControlFlow::Break(());
                 }
             }
-            if bytes >= ROWS_BYTES {
+            if bytes >= PART_FULL_BYTES {
                 bytes = 0;
-                let part = encoder.rows(std::mem::take(&mut rows));
-                wanted = sink(Event::Piece(Piece::Bytes(part.into())));
+                let part = encoder.encode_rows(std::mem::take(&mut rows));
+                keep_reading = sink(Event::Piece(Piece::Bytes(part.into())));
             }
-            flow(wanted)
+            continue_if(keep_reading)
         });
         if let Some(error) = failed.or(outcome.err()) {
             sink(Event::Piece(Piece::Failed(error)));
             return;
         }
-        if wanted && !rows.is_empty() {
-            wanted = sink(Event::Piece(Piece::Bytes(encoder.rows(rows).into())));
+        if keep_reading && !rows.is_empty() {
+            keep_reading = sink(Event::Piece(Piece::Bytes(encoder.encode_rows(rows).into())));
         }
-        if wanted {
-            let (_, last) = encoder.end();
+        if keep_reading {
+            let (_, last) = encoder.finish();
             sink(Event::Piece(Piece::End(last.into())));
         }
     }
 }
 
-fn flow(wanted: bool) -> ControlFlow<()> {
-    if wanted {
+fn continue_if(keep_reading: bool) -> ControlFlow<()> {
+    if keep_reading {
         ControlFlow::Continue(())
     } else {
         ControlFlow::Break(())
@@ -202,7 +202,7 @@ fn flow(wanted: bool) -> ControlFlow<()> {
 }
 
 fn row(table: Table, key: &Bytes, sealed: &Bytes) -> Result<Row, EngineError> {
-    let value = value(table, key, sealed)?;
+    let value = checked_value(table, key, sealed)?;
     let known = rows::Table::ALL.into_iter().find(|known| engine_table(*known) == table);
     known
         .and_then(|known| Row::new(known, bare_key(key).to_vec(), value.to_vec()))

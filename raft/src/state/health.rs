@@ -18,9 +18,9 @@ pub struct DiskSpace {
     /// Free bytes, excluding the node's reserve.
     pub free_bytes: u64,
     /// Minimum free bytes for accepting mutations.
-    pub mark_bytes: u64,
+    pub min_free_bytes: u64,
     /// True if space is low. Stays set until the free space is clearly above the mark.
-    pub short: bool,
+    pub is_low: bool,
 }
 
 /// A node's findings about itself and, on the leader, about its cluster.
@@ -31,7 +31,7 @@ pub struct Health(Mutex<Findings>);
 struct Findings {
     disk: Option<DiskSpace>,
     corrupt: Option<String>,
-    divided: Option<String>,
+    divergence: Option<String>,
 }
 
 impl Health {
@@ -46,49 +46,49 @@ impl Health {
     }
 
     /// Returns true if disk space is low.
-    pub fn is_short(&self) -> bool {
-        self.disk().is_some_and(|disk| disk.short)
+    pub fn is_disk_low(&self) -> bool {
+        self.disk().is_some_and(|disk| disk.is_low)
     }
 
     /// Returns a one-line description if this node found its own state corrupt. Never cleared while the process runs,
     /// because only reopening the stores checks them in full.
-    pub fn corrupt(&self) -> Option<String> {
+    pub fn corruption(&self) -> Option<String> {
         self.0.lock().corrupt.clone()
     }
 
     /// Marks the state as corrupt. Only the first description is kept.
     pub fn set_corrupt(&self, detail: String) {
-        let mut found = self.0.lock();
-        if found.corrupt.is_none() {
+        let mut findings = self.0.lock();
+        if findings.corrupt.is_none() {
             tracing::error!(detail, "state corruption detected: this node stops serving");
-            found.corrupt = Some(detail);
+            findings.corrupt = Some(detail);
         }
     }
 
     /// Returns a description if the voters disagree on the state. The leader then rejects mutations.
-    pub fn divided(&self) -> Option<String> {
-        self.0.lock().divided.clone()
+    pub fn divergence(&self) -> Option<String> {
+        self.0.lock().divergence.clone()
     }
 
     /// Records or clears the voters' disagreement on the state, as seen by the leader.
-    pub fn set_divided(&self, detail: Option<String>) {
-        let mut found = self.0.lock();
-        if let (None, Some(detail)) = (&found.divided, &detail) {
+    pub fn set_divergence(&self, detail: Option<String>) {
+        let mut findings = self.0.lock();
+        if let (None, Some(detail)) = (&findings.divergence, &detail) {
             tracing::error!(detail, "no majority agrees on the state: mutations are refused");
         }
-        found.divided = detail;
+        findings.divergence = detail;
     }
 }
 
 /// Combines local findings and cluster alarms about state corruption.
 #[derive(Clone)]
-pub(crate) struct Soundness {
+pub(crate) struct Integrity {
     pub own: NodeId,
     pub health: Arc<Health>,
     pub publisher: Publisher,
 }
 
-impl Soundness {
+impl Integrity {
     pub(crate) fn new(own: NodeId, publisher: Publisher) -> Self {
         Self {
             own,
@@ -98,14 +98,14 @@ impl Soundness {
     }
 
     /// Returns the reason if this node's state is corrupt, according to itself or to the cluster.
-    pub(crate) fn corrupt(&self) -> Option<String> {
-        let agreed = || {
+    pub(crate) fn corruption(&self) -> Option<String> {
+        let from_alarm = || {
             let view = self.publisher.view();
             let mut alarms = view.state().cluster.alarms();
             let alarm = alarms.find(|(node, kind, _)| *node == self.own && *kind == AlarmKind::Corrupt);
             alarm.map(|(_, _, alarm)| alarm.detail.clone())
         };
-        self.health.corrupt().or_else(agreed)
+        self.health.corruption().or_else(from_alarm)
     }
 
     /// Returns true if the cluster has raised `CORRUPT` for a node.
@@ -116,7 +116,7 @@ impl Soundness {
 }
 
 /// Returns the committed alarm that makes a node unfit to lead, if any.
-pub fn unfit_to_lead(cluster: &ClusterState, node: NodeId) -> Option<AlarmKind> {
+pub fn disqualifying_alarm(cluster: &ClusterState, node: NodeId) -> Option<AlarmKind> {
     [AlarmKind::Corrupt, AlarmKind::Clock, AlarmKind::NoSpace]
         .into_iter()
         .find(|kind| cluster.has_alarm(node, *kind))

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use statemachine::cluster::{audit_hash, audit_key};
 use statemachine::record::Kind;
 use statemachine::rows::{history_key, index_key, index_revision};
-use statemachine::{Hash, Recent, Record, Recorded, Revision};
+use statemachine::{Hash, Record, Recorded, Revision, RevisionHashes};
 
 use crate::engine::{Engine, EngineError, KeyRange, Row, Table};
-use crate::state::annex::Annex;
+use crate::state::annex::SeedMetadata;
 use crate::state::generation::Generation;
-use crate::state::load::each;
-use crate::state::rows::{full_key, value};
+use crate::state::load::each_row;
+use crate::state::rows::{checked_value, full_key};
 
 /// Rows read in one call to the engine by reads that are limited in bytes.
 const SCAN_ROWS: usize = 32;
@@ -33,7 +33,7 @@ pub struct RawUnit {
 
 impl RawUnit {
     /// Splits a row that [`Recorded::encode`] wrote.
-    fn of((key, row): &Row) -> Option<Self> {
+    fn from_row((key, row): &Row) -> Option<Self> {
         let (chain, rest) = row.split_first_chunk()?;
         let (digest, unit) = rest.split_first_chunk()?;
         Some(Self {
@@ -50,7 +50,7 @@ impl RawUnit {
 pub(crate) struct History {
     pub engine: Arc<dyn Engine>,
     pub generation: Arc<Generation>,
-    pub annex: Arc<Annex>,
+    pub annex: Arc<SeedMetadata>,
 }
 
 impl History {
@@ -72,7 +72,7 @@ impl History {
                 if bytes > bytes_max && !page.is_empty() {
                     return Ok(page);
                 }
-                let row = value(table, &key, &sealed)?;
+                let row = checked_value(table, &key, &sealed)?;
                 page.push((key, row));
             }
             match page.last() {
@@ -97,13 +97,15 @@ impl History {
         };
         let short = || EngineError::corrupt("table history", "a row is too short");
         let rows = self.page(range, units_max, bytes_max)?;
-        rows.iter().map(|row| RawUnit::of(row).ok_or_else(short)).collect()
+        rows.iter()
+            .map(|row| RawUnit::from_row(row).ok_or_else(short))
+            .collect()
     }
 
     /// Returns chain and digest after a revision, if its row exists.
-    pub(super) fn hashes(&self, revision: Revision) -> Result<Option<Recent>, EngineError> {
+    pub(super) fn hashes(&self, revision: Revision) -> Result<Option<RevisionHashes>, EngineError> {
         let unit = self.raw_units(revision..=revision, 1, 0)?.pop();
-        Ok(unit.map(|RawUnit { chain, digest, .. }| Recent {
+        Ok(unit.map(|RawUnit { chain, digest, .. }| RevisionHashes {
             revision,
             chain,
             digest,
@@ -116,7 +118,7 @@ impl History {
         let Some(sealed) = self.engine.get(Table::History, &key)? else {
             return Ok(None);
         };
-        let bytes = value(Table::History, &key.into(), &sealed)?;
+        let bytes = checked_value(Table::History, &key.into(), &sealed)?;
         decode(revision, &bytes).map(Some)
     }
 
@@ -126,7 +128,7 @@ impl History {
         let Some(sealed) = self.engine.get(Table::Cluster, &key)? else {
             return Ok(None);
         };
-        let bytes = value(Table::Cluster, &key.into(), &sealed)?;
+        let bytes = checked_value(Table::Cluster, &key.into(), &sealed)?;
         audit_hash(&bytes).map_err(|error| EngineError::undecodable("table cluster", &error))
     }
 
@@ -140,7 +142,7 @@ impl History {
         let (from, to) = (self.key(&history_key(first)), self.key(&history_key(last.next())));
         let rows = self.engine.scan(Table::History, &from, &to, limit)?;
         let units = rows.into_iter().map(|(key, sealed)| {
-            let bytes = value(Table::History, &key, &sealed)?;
+            let bytes = checked_value(Table::History, &key, &sealed)?;
             let revision = index_revision(&key).unwrap_or_default();
             decode(revision, &bytes)
         });
@@ -229,7 +231,7 @@ impl History {
     }
 
     /// Visits all units of `first..=last` in order.
-    pub(crate) fn each(
+    pub(crate) fn each_unit(
         &self,
         first: Revision,
         last: Revision,
@@ -240,7 +242,7 @@ impl History {
             from: self.key(&history_key(first)),
             to: self.key(&history_key(last.next())),
         };
-        each(&*self.engine, range, |key, bytes| {
+        each_row(&*self.engine, range, |key, bytes| {
             let revision = index_revision(key).unwrap_or_default();
             visit(Arc::unwrap_or_clone(decode(revision, bytes)?))
         })
@@ -260,7 +262,7 @@ pub(super) fn decode(revision: Revision, bytes: &[u8]) -> Result<Arc<Recorded>, 
         let found = recorded.unit.position.revision;
         return Err(EngineError::corrupt(
             place(),
-            format!("the row is that of revision {found}"),
+            format!("the row contains revision {found} instead"),
         ));
     }
     Ok(Arc::new(recorded))

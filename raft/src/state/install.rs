@@ -9,26 +9,26 @@ use statemachine::State;
 
 use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, EngineError, Table};
-use crate::state::annex::{Annex, put_staging};
+use crate::state::annex::{SeedMetadata, put_staging};
 use crate::state::apply::Applier;
 use crate::state::generation::Generation;
 use crate::state::load;
-use crate::state::rows::{CURRENT, Current, full_key};
-use crate::state::shared::Shared;
-use crate::state::snapshot::{Outgoing, STAGED, decode_chunk, table_of};
+use crate::state::rows::{CURRENT, CurrentRow, full_key};
+use crate::state::shared::StateStore;
+use crate::state::snapshot::{OutgoingSnapshot, STAGED, decode_chunk, table_of};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
 /// Guard that publishes the number of received snapshot bytes until it is dropped.
-pub(crate) struct ArrivalGuard(Arc<Shared>);
+pub(crate) struct ArrivalGuard(Arc<StateStore>);
 
 impl ArrivalGuard {
-    fn begin(shared: Arc<Shared>) -> Self {
-        *shared.arriving.lock() = Some(0);
+    fn begin(shared: Arc<StateStore>) -> Self {
+        *shared.received_bytes.lock() = Some(0);
         Self(shared)
     }
 
     fn add(&self, bytes: usize) {
-        if let Some(arrived) = &mut *self.0.arriving.lock() {
+        if let Some(arrived) = &mut *self.0.received_bytes.lock() {
             *arrived += u64::try_from(bytes).unwrap_or(u64::MAX);
         }
     }
@@ -36,14 +36,14 @@ impl ArrivalGuard {
 
 impl Drop for ArrivalGuard {
     fn drop(&mut self) {
-        *self.0.arriving.lock() = None;
+        *self.0.received_bytes.lock() = None;
     }
 }
 
 /// A snapshot being received. If it is dropped unfinished, its rows are removed later.
-pub(crate) struct Stage {
-    shared: Arc<Shared>,
-    current: Current,
+pub(crate) struct IncomingSnapshot {
+    shared: Arc<StateStore>,
+    current: CurrentRow,
     generation: Arc<Generation>,
     /// The generation for the rows of a staged seed, once one of them has arrived.
     staging: Option<Arc<Generation>>,
@@ -52,17 +52,17 @@ pub(crate) struct Stage {
 }
 
 /// A fully received snapshot that matches its description.
-pub(crate) struct Staged {
-    current: Current,
+pub(crate) struct StagedSnapshot {
+    current: CurrentRow,
     generation: Arc<Generation>,
     staging: Option<Arc<Generation>>,
-    annex: Annex,
+    annex: SeedMetadata,
     state: State,
     membership: StoredMembership,
     _arriving: ArrivalGuard,
 }
 
-impl Staged {
+impl StagedSnapshot {
     /// Returns the snapshot's metadata for openraft.
     pub(crate) fn meta(&self) -> SnapshotMeta {
         let last_log_id = self.current.applied.map(LogId::from);
@@ -84,9 +84,9 @@ pub(crate) enum StageError {
     Engine(#[from] EngineError),
 }
 
-impl Stage {
+impl IncomingSnapshot {
     /// Begins a new generation. `current` is the sender's.
-    pub(crate) fn begin(shared: Arc<Shared>, current: Current) -> Self {
+    pub(crate) fn begin(shared: Arc<StateStore>, current: CurrentRow) -> Self {
         let generation = shared.generations.allocate();
         Self {
             arriving: ArrivalGuard::begin(shared.clone()),
@@ -99,7 +99,7 @@ impl Stage {
     }
 
     /// Writes the rows of chunk `number` (from 0). Blocks.
-    pub(crate) fn chunk(&mut self, number: u64, chunk: &Bytes) -> Result<(), StageError> {
+    pub(crate) fn write_chunk(&mut self, number: u64, chunk: &Bytes) -> Result<(), StageError> {
         if number != self.chunks {
             return Err(StageError::Refused(format!(
                 "received chunk {number}, expected {}",
@@ -125,7 +125,7 @@ impl Stage {
     }
 
     /// Reads all rows back and verifies them. `chunks` is the sender's chunk count. Blocks.
-    pub(crate) fn finish(self, chunks: u64) -> Result<Staged, StageError> {
+    pub(crate) fn finish(self, chunks: u64) -> Result<StagedSnapshot, StageError> {
         if chunks != self.chunks {
             return Err(StageError::Refused(format!(
                 "{chunks} chunks were sent, but {} were received",
@@ -142,11 +142,11 @@ impl Stage {
             EngineError::Io { .. } | EngineError::Foreign { .. } => StageError::Engine(error),
             EngineError::Corrupt { .. } => StageError::Refused(error.to_string()),
         };
-        let state = load::generation(&*self.shared.engine, &current).map_err(refused)?;
-        let annex = Annex::read(&*self.shared.engine, current.generation).map_err(refused)?;
+        let state = load::load_generation(&*self.shared.engine, &current).map_err(refused)?;
+        let annex = SeedMetadata::read(&*self.shared.engine, current.generation).map_err(refused)?;
         // A seeding that has just begun has no rows yet.
         let staging = || self.staging.unwrap_or_else(|| self.shared.generations.allocate());
-        Ok(Staged {
+        Ok(StagedSnapshot {
             staging: annex.seeding.is_some().then(staging),
             annex,
             current,
@@ -159,13 +159,16 @@ impl Stage {
 }
 
 /// Stages a snapshot that this process exported itself.
-pub(crate) async fn stage_outgoing(shared: &Arc<Shared>, mut outgoing: Outgoing) -> io::Result<Staged> {
-    let mut stage = Stage::begin(shared.clone(), outgoing.current.clone());
+pub(crate) async fn stage_outgoing(
+    shared: &Arc<StateStore>,
+    mut outgoing: OutgoingSnapshot,
+) -> io::Result<StagedSnapshot> {
+    let mut stage = IncomingSnapshot::begin(shared.clone(), outgoing.current.clone());
     let mut number = 0;
     while let Some(chunk) = outgoing.next().await? {
         stage = shared
             .threads
-            .run(move || stage.chunk(number, &chunk).map(|()| stage))
+            .run(move || stage.write_chunk(number, &chunk).map(|()| stage))
             .await?
             .map_err(|e| io::Error::other(e.to_string()))?;
         number += 1;
@@ -178,8 +181,8 @@ pub(crate) async fn stage_outgoing(shared: &Arc<Shared>, mut outgoing: Outgoing)
 ///
 /// # Errors
 /// The disk failed. The current state is then unknown until the store is reopened.
-pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError> {
-    let Staged {
+pub(crate) fn switch_to_snapshot(shared: &StateStore, staged: StagedSnapshot) -> Result<(), EngineError> {
+    let StagedSnapshot {
         current,
         generation,
         staging,
@@ -210,8 +213,8 @@ pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError>
     publish(&applier);
     drop(applier);
     shared.generations.retire(&old);
-    shared.durable_upto(last);
-    shared.snapshot_made();
+    shared.advance_durable(last);
+    shared.mark_has_snapshot();
     Ok(())
 }
 

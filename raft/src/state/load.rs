@@ -7,7 +7,7 @@ use statemachine::{Loader, RECENT_MAX, Revision, State};
 
 use crate::engine::{Batch, Durability, Engine, EngineError, KeyRange, Table};
 use crate::state::annex::read_staging;
-use crate::state::rows::{CURRENT, Current, TABLES, bare_key, full_key, generation_range, value};
+use crate::state::rows::{CURRENT, CurrentRow, TABLES, bare_key, checked_value, full_key, generation_range};
 
 /// Rows read in one call to the engine.
 const SCAN_ROWS: usize = 4096;
@@ -16,11 +16,11 @@ const SCAN_ROWS: usize = 4096;
 ///
 /// # Errors
 /// [`EngineError::Corrupt`] naming the table (and row) whose rows are damaged or missing.
-pub(crate) fn open(engine: &dyn Engine) -> Result<(Current, State), EngineError> {
+pub(crate) fn open(engine: &dyn Engine) -> Result<(CurrentRow, State), EngineError> {
     let current = match engine.get(Table::StateMeta, CURRENT)? {
-        Some(row) => Current::decode(&row)?,
+        Some(row) => CurrentRow::decode(&row)?,
         None => {
-            let current = Current::empty();
+            let current = CurrentRow::empty();
             let mut batch = Batch::new();
             batch.put(Table::StateMeta, CURRENT, current.encode());
             engine.write(batch, Durability::Unlogged)?;
@@ -29,26 +29,26 @@ pub(crate) fn open(engine: &dyn Engine) -> Result<(Current, State), EngineError>
         }
     };
     let kept = [current.generation].into_iter().chain(read_staging(engine)?);
-    forget_others(engine, &kept.collect())?;
-    let state = generation(engine, &current)?;
+    remove_other_generations(engine, &kept.collect())?;
+    let state = load_generation(engine, &current)?;
     Ok((current, state))
 }
 
 /// Reads the rows of a generation and checks them against its head.
-pub(crate) fn generation(engine: &dyn Engine, current: &Current) -> Result<State, EngineError> {
+pub(crate) fn load_generation(engine: &dyn Engine, current: &CurrentRow) -> Result<State, EngineError> {
     let mut loader = Loader::new();
     for (table, name) in [
         (Table::Records, StateTable::Records),
         (Table::Cluster, StateTable::Cluster),
     ] {
         let range = generation_range(table, current.generation);
-        each(engine, range, |key, bytes| {
-            loader.row(name, key, bytes).map_err(|e| corrupt(table, &e))
+        each_row(engine, range, |key, bytes| {
+            loader.load_row(name, key, bytes).map_err(|e| corrupt(table, &e))
         })?;
     }
     let last = Revision(current.revision);
     if last.0 > 0 {
-        recent_history(engine, current.generation, last, &mut loader)?;
+        load_recent_history(engine, current.generation, last, &mut loader)?;
     }
     let state = loader
         .finish(Some(&current.head))
@@ -71,20 +71,20 @@ fn check_history(engine: &dyn Engine, generation: u32, state: &State) -> Result<
         .recent_at(last)
         .is_some_and(|recent| recent.chain == mesh.chain() && recent.digest == mesh.digest());
     if !agrees {
-        let detail = format!("revision {last} does not end in the chain and digest of the head");
+        let detail = format!("the chain and digest of revision {last} do not match the state's head");
         return Err(EngineError::corrupt("table history", detail));
     }
     let floor = mesh.mesh().map_or(Revision(1), |record| record.floor);
     let key = full_key(generation, &history_key(floor));
     if engine.get(Table::History, &key)?.is_none() {
-        let detail = format!("revision {floor}, where it should begin, is missing");
+        let detail = format!("the oldest retained revision ({floor}) is missing");
         return Err(EngineError::corrupt("table history", detail));
     }
     Ok(())
 }
 
 /// Loads the most recent history rows, and fails if one is missing.
-fn recent_history(
+fn load_recent_history(
     engine: &dyn Engine,
     generation: u32,
     last: Revision,
@@ -97,7 +97,7 @@ fn recent_history(
         to: full_key(generation, &history_key(last.next())),
     };
     let mut next: Option<u64> = None;
-    each(engine, range, |key, bytes| {
+    each_row(engine, range, |key, bytes| {
         let revision = <[u8; 8]>::try_from(key).map(u64::from_be_bytes).unwrap_or_default();
         if next.is_some_and(|next| next != revision) {
             return Err(EngineError::corrupt(
@@ -107,7 +107,7 @@ fn recent_history(
         }
         next = Some(revision + 1);
         loader
-            .row(StateTable::History, key, bytes)
+            .load_row(StateTable::History, key, bytes)
             .map_err(|e| corrupt(Table::History, &e))
     })?;
     if next != Some(last.0 + 1) {
@@ -121,14 +121,14 @@ fn recent_history(
 
 fn corrupt(table: Table, error: &statemachine::LoadError) -> EngineError {
     let (place, detail) = (format!("table {table}"), error.to_string());
-    match error.is_of_another_release() {
+    match error.is_from_another_release() {
         true => EngineError::Foreign { place, detail },
         false => EngineError::corrupt(place, detail),
     }
 }
 
 /// Visits the rows of a range by their bare keys and checked values.
-pub(crate) fn each(
+pub(crate) fn each_row(
     engine: &dyn Engine,
     range: KeyRange,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), EngineError>,
@@ -137,7 +137,7 @@ pub(crate) fn each(
     loop {
         let rows = engine.scan(table, &from, &to, SCAN_ROWS)?;
         for (key, sealed) in &rows {
-            visit(&bare_key(key), &value(table, key, sealed)?)?;
+            visit(&bare_key(key), &checked_value(table, key, sealed)?)?;
         }
         match rows.last() {
             Some((key, _)) if rows.len() == SCAN_ROWS => {
@@ -150,7 +150,7 @@ pub(crate) fn each(
 }
 
 /// Removes rows that a crash, or an interrupted snapshot, left in other generations.
-fn forget_others(engine: &dyn Engine, kept: &BTreeSet<u32>) -> Result<(), EngineError> {
+fn remove_other_generations(engine: &dyn Engine, kept: &BTreeSet<u32>) -> Result<(), EngineError> {
     for table in TABLES {
         let kept = kept.iter().map(|generation| generation_range(table, *generation));
         let starts = [Vec::new()].into_iter().chain(kept.clone().map(|range| range.to));

@@ -14,13 +14,13 @@ use crate::engine::{Engine, EngineError};
 use crate::env::Clock;
 use crate::log::store::LogProgress;
 use crate::runtime::blocking::Threads;
-use crate::state::annex::{Annex, read_staging};
-use crate::state::apply::{Applier, Item};
+use crate::state::annex::{SeedMetadata, read_staging};
+use crate::state::apply::{Applier, ApplyItem};
 use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
-use crate::state::install::{stage_outgoing, switch};
+use crate::state::install::{stage_outgoing, switch_to_snapshot};
 use crate::state::publish::Publisher;
-use crate::state::shared::Shared;
+use crate::state::shared::StateStore;
 use crate::state::snapshot::{Scope, export};
 use crate::state::snapshot_data::{Builder, Content, SnapshotData, StateSnapshot};
 use crate::state::{Limits, load};
@@ -32,7 +32,7 @@ const QUICK_ENTRIES_MAX: usize = 64;
 /// The state. Cloning shares it.
 #[derive(Clone)]
 pub struct StateMachine {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<StateStore>,
 }
 
 impl StateMachine {
@@ -52,7 +52,7 @@ impl StateMachine {
             .map_err(|e| EngineError::corrupt("table state_meta, row current", e))?;
         let applied = current.applied.map(LogId::from);
         let generation = Arc::new(Generation::new(current.generation));
-        let annex = Arc::new(Annex::read(&*engine, current.generation)?);
+        let annex = Arc::new(SeedMetadata::read(&*engine, current.generation)?);
         let staging = read_staging(&*engine)?;
         let generations = Arc::new(Generations::after(current.generation.max(staging.unwrap_or(0))));
         let history = History {
@@ -80,7 +80,7 @@ impl StateMachine {
             tamper: None,
             clock,
         };
-        let shared = Shared {
+        let shared = StateStore {
             engine,
             threads,
             fatal,
@@ -92,7 +92,7 @@ impl StateMachine {
             flushing: AtomicBool::new(false),
             has_snapshot: AtomicBool::new(applied.is_some()),
             rebuilds: Arc::default(),
-            arriving: Mutex::default(),
+            received_bytes: Mutex::default(),
             generations,
         };
         Ok(Self {
@@ -102,7 +102,7 @@ impl StateMachine {
 
     /// Makes apply wait until each entry is durable in this log, even if other nodes have committed it. After a power
     /// loss, a state ahead of its log would be indistinguishable from a truncated log.
-    pub(crate) fn follow(&self, log: LogProgress) {
+    pub(crate) fn attach_log(&self, log: LogProgress) {
         self.shared.log.set(log).ok();
     }
 
@@ -111,29 +111,29 @@ impl StateMachine {
     }
 }
 
-impl Shared {
-    async fn apply(self: &Arc<Self>, mut items: Vec<Item>) -> io::Result<()> {
+impl StateStore {
+    async fn apply(self: &Arc<Self>, mut items: Vec<ApplyItem>) -> io::Result<()> {
         if let Some(fatal) = self.fatal.get() {
             return Err(io::Error::other(fatal));
         }
         if let (Some(log), Some(last)) = (self.log.get(), items.last()) {
             tokio::select! {
                 biased;
-                () = log.wait(last.0.index()) => {}
+                () = log.wait_durable(last.0.index()) => {}
                 fatal = self.fatal.wait() => return Err(io::Error::other(fatal)),
             }
         }
         // Waking another thread and being woken by it takes longer than applying a few quick commands.
-        if self.threads == Threads::Own
+        if self.threads == Threads::Dedicated
             && items.len() <= QUICK_ENTRIES_MAX
             && let Some(mut applier) = self.applier.try_lock()
         {
-            applier.apply_quick(&mut items).map_err(|e| self.failed(e))?;
+            applier.apply_quick(&mut items).map_err(|e| self.record_fatal(e))?;
         }
         if !items.is_empty() {
             let shared = self.clone();
             let work = move || shared.applier.lock().apply(items);
-            self.threads.run(work).await?.map_err(|e| self.failed(e))?;
+            self.threads.run(work).await?.map_err(|e| self.record_fatal(e))?;
         }
         self.prune_if_due().await?;
         self.flush_if_due().await
@@ -189,14 +189,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let staged = match snapshot.0 {
             Content::Staged(staged) => *staged,
             Content::Outgoing(outgoing) => stage_outgoing(&self.shared, outgoing).await?,
-            Content::Described => return Err(io::Error::other("cannot install a snapshot that has no content")),
+            Content::MetadataOnly => return Err(io::Error::other("cannot install a snapshot that has no content")),
         };
         if staged.meta() != *meta {
             return Err(io::Error::other("the snapshot is not the one that was announced"));
         }
         let shared = self.shared.clone();
-        let work = move || switch(&shared, staged);
-        self.shared.threads.run(work).await?.map_err(|e| self.shared.failed(e))
+        let work = move || switch_to_snapshot(&shared, staged);
+        self.shared
+            .threads
+            .run(work)
+            .await?
+            .map_err(|e| self.shared.record_fatal(e))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<StateSnapshot>, io::Error> {

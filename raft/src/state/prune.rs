@@ -13,13 +13,13 @@ use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::runtime::blocking::Threads;
 use crate::state::annex;
 use crate::state::generation::Generation;
-use crate::state::rows::{bare_key, full_key, value};
-use crate::state::shared::Shared;
+use crate::state::rows::{bare_key, checked_value, full_key};
+use crate::state::shared::StateStore;
 
 /// Number of revisions removed per write.
 const BATCH_REVISIONS: usize = 64;
 
-impl Shared {
+impl StateStore {
     /// Starts pruning if rows below the floor remain.
     pub(crate) async fn prune_if_due(self: &Arc<Self>) -> std::io::Result<()> {
         let (floor, generation) = {
@@ -32,7 +32,7 @@ impl Shared {
         }
         pruned.begin(floor);
         match self.threads {
-            Threads::Own => {
+            Threads::Dedicated => {
                 let shared = Arc::downgrade(self);
                 tokio::task::spawn_blocking(move || prune_in_background(&shared, &generation, floor));
                 Ok(())
@@ -40,14 +40,14 @@ impl Shared {
             Threads::Inline => {
                 let outcome = prune_all(&*self.engine, &generation, floor);
                 pruned.busy.store(false, Ordering::Release);
-                outcome.map_err(|error| self.failed(error))
+                outcome.map_err(|error| self.record_fatal(error))
             }
         }
     }
 }
 
 /// Prunes in batches until done or until the node stops. Holds no reference to the store between batches.
-fn prune_in_background(shared: &Weak<Shared>, generation: &Generation, floor: Revision) {
+fn prune_in_background(shared: &Weak<StateStore>, generation: &Generation, floor: Revision) {
     loop {
         let Some(shared) = shared.upgrade().filter(|shared| shared.fatal.get().is_none()) else {
             break;
@@ -56,7 +56,7 @@ fn prune_in_background(shared: &Weak<Shared>, generation: &Generation, floor: Re
             Ok(true) => {}
             Ok(false) => break,
             Err(error) => {
-                shared.fatal.engine(&error);
+                shared.fatal.set_engine_error(&error);
                 break;
             }
         }
@@ -78,7 +78,7 @@ fn prune(engine: &dyn Engine, generation: &Generation, floor: Revision) -> Resul
     let mut batch = Batch::new();
     let mut last = None;
     for (row, sealed) in &rows {
-        let bytes = value(Table::History, row, sealed)?;
+        let bytes = checked_value(Table::History, row, sealed)?;
         let revision = index_revision(row).unwrap_or_default();
         let recorded = Recorded::decode(&bytes)
             .map_err(|error| EngineError::undecodable(format!("table history, revision {revision}"), &error))?;
@@ -101,7 +101,7 @@ fn prune(engine: &dyn Engine, generation: &Generation, floor: Revision) -> Resul
 /// Returns true if a snapshot includes a row. Rows below the floor are excluded, because they may be partly pruned.
 pub(crate) fn is_kept(table: Table, key: &bytes::Bytes, floor: Revision) -> bool {
     match table {
-        Table::Index if annex::owns(&bare_key(key)) => true,
+        Table::Index if annex::is_seed_key(&bare_key(key)) => true,
         Table::History | Table::Index => index_revision(&bare_key(key)).is_none_or(|revision| revision >= floor),
         Table::Records | Table::Cluster | Table::Log | Table::LogMeta | Table::StateMeta => true,
     }

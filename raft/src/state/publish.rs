@@ -83,7 +83,7 @@ impl Publisher {
         self.cleared.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn seeded_at(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_seeded_at(&self) -> watch::Receiver<u64> {
         self.seeded_at.subscribe()
     }
 
@@ -99,11 +99,11 @@ impl Publisher {
     }
 
     /// Watches the log index of the last entry in the view.
-    pub(crate) fn applied(&self) -> watch::Receiver<Option<u64>> {
+    pub(crate) fn watch_applied(&self) -> watch::Receiver<Option<u64>> {
         self.applied.subscribe()
     }
 
-    pub(crate) fn units(&self) -> broadcast::Receiver<Arc<Recorded>> {
+    pub(crate) fn subscribe_units(&self) -> broadcast::Receiver<Arc<Recorded>> {
         self.units.subscribe()
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct Rebuilds {
 }
 
 /// Progress of a receiver that has installed its snapshot.
-pub(crate) enum Receiver {
+pub(crate) enum ReceiverProgress {
     /// It has this entry and is still behind.
     Behind(u64),
     /// It has caught up, is no longer a member, or has been silent for too long.
@@ -51,7 +51,7 @@ pub(crate) enum Receiver {
 impl Rebuilds {
     /// Keeps the entries after `after` until the hold is dropped or, once the snapshot is installed, until the receiver
     /// has caught up.
-    pub(crate) fn begin(self: &Arc<Self>, after: u64) -> Hold {
+    pub(crate) fn begin(self: &Arc<Self>, after: u64) -> LogHold {
         let mut transfers = self.transfers.lock();
         transfers.0 += 1;
         let id = transfers.0;
@@ -63,28 +63,28 @@ impl Rebuilds {
         };
         transfers.1.insert(id, transfer);
         let rebuilds = self.clone();
-        Hold { rebuilds, id }
+        LogHold { rebuilds, id }
     }
 
     /// Returns a node's progress if it is being rebuilt.
-    pub(crate) fn of(&self, node: u64) -> Option<Rebuild> {
+    pub(crate) fn progress(&self, node: u64) -> Option<Rebuild> {
         let transfers = self.transfers.lock();
         let transfer = transfers.1.values().find(|transfer| transfer.node == Some(node));
         transfer.map(|transfer| transfer.progress)
     }
 
     /// Updates the progress of the receivers that have installed their snapshots.
-    pub(crate) fn follow(&self, stands: impl Fn(u64) -> Receiver) {
+    pub(crate) fn update_receivers(&self, progress_of: impl Fn(u64) -> ReceiverProgress) {
         self.transfers.lock().1.retain(|_, transfer| {
             let Some(node) = transfer.node.filter(|_| transfer.progress.installed) else {
                 return true;
             };
-            match stands(node) {
-                Receiver::Behind(matched) => {
+            match progress_of(node) {
+                ReceiverProgress::Behind(matched) => {
                     transfer.after = transfer.after.max(matched);
                     true
                 }
-                Receiver::Gone => false,
+                ReceiverProgress::Gone => false,
             }
         });
     }
@@ -113,12 +113,12 @@ impl Rebuilds {
 
 /// A snapshot that is being sent. The log is kept for its receiver while this exists.
 #[derive(Debug)]
-pub(crate) struct Hold {
+pub(crate) struct LogHold {
     rebuilds: Arc<Rebuilds>,
     id: u64,
 }
 
-impl Hold {
+impl LogHold {
     fn update(&self, change: impl FnOnce(&mut Transfer)) {
         if let Some(transfer) = self.rebuilds.transfers.lock().1.get_mut(&self.id) {
             change(transfer);
@@ -126,13 +126,13 @@ impl Hold {
     }
 
     /// Starts the transfer to a node, replacing any earlier transfer to it.
-    pub(crate) fn send_to(&self, node: u64, total_bytes: u64) {
-        let is_other = |id: u64, transfer: &mut Transfer| id == self.id || transfer.node != Some(node);
+    pub(crate) fn start_transfer(&self, node: u64, total_bytes: u64) {
+        let should_keep = |id: u64, transfer: &mut Transfer| id == self.id || transfer.node != Some(node);
         self.rebuilds
             .transfers
             .lock()
             .1
-            .retain(|id, transfer| is_other(*id, transfer));
+            .retain(|id, transfer| should_keep(*id, transfer));
         self.update(|transfer| {
             transfer.node = Some(node);
             transfer.progress.total_bytes = total_bytes;
@@ -140,18 +140,18 @@ impl Hold {
     }
 
     /// Adds to the number of bytes sent.
-    pub(crate) fn sent(&self, bytes: usize) {
+    pub(crate) fn record_sent(&self, bytes: usize) {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         self.update(|transfer| transfer.progress.sent_bytes += bytes);
     }
 
     /// Marks the snapshot as installed. The log is kept until the receiver has caught up.
-    pub(crate) fn installed(&self) {
+    pub(crate) fn mark_installed(&self) {
         self.update(|transfer| transfer.progress.installed = true);
     }
 }
 
-impl Drop for Hold {
+impl Drop for LogHold {
     fn drop(&mut self) {
         let mut transfers = self.rebuilds.transfers.lock();
         if transfers
@@ -178,20 +178,23 @@ mod tests {
         assert_eq!(kept(&rebuilds), None);
         let failed = rebuilds.begin(100);
         let hold = rebuilds.begin(120);
-        failed.send_to(2, 1000);
-        hold.send_to(3, 1000);
+        failed.start_transfer(2, 1000);
+        hold.start_transfer(3, 1000);
         assert_eq!(kept(&rebuilds), Some(100));
         drop(failed);
         assert_eq!(kept(&rebuilds), Some(120), "a transfer that failed needs nothing");
-        hold.sent(400);
-        assert_eq!(rebuilds.of(3).map(|r| (r.sent_bytes, r.installed)), Some((400, false)));
-        hold.installed();
+        hold.record_sent(400);
+        assert_eq!(
+            rebuilds.progress(3).map(|r| (r.sent_bytes, r.installed)),
+            Some((400, false))
+        );
+        hold.mark_installed();
         drop(hold);
         assert_eq!(kept(&rebuilds), Some(120), "the receiver still has to catch up");
-        rebuilds.follow(|_| Receiver::Behind(150));
+        rebuilds.update_receivers(|_| ReceiverProgress::Behind(150));
         assert_eq!(kept(&rebuilds), Some(150));
-        rebuilds.follow(|_| Receiver::Gone);
-        assert_eq!((kept(&rebuilds), rebuilds.of(3)), (None, None));
+        rebuilds.update_receivers(|_| ReceiverProgress::Gone);
+        assert_eq!((kept(&rebuilds), rebuilds.progress(3)), (None, None));
     }
 
     #[test]
@@ -204,10 +207,10 @@ mod tests {
         drop((first, second));
         let next = rebuilds.begin(300);
         assert_eq!(kept(&rebuilds), Some(300));
-        next.send_to(2, 0);
-        next.installed();
+        next.start_transfer(2, 0);
+        next.mark_installed();
         let again = rebuilds.begin(400);
-        again.send_to(2, 0);
+        again.start_transfer(2, 0);
         assert_eq!(
             kept(&rebuilds),
             Some(400),

@@ -9,12 +9,12 @@ use crate::engine::checksum::{seal, unseal};
 use crate::engine::{EngineError, KeyRange, Table};
 use crate::types::{LogIdRow, StoredMembershipRow};
 
-/// Key of the [`Current`] row in [`Table::StateMeta`].
+/// Key of the [`CurrentRow`] row in [`Table::StateMeta`].
 pub(crate) const CURRENT: &[u8] = b"current";
 
 /// The current generation and its log position. Written with every batch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Current {
+pub(crate) struct CurrentRow {
     /// The key prefix of the current rows.
     pub generation: u32,
     /// The last applied entry.
@@ -44,7 +44,7 @@ mod serde_bytes_compat {
     }
 }
 
-impl Current {
+impl CurrentRow {
     /// Returns an empty generation 1.
     pub(crate) fn empty() -> Self {
         Self {
@@ -105,7 +105,7 @@ pub(crate) fn generation_range(table: Table, generation: u32) -> KeyRange {
 }
 
 /// Verifies a stored row's checksum and returns its value. Errors name the table and row.
-pub(crate) fn value(table: Table, key: &Bytes, sealed: &Bytes) -> Result<Bytes, EngineError> {
+pub(crate) fn checked_value(table: Table, key: &Bytes, sealed: &Bytes) -> Result<Bytes, EngineError> {
     unseal(sealed).map_err(|detail| {
         let hex: String = bare_key(key).iter().take(64).map(|b| format!("{b:02x}")).collect();
         EngineError::corrupt(format!("table {table}, row {hex}"), detail)
@@ -132,14 +132,14 @@ mod tests {
 
     #[test]
     fn the_current_row_round_trips_and_finds_damage() {
-        let current = Current {
+        let current = CurrentRow {
             applied: Some(LogIdRow { term: 3, index: 9 }),
-            ..Current::empty()
+            ..CurrentRow::empty()
         };
         let row = current.encode();
-        assert_eq!(Current::decode(&row).ok(), Some(current));
+        assert_eq!(CurrentRow::decode(&row).ok(), Some(current));
         let mut bad = row.to_vec();
         bad[5] ^= 1;
-        assert!(Current::decode(&bad.into()).is_err());
+        assert!(CurrentRow::decode(&bad.into()).is_err());
     }
 }

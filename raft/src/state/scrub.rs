@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use statemachine::rows::Table as StateTable;
-use statemachine::{Mismatch, Revision, Tally};
+use statemachine::{Mismatch, Revision, RowScrubber};
 use tokio::time::sleep;
 
 use crate::engine::{EngineError, KeyRange, Table, Visit};
 use crate::runtime::blocking::Threads;
 use crate::state::health::Health;
-use crate::state::rows::{CURRENT, Current, TABLES, bare_key, generation_range, value};
-use crate::state::shared::Shared;
+use crate::state::rows::{CURRENT, CurrentRow, TABLES, bare_key, checked_value, generation_range};
+use crate::state::shared::StateStore;
 
 /// Scrub settings.
 #[derive(Clone, Copy, Debug)]
@@ -35,35 +35,35 @@ impl Default for Settings {
 }
 
 /// Length of a throttling interval, in milliseconds.
-const PIECE_MS: u64 = 20;
+const INTERVAL_MS: u64 = 20;
 
 /// Guard that stops the blocking scrub when its task is dropped.
-struct Stop(Arc<AtomicBool>);
+struct StopOnDrop(Arc<AtomicBool>);
 
-impl Drop for Stop {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 /// Throttles the scrub, and stops it if its task was dropped.
-struct Pace {
-    bytes_per_piece: u64,
+struct Throttle {
+    bytes_per_interval: u64,
     done: u64,
     /// False in a simulation, in which time does not pass while a thread sleeps.
     pauses: bool,
     stop: Arc<AtomicBool>,
 }
 
-impl Pace {
+impl Throttle {
     fn should_continue(&mut self, bytes: usize) -> bool {
         self.done += u64::try_from(bytes).unwrap_or(u64::MAX);
         // One row may exceed the budget of many intervals.
-        let pieces = self.done / self.bytes_per_piece;
-        self.done %= self.bytes_per_piece;
+        let pieces = self.done / self.bytes_per_interval;
+        self.done %= self.bytes_per_interval;
         for _ in 0..pieces {
             if self.pauses && !self.stop.load(Ordering::Relaxed) {
-                std::thread::sleep(Duration::from_millis(PIECE_MS));
+                std::thread::sleep(Duration::from_millis(INTERVAL_MS));
             }
         }
         !self.stop.load(Ordering::Relaxed)
@@ -71,18 +71,18 @@ impl Pace {
 }
 
 /// Runs until the task is aborted or corruption is found. Corruption is recorded in `health`.
-pub(crate) async fn run(shared: Arc<Shared>, health: Arc<Health>, settings: Settings) {
-    let stop = Stop(Arc::default());
-    while health.corrupt().is_none() {
+pub(crate) async fn run(shared: Arc<StateStore>, health: Arc<Health>, settings: Settings) {
+    let stop = StopOnDrop(Arc::default());
+    while health.corruption().is_none() {
         sleep(settings.interval).await;
-        let mut pace = Pace {
-            bytes_per_piece: (settings.bytes_per_s.saturating_mul(PIECE_MS) / 1_000).max(1),
+        let mut throttle = Throttle {
+            bytes_per_interval: (settings.bytes_per_s.saturating_mul(INTERVAL_MS) / 1_000).max(1),
             done: 0,
-            pauses: shared.threads == Threads::Own,
+            pauses: shared.threads == Threads::Dedicated,
             stop: stop.0.clone(),
         };
         let this = shared.clone();
-        match shared.threads.run(move || this.scrub(&mut pace)).await {
+        match shared.threads.run(move || this.scrub(&mut throttle)).await {
             Ok(Ok(Some(revision))) => tracing::info!(%revision, "scrub finished: no corruption found"),
             Ok(Ok(None)) => {}
             Ok(Err(mismatch)) => health.set_corrupt(format!("found by the scrub: {mismatch}")),
@@ -91,11 +91,11 @@ pub(crate) async fn run(shared: Arc<Shared>, health: Arc<Health>, settings: Sett
     }
 }
 
-impl Shared {
+impl StateStore {
     /// Checks disk and memory once. Returns `None` if the pass was stopped, or a snapshot replaced the rows being read.
-    fn scrub(&self, pace: &mut Pace) -> Result<Option<Revision>, Mismatch> {
-        let on_disk = match self.verify_blocks(pace).and_then(|()| self.scrub_rows(pace)) {
-            Ok(RecountOutcome::All(revision)) => revision,
+    fn scrub(&self, throttle: &mut Throttle) -> Result<Option<Revision>, Mismatch> {
+        let on_disk = match self.verify_blocks(throttle).and_then(|()| self.scrub_rows(throttle)) {
+            Ok(RecountOutcome::Complete(revision)) => revision,
             Ok(RecountOutcome::Stopped) => return Ok(None),
             Err(ScrubError::Mismatch(mismatch)) => return Err(mismatch),
             // The scrub reports only corruption. An unreadable disk makes apply fail anyway.
@@ -106,14 +106,16 @@ impl Shared {
             }
         };
         let view = self.publisher.view();
-        view.state().mesh.recount(&mut |bytes| pace.should_continue(bytes))?;
+        view.state()
+            .mesh
+            .scrub_memory(&mut |bytes| throttle.should_continue(bytes))?;
         Ok(Some(on_disk))
     }
 
     /// Verifies the blocks on disk, bypassing all caches.
-    fn verify_blocks(&self, pace: &mut Pace) -> Result<(), ScrubError> {
+    fn verify_blocks(&self, throttle: &mut Throttle) -> Result<(), ScrubError> {
         let verified = self.engine.verify(&mut |bytes| {
-            if pace.should_continue(bytes) {
+            if throttle.should_continue(bytes) {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
@@ -123,7 +125,7 @@ impl Shared {
     }
 
     /// Verifies the rows, as readers see them, against the head.
-    fn scrub_rows(&self, pace: &mut Pace) -> Result<RecountOutcome, ScrubError> {
+    fn scrub_rows(&self, throttle: &mut Throttle) -> Result<RecountOutcome, ScrubError> {
         // Held so that installing a snapshot does not remove the rows.
         let generation = self.applier.lock().generation.clone();
         let mut ranges = vec![KeyRange {
@@ -132,7 +134,7 @@ impl Shared {
             to: [CURRENT, b"\0"].concat(),
         }];
         ranges.extend(TABLES.map(|table| generation_range(table, generation.0)));
-        let mut tally = Tally::default();
+        let mut tally = RowScrubber::default();
         let mut current = None;
         let mut outcome = Ok(());
         let mut stopped = false;
@@ -140,22 +142,26 @@ impl Shared {
             let Visit::Row(table, (key, sealed)) = visit else {
                 return ControlFlow::Continue(());
             };
-            if !pace.should_continue(key.len() + sealed.len()) {
+            if !throttle.should_continue(key.len() + sealed.len()) {
                 stopped = true;
                 return ControlFlow::Break(());
             }
             let counted = match state_table(table) {
-                None => Current::decode(&sealed)
+                None => CurrentRow::decode(&sealed)
                     .map_err(ScrubError::Read)
                     .map(|row| current = Some(row)),
-                Some(name) => value(table, &key, &sealed)
+                Some(name) => checked_value(table, &key, &sealed)
                     .map_err(ScrubError::Read)
-                    .and_then(|bytes| tally.row(name, &bare_key(&key), &bytes).map_err(ScrubError::Mismatch)),
+                    .and_then(|bytes| {
+                        tally
+                            .add_row(name, &bare_key(&key), &bytes)
+                            .map_err(ScrubError::Mismatch)
+                    }),
             };
             match counted {
                 Ok(()) => ControlFlow::Continue(()),
-                Err(wrong) => {
-                    outcome = Err(wrong);
+                Err(error) => {
+                    outcome = Err(error);
                     ControlFlow::Break(())
                 }
             }
@@ -171,12 +177,12 @@ impl Shared {
         outcome?;
         let head = current.map(|current| current.head).unwrap_or_default();
         let finished = tally.finish(&head, &self.publisher.view().state().cluster);
-        finished.map(RecountOutcome::All).map_err(ScrubError::Mismatch)
+        finished.map(RecountOutcome::Complete).map_err(ScrubError::Mismatch)
     }
 }
 
 enum RecountOutcome {
-    All(Revision),
+    Complete(Revision),
     Stopped,
 }
 

@@ -32,7 +32,7 @@ enum StepError {
 
 impl Applier {
     /// Applies the step at log index `index`. For the last step, the rows of all earlier entries must be in the engine.
-    pub(super) fn seed(
+    pub(super) fn apply_seed_step(
         &mut self,
         index: u64,
         step: Step,

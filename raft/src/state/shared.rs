@@ -18,7 +18,7 @@ use crate::state::rebuild::Rebuilds;
 use crate::types::LogId;
 
 /// Data shared by the parts of the state store.
-pub(crate) struct Shared {
+pub(crate) struct StateStore {
     pub engine: Arc<dyn Engine>,
     pub threads: Threads,
     pub fatal: FatalLatch,
@@ -36,13 +36,13 @@ pub(crate) struct Shared {
     /// The nodes that are sent snapshots of this state.
     pub rebuilds: Arc<Rebuilds>,
     /// Bytes received of the incoming snapshot, if any.
-    pub arriving: Mutex<Option<u64>>,
+    pub received_bytes: Mutex<Option<u64>>,
     pub(super) generations: Arc<Generations>,
 }
 
-impl Shared {
+impl StateStore {
     /// Removes the rows of generations that no reader holds any more.
-    pub(crate) fn forget_retired(&self) -> Result<(), EngineError> {
+    pub(crate) fn remove_retired(&self) -> Result<(), EngineError> {
         for generation in self.generations.take_unused() {
             remove_generation(&*self.engine, generation)?;
         }
@@ -54,18 +54,18 @@ impl Shared {
         *self.durable.lock()
     }
 
-    pub(crate) fn durable_upto(&self, upto: Option<LogId>) {
+    pub(crate) fn advance_durable(&self, upto: Option<LogId>) {
         let mut durable = self.durable.lock();
         *durable = upto.max(*durable);
     }
 
-    pub(crate) fn snapshot_made(&self) {
+    pub(crate) fn mark_has_snapshot(&self) {
         self.has_snapshot.store(true, Ordering::Relaxed);
     }
 
     /// Records an engine error as fatal, and converts it for openraft.
-    pub(crate) fn failed(&self, error: EngineError) -> io::Error {
-        self.fatal.engine(&error);
+    pub(crate) fn record_fatal(&self, error: EngineError) -> io::Error {
+        self.fatal.set_engine_error(&error);
         error.into()
     }
 
@@ -75,11 +75,11 @@ impl Shared {
         self.threads
             .run(move || shared.flush_now())
             .await?
-            .map_err(|e| self.failed(e))
+            .map_err(|e| self.record_fatal(e))
     }
 
     fn flush_now(&self) -> Result<(), EngineError> {
-        self.forget_retired()?;
+        self.remove_retired()?;
         let applied = {
             let mut applier = self.applier.lock();
             applier.unflushed_bytes = 0;
@@ -87,7 +87,7 @@ impl Shared {
             applier.applied
         };
         self.engine.flush()?;
-        self.durable_upto(applied);
+        self.advance_durable(applied);
         Ok(())
     }
 
@@ -104,7 +104,7 @@ impl Shared {
         }
         let shared = self.clone();
         match self.threads {
-            Threads::Own => {
+            Threads::Dedicated => {
                 tokio::task::spawn_blocking(move || shared.flush_in_background());
                 Ok(())
             }
@@ -117,7 +117,7 @@ impl Shared {
 
     fn flush_in_background(&self) {
         if let Err(error) = self.flush_now() {
-            self.fatal.engine(&error);
+            self.fatal.set_engine_error(&error);
         }
         self.flushing.store(false, Ordering::Relaxed);
     }

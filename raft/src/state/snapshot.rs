@@ -17,8 +17,8 @@ use crate::engine::checksum::{seal, unseal};
 use crate::engine::{Engine, EngineError, KeyRange, Table, Visit};
 use crate::runtime::blocking::Threads;
 use crate::state::prune::is_kept;
-use crate::state::rebuild::Hold;
-use crate::state::rows::{Current, TABLES, bare_key, generation_range, value};
+use crate::state::rebuild::LogHold;
+use crate::state::rows::{CurrentRow, TABLES, bare_key, checked_value, generation_range};
 
 /// Number of chunks buffered for sending.
 const CHUNKS_READY: usize = 4;
@@ -56,12 +56,12 @@ impl Scope {
 }
 
 /// A snapshot being read.
-pub(crate) struct Outgoing {
-    pub current: Current,
+pub(crate) struct OutgoingSnapshot {
+    pub current: CurrentRow,
     /// Chunks, then the end. A channel that closes without an end was cut short.
     pub chunks: mpsc::Receiver<Result<Piece, EngineError>>,
     /// Keeps the log that its receiver needs.
-    pub hold: Hold,
+    pub hold: LogHold,
     /// Bytes of all its rows, roughly.
     pub total_bytes: u64,
 }
@@ -73,7 +73,7 @@ pub(crate) enum Piece {
     End,
 }
 
-impl Outgoing {
+impl OutgoingSnapshot {
     /// The next chunk; `None` at the end.
     ///
     /// # Errors
@@ -128,14 +128,14 @@ pub(crate) fn decode_chunk(chunk: &Bytes) -> Result<Vec<ChunkRow>, String> {
 /// Begins reading the rows of `current`, which must not change before this returns.
 pub(crate) async fn export(
     engine: Arc<dyn Engine>,
-    current: Current,
+    current: CurrentRow,
     scope: Scope,
-    hold: Hold,
+    hold: LogHold,
     (chunk_bytes, threads): (usize, Threads),
-) -> io::Result<Outgoing> {
+) -> io::Result<OutgoingSnapshot> {
     let total = Arc::new(AtomicU64::new(0));
     match threads {
-        Threads::Own => {
+        Threads::Dedicated => {
             let (sender, chunks) = mpsc::channel(CHUNKS_READY);
             let (pinned, is_pinned) = oneshot::channel();
             let counted = total.clone();
@@ -154,7 +154,7 @@ pub(crate) async fn export(
             is_pinned
                 .await
                 .map_err(|_| io::Error::other("the state store could not be read"))?;
-            Ok(Outgoing {
+            Ok(OutgoingSnapshot {
                 current,
                 chunks,
                 hold,
@@ -173,7 +173,7 @@ pub(crate) async fn export(
             for chunk in all {
                 sender.try_send(chunk).ok();
             }
-            Ok(Outgoing {
+            Ok(OutgoingSnapshot {
                 current,
                 chunks,
                 hold,
@@ -199,19 +199,19 @@ fn read(engine: &dyn Engine, scope: Scope, chunk_bytes: usize, sink: &mut dyn Fn
     let mut rows = Vec::new();
     let mut bytes = 0;
     let mut failed = None;
-    let mut wanted = true;
+    let mut keep_reading = true;
     let outcome = engine.export(&ranges, &mut |visit| {
         let (table, (key, sealed)) = match visit {
             Visit::Pinned => {
-                wanted = sink(Event::Pinned);
-                return flow(wanted);
+                keep_reading = sink(Event::Pinned);
+                return continue_if(keep_reading);
             }
             Visit::Row(table, row) => (table, row),
         };
         let Some(number) = scope.number(table, &key) else {
             return ControlFlow::Continue(());
         };
-        match value(table, &key, &sealed) {
+        match checked_value(table, &key, &sealed) {
             Ok(value) => {
                 bytes += key.len() + value.len();
                 rows.push(ChunkRow {
@@ -227,25 +227,25 @@ fn read(engine: &dyn Engine, scope: Scope, chunk_bytes: usize, sink: &mut dyn Fn
         }
         if bytes >= chunk_bytes {
             bytes = 0;
-            wanted = sink(Event::Piece(Ok(Piece::Chunk(encode_chunk(&std::mem::take(&mut rows))))));
+            keep_reading = sink(Event::Piece(Ok(Piece::Chunk(encode_chunk(&std::mem::take(&mut rows))))));
         }
-        flow(wanted)
+        continue_if(keep_reading)
     });
     match failed.or(outcome.err()) {
         Some(error) => {
             sink(Event::Piece(Err(error)));
         }
         None => {
-            let rest = || Event::Piece(Ok(Piece::Chunk(encode_chunk(&rows))));
-            if wanted && (rows.is_empty() || sink(rest())) {
+            let last_chunk = || Event::Piece(Ok(Piece::Chunk(encode_chunk(&rows))));
+            if keep_reading && (rows.is_empty() || sink(last_chunk())) {
                 sink(Event::Piece(Ok(Piece::End)));
             }
         }
     }
 }
 
-fn flow(wanted: bool) -> ControlFlow<()> {
-    if wanted {
+fn continue_if(keep_reading: bool) -> ControlFlow<()> {
+    if keep_reading {
         ControlFlow::Continue(())
     } else {
         ControlFlow::Break(())

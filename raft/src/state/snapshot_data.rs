@@ -6,9 +6,9 @@ use std::sync::Arc;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::Snapshot;
 
-use crate::state::install::Staged;
-use crate::state::shared::Shared;
-use crate::state::snapshot::Outgoing;
+use crate::state::install::StagedSnapshot;
+use crate::state::shared::StateStore;
+use crate::state::snapshot::OutgoingSnapshot;
 use crate::types::{CommittedLeaderId, Endpoint, SnapshotMeta, TypeConfig};
 
 /// A snapshot with its metadata, as openraft passes it.
@@ -19,11 +19,11 @@ pub struct SnapshotData(pub(crate) Content);
 
 pub(crate) enum Content {
     /// To be read, chunk by chunk.
-    Outgoing(Outgoing),
+    Outgoing(OutgoingSnapshot),
     /// Written beside the current state, complete.
-    Staged(Box<Staged>),
+    Staged(Box<StagedSnapshot>),
     /// Metadata only. No content was read.
-    Described,
+    MetadataOnly,
 }
 
 impl std::fmt::Debug for SnapshotData {
@@ -31,7 +31,7 @@ impl std::fmt::Debug for SnapshotData {
         f.write_str(match self.0 {
             Content::Outgoing(_) => "an outgoing snapshot",
             Content::Staged(_) => "a staged snapshot",
-            Content::Described => "a snapshot's description",
+            Content::MetadataOnly => "a snapshot's description",
         })
     }
 }
@@ -39,7 +39,7 @@ impl std::fmt::Debug for SnapshotData {
 /// Builds openraft's snapshots by flushing the state store, so that the log can be purged up to the applied entry. The
 /// content is read later, on demand.
 pub struct Builder {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<StateStore>,
     pub(crate) meta: SnapshotMeta,
 }
 
@@ -49,10 +49,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<StateSnapshot, io::Error> {
         // The rows up to `meta` were written before this builder was made: a flush covers them.
         self.shared.flush().await?;
-        self.shared.snapshot_made();
+        self.shared.mark_has_snapshot();
         Ok(Snapshot {
             meta: self.meta.clone(),
-            snapshot: SnapshotData(Content::Described),
+            snapshot: SnapshotData(Content::MetadataOnly),
         })
     }
 }

@@ -76,7 +76,7 @@ impl View {
         if revision > self.position().revision {
             return Ok(None);
         }
-        let unit = self.inner.history.unit(revision).map_err(failed)?;
+        let unit = self.inner.history.unit(revision).map_err(history_error)?;
         Ok(unit.filter(|_| revision >= self.oldest()))
     }
 
@@ -91,7 +91,7 @@ impl View {
         if first > last {
             return Ok(Vec::new());
         }
-        let units = self.inner.history.units(first, last, limit).map_err(failed)?;
+        let units = self.inner.history.units(first, last, limit).map_err(history_error)?;
         self.check_not_compacted(first)?;
         Ok(units)
     }
@@ -130,7 +130,7 @@ impl View {
         let last = last.min(self.position().revision);
         let mut next = first;
         let mut stopped = None;
-        let outcome = self.inner.history.each(first, last, |unit| {
+        let outcome = self.inner.history.each_unit(first, last, |unit| {
             let revision = unit.unit.position.revision;
             let checked = if revision == next {
                 Ok(())
@@ -146,7 +146,7 @@ impl View {
         match stopped {
             Some(error) => Err(error),
             None => {
-                outcome.map_err(failed)?;
+                outcome.map_err(history_error)?;
                 if next <= last {
                     self.check_not_compacted(next)
                 } else {
@@ -168,7 +168,7 @@ impl View {
         let (mesh, history) = (&self.state().mesh, &self.inner.history);
         let found = history
             .record_at((kind, id), revision, mesh.floor(), (head, mesh.record(kind, id)))
-            .map_err(failed)?;
+            .map_err(history_error)?;
         self.check_not_compacted(revision)?;
         Ok(found)
     }
@@ -182,7 +182,7 @@ impl View {
         self.inner
             .history
             .changes_before(kind, id, self.oldest()..below, limit)
-            .map_err(failed)
+            .map_err(history_error)
     }
 
     /// The revisions of a range that changed a record, oldest first, at most `limit`.
@@ -206,7 +206,7 @@ impl View {
             .inner
             .history
             .changes_of(kind, id, first, last, limit)
-            .map_err(failed)?;
+            .map_err(history_error)?;
         self.check_not_compacted(first)?;
         Ok(units)
     }
@@ -221,7 +221,7 @@ impl View {
         let mut end = self.position().revision.next();
         while low < end {
             let middle = Revision(low.0 + (end.0 - low.0) / 2);
-            let unit = self.inner.history.unit(middle).map_err(failed)?;
+            let unit = self.inner.history.unit(middle).map_err(history_error)?;
             let Some(unit) = unit else {
                 self.check_not_compacted(middle)?;
                 return Err(Error::History(format!("revision {middle} is missing")));
@@ -236,7 +236,7 @@ impl View {
     }
 }
 
-fn failed(error: EngineError) -> Error {
+fn history_error(error: EngineError) -> Error {
     tracing::error!(%error, "history could not be read");
     Error::History(error.to_string())
 }

@@ -1,4 +1,5 @@
-//! Keeps [`Handle::watch_serving`](crate::Handle::watch_serving) current, and has followers cleared by their leader.
+//! Keeps [`Handle::watch_serving`](crate::Handle::watch_serving) current. On a follower, obtains the *cleared* flag
+//! from the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const CLEAR_WITHIN: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
 pub(crate) async fn run(lease: Arc<MeshLease>, reads: Reads, status: watch::Receiver<Status>) {
-    futures::future::join(publish(&lease, status), clear(&lease, &reads)).await;
+    futures::future::join(publish(&lease, status), obtain_clearance(&lease, &reads)).await;
 }
 
 async fn publish(lease: &MeshLease, mut status: watch::Receiver<Status>) {
@@ -41,8 +42,8 @@ async fn publish(lease: &MeshLease, mut status: watch::Receiver<Status>) {
     }
 }
 
-/// Asks the leader until it reports that it may serve. This node can then succeed it without contact to other clusters.
-async fn clear(lease: &MeshLease, reads: &Reads) {
+/// Polls the leader until it reports that it may serve. This node can then take over without contacting other clusters.
+async fn obtain_clearance(lease: &MeshLease, reads: &Reads) {
     let mut changes = lease.watch();
     while !lease.is_cleared() {
         if lease.needs_clearing() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::status::trouble::named;
+use crate::status::trouble::format_nodes;
 use crate::status::{Member, Trouble};
 
 /// A voter that lacks fewer committed entries catches up within a few round trips.
@@ -12,16 +12,16 @@ const BEHIND_ENTRIES_MIN: u64 = 1_000;
 pub(super) fn explain(
     sets: &[BTreeSet<u64>],
     members: &[Member],
-    answering: &BTreeSet<u64>,
+    responsive: &BTreeSet<u64>,
     committed: u64,
 ) -> Option<Trouble> {
     let behind = members.iter().filter(|member| is_behind(member, committed));
-    let behind = &behind.map(|member| member.node.0).collect::<BTreeSet<_>>() & answering;
-    let counting = answering - &behind;
+    let behind = &behind.map(|member| member.node.0).collect::<BTreeSet<_>>() & responsive;
+    let caught_up = responsive - &behind;
     let voters = sets
         .iter()
-        .find(|voters| voters.intersection(&counting).count() <= voters.len() / 2)?;
-    let (behind, silent) = (named(voters.intersection(&behind)), voters - answering);
+        .find(|voters| voters.intersection(&caught_up).count() <= voters.len() / 2)?;
+    let (behind, silent) = (format_nodes(voters.intersection(&behind)), voters - responsive);
     let mut reason = format!(
         "nothing can be committed: a quorum needs {} of the {} voters, and {behind} cannot count before catching up",
         voters.len() / 2 + 1,
@@ -29,8 +29,11 @@ pub(super) fn explain(
     );
     let mut hint = format!("keep the leader running, and wait for {behind} to catch up");
     if !silent.is_empty() {
-        reason = format!("{reason} (no answer from {})", named(&silent));
-        hint = format!("{hint} or start {} with the data directory as it is", named(&silent));
+        reason = format!("{reason} (no answer from {})", format_nodes(&silent));
+        hint = format!(
+            "{hint} or start {} with the data directory unchanged",
+            format_nodes(&silent)
+        );
     }
     Some(Trouble {
         reason,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use statemachine::NodeId;
 use tokio::time::Instant;
 
-use crate::consensus::lead::Resignation;
-use crate::error::listed;
+use crate::consensus::lead::StepDownRecord;
+use crate::error::format_ids;
 use crate::status::{Role, Trouble, VoterChange};
 
 /// Minimum duration of an outage before it is logged. Normal elections are shorter.
@@ -19,9 +19,9 @@ pub(crate) struct ClusterView {
     pub role: Role,
     pub voters: BTreeSet<u64>,
     /// The other members that respond to this node.
-    pub answering: BTreeSet<u64>,
+    pub responsive: BTreeSet<u64>,
     /// Nodes that are being rebuilt, and so cannot vote.
-    pub rebuilt: BTreeSet<u64>,
+    pub rebuilding: BTreeSet<u64>,
     /// Nodes with a `CORRUPT` alarm, which cannot vote either.
     pub corrupt: BTreeSet<u64>,
     pub change: Option<VoterChange>,
@@ -30,13 +30,13 @@ pub(crate) struct ClusterView {
     /// The connection errors of silent members.
     pub errors: Vec<String>,
     pub round_trip: Duration,
-    pub resigned: Option<Resignation>,
+    pub last_step_down: Option<StepDownRecord>,
 }
 
 impl ClusterView {
-    fn answering_of(&self, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let answers = |node: &u64| *node == self.own.0 || self.answering.contains(node);
-        voters.iter().copied().filter(answers).collect()
+    fn responsive_among(&self, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let responds = |node: &u64| *node == self.own.0 || self.responsive.contains(node);
+        voters.iter().copied().filter(responds).collect()
     }
 }
 
@@ -46,14 +46,14 @@ pub(crate) fn explain(view: &ClusterView) -> Trouble {
     if let Some((leader, error)) = &view.failing_leader {
         return Trouble {
             reason: format!("node {leader} leads, and no majority confirms it"),
-            hint: format!("ask node {leader} with --consistency local: it names the nodes that do not answer"),
+            hint: format!("query node {leader} with --consistency local to see which nodes it cannot reach"),
             error: Some(error.clone()),
         };
     }
     let shortfall = match &view.change {
         None => shortfall(view, &view.voters),
         Some(VoterChange { from, to }) => shortfall(view, from).or_else(|| shortfall(view, to)).map(|trouble| {
-            let (from, to, why) = (listed(from), listed(to), &trouble.reason);
+            let (from, to, why) = (format_ids(from), format_ids(to), &trouble.reason);
             let reason = format!("the voters are changing from {from} to {to}, and each set must agree: {why}");
             Trouble { reason, ..trouble }
         }),
@@ -61,29 +61,28 @@ pub(crate) fn explain(view: &ClusterView) -> Trouble {
     if let Some(trouble) = shortfall {
         return trouble;
     }
-    let answering = view.answering_of(&view.voters);
-    let answer = format!("{} of {} voters answer node {own}", answering.len(), view.voters.len());
+    let responsive = view.responsive_among(&view.voters);
+    let summary = format!("{} of {} voters answer node {own}", responsive.len(), view.voters.len());
     if view.role == Role::Leader {
         let ms = view.round_trip.as_millis();
         return Trouble {
             reason: format!(
-                "{answer}, but too few confirm in time that it leads (round trip {ms} ms): their disks or processors are slow"
+                "{summary}, but too few confirm in time that it leads (round trip {ms} ms): their disks or processors are slow"
             ),
-            hint: "look at the disks and the load of the nodes; another leader is elected if it lasts".to_owned(),
+            hint: "check the nodes' disk latency and CPU load; if this persists, another leader is elected".to_owned(),
             error: None,
         };
     }
-    let since = match &view.resigned {
-        Some(Resignation { at, reason }) => {
+    let since = match &view.last_step_down {
+        Some(StepDownRecord { at, reason }) => {
             let ago = at.elapsed().as_secs();
             format!("; node {own} stepped down as leader {ago} s ago: {reason}")
         }
         None => String::new(),
     };
     Trouble {
-        reason: format!("{answer}, and none of them leads: an election is under way{since}"),
-        hint: "wait some seconds; if it lasts, the voters may not reach each other: ask each with --endpoints"
-            .to_owned(),
+        reason: format!("{summary}, and none of them leads: an election is under way{since}"),
+        hint: "wait a few seconds; if this persists, query each voter with --endpoints to find broken links".to_owned(),
         error: None,
     }
 }
@@ -92,50 +91,58 @@ pub(crate) fn explain(view: &ClusterView) -> Trouble {
 fn shortfall(view: &ClusterView, voters: &BTreeSet<u64>) -> Option<Trouble> {
     let own = view.own;
     let needed = voters.len() / 2 + 1;
-    let answering = view.answering_of(voters);
-    let silent: BTreeSet<u64> = voters.difference(&answering).copied().collect();
-    let rebuilt: BTreeSet<u64> = &answering & &view.rebuilt;
-    let corrupt = &(&answering & &view.corrupt) - &rebuilt;
+    let responsive = view.responsive_among(voters);
+    let silent: BTreeSet<u64> = voters.difference(&responsive).copied().collect();
+    let rebuilding: BTreeSet<u64> = &responsive & &view.rebuilding;
+    let corrupt = &(&responsive & &view.corrupt) - &rebuilding;
     let quorum = format!("a quorum needs {needed} of the {} voters", voters.len());
-    if answering.len() < needed {
-        let reached = match answering.len() {
+    if responsive.len() < needed {
+        let reached = match responsive.len() {
             0 => format!("node {own} reaches none of them"),
-            1 if answering.contains(&own.0) => format!("node {own} reaches no other"),
+            1 if responsive.contains(&own.0) => format!("node {own} reaches no other"),
             _ => format!(
                 "node {own} reaches only {}",
-                named(answering.iter().filter(|node| **node != own.0))
+                format_nodes(responsive.iter().filter(|node| **node != own.0))
             ),
         };
-        let resigned = match &view.resigned {
-            Some(Resignation { at, .. }) => format!("; it stepped down as leader {} s ago", at.elapsed().as_secs()),
+        let resigned = match &view.last_step_down {
+            Some(StepDownRecord { at, .. }) => format!("; it stepped down as leader {} s ago", at.elapsed().as_secs()),
             None => String::new(),
         };
         return Some(Trouble {
-            reason: format!("{quorum}, and {reached} (no answer from {}){resigned}", named(&silent)),
+            reason: format!(
+                "{quorum}, and {reached} (no answer from {}){resigned}",
+                format_nodes(&silent)
+            ),
             hint: format!(
-                "start {} if down; if running, restore the network between the nodes",
-                named(&silent)
+                "start {} if stopped; otherwise restore the network between the nodes",
+                format_nodes(&silent)
             ),
             error: view.errors.first().cloned(),
         });
     }
-    if answering.len() - rebuilt.len() - corrupt.len() < needed {
+    if responsive.len() - rebuilding.len() - corrupt.len() < needed {
         let causes = [
-            (rebuilt, "until a leader has rebuilt it"),
+            (rebuilding, "until a leader has rebuilt it"),
             (corrupt, "because of a CORRUPT alarm"),
         ];
         let causes = causes.iter().filter(|(nodes, _)| !nodes.is_empty());
-        let causes: Vec<_> = causes.map(|(nodes, why)| format!("{} {why}", named(nodes))).collect();
-        let rest = match silent.is_empty() {
+        let causes: Vec<_> = causes
+            .map(|(nodes, why)| format!("{} {why}", format_nodes(nodes)))
+            .collect();
+        let silent_clause = match silent.is_empty() {
             true => String::new(),
-            false => format!(", and there is no answer from {}", named(&silent)),
+            false => format!(", and there is no answer from {}", format_nodes(&silent)),
         };
         let hint = match silent.is_empty() {
             true => "see docs/runbooks/recover-lost-quorum.md".to_owned(),
-            false => format!("start {} with the data directory as it is", named(&silent)),
+            false => format!("start {} with the data directory unchanged", format_nodes(&silent)),
         };
         return Some(Trouble {
-            reason: format!("{quorum}; no vote comes from {}{rest}", causes.join(", nor from ")),
+            reason: format!(
+                "{quorum}; no vote comes from {}{silent_clause}",
+                causes.join(", nor from ")
+            ),
             hint,
             error: None,
         });
@@ -143,38 +150,38 @@ fn shortfall(view: &ClusterView, voters: &BTreeSet<u64>) -> Option<Trouble> {
     None
 }
 
-/// `node 1` or `nodes 1, 2`
-pub(super) fn named<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
+/// Formats node ids with their noun: `node 1` or `nodes 1, 2`.
+pub(super) fn format_nodes<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
     let nodes: Vec<&u64> = nodes.into_iter().collect();
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
-    format!("{noun} {}", listed(nodes))
+    format!("{noun} {}", format_ids(nodes))
 }
 
 /// Logs a lasting outage once at its start and once at its end.
 #[derive(Debug, Default)]
 pub(crate) struct TroubleLog {
     began: Option<Instant>,
-    said: Option<String>,
+    logged_hint: Option<String>,
 }
 
 impl TroubleLog {
-    pub(crate) fn note(&mut self, trouble: Option<&Trouble>) {
+    pub(crate) fn record(&mut self, trouble: Option<&Trouble>) {
         let Some(trouble) = trouble else {
             self.began = None;
-            if self.said.take().is_some() {
+            if self.logged_hint.take().is_some() {
                 tracing::info!("a majority confirms a leader again");
             }
             return;
         };
         let began = *self.began.get_or_insert_with(Instant::now);
         // Compares hints, because they name the nodes, while reasons contain changing durations.
-        if began.elapsed() >= LOGGED_AFTER && self.said.as_ref() != Some(&trouble.hint) {
+        if began.elapsed() >= LOGGED_AFTER && self.logged_hint.as_ref() != Some(&trouble.hint) {
             tracing::warn!(
                 reason = trouble.detail(),
                 hint = trouble.hint,
                 "nothing can be committed"
             );
-            self.said = Some(trouble.hint.clone());
+            self.logged_hint = Some(trouble.hint.clone());
         }
     }
 }
@@ -183,19 +190,19 @@ impl TroubleLog {
 mod tests {
     use super::*;
 
-    fn view(role: Role, voters: u64, answering: &[u64], rebuilt: &[u64]) -> ClusterView {
+    fn view(role: Role, voters: u64, responsive: &[u64], rebuilt: &[u64]) -> ClusterView {
         ClusterView {
             own: NodeId(1),
             role,
             voters: (1..=voters).collect(),
-            answering: answering.iter().copied().collect(),
-            rebuilt: rebuilt.iter().copied().collect(),
+            responsive: responsive.iter().copied().collect(),
+            rebuilding: rebuilt.iter().copied().collect(),
             corrupt: BTreeSet::new(),
             change: None,
             failing_leader: None,
             errors: Vec::new(),
             round_trip: Duration::from_millis(210),
-            resigned: None,
+            last_step_down: None,
         }
     }
 

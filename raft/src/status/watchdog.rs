@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::consensus::campaign::Campaign;
 use crate::consensus::contacts::{self, Contacts};
-use crate::consensus::lead::Lead;
+use crate::consensus::lead::LeaderRole;
 use crate::consensus::leader_check::LeaderCheck;
 use crate::consensus::propose::Proposer;
 use crate::consensus::raft::Raft;
@@ -53,7 +53,7 @@ pub(crate) struct StatusMonitor {
     pub refused_by: RefusedBy,
     pub recovery: Arc<Recovery>,
     pub campaign: Arc<Campaign>,
-    pub lead: Arc<Lead>,
+    pub lead: Arc<LeaderRole>,
     pub contacts: Arc<Contacts>,
     pub timing: Arc<Timing>,
     pub leader_check: Arc<LeaderCheck>,
@@ -89,10 +89,10 @@ impl StatusMonitor {
             if status.is_leader() {
                 self.proposer.take_over_clock();
                 if status.quorum.ok {
-                    self.campaign.leader_contact.note();
+                    self.campaign.leader_contact.record_contact();
                 }
             }
-            troubles.note(status.trouble.as_ref().or(status.stall.as_ref()));
+            troubles.record(status.trouble.as_ref().or(status.stall.as_ref()));
             let current: BTreeSet<u64> = status.members.iter().map(|m| m.node.0).collect();
             if current != members {
                 self.pool.retain(&current);
@@ -127,7 +127,7 @@ impl StatusMonitor {
     /// - A node that was wrongly recovered alone cannot stop a live majority, because that majority has a leader.
     /// - Stopping loses no data.
     fn is_leaderless(&self) -> bool {
-        self.campaign.leader_contact.silence() > REMOVED_AFTER
+        self.campaign.leader_contact.since_contact() > REMOVED_AFTER
     }
 
     /// Records a fatal error if the node must stop.
@@ -137,14 +137,14 @@ impl StatusMonitor {
             self.fatal.set(Fatal::new(FatalKind::Removed, detail));
         }
         // A single node may be out of date, but a majority cannot be wrong.
-        let by = |code| refused_by.values().filter(|found| **found == code).count();
+        let count_with = |code| refused_by.values().filter(|found| **found == code).count();
         let is_majority = |count: usize| count > 0 && count >= status.quorum.needed.max(1);
-        let removed = by(RefusalCode::Removed);
+        let removed = count_with(RefusalCode::Removed);
         if is_majority(removed) || (removed > 0 && self.is_leaderless()) {
             self.fatal
                 .set(Fatal::new(FatalKind::Removed, removal_message(refused_by, self.own)));
         }
-        let stale = by(RefusalCode::StaleDirectory);
+        let stale = count_with(RefusalCode::StaleDirectory);
         if is_majority(stale) {
             let detail = format!(
                 "{stale} nodes report that this data directory is an old copy, or not that of node {}: it lacks \
@@ -164,35 +164,35 @@ impl StatusMonitor {
     pub(crate) fn status(&self) -> Status {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let late = self.timing.unconfirmed_after();
+        let max_silence = self.timing.unconfirmed_after();
         // openraft keeps reporting a dead leader.
-        let hears = self.campaign.leader_contact.silence() <= late * SILENT_LEASES;
-        let follows = metrics.current_leader.is_some() && hears;
+        let has_contact = self.campaign.leader_contact.since_contact() <= max_silence * SILENT_LEASES;
+        let has_leader = metrics.current_leader.is_some() && has_contact;
         let recovering = self.recovery.is_recovering();
-        let mut rebuilt = self.contacts.empty(self.machine.publisher().view().position().revision);
-        rebuilt.extend(recovering.then_some(self.own.0));
-        let members = self.members(&metrics, follows, &rebuilt);
-        let failing_leader = self.leader_check.failing().filter(|_| follows);
-        let mut quorum = quorum(&metrics, &members, late, follows);
+        let mut rebuilding = self.contacts.empty(self.machine.publisher().view().position().revision);
+        rebuilding.extend(recovering.then_some(self.own.0));
+        let members = self.members(&metrics, has_leader, &rebuilding);
+        let failing_leader = self.leader_check.failing().filter(|_| has_leader);
+        let mut quorum = quorum(&metrics, &members, max_silence, has_leader);
         quorum.ok &= failing_leader.is_none();
         let trouble = (!quorum.ok && !members.is_empty()).then(|| {
             trouble::explain(&trouble::ClusterView {
                 own: self.own,
                 role: role(&metrics),
                 voters: members.iter().filter(|m| m.voter).map(|m| m.node.0).collect(),
-                answering: self.contacts.answering(),
-                rebuilt,
-                corrupt: self.corrupt(),
-                change: change(&metrics),
+                responsive: self.contacts.answering(),
+                rebuilding,
+                corrupt: self.corrupt_nodes(),
+                change: voter_change(&metrics),
                 failing_leader,
                 errors: members.iter().filter_map(|m| self.contacts.error(m.node.0)).collect(),
                 round_trip: self.contacts.round_trip(),
-                resigned: self.lead.resignation(),
+                last_step_down: self.lead.recent_step_down(),
             })
         });
         // A node without a membership cannot look for another leader, so it reports one only while it receives
         // heartbeats.
-        let leader = metrics.current_leader.filter(|_| hears || !members.is_empty());
+        let leader = metrics.current_leader.filter(|_| has_contact || !members.is_empty());
         let leader = leader.map(|leader| {
             let endpoint = metrics.membership_config.get_node(&leader);
             Leader {
@@ -214,16 +214,16 @@ impl StatusMonitor {
             applied_index: applied,
             durable_index: durable,
             purged_index: metrics.purged.map(|id| id.index),
-            stall: quorum.ok.then(|| stall(&metrics, &members, late)).flatten(),
+            stall: quorum.ok.then(|| stall(&metrics, &members, max_silence)).flatten(),
             initialized: !members.is_empty(),
             members,
             quorum,
             round_trip: Some(self.contacts.round_trip()).filter(|time| !time.is_zero()),
-            change: change(&metrics),
+            change: voter_change(&metrics),
             recovering,
-            arriving_bytes: *self.machine.shared.arriving.lock(),
+            snapshot_received_bytes: *self.machine.shared.received_bytes.lock(),
             trouble,
-            introduced: self.recovery.is_introduced(self.machine.publisher()),
+            start_recorded: self.recovery.is_start_recorded(self.machine.publisher()),
             fatal: self.fatal.get(),
         }
     }
@@ -231,28 +231,28 @@ impl StatusMonitor {
 
 /// Builds the removal message: the nodes that reported it, and the remedy.
 fn removal_message(refused_by: &BTreeMap<u64, RefusalCode>, own: NodeId) -> String {
-    let by = refused_by.iter().filter(|(_, code)| **code == RefusalCode::Removed);
-    let by: Vec<String> = by.map(|(node, _)| node.to_string()).collect();
+    let reporters = refused_by.iter().filter(|(_, code)| **code == RefusalCode::Removed);
+    let reporters: Vec<String> = reporters.map(|(node, _)| node.to_string()).collect();
     format!(
-        "node {} says that node {own} was removed from the cluster, by an operator or when the cluster was recovered \
-         without it. Its number cannot be used again. To use this machine: keep or empty the data directory, and have it \
+        "node {} reports that node {own} was removed from the cluster, by an operator or when the cluster was recovered \
+         without it. Its number cannot be reused. To reuse this machine, keep or empty the data directory and \
          join with a new number (`mesh members invite`)",
-        by.join(", ")
+        reporters.join(", ")
     )
 }
 
 impl StatusMonitor {
     /// Returns the nodes with a `CORRUPT` alarm, which do not vote.
-    fn corrupt(&self) -> BTreeSet<u64> {
+    fn corrupt_nodes(&self) -> BTreeSet<u64> {
         let view = self.machine.publisher().view();
         let nodes = self.contacts.answering().into_iter().chain([self.own.0]);
         let has_alarm = |node: &u64| view.state().cluster.has_alarm(NodeId(*node), AlarmKind::Corrupt);
         nodes.filter(has_alarm).collect()
     }
 
-    /// Builds the member list. `follows` is true after recent leader contact: then only the leader reports last
-    /// contacts. Otherwise each node reports its own probes. `rebuilt` holds the nodes that are being rebuilt.
-    fn members(&self, metrics: &RaftMetrics<TypeConfig>, follows: bool, rebuilt: &BTreeSet<u64>) -> Vec<Member> {
+    /// Builds the member list. `has_leader` is true after recent leader contact: then only the leader reports last
+    /// contacts. Otherwise each node reports its own probes. `rebuilding` holds the nodes that are being rebuilt.
+    fn members(&self, metrics: &RaftMetrics<TypeConfig>, has_leader: bool, rebuilding: &BTreeSet<u64>) -> Vec<Member> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let leads = metrics.state == ServerState::Leader;
@@ -271,13 +271,13 @@ impl StatusMonitor {
                 (true, Some(last), Some(matched)) => Some(last.saturating_sub(matched)),
                 _ => None,
             };
-            let heard = metrics.heartbeat.as_ref().and_then(|h| h.get(id)).copied().flatten();
+            let last_ack = metrics.heartbeat.as_ref().and_then(|h| h.get(id)).copied().flatten();
             // A responding follower shares some entry with its leader, except at the very start of a term.
-            let lost_its_log = leads && !own && heard.is_some() && matched.is_none() && is_settled;
+            let lost_its_log = leads && !own && last_ack.is_some() && matched.is_none() && is_settled;
             let last_contact = match (leads, own) {
-                (true, false) => heard.map(|at| at.elapsed()),
-                (false, false) if !follows => self.contacts.silence(*id),
-                (false, _) if follows => None,
+                (true, false) => last_ack.map(|at| at.elapsed()),
+                (false, false) if !has_leader => self.contacts.silence(*id),
+                (false, _) if has_leader => None,
                 (_, _) => Some(Duration::ZERO),
             };
             Member {
@@ -287,8 +287,8 @@ impl StatusMonitor {
                 voter: voters.contains(id),
                 matched_index: matched_index.filter(|_| leads || own),
                 lag_entries,
-                rebuild: match self.machine.shared.rebuilds.of(*id).filter(|_| leads) {
-                    None => (rebuilt.contains(id) || lost_its_log).then(Rebuild::default),
+                rebuild: match self.machine.shared.rebuilds.progress(*id).filter(|_| leads) {
+                    None => (rebuilding.contains(id) || lost_its_log).then(Rebuild::default),
                     sent => sent,
                 },
                 last_contact,
@@ -312,7 +312,7 @@ fn role(metrics: &RaftMetrics<TypeConfig>) -> Role {
     }
 }
 
-fn change(metrics: &RaftMetrics<TypeConfig>) -> Option<VoterChange> {
+fn voter_change(metrics: &RaftMetrics<TypeConfig>) -> Option<VoterChange> {
     match metrics.membership_config.membership().get_joint_config().as_slice() {
         [from, .., to] => Some(VoterChange {
             from: from.clone(),
@@ -322,25 +322,30 @@ fn change(metrics: &RaftMetrics<TypeConfig>) -> Option<VoterChange> {
     }
 }
 
-fn answering(members: &[Member], late: Duration) -> BTreeSet<u64> {
-    let is_recent = |member: &&Member| member.last_contact.is_some_and(|since| since <= late);
+fn responsive_members(members: &[Member], max_silence: Duration) -> BTreeSet<u64> {
+    let is_recent = |member: &&Member| member.last_contact.is_some_and(|since| since <= max_silence);
     members.iter().filter(is_recent).map(|member| member.node.0).collect()
 }
 
-fn stall(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration) -> Option<Trouble> {
+fn stall(metrics: &RaftMetrics<TypeConfig>, members: &[Member], max_silence: Duration) -> Option<Trouble> {
     let leads = metrics.state == ServerState::Leader;
     let committed = metrics.cluster_committed.or(metrics.last_applied).filter(|_| leads)?;
     let sets = metrics.membership_config.membership().get_joint_config();
-    stall::explain(sets, members, &answering(members, late), committed.index)
+    stall::explain(
+        sets,
+        members,
+        &responsive_members(members, max_silence),
+        committed.index,
+    )
 }
 
-/// Computes quorum health. A voter does not count if its last response to the leader is older than `late`. `follows` is
-/// true after recent leader contact.
-fn quorum(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration, follows: bool) -> Quorum {
+/// Computes quorum health. A voter does not count if its last response to the leader is older than `max_silence`.
+/// `has_leader` is true after recent leader contact.
+fn quorum(metrics: &RaftMetrics<TypeConfig>, members: &[Member], max_silence: Duration, has_leader: bool) -> Quorum {
     let leads = metrics.state == ServerState::Leader;
     // Without a leader, members are probed once a second.
-    let late = if leads { late } else { contacts::SILENT_AFTER };
-    let fresh = answering(members, late);
+    let max_silence = if leads { max_silence } else { contacts::SILENT_AFTER };
+    let fresh = responsive_members(members, max_silence);
     let configs = metrics.membership_config.membership().get_joint_config();
     // During a change, a majority of each set is needed.
     let ok_in_all = !configs.is_empty()
@@ -353,6 +358,6 @@ fn quorum(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration,
         needed: if voters == 0 { 0 } else { voters / 2 + 1 },
         reachable: members.iter().filter(|m| m.voter && fresh.contains(&m.node.0)).count(),
         // A node without a membership cannot know.
-        ok: if leads { ok_in_all } else { follows && voters > 0 },
+        ok: if leads { ok_in_all } else { has_leader && voters > 0 },
     }
 }

@@ -49,8 +49,8 @@ impl Wires {
         for (read, write, from, to) in [(read_near, write_far, from, to), (read_far, write_near, to, from)] {
             let (sender, pieces) = mpsc::channel(PIECES);
             let direction = (from.to_owned(), to.to_owned());
-            tokio::spawn(take_in(read, sender, self.clone()));
-            tokio::spawn(hand_out(write, pieces, direction, self.0.subscribe()));
+            tokio::spawn(read_pieces(read, sender, self.clone()));
+            tokio::spawn(deliver_pieces(write, pieces, direction, self.0.subscribe()));
         }
         (near, far)
     }
@@ -59,7 +59,7 @@ impl Wires {
 type Piece = (Instant, BytesMut);
 
 /// Reads the sent bytes, and stamps each piece with its arrival time.
-async fn take_in(mut read: ReadHalf<DuplexStream>, pieces: mpsc::Sender<Piece>, wires: Wires) {
+async fn read_pieces(mut read: ReadHalf<DuplexStream>, pieces: mpsc::Sender<Piece>, wires: Wires) {
     let mut count: u32 = 0;
     loop {
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
@@ -81,7 +81,7 @@ async fn take_in(mut read: ReadHalf<DuplexStream>, pieces: mpsc::Sender<Piece>, 
 }
 
 /// Delivers due pieces in order. A cut link loses nothing, because TCP retransmits once the link is restored.
-async fn hand_out(
+async fn deliver_pieces(
     mut write: WriteHalf<DuplexStream>,
     mut pieces: mpsc::Receiver<Piece>,
     direction: (String, String),

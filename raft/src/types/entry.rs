@@ -68,27 +68,29 @@ impl LogEntry {
     /// # Errors
     /// The row is damaged, or has another release's version.
     pub(crate) fn decode(row: Bytes) -> Result<Self, codec::Error> {
-        let wrong = |why: String| codec::Error::Payload {
+        let invalid = |why: String| codec::Error::Payload {
             format: Format::LogRow,
             why,
         };
         if row.len() < ROW_OVERHEAD {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "truncated: {} bytes, at least {ROW_OVERHEAD} expected",
                 row.len()
             )));
         }
         let (body, sum) = row.split_at(row.len() - CHECKSUM_BYTES);
-        let found = number(sum) as u32;
+        let found = read_be(sum) as u32;
         let expected = crc32fast::hash(body);
         if found != expected {
-            return Err(wrong(format!("checksum is {found:08x}, its bytes have {expected:08x}")));
+            return Err(invalid(format!(
+                "checksum mismatch: stored {found:08x}, computed {expected:08x}"
+            )));
         }
         let (version, kind) = (row[0], row[1]);
         Format::LogRow.check(version.into())?;
-        let (term, index) = (number(&row[2..10]), number(&row[10..18]));
+        let (term, index) = (read_be(&row[2..10]), read_be(&row[10..18]));
         if term.max(index) > NUMBER_MAX {
-            return Err(wrong(format!("term {term}, index {index}: out of range")));
+            return Err(invalid(format!("term {term}, index {index}: out of range")));
         }
         let log_id = log_id(term, index);
         let data = row.slice(HEADER_BYTES..row.len() - CHECKSUM_BYTES);
@@ -97,9 +99,9 @@ impl LogEntry {
             NORMAL => EntryPayload::Normal(Command(data)),
             MEMBERSHIP => {
                 let row: MembershipRow = codec::decode(Format::Raft, &data)?;
-                EntryPayload::Membership(row.try_into().map_err(wrong)?)
+                EntryPayload::Membership(row.try_into().map_err(invalid)?)
             }
-            other => return Err(wrong(format!("entry kind {other} is not known to this release"))),
+            other => return Err(invalid(format!("entry kind {other} is not known to this release"))),
         };
         Ok(Self {
             log_id,
@@ -110,7 +112,7 @@ impl LogEntry {
 }
 
 /// A big-endian number of at most 8 bytes.
-fn number(bytes: &[u8]) -> u64 {
+fn read_be(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |n, b| n << 8 | u64::from(*b))
 }
 

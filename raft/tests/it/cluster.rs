@@ -107,7 +107,7 @@ async fn history_is_readable_at_every_revision() {
 async fn units_are_broadcast_once_and_in_order_on_every_node() {
     let world = World::start(3, config()).await;
     world.agree().await;
-    let mut receivers: Vec<_> = world.nodes.values().map(|node| node.units()).collect();
+    let mut receivers: Vec<_> = world.nodes.values().map(|node| node.subscribe_units()).collect();
     for n in 0..50 {
         world.propose(register(n)).await;
     }
@@ -156,7 +156,7 @@ async fn a_leader_that_stops_is_replaced_and_comes_back() {
         world.propose(register(100 + round)).await;
         assert!(began.elapsed() < Duration::from_secs(10));
         world.boot(old.0).await;
-        world.nodes[&old.0].recovered(soon()).await.unwrap();
+        world.nodes[&old.0].wait_recovered(soon()).await.unwrap();
     }
     world.agree().await;
     assert_eq!(world.leader().await.view().state().mesh.peer_count(), 6);

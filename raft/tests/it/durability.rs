@@ -40,7 +40,7 @@ async fn a_power_cut_loses_nothing_that_was_acknowledged() {
         assert!(lost.unlogged > 0, "the state store had nothing to lose");
         node.shutdown(Duration::from_secs(5)).await.ok();
         node = reboot(&disks).await.unwrap();
-        node.recovered(soon()).await.unwrap();
+        node.wait_recovered(soon()).await.unwrap();
         let view = node.view();
         for n in 0..acknowledged {
             assert!(
@@ -85,7 +85,7 @@ async fn a_disk_that_lies_about_syncs_is_caught_losing_data() {
     disks.state.power_loss(|_| 0);
     node.shutdown(Duration::from_secs(5)).await.ok();
     let node = reboot(&disks).await.unwrap();
-    node.recovered(soon()).await.unwrap();
+    node.wait_recovered(soon()).await.unwrap();
     assert!(
         node.view().state().mesh.peer_count() < 20,
         "then the other tests prove nothing"
@@ -115,7 +115,7 @@ async fn a_damaged_log_row_is_named_by_its_index() {
     let damages: [Damage; 3] = [
         |disks, key| disks.log.flip(Table::Log, key, 30),
         |disks, key| disks.log.truncate(Table::Log, key, 12),
-        |disks, key| disks.log.lose(Table::Log, key),
+        |disks, key| disks.log.lose_row(Table::Log, key),
     ];
     for damage in damages {
         let disks = written(20).await;
@@ -130,7 +130,7 @@ async fn a_damaged_log_row_is_named_by_its_index() {
 async fn a_log_that_lost_its_end_is_noticed() {
     let disks = written(20).await;
     let last = disks.log.keys(Table::Log).pop().unwrap();
-    assert!(disks.log.lose(Table::Log, &last));
+    assert!(disks.log.lose_row(Table::Log, &last));
     let fatal = reboot(&disks).await.expect_err("damage");
     assert_eq!(fatal.kind, FatalKind::Corrupt, "{fatal}");
 }
@@ -161,7 +161,7 @@ async fn damaged_state_rows_are_named_by_table() {
     // The digest detects a missing row.
     let disks = written(20).await;
     let key = disks.state.keys(Table::Records).pop().unwrap();
-    assert!(disks.state.lose(Table::Records, &key));
+    assert!(disks.state.lose_row(Table::Records, &key));
     let fatal = reboot(&disks).await.expect_err("damage");
     assert!(fatal.detail.contains("records"), "{fatal}");
 }
@@ -280,7 +280,7 @@ async fn torn_journal_is_cut_and_loses_nothing_that_was_acknowledged() {
                 continue;
             }
             let node = started.unwrap();
-            node.recovered(soon()).await.unwrap();
+            node.wait_recovered(soon()).await.unwrap();
             assert_eq!(
                 node.view().state().mesh.peer_count(),
                 5,

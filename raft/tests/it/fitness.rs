@@ -37,7 +37,7 @@ async fn a_corrupt_node_neither_votes_nor_campaigns() {
     let leader = world.leader().await.node();
     let corrupt = NodeId(leader.0 % 3 + 1);
     raise(&world, corrupt, AlarmKind::Corrupt).await;
-    assert!(world.nodes[&corrupt.0].corrupt().is_some());
+    assert!(world.nodes[&corrupt.0].corruption().is_some());
     world.stop(leader.0).await;
     // Waits for many election timeouts.
     for _ in 0..60 {
@@ -94,8 +94,8 @@ async fn checkup_reports_clock_disk_and_digest() {
     });
     odd.health().set_disk(meshkit_raft::DiskSpace {
         free_bytes: 5,
-        mark_bytes: 10,
-        short: true,
+        min_free_bytes: 10,
+        is_low: true,
     });
     let revision = Revision(world.propose(register(1)).await);
     let ask = async |node: &Handle, revision| leader.checkup(node.node(), revision, soon()).await.unwrap();
@@ -142,14 +142,14 @@ async fn the_scrub_finds_every_kind_of_row_that_changes_on_a_running_node() {
         for n in 2..20 {
             world.propose(register(n)).await;
         }
-        assert_eq!(victim.corrupt(), None);
+        assert_eq!(victim.corruption(), None);
         let key = disk.keys(table).into_iter().next().unwrap();
         assert!(disk.flip(table, &key, 9));
-        until("the flip to be found", || victim.corrupt().is_some()).await;
-        let found = victim.corrupt().unwrap();
+        until("the flip to be found", || victim.corruption().is_some()).await;
+        let found = victim.corruption().unwrap();
         assert!(found.contains("scrub") && found.contains(table.as_str()), "{found}");
         for node in world.nodes.values().filter(|node| node.node() != victim.node()) {
-            assert_eq!(node.corrupt(), None, "{} is as it was", node.node());
+            assert_eq!(node.corruption(), None, "{} is as it was", node.node());
         }
         world
             .leader()

@@ -64,8 +64,8 @@ async fn without_latency_tolerance_distant_voters_report_unconfirmed_leader() {
     let world = World::start_on(network.clone(), 3, defaults()).await;
     let leader = world.leader().await;
     for node in world.nodes.values() {
-        testing::take_out(node, Safeguard::LatencyTolerance);
-        testing::take_out(node, Safeguard::StepDown);
+        testing::disable_safeguard(node, Safeguard::LatencyTolerance);
+        testing::disable_safeguard(node, Safeguard::StepDown);
     }
     network.slow_down(DISTANT, JITTER);
     let followers = world.followers(&leader);
@@ -133,12 +133,12 @@ async fn partially_partitioned(safeguard: Option<Safeguard>) -> (World, Handle, 
     world.propose(register(1)).await;
     let leader = world.leader().await;
     if let Some(safeguard) = safeguard {
-        testing::take_out(&leader, safeguard);
+        testing::disable_safeguard(&leader, safeguard);
     }
     let others: Vec<u64> = world.followers(&leader).iter().map(|node| node.node().0).collect();
     world.stop(others[3]).await;
     for other in &others[1..3] {
-        network.part(leader.node().0, *other);
+        network.partition(leader.node().0, *other);
     }
     (world, leader, others)
 }
@@ -192,7 +192,7 @@ async fn leader_without_majority_steps_down_and_reports_reason() {
     })
     .await;
     for other in &others {
-        network.part(leader.node().0, other.node().0);
+        network.partition(leader.node().0, other.node().0);
     }
     until("it to step down", || !leader.status().is_leader()).await;
     until("its view to settle", || leader.status().quorum.reachable == 1).await;
@@ -203,7 +203,7 @@ async fn leader_without_majority_steps_down_and_reports_reason() {
     let refused = leader.propose(register(1), soon()).await.unwrap_err();
     assert!(matches!(refused, Error::NotLeader { .. }), "{refused}");
     for other in &others {
-        network.join(leader.node().0, other.node().0);
+        network.heal(leader.node().0, other.node().0);
     }
     world.agree().await;
     until("it to be well again", || leader.status().trouble.is_none()).await;
@@ -240,14 +240,14 @@ async fn leadership_is_not_offered_to_a_node_that_is_being_rebuilt() {
         let refused = leader.transfer_leadership(to, soon()).await.unwrap_err();
         assert!(refused.to_string().contains("has no vote yet"), "{refused}");
     }
-    let reasons = leader.fit_successor(soon()).await.unwrap_err();
+    let reasons = leader.find_fit_successor(soon()).await.unwrap_err();
     assert!(
         reasons.contains(&format!("node {rebuilt} has no vote yet")),
         "{reasons}"
     );
     // The leader is unchanged.
     leader.propose(register(100), soon()).await.unwrap();
-    world.network.mend(&endpoint(leader.node().0).raft);
+    world.network.restore(&endpoint(leader.node().0).raft);
     until("the other to recover", || !world.nodes[&rebuilt.0].status().recovering).await;
     leader.transfer_leadership(Some(rebuilt), soon()).await.unwrap();
     assert_eq!(world.leader().await.node(), rebuilt);
@@ -258,11 +258,11 @@ async fn leadership_is_not_offered_to_a_node_that_is_being_rebuilt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_not_offered_if_too_few_voters_could_elect_another_leader() {
     let (_world, leader, _) = with_a_node_that_is_rebuilt(5).await;
-    let lack = "only 2 of the 5 voters have a vote";
+    let lack = "only 2 of the 5 voters can vote";
     // Waits until a recently started node can vote.
     let refused = leader.transfer_leadership(None, soon()).await.unwrap_err();
     assert!(refused.to_string().contains(lack), "{refused}");
-    let reasons = leader.fit_successor(soon()).await.unwrap_err();
+    let reasons = leader.find_fit_successor(soon()).await.unwrap_err();
     assert!(reasons.contains(lack), "{reasons}");
     leader.propose(register(100), soon()).await.unwrap();
 }
@@ -271,7 +271,7 @@ async fn leadership_is_not_offered_if_too_few_voters_could_elect_another_leader(
 async fn failed_leadership_transfer_does_not_block_writes() {
     let mut world = World::start(3, config()).await;
     let leader = world.leader().await;
-    testing::take_out(&leader, Safeguard::ReadySuccessor);
+    testing::disable_safeguard(&leader, Safeguard::ReadySuccessor);
     let gone = world.followers(&leader)[0].node();
     world.stop(gone.0).await;
     let deadline = Instant::now() + Duration::from_millis(300);

@@ -35,7 +35,7 @@ fn recover(disks: &Disks, node: u64) {
 async fn start(disks: &Disks, node: u64) -> Handle {
     let started = testing::start_node(&Network::default(), node, disks.open(), config()).await;
     let handle = started.unwrap();
-    handle.recovered(soon()).await.unwrap();
+    handle.wait_recovered(soon()).await.unwrap();
     handle
 }
 

@@ -152,22 +152,22 @@ async fn connections_of_an_untrusted_authority_are_replaced_and_nothing_fails() 
     let mut world = World::start(1, config()).await;
     let (one, two) = (identity(1).uri_of(NodeId(1)), identity(2).uri_of(NodeId(2)));
     let (withdraw, standing) = IdentityStatus::revocable();
-    world.network.vouch(PeerIdentity {
-        standing,
-        ..PeerIdentity::stated(&*two)
+    world.network.set_identity(PeerIdentity {
+        status: standing,
+        ..PeerIdentity::without_certificate(&*two)
     });
     let follower = learner(&mut world).await;
     reads(&follower).await.unwrap();
     let made = |world: &World| {
-        let to_leader = world.network.dialled(&two, &endpoint(1).raft);
-        let by_leader = world.network.dialled(&one, &endpoint(2).raft);
+        let to_leader = world.network.dial_count(&two, &endpoint(1).raft);
+        let by_leader = world.network.dial_count(&one, &endpoint(2).raft);
         (to_leader, by_leader)
     };
     let before = made(&world);
 
     // Node 2 has a certificate of the new authority, and the old one is dropped.
-    world.network.vouch(PeerIdentity::stated(&*two));
-    withdraw.withdraw();
+    world.network.set_identity(PeerIdentity::without_certificate(&*two));
+    withdraw.revoke();
     let deadline = crate::world::soon();
     while made(&world).0 == before.0 || made(&world).1 == before.1 {
         assert!(
@@ -185,9 +185,9 @@ async fn expired_certificate_closes_its_connections() {
     let mut world = World::start(1, config()).await;
     let two = identity(2).uri_of(NodeId(2));
     let now_s = SystemClock::default().wall_ms() / 1000;
-    world.network.vouch(PeerIdentity {
+    world.network.set_identity(PeerIdentity {
         not_after_s: Some(now_s + 3),
-        ..PeerIdentity::stated(&*two)
+        ..PeerIdentity::without_certificate(&*two)
     });
     let follower = learner(&mut world).await;
     reads(&follower).await.unwrap();

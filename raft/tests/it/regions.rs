@@ -282,7 +282,7 @@ impl Image {
         while let Some(bytes) = backup.next().await.unwrap() {
             decoder.push(&bytes);
         }
-        while let Some(part) = decoder.part().unwrap() {
+        while let Some(part) = decoder.next_part().unwrap() {
             if let Part::Rows(more) = part {
                 rows.extend(more);
             }
@@ -297,8 +297,8 @@ impl Image {
     fn parts(&self) -> Vec<Vec<u8>> {
         let (mut encoder, first) = Encoder::begin(self.header.clone());
         let mut parts = vec![first];
-        parts.extend(self.rows.chunks(4).map(|rows| encoder.rows(rows.to_vec())));
-        parts.push(encoder.end().1);
+        parts.extend(self.rows.chunks(4).map(|rows| encoder.encode_rows(rows.to_vec())));
+        parts.push(encoder.finish().1);
         parts
     }
 

@@ -20,7 +20,7 @@ fn the_suite_passes_on_the_simulated_engine() {
 
 #[test]
 fn the_suite_passes_on_rocksdb() {
-    storage_suite(Threads::Own, || {
+    storage_suite(Threads::Dedicated, || {
         let folder = tempfile::tempdir().unwrap();
         let engines = open(folder.path()).unwrap();
         (folder, engines)
@@ -77,7 +77,7 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
 async fn state_survives_restart() {
     let folder = written().await;
     let handle = boot(folder.path()).await.unwrap();
-    handle.recovered(soon()).await.unwrap();
+    handle.wait_recovered(soon()).await.unwrap();
     assert_eq!(handle.view().state().mesh.peer_count(), 100);
     assert_eq!(handle.view().position().revision.0, 101);
     handle.shutdown(Duration::from_secs(10)).await.unwrap();

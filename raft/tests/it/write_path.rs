@@ -106,7 +106,7 @@ async fn quick_and_other_commands_are_applied_once_whether_or_not_the_store_stal
     let leads = |status: &meshkit_raft::Status| status.is_leader();
     drop(node.watch_status().wait_for(leads).await.unwrap());
     node.propose(init(), soon()).await.unwrap();
-    let mut units = node.units();
+    let mut units = node.subscribe_units();
 
     for round in 0..20 {
         stall.is_stalled.store(round % 2 == 1, Relaxed);

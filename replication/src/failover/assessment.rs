@@ -20,7 +20,7 @@ pub struct Assessment {
 pub(super) struct Rule {
     pub name: &'static str,
     /// The operator's next step if it fails. `{id}` stands for the successor.
-    pub next: &'static str,
+    pub hint: &'static str,
 }
 
 impl Assessment {
@@ -44,12 +44,12 @@ impl Assessment {
             rule: rule.name.to_owned(),
             measured: measured.to_string(),
             limit: limit.to_string(),
-            next: rule.next.replace("{id}", self.to.as_str()),
+            next: rule.hint.replace("{id}", self.to.as_str()),
         };
-        self.check_or(rule.name, passed, refusal);
+        self.check_or_reject(rule.name, passed, refusal);
     }
 
-    /// Records a check of an attempt that has no figure. The error is the measured value.
+    /// Records a pass-or-fail check. The error is shown as the measured value.
     pub(super) fn check_outcome(&mut self, rule: &Rule, outcome: &Result<(), String>) {
         match outcome {
             Ok(()) => self.pass(rule.name, NOT_READY, String::new()),
@@ -58,13 +58,13 @@ impl Assessment {
     }
 
     /// Records a check whose code, measured value and limit are those of its refusal.
-    pub(super) fn check_or(&mut self, rule: &str, passed: bool, refusal: Rejection) {
+    pub(super) fn check_or_reject(&mut self, rule: &str, passed: bool, refusal: Rejection) {
         let verdict = if passed { Verdict::Passed } else { Verdict::Failed };
         let (measured, limit) = refusal.measure();
         self.preview.checks.push(Check {
             measured,
             limit,
-            ..entry(rule, refusal.code(), verdict)
+            ..new_check(rule, refusal.code(), verdict)
         });
         if !passed {
             self.refusal.get_or_insert(refusal);
@@ -75,23 +75,23 @@ impl Assessment {
     pub(super) fn pass(&mut self, rule: &str, code: &str, detail: String) {
         self.preview.checks.push(Check {
             detail,
-            ..entry(rule, code, Verdict::Passed)
+            ..new_check(rule, code, Verdict::Passed)
         });
     }
 
     pub(super) fn skip(&mut self, rule: &Rule, why: &str) {
         self.preview.checks.push(Check {
             detail: why.to_owned(),
-            ..entry(rule.name, NOT_READY, Verdict::NotMade)
+            ..new_check(rule.name, NOT_READY, Verdict::NotMade)
         });
     }
 
-    pub(super) fn note(&mut self, note: String) {
+    pub(super) fn add_note(&mut self, note: String) {
         self.preview.notes.push(note);
     }
 }
 
-fn entry(rule: &str, code: &str, verdict: Verdict) -> Check {
+fn new_check(rule: &str, code: &str, verdict: Verdict) -> Check {
     Check {
         rule: rule.to_owned(),
         code: code.to_owned(),
@@ -101,6 +101,6 @@ fn entry(rule: &str, code: &str, verdict: Verdict) -> Check {
 }
 
 /// Returns "1 peer" or "2 peers".
-pub(super) fn count(number: u64, noun: &str) -> String {
+pub(super) fn format_count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

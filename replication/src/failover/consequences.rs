@@ -5,7 +5,7 @@ use statemachine::record::Voter;
 use statemachine::{ClusterId, Role, State};
 
 use super::Failover;
-use super::assessment::{Assessment, count};
+use super::assessment::{Assessment, format_count};
 use super::emergency::{Authority, Candidacy, OLD_ACTIVE_STOPPED, newest_promise};
 use super::preflight::HEALTH;
 use crate::fencing::{LEASE, Poll, voter_config};
@@ -50,44 +50,46 @@ fn time_of_day(wall_ms: u64, now_ms: u64) -> String {
 }
 
 impl Failover {
-    pub(super) fn describe(&self, assessment: &mut Assessment, candidacy: &Candidacy, state: &State) {
-        let (poll, own, mesh) = (&candidacy.poll, self.ctx.own(), &state.mesh);
+    pub(super) fn describe_consequences(&self, assessment: &mut Assessment, candidacy: &Candidacy, state: &State) {
+        let (poll, own, mesh) = (&candidacy.poll, self.ctx.cluster_id(), &state.mesh);
         (assessment.preview.revision, assessment.preview.epoch) = (mesh.position().revision.0, Some(poll.epoch.0));
         match candidacy.authority {
-            Authority::Voters(_) => assessment.pass(OLD_ACTIVE_STOPPED, "active_still_alive", lease_end(candidacy)),
-            Authority::ManualFencing | Authority::Override => assessment.note(self.manual_warning(poll)),
+            Authority::Voters(_) => {
+                assessment.pass(OLD_ACTIVE_STOPPED, "active_still_alive", describe_lease_end(candidacy))
+            }
+            Authority::ManualFencing | Authority::Override => assessment.add_note(self.manual_warning(poll)),
         }
         if candidacy.authority == Authority::Override {
-            assessment.note(format!("afterwards, promote no other cluster in any mode until it has contact with {own}: both would take writes"));
+            assessment.add_note(format!("afterwards, promote no other cluster in any mode until it has contact with {own}: both would take writes"));
         }
-        // A degraded cluster is better than none, so its health refuses nothing.
+        // A degraded cluster is better than none, so poor health does not block the promotion.
         let health = self.fencing.cluster_report(state).health;
         match health.is_good() {
             true => assessment.pass(HEALTH.name, "cluster_not_ready", format!("{own}: {health}")),
-            false => assessment.note(format!("{own} is degraded: {health}")),
+            false => assessment.add_note(format!("{own} is degraded: {health}")),
         }
-        assessment.preview.loss = (!is_lossless(poll, state)).then(|| self.loss(poll, state));
+        assessment.preview.loss = (!is_lossless(poll, state)).then(|| self.describe_loss(poll, state));
         for report in poll.responders().filter_map(|(_, reply)| reply.cluster.as_ref()) {
             if report.role != Role::Empty && !mesh.contains(report.position) {
                 let (other, revision) = (&report.claim.cluster, report.position.revision);
-                assessment.note(format!(
+                assessment.add_note(format!(
                     "{other} is at revision {revision} and has writes that {own} lacks; consider promoting it instead"
                 ));
             }
         }
         let terms = Terms::of(mesh.settings());
-        let approvals = match mesh.approvals_pending() {
+        let approvals = match mesh.pending_approval_count() {
             0 => String::new(),
-            pending => format!("{} and ", count(pending, "approval")),
+            pending => format!("{} and ", format_count(pending, "approval")),
         };
-        let pause_s = terms.over_ms(terms.lease_ms) / 1000;
-        assessment.note(format!(
+        let pause_s = terms.expiry_ms(terms.lease_ms) / 1000;
+        assessment.add_note(format!(
             "peers get no lease for {pause_s} s; {approvals}all browser sessions end"
         ));
         let voters = voter_config(state);
         if !voters.is_empty() && (candidacy.authority == Authority::Override || voters.sets().any(|set| set.len() <= 2))
         {
-            assessment.note("fencing is manual until a majority of the voters responds again".to_owned());
+            assessment.add_note("fencing is manual until a majority of the voters responds again".to_owned());
         }
     }
 
@@ -105,7 +107,7 @@ impl Failover {
         )
     }
 
-    fn loss(&self, poll: &Poll, state: &State) -> String {
+    fn describe_loss(&self, poll: &Poll, state: &State) -> String {
         let Some(active) = predecessor(poll) else {
             let revision = state.mesh.position().revision;
             return format!(
@@ -126,7 +128,7 @@ impl Failover {
     }
 }
 
-fn lease_end(candidacy: &Candidacy) -> String {
+fn describe_lease_end(candidacy: &Candidacy) -> String {
     let wait_s = candidacy.wait.as_millis().div_ceil(1000);
     let ended = newest_promise(&candidacy.poll).and_then(|(_, age)| age.checked_sub(LEASE));
     match (predecessor(&candidacy.poll), ended) {

@@ -11,19 +11,19 @@ use statemachine::{
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::assessment::Assessment;
-use super::{Failover, rejection};
+use super::{Failover, rejection_of};
 use crate::fencing::{Bid, Claim, Denial, LEASE, PROMISE, Poll, step_deadline, voter_config};
 
 /// Time without a renewal after which the active cluster is presumed lost. It renews once a second.
 const SILENCE: Duration = Duration::from_millis(2500);
-/// A renewal that arrives this long after the request was not just in flight.
-const IN_FLIGHT: Duration = Duration::from_millis(500);
+/// A renewal that arrives later than this after the promotion request proves that the active cluster is alive.
+const IN_FLIGHT_GRACE: Duration = Duration::from_millis(500);
 /// Pause between polls while promises run out.
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// The longest wait for promises to end.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 /// The part of the deadline that is kept for the votes, the commit and the response.
-const RESERVE: Duration = Duration::from_millis(500);
+const COMMIT_RESERVE: Duration = Duration::from_millis(500);
 
 pub(super) const OLD_ACTIVE_STOPPED: &str = "the old active cluster cannot acknowledge writes";
 const APPLY_ACCEPTS: &str = "the cluster's state allows the promotion";
@@ -41,7 +41,7 @@ pub struct TakeOver {
     pub dry_run: bool,
 }
 
-/// The source of the assurance that the old active cluster has stopped.
+/// The party that guarantees that the old active cluster has stopped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Authority {
     /// The candidate's own vote and a majority of each set.
@@ -70,7 +70,7 @@ impl Authority {
 pub(super) struct Candidacy {
     pub poll: Poll,
     pub authority: Authority,
-    /// The time until the last promise in its way ends.
+    /// The time until the last blocking promise expires.
     pub wait: Duration,
 }
 
@@ -93,7 +93,7 @@ fn still_alive(poll: &Poll, active: ClusterId, silence: Duration) -> Rejection {
 }
 
 /// Returns the time that a promotion has to wait, `elapsed` after the request.
-fn judge(poll: &Poll, authority: &Authority, elapsed: Duration) -> Result<Duration, Rejection> {
+fn required_wait(poll: &Poll, authority: &Authority, elapsed: Duration) -> Result<Duration, Rejection> {
     for report in poll.responders().filter_map(|(_, reply)| reply.cluster.as_ref()) {
         let is_rival = *authority == Authority::ManualFencing
             && report.role == Role::Active
@@ -107,7 +107,7 @@ fn judge(poll: &Poll, authority: &Authority, elapsed: Duration) -> Result<Durati
         .responders()
         .any(|(_, reply)| reply.verdict == Err(Denial::StaleVoters));
     let wait = match authority {
-        Authority::Voters(sets) => poll.wait_for_quorum(sets).ok_or_else(|| poll.refusal(sets))?,
+        Authority::Voters(sets) => poll.time_to_quorum(sets).ok_or_else(|| poll.refusal(sets))?,
         // The missed change may have put a lease in force.
         Authority::ManualFencing if is_stale => return Err(poll.refusal(&[])),
         Authority::ManualFencing | Authority::Override => promise
@@ -115,7 +115,9 @@ fn judge(poll: &Poll, authority: &Authority, elapsed: Duration) -> Result<Durati
             .map_or(Duration::ZERO, |(_, age)| PROMISE.saturating_sub(*age)),
     };
     match promise {
-        Some((active, age)) if !wait.is_zero() && age + IN_FLIGHT < elapsed => Err(still_alive(poll, active, age)),
+        Some((active, age)) if !wait.is_zero() && age + IN_FLIGHT_GRACE < elapsed => {
+            Err(still_alive(poll, active, age))
+        }
         Some(_) | None => Ok(wait),
     }
 }
@@ -134,45 +136,45 @@ impl Failover {
             true => None,
             false => Some(timeout_at(deadline, self.takeover.lock()).await.map_err(busy)?),
         };
-        self.fencing.confirm(deadline).await?;
+        self.fencing.confirm_leadership(deadline).await?;
         if let Err(rejection) = self.check_role(&request) {
             return Ok(Err(rejection));
         }
-        let mut assessment = Assessment::new(self.ctx.own(), &self.ctx.raft.view().state().mesh);
+        let mut assessment = Assessment::new(self.ctx.cluster_id(), &self.ctx.raft.view().state().mesh);
         if !request.dry_run && !self.ctx.raft.has_safeguard(Safeguard::LeaseWait) {
             return self
                 .seize_unchecked(request.origin, deadline)
                 .await
                 .map(|()| Ok(assessment));
         }
-        let candidacy = match self.canvass(&request, deadline).await? {
+        let candidacy = match self.wait_for_promises(&request, deadline).await? {
             Ok(candidacy) => candidacy,
             Err(rejection) => {
-                assessment.check_or(OLD_ACTIVE_STOPPED, false, rejection);
+                assessment.check_or_reject(OLD_ACTIVE_STOPPED, false, rejection);
                 return Ok(Ok(assessment));
             }
         };
         let view = self.ctx.raft.view();
-        self.describe(&mut assessment, &candidacy, view.state());
-        let seize = self.seize(
+        self.describe_consequences(&mut assessment, &candidacy, view.state());
+        let seize = self.seize_request(
             request.origin,
             &candidacy.poll.claim,
             candidacy.poll.epoch,
             request.manual,
         );
-        // A vote costs the active cluster its epoch, so everything that can refuse comes first.
-        if let Some(refusal) = rejection(&statemachine::dry_run(
+        // A vote invalidates the active cluster's epoch, so all checks run before the vote.
+        if let Some(refusal) = rejection_of(&statemachine::dry_run(
             view.state(),
             &seize.clone().stamp(view.state().mesh.stamp()),
         )) {
-            assessment.check_or(APPLY_ACCEPTS, false, refusal);
+            assessment.check_or_reject(APPLY_ACCEPTS, false, refusal);
         }
         if assessment.preview.loss.is_some() && !request.allow_data_loss && !request.dry_run {
             let refusal = Rejection::DataLossNotAllowed {
                 cluster: assessment.to.clone(),
                 revision: view.position().revision,
             };
-            assessment.check_or("no acknowledged write is lost", false, refusal);
+            assessment.check_or_reject("no acknowledged write is lost", false, refusal);
         }
         if !request.dry_run && assessment.refusal.is_none() {
             self.commit(&mut assessment, candidacy, seize, deadline).await?;
@@ -181,7 +183,7 @@ impl Failover {
     }
 
     fn check_role(&self, request: &TakeOver) -> Result<(), Rejection> {
-        let (view, cluster) = (self.ctx.raft.view(), self.ctx.own().clone());
+        let (view, cluster) = (self.ctx.raft.view(), self.ctx.cluster_id().clone());
         match view.state().role() {
             Role::Empty => Err(view.state().not_active(Inactivity::Empty)),
             Role::Active if self.ctx.raft.may_serve() => Err(Rejection::AlreadyActive { cluster }),
@@ -198,8 +200,13 @@ impl Failover {
         }
     }
 
-    /// Polls the voters until no promise is in the way. A request that will not commit waits only for [`SILENCE`].
-    async fn canvass(&self, request: &TakeOver, deadline: Instant) -> Result<Result<Candidacy, Rejection>, Error> {
+    /// Polls the voters until no promise blocks the promotion. A request that will not commit waits only for
+    /// [`SILENCE`].
+    async fn wait_for_promises(
+        &self,
+        request: &TakeOver,
+        deadline: Instant,
+    ) -> Result<Result<Candidacy, Rejection>, Error> {
         let started = Instant::now();
         let mut poll = self.fencing.pre_vote(Bid::Seize, None, deadline).await?;
         // The replies of the first poll may be as old as the request.
@@ -212,11 +219,11 @@ impl Failover {
             let view = self.ctx.raft.view();
             let authority = match request.manual {
                 true => Authority::Override,
-                false => Authority::of(voter_config(view.state()), &self.fencing.own()),
+                false => Authority::of(voter_config(view.state()), &self.fencing.own_voter()),
             };
             let wait = match self
                 .check_role(request)
-                .and_then(|()| judge(&poll, &authority, polled - started))
+                .and_then(|()| required_wait(&poll, &authority, polled - started))
             {
                 Ok(wait) => wait,
                 Err(rejection) => return Ok(Err(rejection)),
@@ -229,7 +236,7 @@ impl Failover {
                 return Ok(Ok(Candidacy { poll, authority, wait }));
             }
             let pause = wait.min(POLL_PAUSE);
-            if Instant::now() + pause + RESERVE > deadline.min(started + WAIT_MAX) {
+            if Instant::now() + pause + COMMIT_RESERVE > deadline.min(started + WAIT_MAX) {
                 return Ok(Err(match (promise, authority) {
                     (Some((active, age)), _) => still_alive(&poll, active, age),
                     (None, Authority::Voters(sets)) => poll.refusal(&sets),
@@ -273,26 +280,29 @@ impl Failover {
         if let Authority::Voters(sets) = &candidacy.authority
             && let Err(refusal) = self.fencing.elect(Bid::Seize, &candidacy.poll, sets, deadline).await?
         {
-            assessment.check_or("the voters agree", false, refusal);
+            assessment.check_or_reject("the voters agree", false, refusal);
             return Ok(());
         }
-        if let Some(refusal) = rejection(&self.ctx.raft.propose(seize, deadline).await?.outcome) {
-            assessment.check_or(APPLY_ACCEPTS, false, refusal);
+        if let Some(refusal) = rejection_of(&self.ctx.raft.propose(seize, deadline).await?.outcome) {
+            assessment.check_or_reject(APPLY_ACCEPTS, false, refusal);
             return Ok(());
         }
         tracing::warn!(epoch = %candidacy.poll.epoch, "this cluster has taken over by an emergency promotion");
-        let patience = deadline.saturating_duration_since(Instant::now() + RESERVE).min(LEASE);
+        let lease_wait = deadline
+            .saturating_duration_since(Instant::now() + COMMIT_RESERVE)
+            .min(LEASE);
         let mut serving = self.ctx.raft.watch_serving();
-        if tokio::time::timeout(patience, serving.wait_for(Option::is_some))
+        if tokio::time::timeout(lease_wait, serving.wait_for(Option::is_some))
             .await
             .is_err()
         {
-            assessment.note("the cluster is active but holds no lease yet; check `mesh replication status`".to_owned());
+            assessment
+                .add_note("the cluster is active but holds no lease yet; check `mesh replication status`".to_owned());
         }
         Ok(())
     }
 
-    fn seize(&self, origin: Origin, claim: &Claim, epoch: Epoch, manual: bool) -> Request {
+    fn seize_request(&self, origin: Origin, claim: &Claim, epoch: Epoch, manual: bool) -> Request {
         let seize = Seize {
             cluster: claim.cluster.clone(),
             epoch,
@@ -308,11 +318,14 @@ impl Failover {
         }
     }
 
-    /// Takes over without asking any voter. Only a simulation that has taken a safeguard out gets here.
+    /// Takes over without a vote. Only reached in a simulation that disables a safeguard.
     pub(super) async fn seize_unchecked(&self, origin: Origin, deadline: Instant) -> Result<(), Error> {
         let view = self.ctx.raft.view();
-        let epoch = next_epoch(view.state().mesh.epoch(), view.state().mesh.slot_of(self.ctx.own()));
-        let seize = self.seize(origin, &self.fencing.claim(view.state()), epoch, true);
+        let epoch = next_epoch(
+            view.state().mesh.epoch(),
+            view.state().mesh.slot_of(self.ctx.cluster_id()),
+        );
+        let seize = self.seize_request(origin, &self.fencing.claim(view.state()), epoch, true);
         self.ctx.raft.propose(seize, deadline).await.map(drop)
     }
 }

@@ -9,7 +9,7 @@ use statemachine::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Failover, rejection};
+use super::{Failover, rejection_of};
 use crate::fencing::{RETRY_PAUSE, step_deadline, unexpected_response};
 use crate::stream::Interruption;
 use crate::wire::fencing::{Request, Response};
@@ -18,7 +18,7 @@ use crate::wire::fencing::{Request, Response};
 const ACTOR: &str = "failover";
 
 impl Failover {
-    pub(super) async fn control(&self) {
+    pub(super) async fn run_controller(&self) {
         let mut leadership = self.fencing.watch_leadership();
         loop {
             let leads = leadership.borrow_and_update().is_some();
@@ -36,18 +36,18 @@ impl Failover {
             let result = tokio::select! {
                 biased;
                 result = self.advance(&running, view) => result,
-                _ = async { leadership.wait_for(|now| now.is_none() || !self.is_at(&running)).await.map(drop) } => continue,
+                _ = async { leadership.wait_for(|now| now.is_none() || !self.is_current_step(&running)).await.map(drop) } => continue,
             };
             if let Err(error) = result {
                 tracing::debug!(operation = %running.operation, %error, "failover step will be repeated");
             }
-            if self.is_at(&running) {
+            if self.is_current_step(&running) {
                 sleep(RETRY_PAUSE).await;
             }
         }
     }
 
-    fn is_at(&self, step: &record::Failover) -> bool {
+    fn is_current_step(&self, step: &record::Failover) -> bool {
         self.ctx.raft.view().state().mesh.failover() == Some(step)
     }
 
@@ -65,7 +65,7 @@ impl Failover {
                     .map(|()| Command::Freeze(Freeze { operation }))
             }
             FailoverStep::Frozen { revision, until_ms } => {
-                // Refused commands take no revision, so the freeze is the last unit.
+                // Refused commands are not recorded, so the freeze is the last unit.
                 let reached = self
                     .await_successor(to, mesh.position(), self.instant_of(until_ms)?)
                     .await;
@@ -88,14 +88,14 @@ impl Failover {
             Ok(Command::HandOver(_)) if !self.ctx.raft.has_safeguard(Safeguard::LoggedHandOver) => {
                 "the hand-over was not logged".to_owned()
             }
-            Ok(command) => match rejection(&self.ctx.propose(ACTOR, command, step_deadline()).await?.outcome) {
+            Ok(command) => match rejection_of(&self.ctx.propose(ACTOR, command, step_deadline()).await?.outcome) {
                 Some(rejection) if !rejection.is_retryable() => rejection.detail(),
                 Some(_) | None => return Ok(()),
             },
             Err(why) => why,
         };
         // An earlier proposal of the same step may have committed late.
-        if self.is_at(running) {
+        if self.is_current_step(running) {
             tracing::warn!(operation = %running.operation, %to, why, "aborting the failover");
             let abort = AbortFailover {
                 operation: running.operation.clone(),
@@ -124,8 +124,8 @@ impl Failover {
             return Err(format!("{}; {}", refusal.detail(), refusal.hint()));
         }
         let view = self.ctx.raft.view();
-        let patience = step_deadline() + Duration::from_millis(view.state().mesh.settings().failover_lag_max_ms);
-        self.await_successor(to, view.position(), deadline.min(patience))
+        let lag_deadline = step_deadline() + Duration::from_millis(view.state().mesh.settings().failover_lag_max_ms);
+        self.await_successor(to, view.position(), deadline.min(lag_deadline))
             .await
             .map(drop)
     }
@@ -134,13 +134,13 @@ impl Failover {
     async fn await_successor(&self, to: &ClusterId, position: Position, deadline: Instant) -> Result<Hash, String> {
         tokio::select! {
             biased;
-            why = self.stream_broken(to) => Err(format!("cannot hand over to {to}: {why}")),
+            why = self.wait_for_broken_stream(to) => Err(format!("cannot hand over to {to}: {why}")),
             result = self.poll_successor(to, position, deadline) => result,
         }
     }
 
     /// Returns once a cluster cannot resume from its position. One whose digest differs asks to be seeded again.
-    async fn stream_broken(&self, to: &ClusterId) -> Interruption {
+    async fn wait_for_broken_stream(&self, to: &ClusterId) -> Interruption {
         // A small seed can begin and end between two polls.
         let mut progressed = self.fencing.stream.watch_progress();
         loop {
@@ -153,10 +153,10 @@ impl Failover {
     }
 
     async fn poll_successor(&self, to: &ClusterId, position: Position, deadline: Instant) -> Result<Hash, String> {
-        let (party, mut obstacle) = (Voter::Cluster(to.clone()), "the deadline has passed".to_owned());
+        let (party, mut last_error) = (Voter::Cluster(to.clone()), "the deadline has passed".to_owned());
         while Instant::now() < deadline {
             let pause_end = Instant::now() + RETRY_PAUSE;
-            obstacle = match self
+            last_error = match self
                 .fencing
                 .call(&party, Request::Reach(position), deadline.min(step_deadline()))
                 .await
@@ -178,7 +178,7 @@ impl Failover {
             sleep_until(pause_end).await;
         }
         Err(format!(
-            "{to} did not confirm revision {} in time: {obstacle}",
+            "{to} did not confirm revision {} in time: {last_error}",
             position.revision
         ))
     }

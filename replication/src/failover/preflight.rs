@@ -10,7 +10,7 @@ use statemachine::{ClusterId, MeshState, Rejection, Role, State};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Failover;
-use super::assessment::{Assessment, Rule, count};
+use super::assessment::{Assessment, Rule, format_count};
 use crate::fencing::{PeerReach, RETRY_PAUSE, Validity, step_deadline, unexpected_response, voter_config};
 use crate::stream::{CONTACT_TIMEOUT, Interruption, LinkState, Progress};
 use crate::wire::fencing::{Credential, Readiness, Request, Response};
@@ -20,64 +20,64 @@ const CERTIFICATE_LEFT_S_MIN: u64 = 7 * 86_400;
 const PEERS_REACHING_PERCENT_MIN: u64 = 95;
 const OPERATIONS_LISTED_MAX: usize = 5;
 
-const WAIT: &str = "wait until `mesh replication watch` shows {id} as passive and streaming";
-const LINK: &str = "check the link with `mesh replication status --in-cluster {id}`";
+const WAIT_HINT: &str = "wait until `mesh replication watch` shows {id} as passive and streaming";
+const LINK_HINT: &str = "check the link with `mesh replication status --in-cluster {id}`";
 
 const CONTACT: Rule = Rule {
     name: "the cluster is in contact",
-    next: LINK,
+    hint: LINK_HINT,
 };
 const DIGEST: Rule = Rule {
     name: "its digest equals the active cluster's",
-    next: WAIT,
+    hint: WAIT_HINT,
 };
 const RESPONDS: Rule = Rule {
     name: "its leader responds",
-    next: "check its nodes with `mesh status --in-cluster {id}`",
+    hint: "check its nodes with `mesh status --in-cluster {id}`",
 };
 const PASSIVE: Rule = Rule {
     name: "it is passive",
-    next: WAIT,
+    hint: WAIT_HINT,
 };
 const NO_TAKEOVER: Rule = Rule {
     name: "it has not voted for a later epoch",
-    next: "retry in 10 s, when the active cluster has reclaimed the epoch",
+    hint: "retry in 10 s, when the active cluster has reclaimed the epoch",
 };
 pub(super) const HEALTH: Rule = Rule {
     name: "all its voters respond, without alarms",
-    next: RESPONDS.next,
+    hint: RESPONDS.hint,
 };
 const DISK: Rule = Rule {
     name: "its free disk space is twice the state",
-    next: "free disk space on the nodes of {id}",
+    hint: "free disk space on the nodes of {id}",
 };
 const LEVEL: Rule = Rule {
     name: "all its nodes support the feature level",
-    next: "upgrade the nodes of {id}",
+    hint: "upgrade the nodes of {id}",
 };
 const CLOCKS: Rule = Rule {
     name: "the wall clocks agree",
-    next: "synchronize the clocks of both regions",
+    hint: "synchronize the clocks of both regions",
 };
 const CERTIFICATE: Rule = Rule {
     name: "its leader's certificate does not expire soon",
-    next: "renew the node certificates of {id}",
+    hint: "renew the node certificates of {id}",
 };
 const CALL_BACK: Rule = Rule {
     name: "it can call the active cluster",
-    next: LINK,
+    hint: LINK_HINT,
 };
 const CREDENTIAL: Rule = Rule {
     name: "it accepts the caller's credential",
-    next: "give the nodes of {id} the `[auth]` settings of the active cluster",
+    hint: "give the nodes of {id} the `[auth]` settings of the active cluster",
 };
 const PEERS: Rule = Rule {
     name: "the peers reach it",
-    next: "open the peers' route to the endpoints in `mesh clusters get {id}`",
+    hint: "open the peers' route to the endpoints in `mesh clusters get {id}`",
 };
 const NO_SEEDING: Rule = Rule {
     name: "no cluster is being seeded",
-    next: "wait until `mesh replication watch` shows no seeding",
+    hint: "wait until `mesh replication watch` shows no seeding",
 };
 
 impl Failover {
@@ -100,7 +100,7 @@ impl Failover {
             }));
         }
         match target {
-            Some(cluster) if cluster == *self.ctx.own() => return Ok(Err(Rejection::AlreadyActive { cluster })),
+            Some(cluster) if cluster == *self.ctx.cluster_id() => return Ok(Err(Rejection::AlreadyActive { cluster })),
             Some(cluster) if mesh.enrolled(&cluster).is_none() => {
                 return Ok(Err(Rejection::ReplicationNotConfigured { cluster }));
             }
@@ -118,7 +118,7 @@ impl Failover {
         let mut passed_over = Vec::new();
         for mut assessment in join_all(checks).await {
             let Some(refusal) = &assessment.refusal else {
-                assessment.note(format!(
+                assessment.add_note(format!(
                     "{} takes over: it has the lowest priority number of the ready clusters",
                     assessment.to
                 ));
@@ -127,30 +127,30 @@ impl Failover {
             };
             passed_over.push(refusal.detail());
         }
-        let mut refused = Assessment::new(self.ctx.own(), mesh);
+        let mut refused = Assessment::new(self.ctx.cluster_id(), mesh);
         refused.preview.notes = passed_over;
         refused.refusal = Some(Rejection::LastActiveCluster {
-            cluster: self.ctx.own().clone(),
+            cluster: self.ctx.cluster_id().clone(),
         });
         Ok(Ok(refused))
     }
 
     /// Runs all checks. Waits briefly for fresh contact, so that a failover can follow another one or an election.
     pub(super) async fn assess(&self, to: &ClusterId, credential: Option<Credential>, deadline: Instant) -> Assessment {
-        let (stream, patience) = (&self.fencing.stream, deadline.min(step_deadline()));
+        let (stream, retry_deadline) = (&self.fencing.stream, deadline.min(step_deadline()));
         let mut acknowledged = stream.watch_progress();
         let streams = || {
             stream
                 .progress(to)
                 .is_some_and(|progress| progress.link == LinkState::Streaming && progress.digest_equal)
         };
-        while !streams() && timeout_at(patience, acknowledged.changed()).await.is_ok() {}
+        while !streams() && timeout_at(retry_deadline, acknowledged.changed()).await.is_ok() {}
 
         let view = self.ctx.raft.view();
         let mesh = &view.state().mesh;
         let mut assessment = Assessment::new(to, mesh);
         if check_stream(&mut assessment, mesh, stream.progress(to)) {
-            match self.inspect(to, credential, patience, deadline).await {
+            match self.inspect(to, credential, retry_deadline, deadline).await {
                 Ok((readiness, during_ms)) => {
                     check_state(&mut assessment, view.state(), &readiness);
                     check_machines(&mut assessment, &readiness, during_ms, self.fencing.host.state_bytes());
@@ -177,14 +177,14 @@ impl Failover {
         &self,
         to: &ClusterId,
         credential: Option<Credential>,
-        patience: Instant,
+        retry_deadline: Instant,
         deadline: Instant,
     ) -> Result<(Box<Readiness>, RangeInclusive<u64>), String> {
         let party = Voter::Cluster(to.clone());
         loop {
             let (request, sent_ms) = (Request::Inspect(credential.clone()), self.ctx.clock.wall_ms());
             let response = self.fencing.call(&party, request, deadline.min(step_deadline())).await;
-            let may_retry = Instant::now() + RETRY_PAUSE < patience;
+            let may_retry = Instant::now() + RETRY_PAUSE < retry_deadline;
             match response {
                 // A cluster that was just seeded again lifts its fence after its next fetch.
                 Ok(Response::Inspect(readiness)) if readiness.cluster.role == Role::Fenced && may_retry => {}
@@ -239,7 +239,7 @@ fn check_stream(assessment: &mut Assessment, mesh: &MeshState, progress: Option<
         lag_ms,
         limit_ms,
     };
-    assessment.check_or("its lag is within `failover.lag_max`", lag_ms <= limit_ms, lagging);
+    assessment.check_or_reject("its lag is within `failover.lag_max`", lag_ms <= limit_ms, lagging);
     in_contact
 }
 
@@ -284,14 +284,14 @@ fn check_machines(
         None => assessment.skip(&DISK, "not measured yet"),
     }
     let wall_ms = readiness.wall_ms;
-    let apart_ms = during_ms
+    let skew_ms = during_ms
         .start()
         .saturating_sub(wall_ms)
         .max(wall_ms.saturating_sub(*during_ms.end()));
     assessment.check(
         &CLOCKS,
-        apart_ms <= CLOCKS_APART_MS_MAX,
-        format!("{apart_ms} ms apart"),
+        skew_ms <= CLOCKS_APART_MS_MAX,
+        format!("{skew_ms} ms apart"),
         format!("{CLOCKS_APART_MS_MAX} ms"),
     );
     let Some(Validity {
@@ -306,9 +306,9 @@ fn check_machines(
     let left_s = not_after_s.saturating_sub(wall_ms / 1000);
     let span = |seconds: u64| {
         if seconds >= 86_400 {
-            count(seconds / 86_400, "day")
+            format_count(seconds / 86_400, "day")
         } else {
-            count(seconds / 60, "minute")
+            format_count(seconds / 60, "minute")
         }
     };
     assessment.check(
@@ -338,9 +338,9 @@ fn check_peers(assessment: &mut Assessment, reach: PeerReach) {
         }
     }
     if unknown > 0 {
-        assessment.note(format!(
+        assessment.add_note(format!(
             "{} did not report whether {} is reachable",
-            count(unknown, "peer"),
+            format_count(unknown, "peer"),
             assessment.to
         ));
     }
@@ -349,21 +349,21 @@ fn check_peers(assessment: &mut Assessment, reach: PeerReach) {
 fn note_consequences(assessment: &mut Assessment, mesh: &MeshState) {
     let to = assessment.to.clone();
     let others = mesh
-        .running()
+        .running_operations()
         .filter(|operation| !matches!(operation.kind, OperationKind::Failover { .. }));
     let mut running: Vec<String> = others.map(|operation| operation.id.to_string()).collect();
     if !running.is_empty() {
-        let total = count(running.len() as u64, "running operation");
+        let total = format_count(running.len() as u64, "running operation");
         if running.len() > OPERATIONS_LISTED_MAX {
             running.splice(OPERATIONS_LISTED_MAX.., ["…".to_owned()]);
         }
-        assessment.note(format!("{total} will continue in {to}: {}", running.join(", ")));
+        assessment.add_note(format!("{total} will continue in {to}: {}", running.join(", ")));
     }
     let is_manual = mesh
         .cluster(&to)
         .is_some_and(|cluster| cluster.spec.fencing == statemachine::record::Fencing::Manual);
     if is_manual && !mesh.wanted_voters().is_empty() {
-        assessment.note(format!(
+        assessment.add_note(format!(
             "lease fencing will end, because the descriptor of {to} has `fencing = manual`"
         ));
     }

@@ -23,7 +23,7 @@ pub(crate) struct Status {
     pub unleased: BTreeSet<Voter>,
 }
 
-/// A leader's knowledge at one instant.
+/// A leader's view of fencing at one instant.
 struct Observer<'a> {
     failover: &'a Failover,
     session: &'a Session,
@@ -81,7 +81,7 @@ impl Failover {
             .topology()
             .into_iter()
             .flat_map(|topology| topology.clusters.keys());
-        let fenced = (state.role() == Role::Fenced).then(|| self.ctx.own());
+        let fenced = (state.role() == Role::Fenced).then(|| self.ctx.cluster_id());
         enrolled
             .filter(|id| Some(*id) != state.mesh.active_cluster())
             .chain(fenced)
@@ -98,7 +98,7 @@ impl Observer<'_> {
     fn status(&self) -> Status {
         let takeover = self.failover.candidates(self.state).map(|id| {
             let verdict = self
-                .takeover(id)
+                .check_takeover(id)
                 .map_or_else(|why| (false, why), |how| (true, how.to_owned()));
             (id.clone(), verdict)
         });
@@ -116,8 +116,8 @@ impl Observer<'_> {
     }
 
     /// Returns the reason why another voter does not take part.
-    fn obstacle(&self, voter: &Voter) -> Option<String> {
-        if *voter == self.failover.fencing.own() {
+    fn abstention_reason(&self, voter: &Voter) -> Option<String> {
+        if *voter == self.failover.fencing.own_voter() {
             return None;
         }
         let error = self
@@ -136,11 +136,11 @@ impl Observer<'_> {
         })
     }
 
-    /// Returns the obstacles of a set of voters, each after a semicolon.
-    fn obstacles(&self, voters: &BTreeSet<Voter>) -> String {
+    /// Lists the reasons why these voters cannot vote, each preceded by a semicolon.
+    fn abstention_reasons(&self, voters: &BTreeSet<Voter>) -> String {
         voters
             .iter()
-            .filter_map(|voter| Some(format!("; {voter}: {}", self.obstacle(voter)?)))
+            .filter_map(|voter| Some(format!("; {voter}: {}", self.abstention_reason(voter)?)))
             .collect()
     }
 
@@ -156,7 +156,7 @@ impl Observer<'_> {
             address: address.to_owned(),
             last_contact: age_ms
                 .map(|age_ms| api_records::time(self.failover.ctx.clock.wall_ms().saturating_sub(age_ms))),
-            why: self.obstacle(&voter).unwrap_or_default(),
+            why: self.abstention_reason(&voter).unwrap_or_default(),
         }
     }
 
@@ -168,7 +168,7 @@ impl Observer<'_> {
             } else {
                 "this cluster holds no lease"
             };
-            (note, self.failover.fencing.parties())
+            (note, self.failover.fencing.probe_targets())
         } else if voters.next.is_some() {
             ("the voters are changing", voters.sets().flatten().cloned().collect())
         } else if wanted == voters.current {
@@ -181,11 +181,11 @@ impl Observer<'_> {
         } else {
             ("the old voters stay until a majority of the new ones responds", wanted)
         };
-        Some(format!("{note}{}", self.obstacles(&concerned)))
+        Some(format!("{note}{}", self.abstention_reasons(&concerned)))
     }
 
     /// Returns the way in which a cluster can take over, or the reason why it cannot.
-    fn takeover(&self, id: &ClusterId) -> Result<&'static str, String> {
+    fn check_takeover(&self, id: &ClusterId) -> Result<&'static str, String> {
         let (mesh, fencing, voter) = (&self.state.mesh, &self.failover.fencing, Voter::Cluster(id.clone()));
         if mesh
             .cluster(id)
@@ -207,10 +207,10 @@ impl Observer<'_> {
             .keys()
             .filter_map(report_of)
             .any(|report| report.serving);
-        let report = match voter == fencing.own() {
-            true if !is_served => return self.emergency(),
+        let report = match voter == fencing.own_voter() {
+            true if !is_served => return self.check_emergency(),
             true => fencing.cluster_report(self.state),
-            false => report_of(&voter).ok_or_else(|| self.obstacle(&voter).unwrap_or_default())?,
+            false => report_of(&voter).ok_or_else(|| self.abstention_reason(&voter).unwrap_or_default())?,
         };
         let progress = fencing
             .stream
@@ -235,21 +235,21 @@ impl Observer<'_> {
         }
     }
 
-    fn emergency(&self) -> Result<&'static str, String> {
+    fn check_emergency(&self) -> Result<&'static str, String> {
         let (voters, ballot) = (voter_config(self.state), &self.session.elector.ballot);
         let only_manually = |why: &str| Err(format!("only with `--fencing manual`{why}"));
         if ballot.known.version > voters.version {
             return only_manually("; it has missed a change of voters or an epoch");
         }
-        if let Authority::Voters(sets) = Authority::of(voters, &self.failover.fencing.own()) {
+        if let Authority::Voters(sets) = Authority::of(voters, &self.failover.fencing.own_voter()) {
             if is_recovered(self.state) && !ballot.informed {
-                return only_manually(&self.obstacles(&voters.current));
+                return only_manually(&self.abstention_reasons(&voters.current));
             }
             if let Some(set) = sets
                 .iter()
-                .find(|set| !has_majority(set, |voter| self.obstacle(voter).is_none()))
+                .find(|set| !has_majority(set, |voter| self.abstention_reason(voter).is_none()))
             {
-                return only_manually(&self.obstacles(set));
+                return only_manually(&self.abstention_reasons(set));
             }
         }
         Ok("may lose writes")

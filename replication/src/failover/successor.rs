@@ -17,15 +17,15 @@ const INSPECT_TIMEOUT: Duration = Duration::from_millis(1200);
 const REACH_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Failover {
-    pub(super) async fn readiness(
+    pub(super) async fn serve_inspect(
         &self,
         active: &ClusterId,
         credential: Option<Credential>,
         deadline: Instant,
     ) -> Result<Readiness, Error> {
         let (raft, host) = (&self.ctx.raft, &self.fencing.host);
-        let raft_term = self.fencing.confirm(deadline).await?;
-        let (patience, active) = (
+        let raft_term = self.fencing.confirm_leadership(deadline).await?;
+        let (wait_deadline, active) = (
             deadline.min(Instant::now() + INSPECT_TIMEOUT),
             Voter::Cluster(active.clone()),
         );
@@ -35,9 +35,9 @@ impl Failover {
             join_all(
                 others
                     .into_iter()
-                    .map(|member| raft.checkup(member.node, Revision::default(), patience)),
+                    .map(|member| raft.checkup(member.node, Revision::default(), wait_deadline)),
             ),
-            self.fencing.probe(&active, Motion::None, patience),
+            self.fencing.probe(&active, Motion::None, wait_deadline),
             OptionFuture::from(credential.map(|credential| host.check_credential(credential.0))),
         )
         .await;
@@ -61,13 +61,13 @@ impl Failover {
     }
 
     /// Reports the digest once this cluster has committed a position. The quorum round shows that it can take over.
-    pub(super) async fn reach(&self, position: Position, deadline: Instant) -> Result<Response, Error> {
+    pub(super) async fn serve_reach(&self, position: Position, deadline: Instant) -> Result<Response, Error> {
         let raft = &self.ctx.raft;
         let mut applied = raft.watch_applied();
         raft.confirm_leadership(deadline).await?;
-        let patience = deadline.min(Instant::now() + REACH_TIMEOUT);
+        let wait_deadline = deadline.min(Instant::now() + REACH_TIMEOUT);
         while !raft.view().state().mesh.contains(position)
-            && matches!(timeout_at(patience, applied.changed()).await, Ok(Ok(())))
+            && matches!(timeout_at(wait_deadline, applied.changed()).await, Ok(Ok(())))
         {}
         let view = raft.view();
         let (mesh, role) = (&view.state().mesh, view.state().role());

@@ -18,18 +18,19 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
 const LEASE_MARGIN: Duration = Duration::from_secs(2);
 
 impl Fencing {
-    /// Fences an active cluster that has been superseded, and clears one that has not.
+    /// Fences an active cluster that has been superseded. Otherwise marks it as cleared to serve.
     pub(super) async fn guard_role(&self, parties: &BTreeSet<Voter>) {
         let mut probed = self.probed.subscribe();
         loop {
             let lease = self.ctx.raft.mesh_lease();
             let is_alone = !parties.iter().any(|party| matches!(party, Voter::Cluster(_)));
             // Until leadership is confirmed, the state may lack the clusters that were enrolled last.
-            if is_alone && !lease.is_cleared() && self.confirm(step_deadline()).await.is_err() {
+            if is_alone && !lease.is_cleared() && self.confirm_leadership(step_deadline()).await.is_err() {
                 sleep(super::RETRY_PAUSE).await;
                 continue;
             }
-            let may_clear = |session: &Session, state: &State, _| is_unchallenged(session, state, &self.parties());
+            let may_clear =
+                |session: &Session, state: &State, _| is_unchallenged(session, state, &self.probe_targets());
             if !lease.is_cleared() && self.read_session(may_clear) == Some(true) {
                 lease.set_cleared();
             }
@@ -50,7 +51,7 @@ impl Fencing {
             return Ok(());
         };
         // The newer term may be this cluster's own hand-over, committed but not yet applied on this node.
-        self.confirm(step_deadline()).await?;
+        self.confirm_leadership(step_deadline()).await?;
         if self.ctx.raft.view().state().mesh.term() < term {
             tracing::warn!(%term, %by, "another cluster has taken over: fencing this cluster");
             let fence = cluster::Command::Fence {
@@ -83,7 +84,7 @@ impl Fencing {
         }
     }
 
-    /// Returns the next step of joint consensus, if it is safe and does not cost the lease.
+    /// Returns the next step of joint consensus, if it is safe and the cluster keeps its lease.
     fn next_change(&self, session: &Session, state: &State, now: Duration) -> Option<Command> {
         if state.role() != Role::Active || state.mesh.is_frozen() || !self.ctx.raft.may_serve() {
             return None;

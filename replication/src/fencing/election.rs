@@ -37,7 +37,7 @@ impl Poll {
     }
 
     /// Returns the time after which a voter agrees, or `None` if waiting does not help.
-    pub fn wait_for(&self, voter: &Voter) -> Option<Duration> {
+    pub fn time_to_agree(&self, voter: &Voter) -> Option<Duration> {
         match self.replies.get(voter)?.as_ref().ok()?.verdict {
             Ok(()) => Some(Duration::ZERO),
             Err(Denial::Promised(left)) => Some(left),
@@ -46,23 +46,23 @@ impl Poll {
     }
 
     /// Returns the time after which the candidate itself and a majority of each set agree.
-    pub fn wait_for_quorum(&self, sets: &[BTreeSet<Voter>]) -> Option<Duration> {
-        let own = self.wait_for(&Voter::Cluster(self.claim.cluster.clone()))?;
-        let waits = self.replies.keys().filter_map(|voter| self.wait_for(voter));
+    pub fn time_to_quorum(&self, sets: &[BTreeSet<Voter>]) -> Option<Duration> {
+        let own = self.time_to_agree(&Voter::Cluster(self.claim.cluster.clone()))?;
+        let waits = self.replies.keys().filter_map(|voter| self.time_to_agree(voter));
         let suffices = |wait: &Duration| {
-            let agrees = |voter: &Voter| self.wait_for(voter).is_some_and(|needed| needed <= *wait);
+            let agrees = |voter: &Voter| self.time_to_agree(voter).is_some_and(|needed| needed <= *wait);
             *wait >= own && sets.iter().all(|set| has_majority(set, agrees))
         };
         waits.filter(suffices).min()
     }
 
     pub fn is_won(&self, sets: &[BTreeSet<Voter>]) -> bool {
-        self.wait_for_quorum(sets) == Some(Duration::ZERO)
+        self.time_to_quorum(sets) == Some(Duration::ZERO)
     }
 
     /// Builds the refusal for a poll without a quorum. It names each missing voter with the reason.
     pub fn refusal(&self, sets: &[BTreeSet<Voter>]) -> Rejection {
-        let agrees = |voter: &Voter| self.wait_for(voter) == Some(Duration::ZERO);
+        let agrees = |voter: &Voter| self.time_to_agree(voter) == Some(Duration::ZERO);
         let own = BTreeSet::from([Voter::Cluster(self.claim.cluster.clone())]);
         let set = sets.iter().find(|set| !has_majority(set, agrees)).unwrap_or(&own);
         let reasons = set.iter().filter_map(|voter| match self.replies.get(voter)? {
@@ -81,25 +81,31 @@ impl Poll {
 impl Fencing {
     /// Asks all parties if they would vote for this cluster. Parties that failed in the `previous` poll are skipped.
     pub async fn pre_vote(&self, bid: Bid, previous: Option<&Poll>, deadline: Instant) -> Result<Poll, Error> {
-        let (motion, raft_term) = (Motion::PreVote(bid), self.confirm(deadline).await?);
-        let patience = deadline.min(Instant::now() + POLL_TIMEOUT);
-        let replies = self.parties().into_iter().map(|party| async move {
+        let (motion, raft_term) = (Motion::PreVote(bid), self.confirm_leadership(deadline).await?);
+        let probe_deadline = deadline.min(Instant::now() + POLL_TIMEOUT);
+        let replies = self.probe_targets().into_iter().map(|party| async move {
             let reply = match previous.and_then(|poll| poll.replies.get(&party)) {
                 Some(Err(error)) => Err(error.clone()),
-                Some(Ok(_)) | None => self.probe(&party, motion, patience).await,
+                Some(Ok(_)) | None => self.probe(&party, motion, probe_deadline).await,
             };
             (party, reply)
         });
         let mut replies: BTreeMap<_, _> = join_all(replies).await.into_iter().collect();
         let view = self.ctx.raft.view();
         let claim = self.claim(view.state());
-        replies.insert(self.own(), Ok(self.decide(raft_term, &claim, motion, deadline).await?));
+        replies.insert(
+            self.own_voter(),
+            Ok(self.decide(raft_term, &claim, motion, deadline).await?),
+        );
         let highest = replies
             .values()
             .flatten()
             .map(|reply| reply.voter.known.highest_epoch())
             .max();
-        let epoch = next_epoch(highest.unwrap_or_default(), view.state().mesh.slot_of(self.ctx.own()));
+        let epoch = next_epoch(
+            highest.unwrap_or_default(),
+            view.state().mesh.slot_of(self.ctx.cluster_id()),
+        );
         Ok(Poll { claim, epoch, replies })
     }
 
@@ -111,9 +117,14 @@ impl Fencing {
         sets: &[BTreeSet<Voter>],
         deadline: Instant,
     ) -> Result<Result<(), Rejection>, Error> {
-        let (motion, own) = (Motion::Vote(bid, pre_vote.epoch), self.own());
+        let (motion, own) = (Motion::Vote(bid, pre_vote.epoch), self.own_voter());
         let own_vote = self
-            .decide(self.confirm(deadline).await?, &pre_vote.claim, motion, deadline)
+            .decide(
+                self.confirm_leadership(deadline).await?,
+                &pre_vote.claim,
+                motion,
+                deadline,
+            )
             .await?;
         let mut poll = pre_vote.clone();
         poll.replies.retain(|_, reply| reply.is_err());
@@ -121,10 +132,10 @@ impl Fencing {
         if !poll.is_won(&[]) {
             return Ok(Err(poll.refusal(&[])));
         }
-        let (mut votes, patience) = (FuturesUnordered::new(), deadline.min(super::step_deadline()));
+        let (mut votes, probe_deadline) = (FuturesUnordered::new(), deadline.min(super::step_deadline()));
         for voter in pre_vote.replies.keys() {
             if !poll.replies.contains_key(voter) && sets.iter().any(|set| set.contains(voter)) {
-                votes.push(async move { (voter.clone(), self.probe(voter, motion, patience).await) });
+                votes.push(async move { (voter.clone(), self.probe(voter, motion, probe_deadline).await) });
             }
         }
         while !poll.is_won(sets) {

@@ -12,7 +12,7 @@ use crate::stream::Item;
 use crate::wire::fencing::SignedHandOver;
 
 /// Returns the signed message. The prefix separates it from everything else that a node's key signs.
-fn statement(item: &Item) -> Vec<u8> {
+fn signing_input(item: &Item) -> Vec<u8> {
     [
         b"meshkit hand-over v1\n".as_slice(),
         &item.chain.0,
@@ -39,7 +39,7 @@ impl Fencing {
     pub fn sign_hand_over(&self) -> Result<Option<(Failover, SignedHandOver)>, Error> {
         let view = self.ctx.raft.view();
         let is_own =
-            |failover: &&Failover| failover.step == FailoverStep::HandedOver && failover.from == *self.ctx.own();
+            |failover: &&Failover| failover.step == FailoverStep::HandedOver && failover.from == *self.ctx.cluster_id();
         let Some(failover) = view.state().mesh.failover().filter(is_own) else {
             return Ok(None);
         };
@@ -48,7 +48,7 @@ impl Fencing {
             return Ok(None);
         };
         let item = Item::from(&*recorded);
-        let signature = self.host.sign(&statement(&item));
+        let signature = self.host.sign(&signing_input(&item));
         let signature = signature.map_err(|why| Error::unavailable(format!("cannot sign the hand-over: {why}")))?;
         Ok(Some((
             failover.clone(),
@@ -101,7 +101,7 @@ impl Fencing {
     }
 
     fn verify_hand_over(&self, signed: &SignedHandOver) -> Result<Unit, String> {
-        let signer = self.host.verify(&statement(&signed.item), &signed.signature)?;
+        let signer = self.host.verify(&signing_input(&signed.item), &signed.signature)?;
         let unit = Unit::decode(&signed.item.unit).map_err(|error| error.to_string())?;
         let view = self.ctx.raft.view();
         let mesh = &view.state().mesh;

@@ -45,12 +45,12 @@ impl Fencing {
     pub(super) fn wants_promise(&self, party: &Voter, session: &Session, state: &State, now: Duration) -> bool {
         let voters = voter_config(state);
         let is_voter = voters.sets().any(|set| set.contains(party)) || state.mesh.wanted_voters().contains(party);
-        let responds = |voter: &Voter| *voter == self.own() || session.recent_reply(voter, now).is_some();
-        let has_prospects = now < session.started + LEASE || voters.sets().all(|set| has_majority(set, responds));
-        state.role() == Role::Active && is_voter && has_prospects
+        let responds = |voter: &Voter| *voter == self.own_voter() || session.recent_reply(voter, now).is_some();
+        let may_get_quorum = now < session.started + LEASE || voters.sets().all(|set| has_majority(set, responds));
+        state.role() == Role::Active && is_voter && may_get_quorum
     }
 
-    /// Passes the lease that the recorded promises amount to on to consensus.
+    /// Computes the lease from the recorded promises, and passes it to the Raft layer.
     pub(super) fn extend_lease(&self, session: &Session, state: &State, now: Duration) {
         let (voters, term) = (voter_config(state), state.mesh.term());
         let until = voters.sets().map(|set| session.backed_until(set, term)).min();

@@ -59,9 +59,12 @@ impl Fencing {
 
     /// Probes a party and records the result. A renewal becomes a plain probe if this cluster wants no promise.
     pub async fn probe(&self, party: &Voter, motion: Motion, deadline: Instant) -> Result<ProbeReply, String> {
-        let raft_term = self.confirm(deadline).await.map_err(|error| error.to_string())?;
+        let raft_term = self
+            .confirm_leadership(deadline)
+            .await
+            .map_err(|error| error.to_string())?;
         let (probe, sent) = self
-            .prepare(raft_term, party, motion)
+            .build_probe(raft_term, party, motion)
             .map_err(|error| error.to_string())?;
         let (term, renews) = (probe.cluster.claim.term, probe.motion == Motion::Renew);
         let result =
@@ -71,7 +74,7 @@ impl Fencing {
                     Response::Probe(reply) => Ok(*reply),
                     Response::Inspect(_) | Response::Reach { .. } => Err(unexpected_response(party)),
                 });
-        let parties = self.parties();
+        let parties = self.probe_targets();
         let recorded = self.in_session(raft_term, |session, state, now| {
             session.contacts.retain(|party, _| parties.contains(party));
             session.grants.retain(|_, grant| grant.until > now);
@@ -86,7 +89,7 @@ impl Fencing {
             }
             let Ok(reply) = &result else { return };
             contact.record(reply, now);
-            session.elector.hear(party, &reply.voter);
+            session.elector.merge_report(party, &reply.voter);
             if renews && reply.verdict.is_ok() {
                 let version = reply
                     .cluster
@@ -114,7 +117,7 @@ impl Fencing {
     }
 
     /// Builds a probe, and returns it with the time from which its promise counts.
-    fn prepare(&self, raft_term: u64, party: &Voter, mut motion: Motion) -> Result<(Probe, Duration), Error> {
+    fn build_probe(&self, raft_term: u64, party: &Voter, mut motion: Motion) -> Result<(Probe, Duration), Error> {
         let hand_over = self.hand_over_for(party);
         self.in_session(raft_term, |session, state, now| {
             let cluster = self.cluster_report(state);
@@ -125,7 +128,7 @@ impl Fencing {
             // The active cluster counts towards its own lease under the rules of any other voter.
             if motion == Motion::Renew && session.elector.decide(&cluster.claim, motion, term.epoch, now).is_ok() {
                 session.grants.insert(
-                    self.own(),
+                    self.own_voter(),
                     Grant {
                         term,
                         until: now + LEASE,
@@ -150,13 +153,15 @@ impl Fencing {
         if probe.cluster.claim.cluster != *from {
             return Err(Error::unavailable(wire::Refusal::WrongSender(from.clone()).to_string()));
         }
-        let raft_term = self.confirm(deadline).await?;
+        let raft_term = self.confirm_leadership(deadline).await?;
         self.share_term(&probe.voter);
         if let Some(signed) = probe.hand_over {
             self.accept_relayed(signed).await;
         }
         let sender = Voter::Cluster(from.clone());
-        self.in_session(raft_term, |session, _, _| session.elector.hear(&sender, &probe.voter))?;
+        self.in_session(raft_term, |session, _, _| {
+            session.elector.merge_report(&sender, &probe.voter)
+        })?;
         self.share_with_stream(from, &probe.cluster);
         self.probed.send_replace(());
         self.decide(raft_term, &probe.cluster.claim, probe.motion, deadline)
@@ -174,7 +179,7 @@ impl Fencing {
         let reply = self.in_session(raft_term, |session, state, now| {
             let fenced_at = state.cluster.fence().map(|fence| fence.term.epoch);
             let stored = state.mesh.epoch().max(fenced_at.unwrap_or_default());
-            let verdict = match motion != Motion::None && self.is_undescribed(state, &claim.cluster) {
+            let verdict = match motion != Motion::None && self.lacks_descriptor(state, &claim.cluster) {
                 true => Err(Denial::NoDescriptor),
                 false => session.elector.decide(claim, motion, stored, now),
             };
@@ -205,8 +210,8 @@ impl Fencing {
     }
 
     /// Returns true if this cluster holds a mesh state that has no descriptor of another cluster.
-    fn is_undescribed(&self, state: &State, cluster: &ClusterId) -> bool {
-        state.role() != Role::Empty && cluster != self.ctx.own() && state.mesh.cluster(cluster).is_none()
+    fn lacks_descriptor(&self, state: &State, cluster: &ClusterId) -> bool {
+        state.role() != Role::Empty && cluster != self.ctx.cluster_id() && state.mesh.cluster(cluster).is_none()
     }
 
     fn share_term(&self, report: &VoterReport) {
@@ -218,7 +223,7 @@ impl Fencing {
     /// Offers a cluster as a source. One without a descriptor counts only if it has a newer term.
     fn share_with_stream(&self, cluster: &ClusterId, report: &ClusterReport) {
         let view = self.ctx.raft.view();
-        if self.is_undescribed(view.state(), cluster) && report.claim.term <= view.state().mesh.term() {
+        if self.lacks_descriptor(view.state(), cluster) && report.claim.term <= view.state().mesh.term() {
             return;
         }
         self.ctx.learn_endpoints(cluster, report.endpoints.clone());

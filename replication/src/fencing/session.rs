@@ -1,4 +1,4 @@
-//! The memory of one Raft leadership: the cluster's ballot and its contacts with the other voters.
+//! In-memory state of one Raft leadership term: the cluster's ballot and its contacts with the other voters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use statemachine::{Role, State, Term};
 use tokio::time::Instant;
 
 use super::{Fencing, voter_config};
-use crate::ballot::{Ballot, Claim, Knowledge, LEASE};
+use crate::ballot::{Ballot, Claim, LEASE, VoterHardState};
 use crate::elector::Elector;
 use crate::wire::fencing::{ClusterReport, Health, ProbeReply};
 
@@ -81,7 +81,7 @@ impl Session {
     }
 
     /// Brings the ballot up to date with the cluster's log.
-    fn absorb(&mut self, state: &State, own: &Voter) {
+    fn sync_ballot(&mut self, state: &State, own: &Voter) {
         let (elector, voters) = (&mut self.elector, voter_config(state));
         elector.observe(state.mesh.term(), voters.version, state.mesh.active_cluster());
         if let Some(Fence {
@@ -110,14 +110,14 @@ impl Fencing {
     /// Confirms with a quorum that this node leads, and returns its Raft term.
     ///
     /// Every report, promise and vote needs this first, because a deposed leader does not know its successor's votes.
-    pub async fn confirm(&self, deadline: Instant) -> Result<u64, Error> {
+    pub async fn confirm_leadership(&self, deadline: Instant) -> Result<u64, Error> {
         let raft_term = self.ctx.raft.status().term;
         self.ctx.raft.confirm_leadership(deadline).await?;
         self.check_raft_term(raft_term)?;
         let mut session = self.session.lock();
         if session.as_ref().is_none_or(|session| session.raft_term < raft_term) {
             let started = self.ctx.clock.monotonic();
-            let elector = Elector::new(Ballot::start(Knowledge::default(), false, started), None);
+            let elector = Elector::new(Ballot::start(VoterHardState::default(), false, started), None);
             let (contacts, grants) = Default::default();
             *session = Some(Session {
                 raft_term,
@@ -148,7 +148,7 @@ impl Fencing {
             .filter(|session| session.raft_term == raft_term)
             .ok_or_else(leadership_changed)?;
         let view = self.ctx.raft.view();
-        session.absorb(view.state(), &self.own());
+        session.sync_ballot(view.state(), &self.own_voter());
         Ok(work(session, view.state(), self.ctx.clock.monotonic()))
     }
 
@@ -161,7 +161,7 @@ impl Fencing {
 
     pub fn claim(&self, state: &State) -> Claim {
         Claim {
-            cluster: self.ctx.own().clone(),
+            cluster: self.ctx.cluster_id().clone(),
             term: state.mesh.term(),
             version: voter_config(state).version,
         }

@@ -12,7 +12,7 @@ use crate::wire::{Frame, Header, Refusal, Request, Response, fencing, stream};
 impl Handle {
     /// Serves one call on the link. `from` is the node that the caller's certificate names.
     pub async fn exchange(&self, from: &Identity, payload: Bytes, deadline: Instant) -> Bytes {
-        let body = match self.admit(from, &payload) {
+        let body = match self.decode_and_authorize(from, &payload) {
             Ok(request) => timeout_at(deadline, Box::pin(self.dispatch(&from.cluster, request, deadline)))
                 .await
                 .unwrap_or(Err(Error::DeadlineExceeded { maybe_applied: true }))
@@ -27,7 +27,7 @@ impl Handle {
             }
             .into(),
             Response::Refused(refusal) => {
-                self.stream.note_refusal(&from.cluster, &refusal);
+                self.stream.record_refusal(&from.cluster, &refusal);
                 Response::Refused(refusal)
             }
             body => body,
@@ -36,7 +36,7 @@ impl Handle {
         Frame { header, body }.encode()
     }
 
-    fn admit(&self, from: &Identity, payload: &[u8]) -> Result<Request, Refusal> {
+    fn decode_and_authorize(&self, from: &Identity, payload: &[u8]) -> Result<Request, Refusal> {
         let Frame { header, body } = Frame::<Request>::decode(payload)?;
         let (cluster, found) = (from.cluster.clone(), header.level);
         if header.cluster.as_ref() != Some(&cluster) {
@@ -48,7 +48,7 @@ impl Handle {
         })?;
         let view = self.ctx.raft.view();
         let mesh = &view.state().mesh;
-        if cluster == *self.ctx.own() || mesh.mesh().is_none() {
+        if cluster == *self.ctx.cluster_id() || mesh.mesh().is_none() {
             return Ok(body);
         }
         // A restored cluster has a new name. Each side must still learn that the other one is active.
@@ -69,7 +69,7 @@ impl Handle {
     }
 
     async fn dispatch(&self, from: &ClusterId, request: Request, deadline: Instant) -> Result<Response, Error> {
-        if let Some(why) = self.ctx.raft.corrupt() {
+        if let Some(why) = self.ctx.raft.corruption() {
             return Err(Error::unavailable(why));
         }
         match request {
@@ -90,7 +90,7 @@ impl Handle {
     ) -> Result<Response, Error> {
         use stream::{Request::*, Response as Reply};
         let reply = match request {
-            Fetch(_) | Seed(_) if from == self.ctx.own() => {
+            Fetch(_) | Seed(_) if from == self.ctx.cluster_id() => {
                 return Err(Error::unavailable(format!(
                     "the source also has the cluster id {from}; check `[replication] follow` and the id"
                 )));

@@ -24,7 +24,11 @@ impl Handle {
             let deadline = now + LEADER_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
             let response = self
                 .ctx
-                .call(self.ctx.own(), Request::Stream(stream::Request::Status), deadline)
+                .call(
+                    self.ctx.cluster_id(),
+                    Request::Stream(stream::Request::Status),
+                    deadline,
+                )
                 .await;
             if let Ok(Response::Stream(stream::Response::Status(bytes))) = response
                 && let Ok(status) = Message::decode(bytes)
@@ -57,7 +61,7 @@ impl Handle {
     pub async fn reseed(&self, deadline: Instant) -> Result<Result<(), Rejection>, Error> {
         if self.ctx.raft.confirm_leadership(deadline).await?.state().role() == Role::Active {
             return Ok(Err(Rejection::ClusterNotReady {
-                cluster: self.ctx.own().clone(),
+                cluster: self.ctx.cluster_id().clone(),
                 rule: "a cluster that is seeded is not active".to_owned(),
                 measured: "active".to_owned(),
                 limit: "passive or fenced".to_owned(),
@@ -77,7 +81,7 @@ impl Handle {
         request: v1::ListTailRequest,
         deadline: Instant,
     ) -> Result<Result<v1::ListTailResponse, Rejection>, Error> {
-        match self.ctx.raft.corrupt() {
+        match self.ctx.raft.corruption() {
             Some(why) => Err(Error::unavailable(why)),
             None => Ok(self.tails.list(&request, deadline).await),
         }

@@ -15,10 +15,10 @@ use super::{CONTACT_TIMEOUT, Interruption, LinkState, Stream};
 use crate::wire::{Refusal, stream::SeedCause};
 
 /// The resolution of commit times.
-const SAMPLE: Duration = Duration::from_millis(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of refused clusters that status shows, and the time for which it shows each.
 const REFUSALS_MAX: usize = 16;
-const REFUSAL_SHOWN: Duration = Duration::from_secs(15);
+const REFUSAL_TTL: Duration = Duration::from_secs(15);
 
 /// A following cluster's progress.
 #[derive(Debug, Clone)]
@@ -38,9 +38,9 @@ pub(crate) struct Progress {
 #[derive(Debug, Default, Clone)]
 pub(super) struct Follower {
     pub acknowledged: Option<Revision>,
-    pub heard: Option<Moment>,
-    /// The last time at which it advanced, was level, or read a seed.
-    pub progressed: Option<Moment>,
+    pub last_contact: Option<Moment>,
+    /// The last time at which it advanced, was caught up, or read a seed.
+    pub last_progress: Option<Moment>,
     /// The commit time of the revision after `acknowledged`, as an earlier leader measured it.
     pub behind_since: Option<Moment>,
     /// True until it has called this leader.
@@ -60,14 +60,14 @@ struct Timing {
 }
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct DownstreamState {
     term: Term,
     followers: BTreeMap<ClusterId, Follower>,
     refusals: BTreeMap<ClusterId, (Refusal, Moment)>,
     timing: Option<Timing>,
 }
 
-impl Table {
+impl DownstreamState {
     pub fn stop_timing(&mut self) {
         self.timing = None;
     }
@@ -85,7 +85,7 @@ impl Stream {
     }
 
     /// Records commit times while this node leads the active cluster.
-    pub(super) async fn time_commits(&self) {
+    pub(super) async fn record_commit_times(&self) {
         let mut applied = self.ctx.raft.watch_applied();
         let head = || self.ctx.raft.view().position().revision;
         self.downstream.lock().timing = Some(Timing {
@@ -97,7 +97,7 @@ impl Stream {
             if let Some(timing) = &mut self.downstream.lock().timing {
                 timing.commits.record(head(), self.now());
             }
-            tokio::time::sleep(SAMPLE).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 
@@ -114,7 +114,7 @@ impl Stream {
             },
             None => (now, self.ctx.clock.wall_ms()),
         };
-        // An earlier leader committed it. Mesh time would not do here: it slews, and skips time without a leader.
+        // An earlier leader committed it. Mesh time is unsuitable here: it slews, and skips time without a leader.
         let unit = view.unit(revision.next().max(view.oldest())).ok().flatten();
         let before_ms = unit.map_or(0, |unit| began_wall_ms.saturating_sub(unit.unit.stamp.wall_ms));
         now.since(began) + Duration::from_millis(before_ms)
@@ -126,7 +126,7 @@ impl Stream {
         let recorded = recorded_revision(&view.state().mesh, id)?;
         let follower = self.follower(id).clone();
         let revision = follower.acknowledged.unwrap_or(recorded);
-        let age = follower.heard.map_or(Duration::MAX, |heard| now.since(heard));
+        let age = follower.last_contact.map_or(Duration::MAX, |heard| now.since(heard));
         let refused = self.refusals().remove(id).map(Interruption::Refused);
         let (has, oldest) = (revision, view.oldest());
         let interruption = match refused.or(follower.interruption) {
@@ -135,7 +135,7 @@ impl Stream {
             None if follower.acknowledged.is_some() && has < oldest => {
                 Some(Interruption::SeedNeeded(SeedCause::Compacted { has, oldest }))
             }
-            None if follower.heard.is_none() => Some(Interruption::Down("no contact yet".to_owned())),
+            None if follower.last_contact.is_none() => Some(Interruption::Down("no contact yet".to_owned())),
             None => (age > CONTACT_TIMEOUT).then(|| Interruption::Down(format!("silent for {} s", age.as_secs()))),
         };
         let link = interruption.as_ref().map_or(LinkState::Streaming, Interruption::link);
@@ -163,11 +163,11 @@ impl Stream {
     }
 
     /// Records that this node refused a cluster, for status.
-    pub fn note_refusal(&self, id: &ClusterId, refusal: &Refusal) {
+    pub fn record_refusal(&self, id: &ClusterId, refusal: &Refusal) {
         let shown = self.refusals();
         if shown.len() < REFUSALS_MAX || shown.contains_key(id) {
             if shown.get(id) != Some(refusal) {
-                tracing::warn!(cluster = %id, %refusal, next = refusal.next(), "replication request refused");
+                tracing::warn!(cluster = %id, %refusal, next = refusal.next_command(), "replication request refused");
             }
             self.downstream
                 .lock()
@@ -183,7 +183,7 @@ impl Stream {
     /// Returns the clusters that this node has refused lately.
     pub fn refusals(&self) -> BTreeMap<ClusterId, Refusal> {
         let (mut table, now) = (self.downstream.lock(), self.now());
-        table.refusals.retain(|_, (_, at)| now.since(*at) < REFUSAL_SHOWN);
+        table.refusals.retain(|_, (_, at)| now.since(*at) < REFUSAL_TTL);
         table
             .refusals
             .iter()

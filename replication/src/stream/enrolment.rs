@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft::{Error, View};
 use statemachine::cluster::AlarmKind;
-use statemachine::record::Enrolled;
+use statemachine::record::EnrolledCluster;
 use statemachine::{
     ApplyOutcome, ClusterId, Command, Conditions, EnrollCluster, Origin, Outcome, Proposal, RecordProgress, Rejection,
     seed,
@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The longest time between two renewals of a hold.
 const RENEWAL_MS: u64 = 300_000;
 
-/// The scarcity of disk space in this cluster.
+/// The level of disk pressure in this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DiskPressure {
     None,
@@ -51,11 +51,13 @@ impl Stream {
         if view.state().cluster.cluster().is_none() {
             return Err(Error::unavailable("the active cluster is starting"));
         }
-        let committed = self.commit(self.enrolment(id, endpoints.to_vec()), deadline).await?;
+        let committed = self
+            .commit(self.enroll_command(id, endpoints.to_vec()), deadline)
+            .await?;
         Ok(committed.map_err(|rejection| Refusal::NotEnrolled(rejection.detail())))
     }
 
-    fn enrolment(&self, id: &ClusterId, api_endpoints: Vec<String>) -> Command {
+    fn enroll_command(&self, id: &ClusterId, api_endpoints: Vec<String>) -> Command {
         EnrollCluster {
             id: id.clone(),
             api_endpoints,
@@ -73,8 +75,8 @@ impl Stream {
             conditions: Conditions::default(),
             command,
         };
-        match outcome(statemachine::dry_run(view.state(), &proposal))? {
-            Ok(()) => outcome(self.ctx.propose(ACTOR, proposal.command, deadline).await?.outcome),
+        match to_result(statemachine::dry_run(view.state(), &proposal))? {
+            Ok(()) => to_result(self.ctx.propose(ACTOR, proposal.command, deadline).await?.outcome),
             rejected => Ok(rejected),
         }
     }
@@ -100,7 +102,7 @@ impl Stream {
         }
     }
 
-    pub(super) async fn keep_topology(&self) {
+    pub(super) async fn maintain_topology(&self) {
         loop {
             sleep(PERIOD).await;
             self.drop_idle_seed();
@@ -113,13 +115,13 @@ impl Stream {
                 .into_iter()
                 .flatten()
             {
-                let is_own = id == self.ctx.own();
+                let is_own = id == self.ctx.cluster_id();
                 let endpoints = match is_own {
                     true => self.ctx.own_endpoints(),
                     false => self.follower(id).endpoints.clone(),
                 };
                 if !endpoints.is_empty() && endpoints != enrolled.api_endpoints {
-                    self.try_commit(self.enrolment(id, endpoints)).await;
+                    self.try_commit(self.enroll_command(id, endpoints)).await;
                 }
                 if !is_own && let Some(progress) = self.next_progress(&view, id, enrolled) {
                     self.try_commit(progress.into()).await;
@@ -129,9 +131,9 @@ impl Stream {
     }
 
     /// Returns the change of a cluster's record that is due, if any.
-    fn next_progress(&self, view: &View, id: &ClusterId, enrolled: &Enrolled) -> Option<RecordProgress> {
+    fn next_progress(&self, view: &View, id: &ClusterId, enrolled: &EnrolledCluster) -> Option<RecordProgress> {
         let follower = self.follower(id).clone();
-        let progressed_within = |time| follower.progressed.is_some_and(|at| self.now().since(at) <= time);
+        let progressed_within = |time| follower.last_progress.is_some_and(|at| self.now().since(at) <= time);
         let streams = follower.interruption.is_none() && progressed_within(CONTACT_TIMEOUT);
         let seeds =
             matches!(follower.interruption, Some(Interruption::Seeding { .. })) && progressed_within(SESSION_TIMEOUT);
@@ -155,7 +157,7 @@ impl Stream {
         })
     }
 
-    fn is_renewal_due(&self, view: &View, enrolled: &Enrolled) -> bool {
+    fn is_renewal_due(&self, view: &View, enrolled: &EnrolledCluster) -> bool {
         let limit_ms = view.state().mesh.settings().replication_hold_ms;
         let period_ms = (limit_ms / 4).clamp(1000, RENEWAL_MS);
         let now_ms = self.ctx.raft.mesh_time_ms().unwrap_or_default();
@@ -167,7 +169,7 @@ impl Stream {
 
     fn disk_pressure(&self, view: &View) -> DiskPressure {
         let health = self.ctx.raft.health();
-        if health.is_short()
+        if health.is_disk_low()
             || view
                 .state()
                 .cluster
@@ -175,7 +177,10 @@ impl Stream {
                 .any(|(_, kind, _)| kind == AlarmKind::NoSpace)
         {
             DiskPressure::Short
-        } else if health.disk().is_some_and(|disk| disk.free_bytes / 2 < disk.mark_bytes) {
+        } else if health
+            .disk()
+            .is_some_and(|disk| disk.free_bytes / 2 < disk.min_free_bytes)
+        {
             DiskPressure::Near
         } else {
             DiskPressure::None
@@ -183,9 +188,9 @@ impl Stream {
     }
 }
 
-/// A refusal without a revision is transient: the mesh is frozen, or has no lease.
-fn outcome(answer: ApplyOutcome) -> Result<Result<(), Rejection>, Error> {
-    match answer {
+/// Converts an apply outcome to a result. An unrecorded refusal is transient: the mesh is frozen, or has no lease.
+fn to_result(applied: ApplyOutcome) -> Result<Result<(), Rejection>, Error> {
+    match applied {
         ApplyOutcome::Recorded(recorded) => Ok(match &recorded.unit.outcome {
             Outcome::Rejected(rejection) => Err(rejection.clone()),
             Outcome::Applied { .. } | Outcome::Replayed { .. } | Outcome::Staged { .. } => Ok(()),

@@ -22,10 +22,10 @@ impl Default for Credit {
 
 impl Credit {
     /// Adapts to a round that carried `bytes`.
-    pub fn adapt(&mut self, bytes: usize, took: Duration) {
-        if took > ROUND {
+    pub fn adapt(&mut self, bytes: usize, elapsed: Duration) {
+        if elapsed > ROUND {
             self.0 = (self.0 / 2).max(CREDIT_MIN);
-        } else if took < ROUND / 2 && bytes > self.0 as usize / 2 {
+        } else if elapsed < ROUND / 2 && bytes > self.0 as usize / 2 {
             self.0 = (self.0 * 2).min(CREDIT_MAX);
         }
     }

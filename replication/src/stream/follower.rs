@@ -7,7 +7,7 @@ use statemachine::{ApplyOutcome, Batch, BatchItem, ClusterId, Epoch, Role, Stamp
 use tokio::time::{Instant, sleep};
 
 use super::flow::{self, Credit};
-use super::{Interruption, Stream, count, step_deadline};
+use super::{Interruption, Stream, increment, step_deadline};
 use crate::ports::{ExpectedIdentity, Lane};
 use crate::remote::CallError;
 use crate::wire;
@@ -65,8 +65,8 @@ impl Stream {
             let source = self.choose_source(&mut session);
             tokio::select! {
                 biased;
-                () = self.superseded(&source) => {}
-                () = self.round(&source, &mut session) => {}
+                () = self.wait_for_other_active(&source) => {}
+                () = self.run_round(&source, &mut session) => {}
             }
         }
     }
@@ -78,7 +78,7 @@ impl Stream {
                 .request(&ExpectedIdentity::AnyCluster, Request::Summary, step_deadline())
                 .await;
             if let Err(Failure::Call(CallError::Refused(refusal))) = response {
-                self.note_refusal(self.ctx.own(), &refusal);
+                self.record_refusal(self.ctx.cluster_id(), &refusal);
             }
             sleep(Duration::from_secs(1)).await;
         }
@@ -87,7 +87,11 @@ impl Stream {
     fn choose_source(&self, session: &mut Session) -> ExpectedIdentity {
         let view = self.ctx.raft.view();
         let recorded = view.state().mesh.active_cluster().cloned();
-        let known = session.referral.take().or(recorded).filter(|id| id != self.ctx.own());
+        let known = session
+            .referral
+            .take()
+            .or(recorded)
+            .filter(|id| id != self.ctx.cluster_id());
         // All recorded endpoints may be out of date, so the configured ones get every third attempt.
         let known = known.filter(|_| self.ctx.follow.is_empty() || session.failures % 3 != 2);
         self.best_source()
@@ -97,15 +101,15 @@ impl Stream {
     }
 
     /// Resolves when a cluster other than `source` reports that it is active.
-    async fn superseded(&self, source: &ExpectedIdentity) {
+    async fn wait_for_other_active(&self, source: &ExpectedIdentity) {
         let mut observed = self.observed.subscribe();
         let is_other = |(id, role)| role == Role::Active && ExpectedIdentity::Cluster(id) != *source;
-        // An empty cluster hears from the active one during its first seeding, which must go on.
+        // An empty cluster receives reports from the active one during its first seeding, which must not be cancelled.
         let has_state = self.ctx.raft.view().state().role() != Role::Empty;
         while observed.changed().await.is_ok() && !(has_state && self.best_source().is_some_and(is_other)) {}
     }
 
-    async fn round(&self, source: &ExpectedIdentity, session: &mut Session) {
+    async fn run_round(&self, source: &ExpectedIdentity, session: &mut Session) {
         let requested = self.upstream.lock().reseed;
         let fetched = match requested {
             Some(cause) => Ok(Some(cause)),
@@ -117,7 +121,7 @@ impl Stream {
             Err(Failure::Call(CallError::Refused(refusal))) => Some(Interruption::Refused(refusal)),
             Err(Failure::Fault(why)) => {
                 tracing::warn!(why, "replicated units refused");
-                count(&self.counters.faults, 1);
+                increment(&self.counters.faults, 1);
                 session.faults.retain(|at| at.elapsed() < FAULT_PERIOD);
                 session.faults.push(Instant::now());
                 if session.faults.len() >= FAULTS_MAX {
@@ -180,10 +184,10 @@ impl Stream {
         let fetch = Fetch {
             wait: true,
             any_node: session.failures > 0,
-            ..self.fetch(session.credit)
+            ..self.build_fetch(session.credit)
         };
         let (confirmed, own_term) = (fetch.confirm, fetch.term);
-        match self.pull(source, fetch, &mut session.credit, None).await? {
+        match self.fetch_and_apply(source, fetch, &mut session.credit, None).await? {
             Response::Units { tip, .. } if confirmed => self.unfence(&tip).await.map(|()| None),
             Response::Units { .. } => Ok(None),
             Response::SeedNeeded(cause) => Ok(Some(cause)),
@@ -207,7 +211,7 @@ impl Stream {
         let (source, mut credit, mut goal) = (ExpectedIdentity::Cluster(from.clone()), Credit::default(), None);
         while goal.is_none_or(|goal| self.ctx.raft.view().position().revision < goal) {
             let response = self
-                .pull(&source, self.fetch(credit), &mut credit, Some(deadline))
+                .fetch_and_apply(&source, self.build_fetch(credit), &mut credit, Some(deadline))
                 .await;
             match response.map_err(|failure| failure.to_string())? {
                 Response::Units { tip, .. } => goal = goal.or(Some(tip.head)),
@@ -217,11 +221,11 @@ impl Stream {
         Ok(())
     }
 
-    fn fetch(&self, credit: Credit) -> Fetch {
+    fn build_fetch(&self, credit: Credit) -> Fetch {
         let view = self.ctx.raft.view();
         let mesh = &view.state().mesh;
         Fetch {
-            serial: self.serial(),
+            serial: self.new_request_id(),
             term: mesh.term(),
             position: mesh.position(),
             chain: mesh.chain(),
@@ -257,7 +261,7 @@ impl Stream {
     }
 
     /// Sends a fetch, and applies the units in its response.
-    async fn pull(
+    async fn fetch_and_apply(
         &self,
         source: &ExpectedIdentity,
         fetch: Fetch,
@@ -271,12 +275,14 @@ impl Stream {
         let Response::Units { tip, items } = &response else {
             return Ok(response);
         };
-        let heard = self.now();
+        let received = self.now();
         // The earliest time at which the source can have read its head.
-        let read = sent.plus(tip.held).min(heard);
+        let read = sent.plus(tip.held).min(received);
         let record = |lag| {
             if tip.active {
-                self.upstream.lock().record_tip(&cluster, tip, read.minus(lag), heard);
+                self.upstream
+                    .lock()
+                    .record_tip(&cluster, tip, read.minus(lag), received);
             }
         };
         record(tip.lag_before);
@@ -284,7 +290,7 @@ impl Stream {
             self.learn_term(tip.term, &cluster);
         }
         if !items.is_empty() {
-            count(&self.counters.received_bytes, items.len());
+            increment(&self.counters.received_bytes, items.len());
             let plain = flow::decompress(items).map_err(Failure::Fault)?;
             let items = codec::decode(Format::Link, &plain).map_err(|error| Failure::Fault(error.to_string()))?;
             self.apply(items, tip.level, Some(tip.term.epoch), deadline()).await?;
@@ -294,7 +300,7 @@ impl Stream {
         Ok(response)
     }
 
-    /// Commits units that reached this cluster by another way than the stream.
+    /// Commits units that did not arrive through the stream.
     pub async fn apply_units(&self, items: Vec<Item>, level: u32, deadline: Instant) -> Result<(), String> {
         self.apply(items, level, None, deadline)
             .await
@@ -319,7 +325,7 @@ impl Stream {
                 bytes += unit.len();
                 entries.push(BatchItem::Unit { unit, chain, digest });
             }
-            check(
+            check_outcome(
                 &self
                     .ctx
                     .raft
@@ -331,7 +337,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Lifts the fence once this cluster has caught up with another one that confirmed that it serves.
+    /// Lifts the fence once this cluster has caught up with a source that confirmed that it is serving.
     async fn unfence(&self, tip: &Tip) -> Result<(), Failure> {
         let view = self.ctx.raft.view();
         let state = view.state();
@@ -347,10 +353,10 @@ impl Stream {
     }
 }
 
-fn check(answer: &ApplyOutcome) -> Result<(), Failure> {
-    match answer {
+fn check_outcome(outcome: &ApplyOutcome) -> Result<(), Failure> {
+    match outcome {
         ApplyOutcome::Recorded(_) | ApplyOutcome::AlreadyApplied => Ok(()),
-        ApplyOutcome::Batch(answers) => answers.iter().try_for_each(check),
+        ApplyOutcome::Batch(outcomes) => outcomes.iter().try_for_each(check_outcome),
         ApplyOutcome::ReplicationRefused(refused) => Err(Failure::Fault(refused.to_string())),
         ApplyOutcome::Refused(rejection) => Err(Failure::Other(rejection.detail())),
         ApplyOutcome::Cluster(_) | ApplyOutcome::Seed(_) => Err(Failure::unexpected()),

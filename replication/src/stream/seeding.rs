@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep};
 use super::flow::{self, Credit};
 use super::follower::Failure;
 use super::lag::Moment;
-use super::{Interruption, POLL, Stream, count, step_deadline};
+use super::{Interruption, LONG_POLL_TIMEOUT, Stream, increment, step_deadline};
 use crate::ports::ExpectedIdentity;
 use crate::wire::stream::{Request, Response, SeedCause, SeedRead};
 
-/// Silence after which the source gives a seed up.
+/// Idle time after which the source drops a seed.
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time limit for verifying the whole seed and switching to it.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -30,7 +30,7 @@ pub(super) struct Session {
     buffer: Bytes,
     offset: u64,
     ended: bool,
-    used: Moment,
+    last_used: Moment,
 }
 
 impl Session {
@@ -68,23 +68,27 @@ impl From<SeedError> for Failure {
 impl Stream {
     /// Serves a piece of a seed on the active cluster's leader.
     pub async fn serve_seed(&self, to: &ClusterId, read: SeedRead, deadline: Instant) -> Result<Response, Error> {
-        self.refuse_copy(to, read.serial)?;
-        let budget = self.pace(to, read.credit).await.unwrap_or(0);
+        self.reject_duplicate(to, read.serial)?;
+        let budget = self.wait_for_bandwidth(to, read.credit).await.unwrap_or(0);
         let mut slot = self.seed.lock().await;
         let session = match &mut *slot {
             Some(session) if session.cluster == *to && session.id == read.session => session,
             Some(session) if session.cluster != *to => {
                 return Err(Error::unavailable(format!("{} is being seeded first", session.cluster)));
             }
-            _ if read.offset > 0 => return Err(Error::unavailable("the source has given the seed up")),
+            _ if read.offset > 0 => {
+                return Err(Error::unavailable(
+                    "cannot continue seeding: the source has dropped the seed",
+                ));
+            }
             slot => slot.insert(self.begin_seed(to, &read, deadline).await?),
         };
-        session.used = self.now();
+        session.last_used = self.now();
         let plain = session.read(read.offset, budget).await?;
         let last = session.ended && plain.len() == session.buffer.len();
         {
             let mut follower = self.follower(to);
-            (follower.heard, follower.progressed) = (Some(session.used), Some(session.used));
+            (follower.last_contact, follower.last_progress) = (Some(session.last_used), Some(session.last_used));
             follower.interruption = Some(Interruption::Seeding {
                 cause: read.cause,
                 bytes: read.offset,
@@ -92,7 +96,7 @@ impl Stream {
         }
         self.acknowledged.send_replace(());
         let bytes = self.ctx.raft.run_blocking(move || flow::compress(&plain)).await?;
-        self.charge(to, bytes.len());
+        self.charge_bandwidth(to, bytes.len());
         Ok(Response::Seed {
             bytes: bytes.into(),
             last,
@@ -114,7 +118,7 @@ impl Stream {
             buffer: Bytes::new(),
             offset: 0,
             ended: false,
-            used: self.now(),
+            last_used: self.now(),
         })
     }
 
@@ -122,7 +126,7 @@ impl Stream {
     pub(super) fn drop_idle_seed(&self) {
         if let Ok(mut slot) = self.seed.try_lock() {
             slot.take_if(|session| {
-                self.now().since(session.used) > SESSION_TIMEOUT
+                self.now().since(session.last_used) > SESSION_TIMEOUT
                     || self.follower(&session.cluster).interruption.is_none()
             });
         }
@@ -130,12 +134,12 @@ impl Stream {
 
     /// Replaces this cluster's mesh state with a copy of the source's.
     pub(super) async fn receive_seed(&self, source: &ExpectedIdentity, cause: SeedCause) -> Result<(), Failure> {
-        let (mut seeder, session) = (self.ctx.raft.seeder(), self.serial());
+        let (mut seeder, session) = (self.ctx.raft.seeder(), self.new_request_id());
         let (mut offset, mut credit, mut retries) = (0, Credit::default(), 0);
         loop {
             let began = Instant::now();
             let read = SeedRead {
-                serial: self.serial(),
+                serial: self.new_request_id(),
                 session,
                 offset,
                 credit: credit.0,
@@ -147,11 +151,11 @@ impl Stream {
                 Err(failure) if offset == 0 || retries == RETRIES_MAX => return Err(failure),
                 Err(_) => {
                     (retries, credit) = (retries + 1, Credit::default());
-                    sleep(POLL).await;
+                    sleep(LONG_POLL_TIMEOUT).await;
                     continue;
                 }
             };
-            count(&self.counters.received_bytes, bytes.len());
+            increment(&self.counters.received_bytes, bytes.len());
             let plain = flow::decompress(&bytes).map_err(Failure::Fault)?;
             (offset, retries) = (offset + plain.len() as u64, 0);
             self.upstream.lock().interruption = Some(Interruption::Seeding { cause, bytes: offset });
@@ -162,8 +166,8 @@ impl Stream {
             }
         }
         let switched = seeder.finish(Instant::now() + FINISH_TIMEOUT).await?;
-        count(&self.counters.seeds, 1);
-        let cut_revisions = switched.tail.map_or(0, |tail| tail.units());
+        increment(&self.counters.seeds, 1);
+        let cut_revisions = switched.tail.map_or(0, |tail| tail.unit_count());
         tracing::info!(position = %switched.position, %cause, bytes = offset, cut_revisions, "cluster seeded");
         Ok(())
     }

@@ -9,11 +9,11 @@ use statemachine::{ClusterId, Revision, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lag::Moment;
-use super::{Interruption, POLL, Stream, count, flow};
+use super::{Interruption, LONG_POLL_TIMEOUT, Stream, flow, increment};
 use crate::wire;
 use crate::wire::stream::{Fetch, Item, Response, SeedCause, Tip};
 
-/// The time for which a new unit waits for others. The active cluster's cost is mostly per response, not per unit.
+/// Batching delay for a new unit. The active cluster's cost is mostly per response, not per unit.
 const LINGER: Duration = Duration::from_millis(50);
 /// Maximum number of units in one response. Keeps their hashes within the limit of a payload.
 const UNITS_MAX: usize = 8192;
@@ -26,7 +26,7 @@ enum Relation {
     NeedsSeed(SeedCause),
 }
 
-fn relate(view: &View, fetch: &Fetch) -> Result<Relation, Error> {
+fn compare_histories(view: &View, fetch: &Fetch) -> Result<Relation, Error> {
     let (mesh, has) = (&view.state().mesh, fetch.position.revision);
     if has == Revision(0) {
         return Ok(Relation::NeedsSeed(SeedCause::Empty));
@@ -65,7 +65,7 @@ fn shared_revision(view: &View, fetch: &Fetch) -> Revision {
 }
 
 /// Points a follower to the active cluster.
-fn elsewhere(view: &View) -> Result<Response, Error> {
+fn redirect_to_active(view: &View) -> Result<Response, Error> {
     let mesh = &view.state().mesh;
     let active = mesh
         .active_cluster()
@@ -89,10 +89,10 @@ impl Stream {
         deadline: Instant,
     ) -> Result<wire::Response, Error> {
         let (received, status, view) = (self.now(), self.ctx.raft.status(), self.ctx.raft.view());
-        let (leads, relation) = (status.is_leader(), relate(&view, &fetch)?);
+        let (leads, relation) = (status.is_leader(), compare_histories(&view, &fetch)?);
         let has_units = relation == Relation::Prefix && fetch.position != view.position();
-        let stands_in = has_units && (fetch.any_node || status.leader.is_none());
-        if !leads && !stands_in {
+        let serves_as_follower = has_units && (fetch.any_node || status.leader.is_none());
+        if !leads && !serves_as_follower {
             return Err(Error::NotLeader { leader: status.leader });
         }
         let active = leads && view.state().role() == Role::Active;
@@ -105,19 +105,19 @@ impl Stream {
         let response = match relation {
             Relation::NeedsSeed(cause) if active => Response::SeedNeeded(cause),
             Relation::Prefix if active || has_units || !fetch.wait => {
-                self.refuse_copy(from, fetch.serial)?;
+                self.reject_duplicate(from, fetch.serial)?;
                 if fetch.wait && active {
                     self.wait_for_units(fetch.position.revision).await;
                 }
                 self.read_units(from, &fetch, received, deadline).await?
             }
-            Relation::Prefix | Relation::Ahead | Relation::NeedsSeed(_) => elsewhere(&view)?,
+            Relation::Prefix | Relation::Ahead | Relation::NeedsSeed(_) => redirect_to_active(&view)?,
         };
         Ok(wire::Response::Stream(response))
     }
 
-    /// Refuses the second copy of a request, which would double the traffic on a link that is already slow.
-    pub(super) fn refuse_copy(&self, from: &ClusterId, serial: u64) -> Result<(), Error> {
+    /// Rejects a duplicate request, which would double the traffic on a link that is already slow.
+    pub(super) fn reject_duplicate(&self, from: &ClusterId, serial: u64) -> Result<(), Error> {
         match self.follower(from).serial.replace(serial) == Some(serial) {
             true => Err(Error::unavailable("the response was sent on another connection")),
             false => Ok(()),
@@ -127,7 +127,7 @@ impl Stream {
     fn acknowledge(&self, from: &ClusterId, fetch: &Fetch, relation: Relation, is_behind: bool) {
         self.forget_refusal(from);
         let (mut follower, now) = (self.follower(from), self.now());
-        (follower.heard, follower.inherited, follower.tails) = (Some(now), false, fetch.tails);
+        (follower.last_contact, follower.inherited, follower.tails) = (Some(now), false, fetch.tails);
         follower.endpoints.clone_from(&fetch.endpoints);
         if let Relation::NeedsSeed(cause) = relation {
             follower.interruption = Some(Interruption::SeedNeeded(cause));
@@ -137,7 +137,7 @@ impl Stream {
             follower.interruption = None;
             let revision = fetch.position.revision;
             if follower.acknowledged.replace(revision) != Some(revision) || !is_behind {
-                (follower.progressed, follower.behind_since) = (Some(now), None);
+                (follower.last_progress, follower.behind_since) = (Some(now), None);
             }
         }
         drop(follower);
@@ -147,7 +147,7 @@ impl Stream {
     async fn wait_for_units(&self, after: Revision) {
         let mut applied = self.ctx.raft.watch_applied();
         let arrived = applied.wait_for(|_| self.ctx.raft.view().position().revision > after);
-        if timeout(POLL, arrived).await.is_err() {
+        if timeout(LONG_POLL_TIMEOUT, arrived).await.is_err() {
             return;
         }
         let view = self.ctx.raft.view();
@@ -159,17 +159,17 @@ impl Stream {
     }
 
     /// Waits for bandwidth. Returns the bytes that may be sent, or `None` if the follower has to ask again.
-    pub(super) async fn pace(&self, to: &ClusterId, credit: u32) -> Option<usize> {
+    pub(super) async fn wait_for_bandwidth(&self, to: &ClusterId, credit: u32) -> Option<usize> {
         let delay = self.follower(to).pacer.delay(self.now());
         if !delay.is_zero() {
-            sleep(delay.min(POLL)).await;
+            sleep(delay.min(LONG_POLL_TIMEOUT)).await;
         }
-        (delay <= POLL).then(|| flow::budget(credit, self.bandwidth()))
+        (delay <= LONG_POLL_TIMEOUT).then(|| flow::budget(credit, self.bandwidth()))
     }
 
-    pub(super) fn charge(&self, to: &ClusterId, bytes: usize) {
+    pub(super) fn charge_bandwidth(&self, to: &ClusterId, bytes: usize) {
         self.follower(to).pacer.charge(bytes, self.bandwidth(), self.now());
-        count(&self.counters.sent_bytes, bytes);
+        increment(&self.counters.sent_bytes, bytes);
     }
 
     fn bandwidth(&self) -> u64 {
@@ -184,7 +184,7 @@ impl Stream {
         deadline: Instant,
     ) -> Result<Response, Error> {
         let (raft, after) = (&self.ctx.raft, fetch.position.revision);
-        let budget = self.pace(to, fetch.credit).await;
+        let budget = self.wait_for_bandwidth(to, fetch.credit).await;
         let held = self.now().since(received);
         let serving = raft.may_serve() && (!fetch.confirm || raft.confirm_active(deadline).await?.is_ok());
         let view = raft.view();
@@ -192,7 +192,7 @@ impl Stream {
         if let Some(budget) = budget.filter(|_| view.position().revision > after) {
             let view = view.clone();
             (items, last) = raft.run_blocking(move || pack(&view, after, budget)).await??;
-            self.charge(to, items.len());
+            self.charge_bandwidth(to, items.len());
         }
         let active = view.state().role() == Role::Active && (serving || raft.status().is_leader());
         let tip = Tip {

@@ -23,12 +23,12 @@ impl Stream {
             cluster: tip.cluster,
             term: tip.term,
             head: tip.head,
-            age: now.since(tip.heard),
+            age: now.since(tip.received),
             lag: now.since(tip.behind_since),
-            staleness: tip.complete.map(|complete| now.since(complete)),
+            staleness: tip.complete_as_of.map(|complete| now.since(complete)),
             writes_per_second: tip.writes_per_second,
         });
-        // Read after the tip, so that the revision covers everything that the tip calls complete.
+        // Read the view after the tip, so that its revision covers every write that the tip reports as replicated.
         let view = self.ctx.raft.view();
         let topology = view
             .state()
@@ -57,7 +57,7 @@ impl Stream {
     }
 
     /// Copies the leader's measurements once a second.
-    pub(super) async fn mirror(&self) {
+    pub(super) async fn mirror_leader(&self) {
         loop {
             let deadline = Instant::now() + PERIOD;
             self.copy_summary(deadline).await;
@@ -66,27 +66,27 @@ impl Stream {
     }
 
     async fn copy_summary(&self, deadline: Instant) {
-        let asked = self.now();
+        let sent = self.now();
         let response = self
             .ctx
-            .call(self.ctx.own(), wire::Request::Stream(Request::Summary), deadline)
+            .call(self.ctx.cluster_id(), wire::Request::Stream(Request::Summary), deadline)
             .await;
         let Ok(wire::Response::Stream(Response::Summary(summary))) = response else {
             return;
         };
         let mut applied = self.ctx.raft.watch_applied();
-        let level = applied.wait_for(|_| {
+        let caught_up = applied.wait_for(|_| {
             let view = self.ctx.raft.view();
             view.state().mesh.term() == summary.term && view.position().revision >= summary.revision
         });
-        if !matches!(timeout_at(deadline, level).await, Ok(Ok(_))) {
+        if !matches!(timeout_at(deadline, caught_up).await, Ok(Ok(_))) {
             return;
         }
         for ack in summary.acks {
             *self.follower(&ack.cluster) = Follower {
                 acknowledged: Some(ack.revision),
-                heard: Some(asked.minus(ack.age)),
-                behind_since: ack.lag.map(|lag| asked.minus(lag)),
+                last_contact: Some(sent.minus(ack.age)),
+                behind_since: ack.lag.map(|lag| sent.minus(lag)),
                 inherited: true,
                 tails: ack.tails,
                 ..Follower::default()
@@ -97,9 +97,9 @@ impl Stream {
                 cluster: tip.cluster,
                 term: tip.term,
                 head: tip.head,
-                heard: asked.minus(tip.age),
-                behind_since: asked.minus(tip.lag),
-                complete: tip.staleness.map(|staleness| asked.minus(staleness)),
+                received: sent.minus(tip.age),
+                behind_since: sent.minus(tip.lag),
+                complete_as_of: tip.staleness.map(|staleness| sent.minus(staleness)),
                 writes_per_second: tip.writes_per_second,
             });
         }

@@ -30,7 +30,11 @@ impl Stream {
             .max(newest.as_ref().map(|(term, _)| term.epoch))
             .unwrap_or_default();
         let is_behind = self.ctx.raft.view().state().mesh.epoch() < epoch;
-        if !is_behind || !items.iter().any(|item| hands_over_before(item, self.ctx.own(), epoch)) {
+        if !is_behind
+            || !items
+                .iter()
+                .any(|item| hands_over_before(item, self.ctx.cluster_id(), epoch))
+        {
             return Ok(());
         }
         // A passive source does not name the active cluster. The next probe does.

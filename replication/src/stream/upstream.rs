@@ -41,16 +41,16 @@ pub(super) struct LastTip {
     pub cluster: ClusterId,
     pub term: Term,
     pub head: Revision,
-    pub heard: Moment,
+    pub received: Moment,
     /// The commit time of the first missing unit, or the time of the tip if none is missing.
     pub behind_since: Moment,
     /// `behind_since` of the last tip that was sent under a valid lease.
-    pub complete: Option<Moment>,
+    pub complete_as_of: Option<Moment>,
     pub writes_per_second: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct UpstreamState {
     observations: BTreeMap<ClusterId, Observation>,
     /// The newest term that another cluster or the witness has reported, and its active cluster.
     pub newest: Option<(Term, ClusterId)>,
@@ -62,7 +62,7 @@ pub(super) struct Table {
     pub reseed: Option<SeedCause>,
 }
 
-impl Table {
+impl UpstreamState {
     pub fn stop_following(&mut self) {
         (self.interruption, self.reseed, self.rate) = (None, None, None);
     }
@@ -74,14 +74,14 @@ impl Table {
         }
         let (head, since) = starts[0];
         let rate = tip.head.0.saturating_sub(head.0) as f64 / now.since(since).as_secs_f64().max(1.0);
-        let complete = self.tip.as_ref().and_then(|last| last.complete);
+        let complete = self.tip.as_ref().and_then(|last| last.complete_as_of);
         self.tip = Some(LastTip {
             cluster: cluster.clone(),
             term: tip.term,
             head: tip.head,
-            heard: now,
+            received: now,
             behind_since,
-            complete: complete.max(tip.serving.then_some(behind_since)),
+            complete_as_of: complete.max(tip.serving.then_some(behind_since)),
             writes_per_second: rate.round() as u64,
         });
     }
@@ -99,8 +99,8 @@ impl Stream {
         let mut table = self.upstream.lock();
         table.observations.insert(id.clone(), observation);
         if table.observations.len() > OBSERVATIONS_MAX {
-            let oldest = table.observations.values().map(|seen| seen.at).min();
-            table.observations.retain(|_, seen| Some(seen.at) != oldest);
+            let oldest = table.observations.values().map(|report| report.at).min();
+            table.observations.retain(|_, report| Some(report.at) != oldest);
         }
         drop(table);
         self.observed.send_replace(());
@@ -116,15 +116,15 @@ impl Stream {
     pub(super) fn best_source(&self) -> Option<(ClusterId, Role)> {
         let (view, now) = (self.ctx.raft.view(), self.now());
         let own = (view.state().mesh.term(), false, view.position().revision);
-        let rank = |seen: &Observation| (seen.term, seen.role == Role::Active, seen.revision);
+        let rank = |report: &Observation| (report.term, report.role == Role::Active, report.revision);
         let table = self.upstream.lock();
         let useful = table
             .observations
             .iter()
-            .filter(|(_, seen)| now.since(seen.at) <= CONTACT_TIMEOUT && rank(seen) > own);
+            .filter(|(_, report)| now.since(report.at) <= CONTACT_TIMEOUT && rank(report) > own);
         useful
-            .max_by_key(|(_, seen)| rank(seen))
-            .map(|(id, seen)| (id.clone(), seen.role))
+            .max_by_key(|(_, report)| rank(report))
+            .map(|(id, report)| (id.clone(), report.role))
     }
 
     /// Returns the last tip, unless this cluster's history has since moved to a later term.
@@ -137,7 +137,7 @@ impl Stream {
     pub fn upstream(&self) -> Option<Upstream> {
         let (tip, now) = (self.last_tip()?, self.now());
         let revisions = tip.head.0.saturating_sub(self.ctx.raft.view().position().revision.0);
-        let (age, behind) = (now.since(tip.heard), now.since(tip.behind_since));
+        let (age, behind) = (now.since(tip.received), now.since(tip.behind_since));
         Some(Upstream {
             cluster: tip.cluster,
             head: tip.head,
@@ -154,7 +154,7 @@ impl Stream {
 
     /// Returns the time since this node was last known to have every acknowledged write.
     pub fn staleness(&self) -> Option<Duration> {
-        Some(self.now().since(self.last_tip()?.complete?))
+        Some(self.now().since(self.last_tip()?.complete_as_of?))
     }
 
     /// Returns the reason why this cluster is not streaming, if it is not.

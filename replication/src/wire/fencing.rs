@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::{ClusterId, Epoch, Hash, Position, Revision, Role};
 
 use super::stream::Item;
-use crate::ballot::{Bid, Claim, Denial, Knowledge};
+use crate::ballot::{Bid, Claim, Denial, VoterHardState};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -103,7 +103,7 @@ impl std::fmt::Display for Health {
 /// A voter's ballot, as others may know it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct VoterReport {
-    pub known: Knowledge,
+    pub known: VoterHardState,
     /// The active cluster of `known.term`.
     pub active: Option<ClusterId>,
     pub informed: bool,

@@ -74,7 +74,7 @@ fn probe(from: &str, root: u128, motion: Motion) -> Bytes {
             alarms: 1,
         },
     };
-    let known = Knowledge {
+    let known = VoterHardState {
         vote: Epoch(0),
         term,
         version,

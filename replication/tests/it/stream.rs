@@ -122,8 +122,8 @@ async fn hold_of_an_absent_passive_ends_before_the_soft_mark() {
     for (free_bytes, ends) in [(2100, false), (1900, true)] {
         world.leader("a").raft.health().set_disk(DiskSpace {
             free_bytes,
-            mark_bytes: 1000,
-            short: false,
+            min_free_bytes: 1000,
+            is_low: false,
         });
         sleep(secs(3)).await;
         world.write("a", 10).await;

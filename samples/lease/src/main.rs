@@ -1,7 +1,7 @@
 //! A sharded lease service: a client leases a named resource for some seconds.
 //!
-//! The member that owns a resource's shard decides. It reads and writes the store in two steps without a transaction.
-//! That is safe because a shard has one owner, and the store refuses the tokens of earlier owners.
+//! The member that owns a resource's shard grants its leases. It reads and writes the store in two steps without a
+//! transaction. That is safe because a shard has one owner, and the store refuses the tokens of earlier owners.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program")]
 
@@ -59,7 +59,7 @@ async fn serve(address: &str, store: &str) -> Result<()> {
     let service = Arc::new(Service { member, store });
     let handler = Arc::clone(&service);
     tokio::spawn(wire::serve(listener, move |request| {
-        Arc::clone(&handler).decide(request)
+        Arc::clone(&handler).grant_lease(request)
     }));
     tokio::select! {
         ended = service.member.wait() => ended?,
@@ -77,7 +77,7 @@ struct Service {
 
 impl Service {
     /// Grants or renews a lease, unless another holder's lease still runs.
-    async fn decide(self: Arc<Self>, request: String) -> Result<String> {
+    async fn grant_lease(self: Arc<Self>, request: String) -> Result<String> {
         let (resource, holder, seconds) = parse(&request)?;
         let mut store = self.store.lock().await;
         let claim = self.member.claim(resource).ok_or("not the owner")?;

@@ -106,8 +106,8 @@ pub(super) fn is_outdated(state: &State, command: &cluster::Command) -> bool {
     match command {
         cluster::Command::Fence { term, cause, .. } => *cause != FenceCause::Recovered && *term <= state.mesh.term(),
         cluster::Command::Unfence { term, .. } => {
-            let is_named = |own| state.mesh.active_cluster() == Some(own);
-            state.mesh.term() < *term || state.cluster.cluster().is_none_or(is_named)
+            let is_active = |own| state.mesh.active_cluster() == Some(own);
+            state.mesh.term() < *term || state.cluster.cluster().is_none_or(is_active)
         }
         _ => false,
     }

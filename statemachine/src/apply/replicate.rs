@@ -8,38 +8,38 @@ use crate::{
 };
 
 /// Applies a batch's items in order, up to and including the first refused unit.
-pub(super) fn batch(state: &mut State, batch: &Batch, rows: &mut Vec<RowChange>) -> Vec<ApplyOutcome> {
-    items(state, &batch.entries, batch.needed_level(), rows)
+pub(super) fn apply_batch(state: &mut State, batch: &Batch, rows: &mut Vec<RowChange>) -> Vec<ApplyOutcome> {
+    apply_items(state, &batch.entries, batch.needed_level(), rows)
 }
 
-fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<RowChange>) -> Vec<ApplyOutcome> {
+fn apply_items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<RowChange>) -> Vec<ApplyOutcome> {
     let (before, rows_before) = (state.clone(), rows.len());
-    let mut answers = Vec::with_capacity(entries.len());
-    for (at, item) in entries.iter().enumerate() {
-        let (answer, expected) = match item {
+    let mut outcomes = Vec::with_capacity(entries.len());
+    for (index, item) in entries.iter().enumerate() {
+        let (outcome, expected) = match item {
             BatchItem::Command(proposal) => (commit_command(state, proposal, rows), None),
             BatchItem::Unit { unit, chain, digest } => (apply_unit(state, unit, *chain, level, rows), Some(*digest)),
         };
-        match &answer {
+        match &outcome {
             // The digest is known only after the commit. Redoing the prefix here avoids a clone for every unit.
             ApplyOutcome::Recorded(recorded) if expected.is_some_and(|digest| digest != recorded.digest) => {
                 *state = before;
                 rows.truncate(rows_before);
-                answers = items(state, &entries[..at], level, rows);
+                outcomes = apply_items(state, &entries[..index], level, rows);
                 let revision = recorded.unit.position.revision;
-                answers.push(ApplyOutcome::ReplicationRefused(ReplicationRefused::DigestDiffers {
+                outcomes.push(ApplyOutcome::ReplicationRefused(ReplicationRefused::DigestDiffers {
                     revision,
                 }));
                 break;
             }
             ApplyOutcome::ReplicationRefused(_) => {
-                answers.push(answer);
+                outcomes.push(outcome);
                 break;
             }
-            _ => answers.push(answer),
+            _ => outcomes.push(outcome),
         }
     }
-    answers
+    outcomes
 }
 
 /// Applies one unit without running its handler. `level` is the highest feature level that the unit may set.
@@ -61,16 +61,16 @@ pub(super) fn apply_unit(
 fn check_unit(state: &State, bytes: &[u8], chain: Hash, level: u32) -> Result<Option<Unit>, ReplicationRefused> {
     let unit = Unit::decode(bytes).map_err(|error| ReplicationRefused::Damaged(error.to_string()))?;
     let mesh = &state.mesh;
-    if mesh.contains(unit.position) && mesh.chain_at(unit.position.revision).is_none_or(|own| own == chain) {
+    if mesh.contains(unit.position) && mesh.chain_at(unit.position.revision).is_none_or(|local| local == chain) {
         return Ok(None);
     }
     if mesh.topology().is_some() && state.role() == Role::Active {
         return Err(ReplicationRefused::Active);
     }
-    follows(mesh.position, &unit)?;
-    let own = audit::extend(mesh.chain, bytes);
-    if own != chain {
-        let why = format!("the chain's hash is {own} here, but {chain} at the origin");
+    check_follows(mesh.position, &unit)?;
+    let local = audit::extend(mesh.chain, bytes);
+    if local != chain {
+        let why = format!("the chain's hash is {local} here, but {chain} at the origin");
         return Err(ReplicationRefused::Damaged(why));
     }
     let mut records = unit.changes().iter().map(|change| &change.after);
@@ -82,21 +82,21 @@ fn check_unit(state: &State, bytes: &[u8], chain: Hash, level: u32) -> Result<Op
     Ok(Some(unit))
 }
 
-fn follows(here: Position, unit: &Unit) -> Result<(), ReplicationRefused> {
-    if unit.parent == here {
+fn check_follows(head: Position, unit: &Unit) -> Result<(), ReplicationRefused> {
+    if unit.parent == head {
         return Ok(());
     }
-    let same_line = unit.parent.timeline == here.timeline || here.timeline == TimelineId::default();
-    if same_line && unit.parent.revision > here.revision {
+    let same_timeline = unit.parent.timeline == head.timeline || head.timeline == TimelineId::default();
+    if same_timeline && unit.parent.revision > head.revision {
         let found = unit.position.revision;
         return Err(ReplicationRefused::Gap {
-            expected: here.revision.next(),
+            expected: head.revision.next(),
             found,
         });
     }
     Err(ReplicationRefused::Diverged {
-        expected: here.timeline,
+        expected: head.timeline,
         found: unit.parent.timeline,
-        at: here.revision,
+        at: head.revision,
     })
 }

@@ -44,10 +44,10 @@ pub enum VerifyError {
 impl VerifyError {
     /// Returns true if the backup comes from another release and is not known to be damaged.
     #[must_use]
-    pub fn is_of_another_release(&self) -> bool {
+    pub fn is_from_another_release(&self) -> bool {
         match self {
             Self::TooNew { .. } => true,
-            Self::Load(error) => error.is_of_another_release(),
+            Self::Load(error) => error.is_from_another_release(),
             Self::Order(_) | Self::Table | Self::Chain { .. } | Self::Header(_) => false,
         }
     }
@@ -89,7 +89,7 @@ pub struct VerifiedBackup {
 
 /// Verifies the parts of a backup in file order.
 #[derive(Debug, Default)]
-pub struct Check {
+pub struct BackupVerifier {
     loader: Loader,
     header: Option<Header>,
     last: Option<(usize, Vec<u8>)>,
@@ -102,7 +102,7 @@ pub struct Check {
     matched: u64,
 }
 
-impl Check {
+impl BackupVerifier {
     /// Creates a verifier.
     #[must_use]
     pub fn new() -> Self {
@@ -113,7 +113,7 @@ impl Check {
     ///
     /// # Errors
     /// The part is inconsistent with earlier parts.
-    pub fn part(&mut self, part: &Part) -> Result<(), VerifyError> {
+    pub fn verify_part(&mut self, part: &Part) -> Result<(), VerifyError> {
         match part {
             Part::Header(header) => {
                 if header.feature_level > FEATURE_LEVEL {
@@ -124,7 +124,7 @@ impl Check {
                 self.header = Some(Header::clone(header));
                 Ok(())
             }
-            Part::Rows(rows) => rows.iter().try_for_each(|row| self.row(row)),
+            Part::Rows(rows) => rows.iter().try_for_each(|row| self.verify_row(row)),
             Part::End(_) => Ok(()),
         }
     }
@@ -137,20 +137,20 @@ impl Check {
         let header = self.header.ok_or(VerifyError::Header("absence"))?;
         let state = self.loader.finish(Some(&header.head))?;
         let mesh = &state.mesh;
-        let again = Header::of(&state, header.cluster.clone(), header.created_wall_ms);
-        let again = again.ok_or(VerifyError::Header("mesh"))?;
-        for (what, same) in [
-            ("mesh", again.mesh == header.mesh),
-            ("position", again.position == header.position),
-            ("epoch", again.epoch == header.epoch),
-            ("feature level", again.feature_level == header.feature_level),
-            ("floor", again.floor == header.floor),
-            ("times", again.stamp == header.stamp),
-            ("chain", again.chain == header.chain),
-            ("digest", again.digest == header.digest),
+        let recomputed = Header::of(&state, header.cluster.clone(), header.created_wall_ms);
+        let recomputed = recomputed.ok_or(VerifyError::Header("mesh"))?;
+        for (field, same) in [
+            ("mesh", recomputed.mesh == header.mesh),
+            ("position", recomputed.position == header.position),
+            ("epoch", recomputed.epoch == header.epoch),
+            ("feature level", recomputed.feature_level == header.feature_level),
+            ("floor", recomputed.floor == header.floor),
+            ("times", recomputed.stamp == header.stamp),
+            ("chain", recomputed.chain == header.chain),
+            ("digest", recomputed.digest == header.digest),
         ] {
             if !same {
-                return Err(VerifyError::Header(what));
+                return Err(VerifyError::Header(field));
             }
         }
         let first_revision = self.first_revision.ok_or(VerifyError::Header("history"))?;
@@ -169,33 +169,33 @@ impl Check {
             peers: mesh.peer_count(),
             operations: mesh.operation_count(),
             clusters: mesh.cluster_count(),
-            idempotency_keys: mesh.idempotency_keys() as u64,
+            idempotency_keys: mesh.idempotency_key_count() as u64,
             header,
             end,
         };
         Ok(VerifiedBackup { contents, state })
     }
 
-    fn row(&mut self, row: &Row) -> Result<(), VerifyError> {
+    fn verify_row(&mut self, row: &Row) -> Result<(), VerifyError> {
         let table = row.table().ok_or(VerifyError::Table)?;
-        let place = TABLES
+        let table_index = TABLES
             .iter()
             .position(|known| *known == table)
             .ok_or(VerifyError::Table)?;
-        let here = (place, row.key.clone());
-        if self.last.as_ref().is_some_and(|last| *last >= here) {
+        let sort_key = (table_index, row.key.clone());
+        if self.last.as_ref().is_some_and(|last| *last >= sort_key) {
             return Err(VerifyError::Order(table));
         }
-        self.last = Some(here);
+        self.last = Some(sort_key);
         match table {
-            Table::Records => self.checkpoint(row),
-            Table::History => self.unit(row)?,
+            Table::Records => self.collect_checkpoint(row),
+            Table::History => self.verify_unit(row)?,
             Table::Index | Table::Cluster => return Err(VerifyError::Table),
         }
-        Ok(self.loader.row(table, &row.key, &row.value)?)
+        Ok(self.loader.load_row(table, &row.key, &row.value)?)
     }
 
-    fn checkpoint(&mut self, row: &Row) {
+    fn collect_checkpoint(&mut self, row: &Row) {
         if row.key.first() != Some(&(Kind::Checkpoint as u8)) {
             return;
         }
@@ -205,7 +205,7 @@ impl Check {
         }
     }
 
-    fn unit(&mut self, row: &Row) -> Result<(), VerifyError> {
+    fn verify_unit(&mut self, row: &Row) -> Result<(), VerifyError> {
         let recorded = Recorded::decode(&row.value).map_err(|error| {
             let key = row.key.iter().map(|byte| format!("{byte:02x}")).collect();
             let table = Table::History;

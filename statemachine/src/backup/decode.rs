@@ -19,7 +19,7 @@ pub struct Damage {
     /// Description of the damage.
     pub why: String,
     /// True if the backup's format version belongs to another release, and it is not known to be damaged.
-    pub is_of_another_release: bool,
+    pub is_from_another_release: bool,
 }
 
 /// Streaming decoder for backups. It buffers at most one part, provided that the caller takes the parts out after each
@@ -53,11 +53,11 @@ impl Decoder {
     ///
     /// # Errors
     /// The part is damaged.
-    pub fn part(&mut self) -> Result<Option<Part>, Damage> {
+    pub fn next_part(&mut self) -> Result<Option<Part>, Damage> {
         if self.ended.is_some() && !self.buffer.is_empty() {
-            return Err(self.damage("something follows the end"));
+            return Err(self.damage("unexpected data after the trailer"));
         }
-        if !self.magic_seen && !self.magic()? {
+        if !self.magic_seen && !self.read_magic()? {
             return Ok(None);
         }
         let Some(head) = self.buffer.first_chunk::<LENGTH_BYTES>() else {
@@ -67,24 +67,24 @@ impl Decoder {
         if length > PART_BYTES_MAX {
             return Err(self.damage(format!("it claims {length} bytes, over the limit of {PART_BYTES_MAX}")));
         }
-        let (body_end, whole) = (LENGTH_BYTES + length, LENGTH_BYTES + length + CHECKSUM_BYTES);
-        if self.buffer.len() < whole {
+        let (body_end, part_end) = (LENGTH_BYTES + length, LENGTH_BYTES + length + CHECKSUM_BYTES);
+        if self.buffer.len() < part_end {
             return Ok(None);
         }
         let before = Hash(self.hasher.clone().finalize().into());
         self.hasher.update(&self.buffer[..body_end]);
         let sum = self.hasher.clone().finalize();
-        if sum[..CHECKSUM_BYTES] != self.buffer[body_end..whole] {
+        if sum[..CHECKSUM_BYTES] != self.buffer[body_end..part_end] {
             return Err(self.damage("its checksum does not match its bytes"));
         }
         let part: Part =
             codec::decode(Format::Backup, &self.buffer[LENGTH_BYTES..body_end]).map_err(|error| Damage {
-                is_of_another_release: matches!(error, codec::Error::Version { .. }),
+                is_from_another_release: matches!(error, codec::Error::Version { .. }),
                 ..self.damage(error.to_string())
             })?;
         self.check_order(&part, before)?;
-        self.hasher.update(&self.buffer[body_end..whole]);
-        self.advance(whole);
+        self.hasher.update(&self.buffer[body_end..part_end]);
+        self.advance(part_end);
         self.parts += 1;
         Ok(Some(part))
     }
@@ -98,9 +98,7 @@ impl Decoder {
             Some(end) => Ok(end),
             None => {
                 let left = self.buffer.len();
-                Err(self.damage(format!(
-                    "the backup breaks off here, {left} bytes into it: it has no end"
-                )))
+                Err(self.damage(format!("the backup is truncated {left} bytes into this part")))
             }
         }
     }
@@ -111,12 +109,12 @@ impl Decoder {
         self.offset
     }
 
-    fn magic(&mut self) -> Result<bool, Damage> {
-        let there = self.buffer.len().min(MAGIC.len());
-        if self.buffer[..there] != MAGIC[..there] {
-            return Err(self.damage("this is no backup: it does not begin as one"));
+    fn read_magic(&mut self) -> Result<bool, Damage> {
+        let available = self.buffer.len().min(MAGIC.len());
+        if self.buffer[..available] != MAGIC[..available] {
+            return Err(self.damage("not a backup file: the magic bytes are missing"));
         }
-        if there < MAGIC.len() {
+        if available < MAGIC.len() {
             return Ok(false);
         }
         self.hasher.update(MAGIC);
@@ -163,7 +161,7 @@ impl Decoder {
             part: self.parts,
             offset: self.offset,
             why: why.into(),
-            is_of_another_release: false,
+            is_from_another_release: false,
         }
     }
 }

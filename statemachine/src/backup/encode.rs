@@ -28,44 +28,44 @@ impl Encoder {
             bytes: 0,
         };
         let mut bytes = MAGIC.to_vec();
-        encoder.take(&bytes);
-        let part = encoder.part(&Part::Header(Box::new(header)));
+        encoder.hash_and_count(&bytes);
+        let part = encoder.encode_part(&Part::Header(Box::new(header)));
         bytes.extend_from_slice(&part);
         (encoder, bytes)
     }
 
     /// Encodes rows. They must follow the previous rows in order of table and key.
     #[must_use]
-    pub fn rows(&mut self, rows: Vec<Row>) -> Vec<u8> {
+    pub fn encode_rows(&mut self, rows: Vec<Row>) -> Vec<u8> {
         self.rows += rows.len() as u64;
-        self.part(&Part::Rows(rows))
+        self.encode_part(&Part::Rows(rows))
     }
 
     /// Returns the trailer and its bytes.
     #[must_use]
-    pub fn end(mut self) -> (End, Vec<u8>) {
+    pub fn finish(mut self) -> (End, Vec<u8>) {
         let end = End {
             rows: self.rows,
             bytes: self.bytes,
             sha256: Hash(self.hasher.clone().finalize().into()),
         };
-        (end, self.part(&Part::End(end)))
+        (end, self.encode_part(&Part::End(end)))
     }
 
-    fn part(&mut self, part: &Part) -> Vec<u8> {
+    fn encode_part(&mut self, part: &Part) -> Vec<u8> {
         let mut bytes = vec![0; LENGTH_BYTES];
         codec::encode_into(self.level, Format::Backup, part, &mut bytes);
         let length = u32::try_from(bytes.len() - LENGTH_BYTES).unwrap_or(u32::MAX);
         bytes[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
-        self.take(&bytes);
+        self.hash_and_count(&bytes);
         let sum = self.hasher.clone().finalize();
         let checksum = &sum[..CHECKSUM_BYTES];
-        self.take(checksum);
+        self.hash_and_count(checksum);
         bytes.extend_from_slice(checksum);
         bytes
     }
 
-    fn take(&mut self, bytes: &[u8]) {
+    fn hash_and_count(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         self.bytes += bytes.len() as u64;
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Alarm, AlarmKind, ClusterState, Command, Invitation, InvitationRefused, KnownKey, MemberKey, NodeFacts, Outcome,
-    Row, node_key, put,
+    Row, node_key, put_row,
 };
 use crate::{
     ClusterId, Hash, NodeId, Stamp,
@@ -17,13 +17,13 @@ impl ClusterState {
                 cluster,
                 node,
                 facts,
-            } => self.describe(cluster, *node, facts, rows),
+            } => self.describe_node(cluster, *node, facts, rows),
             Command::RemoveNode {
                 stamp: _,
                 node,
                 actor: _,
                 reason: _,
-            } => self.remove(*node, rows),
+            } => self.remove_node(*node, rows),
             Command::InviteNode {
                 stamp,
                 node,
@@ -31,27 +31,27 @@ impl ClusterState {
                 ttl_ms,
                 actor: _,
                 reason: _,
-            } => self.invite(*node, *secret, stamp.mesh_time_ms.saturating_add(*ttl_ms), rows),
+            } => self.invite_node(*node, *secret, stamp.mesh_time_ms.saturating_add(*ttl_ms), rows),
             Command::AdmitNode {
                 stamp,
                 node,
                 secret,
                 api,
                 raft,
-            } => self.admit(*stamp, *node, *secret, (api, raft), rows),
+            } => self.admit_node(*stamp, *node, *secret, (api, raft), rows),
             Command::RaiseAlarm {
                 stamp,
                 node,
                 kind,
                 detail,
-            } => self.raise(*stamp, *node, *kind, detail, rows),
+            } => self.raise_alarm(*stamp, *node, *kind, detail, rows),
             Command::ClearAlarm {
                 stamp: _,
                 node,
                 kind,
                 actor: _,
                 reason: _,
-            } => self.clear(*node, *kind, rows),
+            } => self.clear_alarm(*node, *kind, rows),
             Command::RecordKey { stamp: _, node, key } => self.record_key(*node, *key, rows),
             Command::Fence { stamp: _, term, cause } => self.raise_fence(*term, cause, rows),
             Command::Unfence { stamp: _, term } => self.lift_fence(*term, rows),
@@ -60,15 +60,21 @@ impl ClusterState {
                 epoch,
                 candidate,
             } => self.cast_vote(*epoch, candidate, rows),
-            Command::Note { stamp, note } => self.note(stamp.wall_ms, note, rows),
+            Command::Note { stamp, note } => self.add_note(stamp.wall_ms, note, rows),
         };
         if outcome == Outcome::Applied {
-            self.record(command, rows);
+            self.append_audit(command, rows);
         }
         outcome
     }
 
-    fn describe(&mut self, cluster: &ClusterId, node: NodeId, facts: &NodeFacts, rows: &mut Vec<RowChange>) -> Outcome {
+    fn describe_node(
+        &mut self,
+        cluster: &ClusterId,
+        node: NodeId,
+        facts: &NodeFacts,
+        rows: &mut Vec<RowChange>,
+    ) -> Outcome {
         if self.removed.contains(&node) {
             return Outcome::NodeRemoved;
         }
@@ -77,39 +83,39 @@ impl ClusterState {
         }
         if self.cluster.is_none() {
             self.cluster = Some(cluster.clone());
-            rows.push(put(b"c".to_vec(), &Row::Cluster(cluster.clone())));
+            rows.push(put_row(b"c".to_vec(), &Row::Cluster(cluster.clone())));
         }
         let before = self.nodes.insert(node, facts.clone());
-        rows.push(put(node_key(b'n', node), &Row::Node(node, facts.clone())));
+        rows.push(put_row(node_key(b'n', node), &Row::Node(node, facts.clone())));
         // A recreated directory cannot contain the corruption of the previous one.
         if before.is_some_and(|before| before.incarnation.directory != facts.incarnation.directory) {
-            self.clear(node, AlarmKind::Corrupt, rows);
+            self.clear_alarm(node, AlarmKind::Corrupt, rows);
         }
         Outcome::Applied
     }
 
-    fn remove(&mut self, node: NodeId, rows: &mut Vec<RowChange>) -> Outcome {
+    fn remove_node(&mut self, node: NodeId, rows: &mut Vec<RowChange>) -> Outcome {
         if self.removed.insert(node).is_some() {
             return Outcome::Unchanged;
         }
         self.nodes.remove(&node);
-        rows.push(gone(node_key(b'n', node)));
+        rows.push(delete_row(node_key(b'n', node)));
         if self.invitations.remove(&node).is_some() {
-            rows.push(gone(node_key(b'i', node)));
+            rows.push(delete_row(node_key(b'i', node)));
         }
         for kind in AlarmKind::ALL {
             if self.alarms.remove(&(node, kind)).is_some() {
-                rows.push(gone(alarm_key(node, kind)));
+                rows.push(delete_row(alarm_key(node, kind)));
             }
         }
         if self.keys.remove(&node).is_some() {
-            rows.push(gone(node_key(b'k', node)));
+            rows.push(delete_row(node_key(b'k', node)));
         }
-        rows.push(put(node_key(b'r', node), &Row::Removed(node)));
+        rows.push(put_row(node_key(b'r', node), &Row::Removed(node)));
         Outcome::Applied
     }
 
-    fn invite(&mut self, node: NodeId, secret: Hash, expires_ms: u64, rows: &mut Vec<RowChange>) -> Outcome {
+    fn invite_node(&mut self, node: NodeId, secret: Hash, expires_ms: u64, rows: &mut Vec<RowChange>) -> Outcome {
         if self.removed.contains(&node) {
             return Outcome::NodeRemoved;
         }
@@ -122,7 +128,7 @@ impl ClusterState {
         Outcome::Applied
     }
 
-    fn admit(
+    fn admit_node(
         &mut self,
         stamp: Stamp,
         node: NodeId,
@@ -137,7 +143,7 @@ impl ClusterState {
             return Outcome::NotInvited(InvitationRefused::Unknown);
         };
         let endpoints = (api.to_owned(), raft.to_owned());
-        match invitation.judge(secret, stamp.mesh_time_ms, &endpoints) {
+        match invitation.check_use(secret, stamp.mesh_time_ms, &endpoints) {
             Ok(true) => {
                 let used = Invitation {
                     used_by: Some(endpoints),
@@ -152,11 +158,14 @@ impl ClusterState {
     }
 
     fn set_invitation(&mut self, node: NodeId, invitation: Invitation, rows: &mut Vec<RowChange>) {
-        rows.push(put(node_key(b'i', node), &Row::Invitation(node, invitation.clone())));
+        rows.push(put_row(
+            node_key(b'i', node),
+            &Row::Invitation(node, invitation.clone()),
+        ));
         self.invitations.insert(node, invitation);
     }
 
-    fn raise(
+    fn raise_alarm(
         &mut self,
         stamp: Stamp,
         node: NodeId,
@@ -174,7 +183,7 @@ impl ClusterState {
             detail: detail.to_owned(),
             since_wall_ms: stamp.wall_ms,
         };
-        rows.push(put(alarm_key(node, kind), &Row::Alarm(node, kind, alarm.clone())));
+        rows.push(put_row(alarm_key(node, kind), &Row::Alarm(node, kind, alarm.clone())));
         self.alarms.insert((node, kind), alarm);
         Outcome::Applied
     }
@@ -185,22 +194,22 @@ impl ClusterState {
             return Outcome::NodeRemoved;
         }
         let known = match self.keys.get(&node) {
-            Some(known) => known.followed_by(&key),
+            Some(known) => known.rotate_to(&key),
             None => Some(KnownKey::first(key)),
         };
         let Some(known) = known else {
             return Outcome::Unchanged;
         };
-        rows.push(put(node_key(b'k', node), &Row::Key(node, known.clone())));
+        rows.push(put_row(node_key(b'k', node), &Row::Key(node, known.clone())));
         self.keys.insert(node, known);
         Outcome::Applied
     }
 
-    fn clear(&mut self, node: NodeId, kind: AlarmKind, rows: &mut Vec<RowChange>) -> Outcome {
+    fn clear_alarm(&mut self, node: NodeId, kind: AlarmKind, rows: &mut Vec<RowChange>) -> Outcome {
         if self.alarms.remove(&(node, kind)).is_none() {
             return Outcome::Unchanged;
         }
-        rows.push(gone(alarm_key(node, kind)));
+        rows.push(delete_row(alarm_key(node, kind)));
         Outcome::Applied
     }
 }
@@ -211,7 +220,7 @@ fn alarm_key(node: NodeId, kind: AlarmKind) -> Vec<u8> {
     key
 }
 
-pub(super) fn gone(key: Vec<u8>) -> RowChange {
+pub(super) fn delete_row(key: Vec<u8>) -> RowChange {
     RowChange {
         table: Table::Cluster,
         key,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Outcome, Row, apply::gone, put};
+use super::{ClusterState, Outcome, Row, apply::delete_row, put_row};
 use crate::{ClusterId, Epoch, Term, rows::RowChange};
 
 const FENCE_KEY: &[u8] = b"f";
@@ -64,7 +64,7 @@ impl ClusterState {
         if self.fence.replace(fence.clone()).as_ref() == Some(&fence) {
             return Outcome::Unchanged;
         }
-        rows.push(put(FENCE_KEY.to_vec(), &Row::Fence(fence)));
+        rows.push(put_row(FENCE_KEY.to_vec(), &Row::Fence(fence)));
         Outcome::Applied
     }
 
@@ -72,7 +72,7 @@ impl ClusterState {
         if self.fence.take_if(|fence| fence.term <= term).is_none() {
             return Outcome::Unchanged;
         }
-        rows.push(gone(FENCE_KEY.to_vec()));
+        rows.push(delete_row(FENCE_KEY.to_vec()));
         Outcome::Applied
     }
 
@@ -84,7 +84,7 @@ impl ClusterState {
             epoch,
             candidate: candidate.clone(),
         });
-        rows.push(put(VOTE_KEY.to_vec(), &Row::Vote(vote.clone())));
+        rows.push(put_row(VOTE_KEY.to_vec(), &Row::Vote(vote.clone())));
         Outcome::Applied
     }
 }

@@ -32,7 +32,7 @@ impl Invitation {
     ///
     /// # Errors
     /// The secret is wrong, the invitation has expired, or another node has used it.
-    pub(super) fn judge(
+    pub(super) fn check_use(
         &self,
         secret: Hash,
         now_ms: u64,

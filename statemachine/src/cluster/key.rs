@@ -40,25 +40,25 @@ impl KnownKey {
 
     /// Returns true if the member may present this certificate: it is for the current key, or was issued later.
     #[must_use]
-    pub fn admits(&self, shown: &MemberKey) -> bool {
-        let is_later = match shown.issued_s.cmp(&self.current.issued_s) {
+    pub fn accepts(&self, presented: &MemberKey) -> bool {
+        let is_later = match presented.issued_s.cmp(&self.current.issued_s) {
             Ordering::Less => false,
-            Ordering::Equal => !self.replaced.contains(&shown.key),
+            Ordering::Equal => !self.replaced.contains(&presented.key),
             Ordering::Greater => true,
         };
-        shown.key == self.current.key || is_later
+        presented.key == self.current.key || is_later
     }
 
     /// Returns the record to store after the member presents another certificate. Returns `None` if nothing changes, or
     /// if the presented key was already replaced.
     #[must_use]
-    pub fn followed_by(&self, shown: &MemberKey) -> Option<Self> {
-        let is_same = shown.key == self.current.key;
-        if !self.admits(shown) || (is_same && shown.issued_s <= self.current.issued_s) {
+    pub fn rotate_to(&self, presented: &MemberKey) -> Option<Self> {
+        let is_same = presented.key == self.current.key;
+        if !self.accepts(presented) || (is_same && presented.issued_s <= self.current.issued_s) {
             return None;
         }
-        let mut next = Self::first(*shown);
-        if shown.issued_s == self.current.issued_s {
+        let mut next = Self::first(*presented);
+        if presented.issued_s == self.current.issued_s {
             let kept = self.replaced.len().saturating_sub(REPLACED_MAX - 1);
             next.replaced.extend(&self.replaced[kept..]);
             next.replaced.push(self.current.key);
@@ -89,11 +89,11 @@ mod tests {
             (key(2, 100), true, true),
             (key(2, 99), false, false),
         ] {
-            assert_eq!(current.admits(&shown), good, "{shown:?}");
-            let next = current.followed_by(&shown);
+            assert_eq!(current.accepts(&shown), good, "{shown:?}");
+            let next = current.rotate_to(&shown);
             assert_eq!(next.is_some(), replaces, "{shown:?}");
             let replaced = next.filter(|next| next.current.key != current.current.key);
-            assert!(replaced.is_none_or(|next| !next.admits(&current.current)), "{shown:?}");
+            assert!(replaced.is_none_or(|next| !next.accepts(&current.current)), "{shown:?}");
         }
     }
 
@@ -101,14 +101,14 @@ mod tests {
     fn replaced_keys_stay_refused_if_all_certificates_have_one_date() {
         let mut known = KnownKey::first(key(0, 100));
         for next in 1..=REPLACED_MAX as u8 {
-            known = known.followed_by(&key(next, 100)).unwrap();
+            known = known.rotate_to(&key(next, 100)).unwrap();
             for before in 0..next {
-                assert!(!known.admits(&key(before, 100)), "{before} after {next}");
-                assert_eq!(known.followed_by(&key(before, 100)), None);
+                assert!(!known.accepts(&key(before, 100)), "{before} after {next}");
+                assert_eq!(known.rotate_to(&key(before, 100)), None);
             }
         }
-        let more = known.followed_by(&key(99, 100)).unwrap();
+        let more = known.rotate_to(&key(99, 100)).unwrap();
         assert_eq!(more.replaced.len(), REPLACED_MAX);
-        assert!(more.followed_by(&key(100, 101)).unwrap().replaced.is_empty());
+        assert!(more.rotate_to(&key(100, 101)).unwrap().replaced.is_empty());
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Outcome, Row, put};
+use super::{ClusterState, Outcome, Row, put_row};
 use crate::{Hash, NodeId, Origin, audit, rows::RowChange};
 
 /// Validity period of an endorsement, in ms.
@@ -113,7 +113,7 @@ impl ClusterState {
         times.filter(|at| at.abs_diff(wall_ms) < HOUR_MS).count() < REFUSAL_NOTES_PER_HOUR
     }
 
-    pub(super) fn note(&mut self, wall_ms: u64, note: &Note, rows: &mut Vec<RowChange>) -> Outcome {
+    pub(super) fn add_note(&mut self, wall_ms: u64, note: &Note, rows: &mut Vec<RowChange>) -> Outcome {
         if note.kind == NoteKind::Refusals && !self.accepts_refusals(wall_ms) {
             return Outcome::Unchanged;
         }
@@ -143,7 +143,7 @@ impl ClusterState {
             }
             NoteKind::Takeover => endorsements.clear(),
         }
-        rows.push(put(RECENT_KEY.to_vec(), &Row::Notes(self.notes.clone())));
+        rows.push(put_row(RECENT_KEY.to_vec(), &Row::Notes(self.notes.clone())));
         Outcome::Applied
     }
 }

@@ -142,7 +142,7 @@ impl Format {
     /// # Errors
     /// Returns [`Error::Version`], whose message includes advice.
     pub fn check(self, version: u64) -> Result<(), Error> {
-        self.after(version).map(drop)
+        self.versions_after(version).map(drop)
     }
 
     /// Returns the feature levels at which the written version changed, newest first.
@@ -163,7 +163,7 @@ impl Format {
     }
 
     /// Returns all versions newer than `found`.
-    pub(super) fn after(self, found: u64) -> Result<&'static [Version], Error> {
+    pub(super) fn versions_after(self, found: u64) -> Result<&'static [Version], Error> {
         let versions = self.row().versions;
         let at = versions.iter().position(|known| u64::from(known.number) == found);
         let at = at.ok_or(Error::Version { format: self, found })?;
@@ -171,7 +171,7 @@ impl Format {
     }
 
     /// Returns the error message for an unsupported version, with advice.
-    pub(super) fn unknown(self, found: u64) -> String {
+    pub(super) fn unknown_version_message(self, found: u64) -> String {
         let Row { name, versions, .. } = self.row();
         let number = |version: Option<&Version>| version.map_or(0, |version| u64::from(version.number));
         let (oldest, newest) = (number(versions.first()), number(versions.last()));

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{operation, owns_nothing, peer};
+use super::{check_owns_nothing, require_operation, require_peer};
 use crate::{
     Effects, Event, Handler, OperationId, Record, Rejection, View,
     plan::drain,
@@ -31,28 +31,28 @@ impl Handler for AdvanceDrain {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let moved = || Rejection::OperationMoved {
+        let outdated = || Rejection::OperationMoved {
             operation: self.operation.clone(),
             step: self.step,
         };
-        let before = operation(view, &self.operation)?;
+        let before = require_operation(view, &self.operation)?;
         let step = before
             .active_step()
             .filter(|step| *step == self.step as usize)
-            .ok_or_else(moved)?;
+            .ok_or_else(outdated)?;
         if before.state != OperationState::Running {
-            return Err(moved());
+            return Err(outdated());
         }
         let OperationKind::DrainPeer(id) = &before.kind else {
-            return Err(moved());
+            return Err(outdated());
         };
-        let drained = peer(view, id)?;
+        let drained = require_peer(view, id)?;
         if let Some(mut updated) = drain::progress_update(view.mesh, before) {
             updated.terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
             return Ok(Effects::default().put(Record::Operation(updated.into())));
         }
         if !before.terms.forced {
-            owns_nothing(view, id)?;
+            check_owns_nothing(view, id)?;
         }
         let mut operation = before.clone();
         operation.steps[step].phase = Phase::Done;
@@ -64,7 +64,7 @@ impl Handler for AdvanceDrain {
             Some(next) => {
                 next.phase = Phase::Active;
                 if view.mesh.feature_level() >= 2 {
-                    operation.detail = drain::waits_for(view.mesh, drained, step + 1, before.terms.forced);
+                    operation.detail = drain::describe_wait(view.mesh, drained, step + 1, before.terms.forced);
                     operation.terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
                 }
             }
@@ -73,7 +73,7 @@ impl Handler for AdvanceDrain {
                 operation.done = operation.total;
                 operation.finished_wall_ms = Some(view.stamp.wall_ms);
                 operation.detail = match before.terms.forced {
-                    true => format!("forced: {} were left behind", drain::left(view.mesh, id)),
+                    true => format!("forced: {} were left behind", drain::describe_remaining(view.mesh, id)),
                     false => String::new(),
                 };
                 operation.terms.waiting_since_wall_ms = None;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     drain_peer::{prune_operations, start_drain},
-    operation,
+    require_operation,
 };
 use crate::{
     Effects, Event, Handler, OperationId, Record, Rejection, View,
@@ -37,25 +37,25 @@ impl Handler for AdvanceDrainPeers {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let moved = || Rejection::OperationMoved {
+        let outdated = || Rejection::OperationMoved {
             operation: self.operation.clone(),
             step: self.round,
         };
-        let before = operation(view, &self.operation)?;
+        let before = require_operation(view, &self.operation)?;
         let selection = drain_peers::selection(before)
             .filter(|selection| selection.round == self.round && before.state == OperationState::Running)
-            .ok_or_else(moved)?;
+            .ok_or_else(outdated)?;
         let round = drain_peers::round(view.mesh, before, selection);
         if round.is_idle(before, selection) {
-            return Err(moved());
+            return Err(outdated());
         }
-        let over = round.is_over();
+        let is_finished = round.is_finished();
         let mut after = selection.clone();
         after.round = after.round.saturating_add(1);
         after.peers = round.peers;
         let mut effects = prune_operations(view, round.begin.len());
-        for (n, at) in round.begin.into_iter().enumerate() {
-            let Some(selected) = after.peers.get_mut(at) else {
+        for (n, index) in round.begin.into_iter().enumerate() {
+            let Some(selected) = after.peers.get_mut(index) else {
                 continue;
             };
             let Some(peer) = view.mesh.peer(&selected.peer) else {
@@ -79,7 +79,7 @@ impl Handler for AdvanceDrainPeers {
         }
         let step = operation.active_step();
         operation.kind = OperationKind::DrainPeers(after.into());
-        if over {
+        if is_finished {
             effects = effects.event(finish(view, &mut operation));
         }
         if let Some(step) = step.and_then(|step| u32::try_from(step).ok()) {
@@ -111,7 +111,7 @@ fn attribute_to_parent(parent: &Operation, mut effects: Effects) -> Effects {
 
 /// Ends the operation. It succeeds if every peer is drained.
 fn finish(view: &View<'_>, operation: &mut Operation) -> Event {
-    let left: Vec<String> = drain_peers::selection(operation)
+    let undrained: Vec<String> = drain_peers::selection(operation)
         .into_iter()
         .flat_map(|selection| &selection.peers)
         .filter_map(|selected| {
@@ -124,20 +124,20 @@ fn finish(view: &View<'_>, operation: &mut Operation) -> Event {
             Some(format!("{} ({why})", selected.peer))
         })
         .collect();
-    let whole = left.is_empty();
-    operation.state = if whole {
+    let all_drained = undrained.is_empty();
+    operation.state = if all_drained {
         OperationState::Succeeded
     } else {
         OperationState::Failed
     };
-    let names: Vec<&str> = left.iter().map(String::as_str).collect();
-    operation.detail = match whole {
+    let names: Vec<&str> = undrained.iter().map(String::as_str).collect();
+    operation.detail = match all_drained {
         true => String::new(),
         false => format!(
             "{} of {} peers are not drained: {}",
-            left.len(),
+            undrained.len(),
             operation.total,
-            drain_peers::names(&names)
+            drain_peers::format_names(&names)
         ),
     };
     operation.finished_wall_ms = Some(view.stamp.wall_ms);

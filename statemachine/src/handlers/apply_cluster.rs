@@ -38,21 +38,21 @@ impl Handler for ApplyCluster {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_form(check::FORM, self.spec.check())?;
+        view.check_result(check::FORM, self.spec.check())?;
         let before = view.mesh.cluster(&self.id);
         let from = before.map_or(ClusterPhase::Passive, |before| before.state);
         let to = self.state.unwrap_or(from);
         let cluster = || self.id.clone();
         // Exactly one cluster is active at any time.
-        let stays = is_legal(from, to) || from != ClusterPhase::Active;
+        let keeps_active = is_legal(from, to) || from != ClusterPhase::Active;
         let others = view.mesh.clusters_after(None);
         let others = others.filter(|other| other.id != self.id && other.state == ClusterPhase::Active);
         let last = || Rejection::LastActiveCluster { cluster: cluster() };
         view.check(
             check::ACTIVE_CLUSTER_LEFT,
-            others.count() + usize::from(stays),
+            others.count() + usize::from(keeps_active),
             1,
-            stays,
+            keeps_active,
             last,
         )?;
         let transition = || Rejection::ClusterTransition {
@@ -69,7 +69,7 @@ impl Handler for ApplyCluster {
         )?;
         let (measured, limit) = (view.mesh.cluster_count(), view.mesh.settings().clusters_max);
         if before.is_none() {
-            super::room(view, check::CLUSTERS_BELOW_LIMIT, "clusters", measured, limit)?;
+            super::check_quota(view, check::CLUSTERS_BELOW_LIMIT, "clusters", measured, limit)?;
         }
         if before.is_some_and(|before| before.spec == self.spec && before.state == to) {
             return Ok(Effects::unchanged());

@@ -21,14 +21,14 @@ pub(super) fn check_another_person<'a>(
         Rejection::ApprovalOwn { approval: id.clone() }
     })?;
     let mut others = std::iter::once(requester).chain(earlier);
-    let unclear = others.find(|other| !are_comparable(other, actor));
-    let unclear = unclear.filter(|_| view.mesh.feature_level() >= 3);
-    let other = unclear.unwrap_or("another person");
+    let ambiguous = others.find(|other| !are_comparable(other, actor));
+    let ambiguous = ambiguous.filter(|_| view.mesh.feature_level() >= 3);
+    let other = ambiguous.unwrap_or("another person");
     view.check(
         check::APPROVER_TOLD_APART,
         other,
         "another person",
-        unclear.is_none(),
+        ambiguous.is_none(),
         || {
             let (certificate, subject) = if is_certificate(actor) {
                 (actor, other)
@@ -59,8 +59,8 @@ pub(super) fn check_not_counted<'a>(
     mut counted: impl Iterator<Item = &'a str>,
 ) -> Result<(), Rejection> {
     let actor = &view.origin.actor;
-    let again = counted.any(|earlier| earlier == actor);
-    view.check(check::APPROVER_COUNTS, u8::from(again), 0, !again, || {
+    let is_repeat = counted.any(|earlier| earlier == actor);
+    view.check(check::APPROVER_COUNTS, u8::from(is_repeat), 0, !is_repeat, || {
         Rejection::ApprovalGiven {
             approval: id.clone(),
             actor: actor.clone(),

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    operation, regions, shape_namespace,
-    undrain_peer::{undrain, unwind_all},
+    regions, require_operation, shape_namespace,
+    undrain_peer::{abort_multi_drain, undrain},
 };
 use crate::{
     Effects, Handler, OperationId, Rejection, Rule, View, check,
@@ -36,10 +36,10 @@ impl Handler for CancelOperation {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let operation = operation(view, &self.id)?;
+        let operation = require_operation(view, &self.id)?;
         let state = operation.state;
-        let runs = state == OperationState::Running;
-        view.check(check::OPERATION_RUNS, state.word(), "running", runs, || {
+        let is_running = state == OperationState::Running;
+        view.check(check::OPERATION_RUNS, state.word(), "running", is_running, || {
             Rejection::OperationFinished {
                 operation: self.id.clone(),
                 state,
@@ -58,12 +58,20 @@ impl Handler for CancelOperation {
             }
             OperationKind::DrainPeers(selection) => {
                 let why = format!("cancelled by {}", view.origin.actor);
-                Ok(unwind_all(view, operation, selection, OperationState::Cancelled, &why))
+                Ok(abort_multi_drain(
+                    view,
+                    operation,
+                    selection,
+                    OperationState::Cancelled,
+                    &why,
+                ))
             }
-            OperationKind::ShapeNamespace(namespace) => shape_namespace::unwind(view, operation, namespace),
+            OperationKind::ShapeNamespace(namespace) => {
+                shape_namespace::cancel_namespace_operation(view, operation, namespace)
+            }
             OperationKind::Failover { .. } => return regions::cancel_failover(view, &self.id),
         };
-        view.check_form(
+        view.check_result(
             check::OPERATION_REVERSIBLE,
             unwound.as_ref().map(drop).map_err(Clone::clone),
         )?;

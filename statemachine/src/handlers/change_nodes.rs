@@ -67,7 +67,7 @@ impl Handler for ChangeNodes {
 
 impl Approval {
     /// Returns true if the requester may now make the approved change, which is made outside of apply.
-    pub(crate) fn gives_leave(&self, now_ms: u64, approvers: Approvers) -> bool {
+    pub(crate) fn permits_change(&self, now_ms: u64, approvers: Approvers) -> bool {
         let needed = approvers.max(self.approvers);
         let counts = |agrees: bool, scope| agrees && scope >= needed.scope();
         let agreed = self

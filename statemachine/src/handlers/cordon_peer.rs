@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{not_draining, peer, status_reason};
+use super::{check_not_draining, require_peer, status_reason};
 use crate::{
     Effects, Event, Handler, PeerId, Record, Rejection, Rule, View, check,
     record::{Kind, Peer, PeerStatus},
@@ -29,9 +29,9 @@ impl Handler for CordonPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = peer(view, &self.id)?;
+        let before = require_peer(view, &self.id)?;
         let draining = matches!(before.status, PeerStatus::Draining | PeerStatus::Drained);
-        not_draining(view, before, draining)?;
+        check_not_draining(view, before, draining)?;
         match before.status {
             PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained => Ok(Effects::unchanged()),
             PeerStatus::Active => {

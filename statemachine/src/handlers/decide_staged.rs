@@ -73,19 +73,19 @@ impl Handler for ApproveStaged {
         let counted = approval.decisions.iter().filter(|decision| decision.scope >= scope);
         check_not_counted(view, &self.id, counted.map(|decision| decision.actor.as_str()))?;
         approval.decisions.retain(|decision| decision.actor != *actor);
-        approval.decisions.push(decision(view, self.scope, true));
+        approval.decisions.push(new_decision(view, self.scope, true));
         let given = Event::ApprovalGiven {
             approval: self.id.clone(),
             actor: actor.clone(),
         };
-        if approval.agreed() < approval.approvers.count() {
+        if approval.approval_count() < approval.approvers.count() {
             // Do not collect approvals for a request that can no longer be executed.
             check_fresh(view, staging::replan(view.mesh, &approval))?;
             return Ok(Effects::default().event(given).put(Record::Approval(approval.into())));
         }
         let mut effects = check_fresh(view, staging::execute(view, &approval))?;
         effects.events.insert(0, given);
-        approval.detail = staging::carried_out(&approval);
+        approval.detail = staging::executed_detail(&approval);
         if approval.command.handler().is_made_outside() {
             // Nothing has changed yet: the approval permits the requester to make the change.
             approval.expires_ms = view
@@ -94,7 +94,7 @@ impl Handler for ApproveStaged {
                 .saturating_add(view.mesh.settings().approvals_ttl_ms);
             approval.detail = format!("{} has leave to make the change, once", approval.requester());
         }
-        Ok(effects.ended(approval, ApprovalState::Approved))
+        Ok(effects.end_approval(approval, ApprovalState::Approved))
     }
 }
 
@@ -129,16 +129,16 @@ impl Handler for RejectStaged {
             approval.detail = format!("taken back by {actor}");
         } else {
             check_scope(view, approval.approvers, self.scope)?;
-            let said = !view.origin.reason.is_empty();
-            let why = said.then_some(()).ok_or_else(|| {
+            let has_reason = !view.origin.reason.is_empty();
+            let why = has_reason.then_some(()).ok_or_else(|| {
                 let why = "say why, for whoever asked";
                 Rejection::invalid("reason", why)
             });
-            view.check_form(check::FORM, why)?;
+            view.check_result(check::FORM, why)?;
             approval.detail = format!("rejected by {actor}: {}", view.origin.reason);
         }
-        approval.decisions.push(decision(view, self.scope, false));
-        Ok(Effects::default().ended(approval, ApprovalState::Rejected))
+        approval.decisions.push(new_decision(view, self.scope, false));
+        Ok(Effects::default().end_approval(approval, ApprovalState::Rejected))
     }
 }
 
@@ -156,21 +156,21 @@ impl Handler for EndStaged {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let over = view.mesh.approvals_over(view.stamp.mesh_time_ms);
-        let over = over.take(ENDED_PER_COMMAND_MAX);
-        Ok(over.fold(Effects::default(), |effects, (approval, state, detail)| {
+        let due = view.mesh.approvals_to_end(view.stamp.mesh_time_ms);
+        let due = due.take(ENDED_PER_COMMAND_MAX);
+        Ok(due.fold(Effects::default(), |effects, (approval, state, detail)| {
             let approval = Approval {
                 detail,
                 ..approval.clone()
             };
-            effects.ended(approval, state)
+            effects.end_approval(approval, state)
         }))
     }
 }
 
 impl Effects {
     /// Ends a request.
-    fn ended(self, mut approval: Approval, state: ApprovalState) -> Self {
+    fn end_approval(self, mut approval: Approval, state: ApprovalState) -> Self {
         approval.state = state;
         let approval_id = approval.id.clone();
         self.event(Event::ApprovalEnded {
@@ -184,20 +184,20 @@ impl Effects {
 /// Returns the request if it can still be decided.
 fn decidable_request<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approval, Rejection> {
     let found = view.mesh.approval(id);
-    let there = found.is_some();
+    let exists = found.is_some();
     let missing = || Rejection::NotFound {
         kind: Kind::Approval.word().to_owned(),
         id: id.to_string(),
     };
-    view.check(check::APPROVAL_EXISTS, u8::from(there), 1, there, missing)?;
+    view.check(check::APPROVAL_EXISTS, u8::from(exists), 1, exists, missing)?;
     let found = found.ok_or_else(missing)?;
     let state = found.state;
     let undecided = match state {
         ApprovalState::Approved | ApprovalState::Rejected => false,
         ApprovalState::Pending | ApprovalState::Expired | ApprovalState::Stale => true,
     };
-    let (now_ms, waits) = (view.stamp.mesh_time_ms, ApprovalState::Pending.word());
-    view.check(check::APPROVAL_UNDECIDED, state.word(), waits, undecided, || {
+    let (now_ms, pending) = (view.stamp.mesh_time_ms, ApprovalState::Pending.word());
+    view.check(check::APPROVAL_UNDECIDED, state.word(), pending, undecided, || {
         Rejection::ApprovalFinished {
             approval: id.clone(),
             state,
@@ -222,11 +222,11 @@ fn decidable_request<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approva
 /// Records the check that a request would still have its original effects.
 fn check_fresh<T>(view: &View<'_>, planned: Result<T, Rejection>) -> Result<T, Rejection> {
     let checked = planned.as_ref().map(drop).map_err(Clone::clone);
-    view.check_form(check::APPROVAL_FRESH, checked)?;
+    view.check_result(check::APPROVAL_FRESH, checked)?;
     planned
 }
 
-fn decision(view: &View<'_>, scope: Scope, agrees: bool) -> Decision {
+fn new_decision(view: &View<'_>, scope: Scope, agrees: bool) -> Decision {
     Decision {
         actor: view.origin.actor.clone(),
         agrees,

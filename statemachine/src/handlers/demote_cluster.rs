@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::cluster;
+use super::require_cluster;
 use crate::{
     ClusterId, Effects, Handler, Rejection, Rule, View, check,
     record::{ClusterPhase, Kind},
@@ -33,14 +33,14 @@ impl Handler for DemoteCluster {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = cluster(view, &self.id)?;
+        let before = require_cluster(view, &self.id)?;
         let from = before.state;
-        let may = matches!(from, ClusterPhase::Active | ClusterPhase::Passive);
+        let allowed = matches!(from, ClusterPhase::Active | ClusterPhase::Passive);
         view.check(
             check::CLUSTER_STEP_ALLOWED,
             from.word(),
             "active or passive",
-            may,
+            allowed,
             || Rejection::ClusterTransition {
                 cluster: self.id.clone(),
                 from,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{not_draining, owns_nothing, peer};
+use super::{check_not_draining, check_owns_nothing, require_peer};
 use crate::{
     Effects, Event, Handler, MeshState, PeerId, Rejection, Rule, View, check, protection,
     record::{Approvers, Health, Kind, Peer, PeerStatus},
@@ -28,7 +28,7 @@ impl Handler for DeregisterPeer {
     fn approvers(&self, mesh: &MeshState) -> Approvers {
         let own = protection::approvers(mesh, self.action());
         let serves = |peer: &Peer| peer.status != PeerStatus::Drained && peer.health != Health::Dead;
-        match mesh.peer(&self.id).is_some_and(serves) && mesh.feature_level() >= protection::SINCE {
+        match mesh.peer(&self.id).is_some_and(serves) && mesh.feature_level() >= protection::EXTENDED_RULES_LEVEL {
             true => own.max(protection::approvers(mesh, "peers.drain")),
             false => own,
         }
@@ -39,10 +39,10 @@ impl Handler for DeregisterPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let peer = peer(view, &self.id)?;
+        let peer = require_peer(view, &self.id)?;
         // Its operation would be left without a target.
-        not_draining(view, peer, peer.status == PeerStatus::Draining)?;
-        owns_nothing(view, &self.id)?;
+        check_not_draining(view, peer, peer.status == PeerStatus::Draining)?;
+        check_owns_nothing(view, &self.id)?;
         Ok(Effects::default()
             .delete(Kind::Peer, self.id.as_str())
             .event(Event::PeerDeregistered(self.id.clone())))

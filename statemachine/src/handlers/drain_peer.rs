@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use super::{check_operations_limit, peer, status_reason};
+use super::{check_operations_limit, require_peer, status_reason};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Rule, View, check,
     plan::{drain, drain_peers},
@@ -54,10 +54,10 @@ impl Handler for DrainPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = peer(view, &self.id)?;
+        let before = require_peer(view, &self.id)?;
         match before.status {
             PeerStatus::Draining | PeerStatus::Drained => Ok(Effects::unchanged()),
-            PeerStatus::Active | PeerStatus::Cordoned => begin(view, before, OperationOptions::default()),
+            PeerStatus::Active | PeerStatus::Cordoned => check_and_start(view, before, OperationOptions::default()),
         }
     }
 }
@@ -90,13 +90,13 @@ impl Handler for DrainPeerWithTerms {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_form(check::FORM, check_deadline(self.deadline_ms))?;
-        let before = peer(view, &self.id)?;
-        let terms = terms(view, self.deadline_ms, self.forced);
+        view.check_result(check::FORM, check_deadline(self.deadline_ms))?;
+        let before = require_peer(view, &self.id)?;
+        let terms = operation_options(view, self.deadline_ms, self.forced);
         match before.status {
             PeerStatus::Drained => Ok(Effects::unchanged()),
-            PeerStatus::Draining => Ok(change_terms(view, before, &terms)),
-            PeerStatus::Active | PeerStatus::Cordoned => begin(view, before, terms),
+            PeerStatus::Draining => Ok(update_options(view, before, &terms)),
+            PeerStatus::Active | PeerStatus::Cordoned => check_and_start(view, before, terms),
         }
     }
 }
@@ -106,7 +106,7 @@ pub(super) fn check_deadline(deadline_ms: Option<u64>) -> Result<(), Rejection> 
     deadline_ms.map_or(Ok(()), |ms| check_duration("deadline", ms, DEADLINE_MS))
 }
 
-pub(super) fn terms(view: &View<'_>, deadline_ms: Option<u64>, forced: bool) -> OperationOptions {
+pub(super) fn operation_options(view: &View<'_>, deadline_ms: Option<u64>, forced: bool) -> OperationOptions {
     let deadline = deadline_ms.map(|ms| Deadline {
         mesh_ms: view.stamp.mesh_time_ms.saturating_add(ms),
         wall_ms: view.stamp.wall_ms.saturating_add(ms),
@@ -119,7 +119,7 @@ pub(super) fn terms(view: &View<'_>, deadline_ms: Option<u64>, forced: bool) -> 
 }
 
 /// Changes the terms of a peer's running drain.
-fn change_terms(view: &View<'_>, peer: &Peer, terms: &OperationOptions) -> Effects {
+fn update_options(view: &View<'_>, peer: &Peer, terms: &OperationOptions) -> Effects {
     let operation = peer.operation.as_ref().and_then(|id| view.mesh.operation(id));
     let Some(before) = operation.filter(|operation| operation.state == OperationState::Running) else {
         return Effects::unchanged();
@@ -131,13 +131,13 @@ fn change_terms(view: &View<'_>, peer: &Peer, terms: &OperationOptions) -> Effec
         return Effects::unchanged();
     }
     if let Some(step) = after.active_step() {
-        after.detail = drain::waits_for(view.mesh, peer, step, after.terms.forced);
+        after.detail = drain::describe_wait(view.mesh, peer, step, after.terms.forced);
     }
     Effects::default().put(Record::Operation(after.into()))
 }
 
 /// Begins the drain of a peer that is not yet draining or drained.
-fn begin(view: &View<'_>, before: &Peer, terms: OperationOptions) -> Result<Effects, Rejection> {
+fn check_and_start(view: &View<'_>, before: &Peer, terms: OperationOptions) -> Result<Effects, Rejection> {
     check_operations_limit(view)?;
     // This setting exists since feature level 2, and is 0 below it.
     let needed = if terms.forced {
@@ -150,7 +150,7 @@ fn begin(view: &View<'_>, before: &Peer, terms: OperationOptions) -> Result<Effe
         check_active_left(view, &BTreeSet::from([&before.id]), needed)?;
     }
     if !terms.forced {
-        super::shards_have_a_place(view, &before.id)?;
+        super::check_shards_placeable(view, &before.id)?;
         super::preview_paused_and_disabled(view, [&before.id]);
     }
     let id = OperationId::at(view.position);
@@ -158,8 +158,8 @@ fn begin(view: &View<'_>, before: &Peer, terms: OperationOptions) -> Result<Effe
 }
 
 /// Rejects the drain if a cluster would be left with too few active peers.
-pub(super) fn check_active_left(view: &View<'_>, going: &BTreeSet<&PeerId>, needed: u64) -> Result<(), Rejection> {
-    let Some(worst) = drain_peers::active_left(view.mesh, going, needed) else {
+pub(super) fn check_active_left(view: &View<'_>, draining: &BTreeSet<&PeerId>, needed: u64) -> Result<(), Rejection> {
+    let Some(worst) = drain_peers::fewest_active_left(view.mesh, draining, needed) else {
         return Ok(());
     };
     view.check(
@@ -180,7 +180,7 @@ pub(super) fn start_drain(view: &View<'_>, before: &Peer, id: OperationId, mut t
     let plan = drain::plan(view.mesh, before);
     let mut detail = String::new();
     if view.mesh.feature_level() >= 2 {
-        detail = drain::waits_for(view.mesh, before, 1, terms.forced);
+        detail = drain::describe_wait(view.mesh, before, 1, terms.forced);
         terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
     }
     let operation = Operation {
@@ -214,13 +214,13 @@ pub(super) fn start_drain(view: &View<'_>, before: &Peer, id: OperationId, mut t
 
 /// Deletes ended operations if the retention limit is reached. It deletes two for each new one, so the count converges
 /// to a lowered limit.
-pub(super) fn prune_operations(view: &View<'_>, coming: usize) -> Effects {
+pub(super) fn prune_operations(view: &View<'_>, added: usize) -> Effects {
     let limit = view.mesh.settings().operations_max;
-    let after = view.mesh.operation_count().saturating_add(coming as u64);
+    let after = view.mesh.operation_count().saturating_add(added as u64);
     if after <= limit {
         return Effects::default();
     }
-    let oldest = view.mesh.ended().take(coming.saturating_mul(2));
+    let oldest = view.mesh.ended_operations().take(added.saturating_mul(2));
     oldest.fold(Effects::default(), |effects, ended| {
         effects.delete(Kind::Operation, ended.id.as_str())
     })

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     check_operations_limit,
-    drain_peer::{check_active_left, check_deadline, prune_operations, terms},
+    drain_peer::{check_active_left, check_deadline, operation_options, prune_operations},
 };
 use crate::{
     Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Rule, View, check,
-    plan::drain_peers::{self, Choice},
+    plan::drain_peers::{self, MatchedPeers},
     record::{
-        Kind, Meta, Operation, OperationKind, OperationOptions, OperationState, Selected, SelectedState, Selection,
+        Kind, Meta, Operation, OperationKind, OperationOptions, OperationState, SelectedPeer, SelectedState, Selection,
     },
     selector::Selector,
 };
@@ -36,7 +36,7 @@ pub struct DrainPeers {
 }
 
 impl DrainPeers {
-    fn check_form(&self, mesh: &MeshState) -> Result<Selector, Rejection> {
+    fn parse_and_check(&self, mesh: &MeshState) -> Result<Selector, Rejection> {
         if self.selector.trim().is_empty() {
             let why = "name the peers by their labels: an empty selector would select every peer of the mesh";
             return Err(Rejection::invalid("selector", why));
@@ -57,12 +57,12 @@ impl DrainPeers {
         Selector::parse(&self.selector, mesh.feature_level())
     }
 
-    fn check_choice(&self, view: &View<'_>, choice: &Choice) -> Result<(), Rejection> {
+    fn check_choice(&self, view: &View<'_>, choice: &MatchedPeers) -> Result<(), Rejection> {
         let selected = choice.peers.len() as u64;
         view.check(check::SOMETHING_SELECTED, selected, 1, selected > 0, || {
             Rejection::NothingSelected {
                 selector: self.selector.clone(),
-                set_aside: choice.set_aside,
+                set_aside: choice.skipped,
             }
         })?;
         let limit = view.mesh.settings().drain_peers_max;
@@ -122,17 +122,17 @@ impl Handler for DrainPeers {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let selector = self.check_form(view.mesh);
-        view.check_form(check::FORM, selector.as_ref().map(|_| ()).map_err(Clone::clone))?;
-        let choice = drain_peers::choose(view.mesh, &selector?);
+        let selector = self.parse_and_check(view.mesh);
+        view.check_result(check::FORM, selector.as_ref().map(|_| ()).map_err(Clone::clone))?;
+        let choice = drain_peers::match_peers(view.mesh, &selector?);
         self.check_choice(view, &choice)?;
         check_operations_limit(view)?;
         if !self.forced {
-            let going: BTreeSet<&PeerId> = choice.peers.iter().collect();
-            check_active_left(view, &going, drain_peers::needed(view.mesh))?;
-            super::preview_paused_and_disabled(view, going);
+            let draining: BTreeSet<&PeerId> = choice.peers.iter().collect();
+            check_active_left(view, &draining, drain_peers::active_peers_min(view.mesh))?;
+            super::preview_paused_and_disabled(view, draining);
         }
-        let operation = self.operation(view, choice.peers);
+        let operation = self.new_operation(view, choice.peers);
         Ok(prune_operations(view, 1)
             .event(Event::OperationStarted(operation.id.clone()))
             .put(Record::Operation(operation.into())))
@@ -140,8 +140,8 @@ impl Handler for DrainPeers {
 }
 
 impl DrainPeers {
-    fn operation(&self, view: &View<'_>, peers: Vec<PeerId>) -> Operation {
-        let waiting = |peer| Selected {
+    fn new_operation(&self, view: &View<'_>, peers: Vec<PeerId>) -> Operation {
+        let waiting = |peer| SelectedPeer {
             peer,
             state: SelectedState::Waiting,
             operation: None,
@@ -168,7 +168,7 @@ impl DrainPeers {
             meta: Meta::default(),
             terms: OperationOptions {
                 waiting_since_wall_ms: Some(view.stamp.wall_ms),
-                ..terms(view, self.deadline_ms, self.forced)
+                ..operation_options(view, self.deadline_ms, self.forced)
             },
         }
     }

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    operation, peer,
-    undrain_peer::{unwind, unwind_all},
+    require_operation, require_peer,
+    undrain_peer::{abort_multi_drain, undo_drain},
 };
 use crate::{
     Effects, Handler, OperationId, Rejection, View,
@@ -34,7 +34,7 @@ impl Handler for ExpireDrain {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let operation = operation(view, &self.operation)?;
+        let operation = require_operation(view, &self.operation)?;
         let step = operation.active_step();
         let deadline = operation.terms.deadline;
         let passed = deadline.is_some_and(|deadline| view.stamp.mesh_time_ms >= deadline.mesh_ms);
@@ -47,15 +47,21 @@ impl Handler for ExpireDrain {
         let name = operation.steps.get(step).map_or("", |step| step.name.as_str());
         match &operation.kind {
             OperationKind::DrainPeer(id) => {
-                let left = drain::left(view.mesh, id);
+                let left = drain::describe_remaining(view.mesh, id);
                 let why = format!("the deadline passed at the step \"{name}\": {left} were left");
-                Ok(unwind(view, peer(view, id)?, OperationState::Failed, &why))
+                Ok(undo_drain(view, require_peer(view, id)?, OperationState::Failed, &why))
             }
             // These operations do not expire through this command.
             OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => Ok(Effects::unchanged()),
             OperationKind::DrainPeers(selection) => {
                 let why = "the deadline passed";
-                Ok(unwind_all(view, operation, selection, OperationState::Failed, why))
+                Ok(abort_multi_drain(
+                    view,
+                    operation,
+                    selection,
+                    OperationState::Failed,
+                    why,
+                ))
             }
         }
     }

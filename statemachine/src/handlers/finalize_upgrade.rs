@@ -21,7 +21,7 @@ pub struct FinalizeUpgrade {
 
 /// Returns the highest level that a rejection names. The rejection is hashed with the unit, so the value must depend on
 /// the current level and not on the build. Releases that run side by side then agree.
-const fn known_at(current: u32) -> u32 {
+const fn highest_known_level(current: u32) -> u32 {
     // The first release knew levels 1 and 2.
     if current < 2 { 2 } else { current }
 }
@@ -53,7 +53,7 @@ impl Handler for FinalizeUpgrade {
             Rejection::FeatureLevelUnknown {
                 asked: self.to,
                 current,
-                known: known_at(current),
+                known: highest_known_level(current),
             }
         })?;
         let after = Mesh {
@@ -64,7 +64,7 @@ impl Handler for FinalizeUpgrade {
             .put(Record::Mesh(after.into()))
             .event(Event::FeatureLevelRaised(self.to));
         Ok(match (current..self.to).contains(&(QUOTES_SINCE - 1)) {
-            true => requoted(view.mesh).fold(effects, |effects, namespace| {
+            true => requote_namespaces(view.mesh).fold(effects, |effects, namespace| {
                 let changed = Event::NamespaceChanged(namespace.id.clone());
                 effects.put(Record::Namespace(namespace.into())).event(changed)
             }),
@@ -78,7 +78,7 @@ const REQUOTED_MAX: usize = crate::CHANGES_MAX / 2;
 
 /// Returns the namespaces whose selectors contain quotes, rewritten so that they select the same peers at the new
 /// level.
-fn requoted(mesh: &MeshState) -> impl Iterator<Item = Namespace> {
+fn requote_namespaces(mesh: &MeshState) -> impl Iterator<Item = Namespace> {
     let requoted = mesh.namespaces_after(None).filter_map(|namespace| {
         let mut after = Namespace::clone(namespace);
         // A cancelled reshape restores the previous spec, so rewrite that too.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::shard;
+use super::require_shard;
 use crate::{
     Effects, Event, Handler, Record, Rejection, Rule, View, check,
     record::{Kind, Shard, ShardId, ShardStatus},
@@ -10,7 +10,7 @@ use crate::{
 
 /// A change of a shard's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hold {
+pub enum HoldAction {
     /// Pins the shard to its owner, which keeps serving it.
     Pause,
     /// Allows the shard to move again.
@@ -27,16 +27,16 @@ pub struct HoldShard {
     /// The shard.
     pub id: ShardId,
     /// The change to make.
-    pub hold: Hold,
+    pub hold: HoldAction,
 }
 
 impl Handler for HoldShard {
     fn action(&self) -> &'static str {
         match self.hold {
-            Hold::Pause => "shards.pause",
-            Hold::Resume => "shards.resume",
-            Hold::Disable => "shards.disable",
-            Hold::Enable => "shards.enable",
+            HoldAction::Pause => "shards.pause",
+            HoldAction::Resume => "shards.resume",
+            HoldAction::Disable => "shards.disable",
+            HoldAction::Enable => "shards.enable",
         }
     }
 
@@ -53,30 +53,36 @@ impl Handler for HoldShard {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = shard(view, &self.id)?;
+        let before = require_shard(view, &self.id)?;
         let from = before.status;
         let to = match (self.hold, from) {
-            (Hold::Pause, ShardStatus::Active | ShardStatus::Paused) => Some(ShardStatus::Paused),
-            (Hold::Resume, ShardStatus::Active | ShardStatus::Paused) => Some(ShardStatus::Active),
-            (Hold::Disable, ShardStatus::Active | ShardStatus::Paused | ShardStatus::Disabled) => {
+            (HoldAction::Pause, ShardStatus::Active | ShardStatus::Paused) => Some(ShardStatus::Paused),
+            (HoldAction::Resume, ShardStatus::Active | ShardStatus::Paused) => Some(ShardStatus::Active),
+            (HoldAction::Disable, ShardStatus::Active | ShardStatus::Paused | ShardStatus::Disabled) => {
                 Some(ShardStatus::Disabled)
             }
-            (Hold::Enable, ShardStatus::Active | ShardStatus::Disabled) => Some(ShardStatus::Active),
+            (HoldAction::Enable, ShardStatus::Active | ShardStatus::Disabled) => Some(ShardStatus::Active),
             (_, ShardStatus::Moving)
-            | (Hold::Pause | Hold::Resume, ShardStatus::Disabled)
-            | (Hold::Enable, ShardStatus::Paused) => None,
+            | (HoldAction::Pause | HoldAction::Resume, ShardStatus::Disabled)
+            | (HoldAction::Enable, ShardStatus::Paused) => None,
         };
         let refused = || Rejection::ShardTransition {
             shard: self.id.clone(),
             status: from,
             action: self.action().to_owned(),
         };
-        let leads = match self.hold {
-            Hold::Pause | Hold::Resume => "active or paused",
-            Hold::Disable => "active, paused or disabled",
-            Hold::Enable => "active or disabled",
+        let allowed_from = match self.hold {
+            HoldAction::Pause | HoldAction::Resume => "active or paused",
+            HoldAction::Disable => "active, paused or disabled",
+            HoldAction::Enable => "active or disabled",
         };
-        view.check(check::SHARD_STEP_ALLOWED, from.word(), leads, to.is_some(), refused)?;
+        view.check(
+            check::SHARD_STEP_ALLOWED,
+            from.word(),
+            allowed_from,
+            to.is_some(),
+            refused,
+        )?;
         let Some(to) = to.filter(|to| *to != from) else {
             return Ok(Effects::unchanged());
         };

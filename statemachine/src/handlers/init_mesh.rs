@@ -30,7 +30,7 @@ pub const FEATURE_LEVEL: u32 = 3;
 const FIRST_OWNER: &str = "operators";
 
 /// The descriptor of a cluster that no operator has described yet.
-pub(super) fn first_spec() -> ClusterSpec {
+pub(super) fn default_cluster_spec() -> ClusterSpec {
     ClusterSpec {
         region: String::new(),
         priority: 100,
@@ -76,7 +76,7 @@ impl Handler for InitMesh {
         };
         let cluster = Cluster {
             id: self.cluster.clone(),
-            spec: first_spec(),
+            spec: default_cluster_spec(),
             state: ClusterPhase::Active,
             ticket: String::new(),
             meta: Meta::default(),

@@ -58,7 +58,7 @@ pub use self::{
     drain_peers::{DrainPeers, SELECTOR_BYTES_MAX as DRAIN_SELECTOR_BYTES_MAX},
     expire_drain::ExpireDrain,
     finalize_upgrade::FinalizeUpgrade,
-    hold_shards::{Hold, HoldShard},
+    hold_shards::{HoldAction, HoldShard},
     init_mesh::{FEATURE_LEVEL, InitMesh},
     joining::{CreateServiceNamespace, FenceShards, ForgetPeers, JoinPeer, LeavePeer},
     move_shards::{BeginMoves, EndMoveStep, MOVES_BATCH_MAX, MoveShard, StepEnd},
@@ -86,7 +86,7 @@ pub use self::{
     sessions::{BeginSession, EndSessions, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
     set_config::{RollbackConfig, SetConfig},
     set_witness::SetConfigWithWitness,
-    shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, Placement, ShapeNamespace, is_quiet},
+    shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, Placement, ShapeNamespace, have_leases_expired},
     uncordon_peer::UncordonPeer,
     undrain_peer::UndrainPeer,
 };
@@ -100,29 +100,35 @@ use crate::{
 };
 
 /// Returns the value, or a `NotFound` rejection.
-fn found<T>(view: &View<'_>, rule: &'static Rule, found: Option<T>, kind: &str, id: &str) -> Result<T, Rejection> {
+fn require_found<T>(
+    view: &View<'_>,
+    rule: &'static Rule,
+    value: Option<T>,
+    kind: &str,
+    id: &str,
+) -> Result<T, Rejection> {
     let missing = || Rejection::NotFound {
         kind: kind.to_owned(),
         id: id.to_owned(),
     };
-    view.check(rule, u8::from(found.is_some()), 1, found.is_some(), missing)?;
-    found.ok_or_else(missing)
+    view.check(rule, u8::from(value.is_some()), 1, value.is_some(), missing)?;
+    value.ok_or_else(missing)
 }
 
 /// Returns the peer, or a `NotFound` rejection.
-fn peer<'a>(view: &View<'a>, id: &PeerId) -> Result<&'a Peer, Rejection> {
-    found(view, check::PEER_EXISTS, view.mesh.peer(id), "peer", id.as_str())
+fn require_peer<'a>(view: &View<'a>, id: &PeerId) -> Result<&'a Peer, Rejection> {
+    require_found(view, check::PEER_EXISTS, view.mesh.peer(id), "peer", id.as_str())
 }
 
 /// Returns the operation, or a `NotFound` rejection.
-fn operation<'a>(view: &View<'a>, id: &OperationId) -> Result<&'a Operation, Rejection> {
+fn require_operation<'a>(view: &View<'a>, id: &OperationId) -> Result<&'a Operation, Rejection> {
     let operation = view.mesh.operation(id);
-    found(view, check::OPERATION_EXISTS, operation, "operation", id.as_str())
+    require_found(view, check::OPERATION_EXISTS, operation, "operation", id.as_str())
 }
 
 /// Returns the cluster's descriptor, or a `NotFound` rejection.
-fn cluster<'a>(view: &View<'a>, id: &ClusterId) -> Result<&'a Cluster, Rejection> {
-    found(
+fn require_cluster<'a>(view: &View<'a>, id: &ClusterId) -> Result<&'a Cluster, Rejection> {
+    require_found(
         view,
         check::CLUSTER_EXISTS,
         view.mesh.cluster(id),
@@ -132,48 +138,58 @@ fn cluster<'a>(view: &View<'a>, id: &ClusterId) -> Result<&'a Cluster, Rejection
 }
 
 /// Returns the namespace, or a `NotFound` rejection.
-fn namespace<'a>(view: &View<'a>, id: &NamespaceId) -> Result<&'a Namespace, Rejection> {
+fn require_namespace<'a>(view: &View<'a>, id: &NamespaceId) -> Result<&'a Namespace, Rejection> {
     let namespace = view.mesh.namespace(id);
-    found(view, check::NAMESPACE_EXISTS, namespace, "namespace", id.as_str())
+    require_found(view, check::NAMESPACE_EXISTS, namespace, "namespace", id.as_str())
 }
 
 /// Returns the shard, or a `NotFound` rejection.
-fn shard<'a>(view: &View<'a>, id: &ShardId) -> Result<&'a Shard, Rejection> {
-    found(view, check::SHARD_EXISTS, view.mesh.shard(id), "shard", &id.to_string())
+fn require_shard<'a>(view: &View<'a>, id: &ShardId) -> Result<&'a Shard, Rejection> {
+    require_found(view, check::SHARD_EXISTS, view.mesh.shard(id), "shard", &id.to_string())
 }
 
-/// Returns a running namespace operation and its namespace. Fails with `moved()` if the operation is of another kind or
-/// has ended, or if the namespace is gone.
-fn on_namespace<'a>(
+/// Returns a running namespace operation and its namespace. Fails with `outdated()` if the operation is of another kind
+/// or has ended, or if the namespace is gone.
+fn require_namespace_operation<'a>(
     view: &View<'a>,
     id: &OperationId,
-    moved: impl Fn() -> Rejection,
+    outdated: impl Fn() -> Rejection,
 ) -> Result<(&'a Operation, &'a Namespace), Rejection> {
-    let running = operation(view, id)?;
+    let running = require_operation(view, id)?;
     let OperationKind::ShapeNamespace(namespace) = &running.kind else {
-        return Err(moved());
+        return Err(outdated());
     };
-    let runs = running.state == OperationState::Running;
-    let namespace = view.mesh.namespace(namespace).filter(|_| runs);
-    Ok((running, namespace.ok_or_else(moved)?))
+    let is_running = running.state == OperationState::Running;
+    let namespace = view.mesh.namespace(namespace).filter(|_| is_running);
+    Ok((running, namespace.ok_or_else(outdated)?))
 }
 
 /// Checks that a quota allows one more item.
-fn room(view: &View<'_>, rule: &'static Rule, what: &str, measured: u64, limit: u64) -> Result<(), Rejection> {
-    view.check(rule, format_args!("{measured} {what}"), limit, measured < limit, || {
-        Rejection::ResourceExhausted {
-            what: what.to_owned(),
+fn check_quota(
+    view: &View<'_>,
+    rule: &'static Rule,
+    resource: &str,
+    measured: u64,
+    limit: u64,
+) -> Result<(), Rejection> {
+    view.check(
+        rule,
+        format_args!("{measured} {resource}"),
+        limit,
+        measured < limit,
+        || Rejection::ResourceExhausted {
+            what: resource.to_owned(),
             measured,
             limit,
-        }
-    })
+        },
+    )
 }
 
 /// Rejects a new operation if `limits.operations_running` is reached.
 fn check_operations_limit(view: &View<'_>) -> Result<(), Rejection> {
-    let running = view.mesh.operations_running();
+    let running = view.mesh.running_operation_count();
     let limit = view.mesh.settings().operations_running_max;
-    room(
+    check_quota(
         view,
         check::OPERATIONS_BELOW_LIMIT,
         "running operations",
@@ -194,7 +210,7 @@ fn status_reason(view: &View<'_>, status: PeerStatus) -> String {
 }
 
 /// Rejects with `PeerDraining` if `is_refused`. Each caller decides if that includes drained peers.
-fn not_draining(view: &View<'_>, peer: &Peer, is_refused: bool) -> Result<(), Rejection> {
+fn check_not_draining(view: &View<'_>, peer: &Peer, is_refused: bool) -> Result<(), Rejection> {
     let status = peer.status.word();
     view.check(check::PEER_NOT_DRAINING, status, "not draining", !is_refused, || {
         Rejection::PeerDraining {
@@ -205,35 +221,38 @@ fn not_draining(view: &View<'_>, peer: &Peer, is_refused: bool) -> Result<(), Re
 }
 
 /// Rejects a drain if no other peer could take some of the peer's shards.
-fn shards_have_a_place(view: &View<'_>, going: &PeerId) -> Result<(), Rejection> {
-    let owned: BTreeSet<&NamespaceId> = view.mesh.owned_by(going).map(|shard| &shard.namespace).collect();
+fn check_shards_placeable(view: &View<'_>, draining: &PeerId) -> Result<(), Rejection> {
+    let owned: BTreeSet<&NamespaceId> = view.mesh.owned_by(draining).map(|shard| &shard.namespace).collect();
     // Peers that are queued for a drain still count as targets: their drain may be cancelled before it starts.
     let excluded = BTreeSet::new();
-    let takes = |namespace: &NamespaceId| has_eligible_target(view.mesh, namespace, going, &excluded);
+    let has_target = |namespace: &NamespaceId| has_eligible_target(view.mesh, namespace, draining, &excluded);
     let (rule, limit) = (check::SHARDS_HAVE_A_PLACE, "somebody in each");
-    let Some(&stranded) = owned.iter().find(|namespace| !takes(namespace)) else {
-        view.note(
+    let Some(&stranded) = owned.iter().find(|namespace| !has_target(namespace)) else {
+        view.add_note(
             rule,
             format_args!("somebody in each of {} namespaces", owned.len()),
             limit,
         );
         return Ok(());
     };
-    let measured = format!("nobody for {stranded}{}", others(view, going, stranded));
+    let measured = format!(
+        "nobody for {stranded}{}",
+        describe_other_peers(view, draining, stranded)
+    );
     view.check(rule, measured, limit, false, || Rejection::NoEligiblePeer {
-        peer: Some(going.clone()),
+        peer: Some(draining.clone()),
         namespace: stranded.clone(),
     })
 }
 
 /// Describes the states of a namespace's other peers, for the case that none of them accepts shards.
-fn others(view: &View<'_>, going: &PeerId, namespace: &NamespaceId) -> String {
+fn describe_other_peers(view: &View<'_>, draining: &PeerId, namespace: &NamespaceId) -> String {
     let Some(holders) = Holders::of(view.mesh, namespace) else {
         return String::new();
     };
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for peer in view.mesh.peers_after(None) {
-        if peer.id != *going && holders.include(peer) {
+        if peer.id != *draining && holders.matches(peer) {
             let word = match (peer.status, peer.health) {
                 (_, Health::Suspect | Health::Dead) => peer.health.word(),
                 (PeerStatus::Active, Health::Unknown) => "never heard",
@@ -250,16 +269,16 @@ fn others(view: &View<'_>, going: &PeerId, namespace: &NamespaceId) -> String {
 }
 
 /// Adds the paused and disabled shards that a drain would wait for to its preview. Never rejects.
-fn preview_paused_and_disabled<'a>(view: &View<'_>, going: impl IntoIterator<Item = &'a PeerId>) {
+fn preview_paused_and_disabled<'a>(view: &View<'_>, draining: impl IntoIterator<Item = &'a PeerId>) {
     if view.checks.is_none() {
         return;
     }
-    let (held, named) = drain::held(view.mesh, going);
+    let (held, named) = drain::held_shards(view.mesh, draining);
     if held == 0 {
         return;
     }
     let measured = format!("{held} ({named}): the drain waits until they are resumed, enabled or left behind");
-    view.note(check::HELD_SHARDS_NOTED, measured, "any number");
+    view.add_note(check::HELD_SHARDS_NOTED, measured, "any number");
 }
 
 /// Adds progress updates for the drains whose peers gain or lose shards through `effects`.
@@ -270,8 +289,8 @@ fn with_progress(view: &View<'_>, effects: Effects) -> Effects {
 }
 
 /// Rejects if the peer owns shards, holds replicas, or is the target of a move.
-fn owns_nothing(view: &View<'_>, peer: &PeerId) -> Result<(), Rejection> {
-    let shards = view.mesh.shards_assigned(peer);
+fn check_owns_nothing(view: &View<'_>, peer: &PeerId) -> Result<(), Rejection> {
+    let shards = view.mesh.assigned_count(peer);
     view.check(check::PEER_OWNS_NOTHING, shards, 0, shards == 0, || {
         Rejection::PeerOwnsShards {
             peer: peer.clone(),

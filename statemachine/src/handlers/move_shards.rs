@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{peer, plans::settle_move, room, shard, with_progress};
+use super::{check_quota, plans::settle_move, require_peer, require_shard, with_progress};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
     plan::{
@@ -18,7 +18,7 @@ use crate::{
         shards::{PlacementStatus, can_assign_without_move, has_sent_heartbeat, placement_status},
     },
     record::{
-        Cause, FencingToken, HandOff, Health, Kind, Move, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,
+        FencingToken, HandOff, Health, Kind, Move, MoveCause, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,
     },
 };
 
@@ -39,7 +39,7 @@ pub struct MoveShard {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginMoves {
     /// For each move: the shard, its epoch at planning time, the target and the cause.
-    pub moves: Vec<(ShardId, u64, PeerId, Cause)>,
+    pub moves: Vec<(ShardId, u64, PeerId, MoveCause)>,
     /// The operation that the moves belong to.
     pub operation: Option<OperationId>,
 }
@@ -99,8 +99,8 @@ impl Handler for MoveShard {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = shard(view, &self.id)?;
-        let target = peer(view, &self.to)?;
+        let before = require_shard(view, &self.id)?;
+        let target = require_peer(view, &self.to)?;
         let status = before.status;
         let movable = status == ShardStatus::Active;
         view.check(check::SHARD_MOVABLE, status.word(), "active", movable, || {
@@ -110,9 +110,9 @@ impl Handler for MoveShard {
                 action: "shards.move".to_owned(),
             }
         })?;
-        let another = before.owner.as_ref() != Some(&self.to);
+        let is_new_owner = before.owner.as_ref() != Some(&self.to);
         let owner = before.owner.as_ref().map_or("nobody", PeerId::as_str);
-        view.check(check::TARGET_IS_ANOTHER, owner, &self.to, another, || {
+        view.check(check::TARGET_IS_ANOTHER, owner, &self.to, is_new_owner, || {
             Rejection::ShardThere {
                 shard: self.id.clone(),
                 peer: self.to.clone(),
@@ -131,10 +131,13 @@ impl Handler for MoveShard {
             },
         )?;
         note_silent_target(view, before, target);
-        for held in RunningMoves::now(view.mesh).limit_usage(view.mesh, before, &self.to) {
-            room(view, held.rule, &held.what, held.now, held.limit)?;
+        for usage in RunningMoves::now(view.mesh).limit_usage(view.mesh, before, &self.to) {
+            check_quota(view, usage.rule, &usage.description, usage.current, usage.limit)?;
         }
-        Ok(with_progress(view, begin(view, before, &self.to, Cause::Asked, None)))
+        Ok(with_progress(
+            view,
+            begin_move(view, before, &self.to, MoveCause::Asked, None),
+        ))
     }
 }
 
@@ -179,7 +182,7 @@ impl Handler for BeginMoves {
                 if !can_assign_without_move(view.mesh, before, to) {
                     running.add(before, to);
                 }
-                effects = effects.and(begin(view, before, to, *cause, self.operation.as_ref()));
+                effects = effects.and(begin_move(view, before, to, *cause, self.operation.as_ref()));
             }
         }
         Ok(with_progress(view, effects))
@@ -214,27 +217,27 @@ impl Handler for EndMoveStep {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = shard(view, &self.id)?;
+        let before = require_shard(view, &self.id)?;
         let moving = before.moving.as_ref();
-        let at = moving.map_or_else(
+        let current = moving.map_or_else(
             || "no move".to_owned(),
             |moving| format!("{} {}", moving.begun, moving.step.word()),
         );
         let wanted = format!("{} {}", self.begun, self.step.word());
-        let over = || Rejection::MoveOver {
+        let outdated = || Rejection::MoveOver {
             shard: self.id.clone(),
             begun: self.begun,
             step: self.step,
         };
-        view.check(check::MOVE_AT_STEP, &at, &wanted, at == wanted, over)?;
-        let moving = moving.ok_or_else(over)?;
+        view.check(check::MOVE_AT_STEP, &current, &wanted, current == wanted, outdated)?;
+        let moving = moving.ok_or_else(outdated)?;
         if let Some((peer, token)) = &self.by {
             check_sender(view, before, moving, peer, *token)?;
         }
-        let effects = self.effects(view, before, moving).ok_or_else(over)?;
+        let effects = self.effects(view, before, moving).ok_or_else(outdated)?;
         Ok(match moving.cause {
-            Cause::Balanced => settle_move(view, self, effects),
-            Cause::Placed | Cause::Asked | Cause::Drained | Cause::Died => effects,
+            MoveCause::Balanced => settle_move(view, self, effects),
+            MoveCause::Placed | MoveCause::Asked | MoveCause::Drained | MoveCause::Died => effects,
         })
     }
 }
@@ -247,7 +250,7 @@ impl EndMoveStep {
                 let after = Shard {
                     moving: Some(Move {
                         step: MoveStep::Stopping,
-                        deadline_ms: deadline(view, before),
+                        deadline_ms: step_deadline(view, before),
                         ..moving.clone()
                     }),
                     ..before.clone()
@@ -317,7 +320,7 @@ fn check_sender(
 
 /// Returns the effects that give the shard to its new owner.
 fn switch_owner(before: &Shard, moving: &Move) -> Effects {
-    let after = before.handed_to(moving.to.clone());
+    let after = before.with_owner(moving.to.clone());
     Effects::default()
         .event(Event::ShardMoved {
             shard: before.id.clone(),
@@ -330,11 +333,11 @@ fn switch_owner(before: &Shard, moving: &Move) -> Effects {
 
 /// Begins a move at the first step that has a peer to wait for. A peer that has never sent a heartbeat can neither
 /// prepare nor stop, and a dead peer has already stopped.
-pub(super) fn begin(
+pub(super) fn begin_move(
     view: &View<'_>,
     before: &Shard,
     to: &PeerId,
-    cause: Cause,
+    cause: MoveCause,
     operation: Option<&OperationId>,
 ) -> Effects {
     let namespace = view.mesh.namespace(&before.id.namespace);
@@ -352,7 +355,7 @@ pub(super) fn begin(
         hand_off,
         cause,
         operation: operation.cloned(),
-        deadline_ms: deadline(view, before),
+        deadline_ms: step_deadline(view, before),
         actor: view.origin.actor.clone(),
     };
     let Some(_) = step else {
@@ -373,7 +376,7 @@ pub(super) fn begin(
 }
 
 /// Returns the deadline of a step that begins now, in mesh time.
-fn deadline(view: &View<'_>, shard: &Shard) -> u64 {
+fn step_deadline(view: &View<'_>, shard: &Shard) -> u64 {
     let namespace = view.mesh.namespace(&shard.id.namespace);
     let step_ms = namespace.map_or(0, |namespace| namespace.spec.policy.step_ms);
     view.stamp.mesh_time_ms.saturating_add(step_ms)
@@ -399,7 +402,7 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
         return;
     }
     let holders = Holders::of(view.mesh, &shard.id.namespace);
-    let selected = |peer: &Peer| holders.as_ref().is_some_and(|holders| holders.include(peer));
+    let selected = |peer: &Peer| holders.as_ref().is_some_and(|holders| holders.matches(peer));
     let heard = view
         .mesh
         .peers_after(None)
@@ -412,7 +415,7 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
         "{} was never heard, {heard} others were: it is not asked to get ready",
         target.id
     );
-    view.note(check::SILENT_TARGET_NOTED, measured, "any peer");
+    view.add_note(check::SILENT_TARGET_NOTED, measured, "any peer");
 }
 
 /// Returns the reason why a peer cannot take the shard, or `None` if it can.
@@ -424,9 +427,9 @@ fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'sta
             PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained => target.status.word(),
         });
     }
-    if !view.mesh.namespace(&shard.id.namespace)?.admits(target) {
+    if !view.mesh.namespace(&shard.id.namespace)?.allows_service_of(target) {
         return Some("not a peer of the namespace's service");
     }
     let holders = Holders::of(view.mesh, &shard.id.namespace)?;
-    (!holders.include(target)).then_some("not selected by the namespace")
+    (!holders.matches(target)).then_some("not selected by the namespace")
 }

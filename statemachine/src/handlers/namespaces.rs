@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{check_operations_limit, drain_peer::prune_operations, namespace, room};
+use super::{check_operations_limit, check_quota, drain_peer::prune_operations, require_namespace};
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, ServiceId, View, check,
     rebalance::policy::check_namespace,
@@ -63,7 +63,7 @@ impl Handler for CreateNamespace {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_form(check::FORM, self.spec.check(view.mesh.feature_level()))?;
+        view.check_result(check::FORM, self.spec.check(view.mesh.feature_level()))?;
         self.create(view, RebalancePolicy::default(), None, Ownership::Exclusive)
     }
 }
@@ -77,19 +77,19 @@ impl CreateNamespace {
         service: Option<ServiceId>,
         ownership: Ownership,
     ) -> Result<Effects, Rejection> {
-        let taken = view.mesh.namespace(&self.id).map(|there| Rejection::AlreadyExists {
+        let taken = view.mesh.namespace(&self.id).map(|existing| Rejection::AlreadyExists {
             kind: "namespace".to_owned(),
             id: self.id.to_string(),
-            current: there.meta.etag(),
+            current: existing.meta.etag(),
         });
-        view.check_form(check::RECORD_ABSENT, taken.map_or(Ok(()), Err))?;
+        view.check_result(check::RECORD_ABSENT, taken.map_or(Ok(()), Err))?;
         let settings = view.mesh.settings();
         let (measured, limit) = (view.mesh.namespace_count(), settings.namespaces_max);
-        room(view, check::NAMESPACES_BELOW_LIMIT, "namespaces", measured, limit)?;
+        check_quota(view, check::NAMESPACES_BELOW_LIMIT, "namespaces", measured, limit)?;
         // Count the shards that other namespaces have yet to create, too.
-        let promised = view.mesh.namespaces_after(None);
-        let promised: u64 = promised.map(|other| u64::from(other.spec.shards)).sum();
-        let (measured, limit) = (promised + u64::from(self.spec.shards), settings.shards_max);
+        let reserved = view.mesh.namespaces_after(None);
+        let reserved: u64 = reserved.map(|other| u64::from(other.spec.shards)).sum();
+        let (measured, limit) = (reserved + u64::from(self.spec.shards), settings.shards_max);
         let exhausted = || Rejection::ResourceExhausted {
             what: "shards".to_owned(),
             measured,
@@ -97,7 +97,7 @@ impl CreateNamespace {
         };
         view.check(check::SHARDS_BELOW_LIMIT, measured, limit, measured <= limit, exhausted)?;
         let steps = ["make its shards"];
-        let (effects, operation) = begin(view, &self.id, &steps, self.spec.shards)?;
+        let (effects, operation) = begin_operation(view, &self.id, &steps, self.spec.shards)?;
         let namespace = Namespace {
             id: self.id.clone(),
             spec: self.spec.clone(),
@@ -145,7 +145,7 @@ pub(super) fn set_policy(
     policy: Option<NamespacePolicy>,
     rebalance: Option<&RebalancePolicy>,
 ) -> Result<Effects, Rejection> {
-    let before = namespace(view, id)?;
+    let before = require_namespace(view, id)?;
     let mut after = before.clone();
     after.spec.policy = policy.unwrap_or(before.spec.policy);
     let mut checked = after.spec.check(view.mesh.feature_level());
@@ -153,7 +153,7 @@ pub(super) fn set_policy(
         checked = checked.and_then(|()| check_namespace(view.mesh.settings(), rebalance, before.spec.replicas));
         after.rebalance = rebalance.clone();
     }
-    view.check_form(check::FORM, checked)?;
+    view.check_result(check::FORM, checked)?;
     if after == *before {
         return Ok(Effects::unchanged());
     }
@@ -190,13 +190,13 @@ impl Handler for DeleteNamespace {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = namespace(view, &self.id)?;
+        let before = require_namespace(view, &self.id)?;
         if before.phase == NamespacePhase::Deleting {
             return Ok(Effects::unchanged());
         }
-        at_rest(view, before)?;
+        check_idle(view, before)?;
         let served =
-            view.mesh.shards_of(&self.id).count() as u64 - view.mesh.shards_in(&self.id, ShardStatus::Disabled);
+            view.mesh.shards_of(&self.id).count() as u64 - view.mesh.count_shards_in(&self.id, ShardStatus::Disabled);
         let unused = served == 0 || self.forced;
         view.check(check::NAMESPACE_UNUSED, served, 0, unused, || {
             Rejection::NamespaceInUse {
@@ -204,7 +204,7 @@ impl Handler for DeleteNamespace {
                 served,
             }
         })?;
-        let (effects, operation) = begin(view, &self.id, &["take its shards away"], before.spec.shards)?;
+        let (effects, operation) = begin_operation(view, &self.id, &["take its shards away"], before.spec.shards)?;
         let after = Namespace {
             phase: NamespacePhase::Deleting,
             operation: Some(operation),
@@ -216,13 +216,13 @@ impl Handler for DeleteNamespace {
 }
 
 /// Rejects if an operation is running on the namespace.
-pub(super) fn at_rest(view: &View<'_>, namespace: &Namespace) -> Result<(), Rejection> {
-    let rests = namespace.phase == NamespacePhase::Active;
+pub(super) fn check_idle(view: &View<'_>, namespace: &Namespace) -> Result<(), Rejection> {
+    let is_idle = namespace.phase == NamespacePhase::Active;
     view.check(
         check::NAMESPACE_AT_REST,
         namespace.phase.word(),
         "active",
-        rests,
+        is_idle,
         || Rejection::NamespaceBusy {
             namespace: namespace.id.clone(),
             phase: namespace.phase,
@@ -232,7 +232,7 @@ pub(super) fn at_rest(view: &View<'_>, namespace: &Namespace) -> Result<(), Reje
 }
 
 /// Begins an operation that iterates over the shards of a namespace.
-pub(super) fn begin(
+pub(super) fn begin_operation(
     view: &View<'_>,
     namespace: &NamespaceId,
     steps: &[&str],
@@ -240,9 +240,9 @@ pub(super) fn begin(
 ) -> Result<(Effects, OperationId), Rejection> {
     check_operations_limit(view)?;
     let id = OperationId::at(view.position);
-    let steps = steps.iter().enumerate().map(|(at, name)| Step {
+    let steps = steps.iter().enumerate().map(|(index, name)| Step {
         name: (*name).to_owned(),
-        phase: if at == 0 { Phase::Active } else { Phase::Pending },
+        phase: if index == 0 { Phase::Active } else { Phase::Pending },
     });
     let operation = Operation {
         id: id.clone(),

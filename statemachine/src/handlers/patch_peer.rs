@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::peer;
+use super::require_peer;
 use crate::{
     Effects, Event, Handler, PeerId, Record, Rejection, Rule, View, check,
     record::{Attributes, Kind, PeerSpec, check_attribute_key, check_attributes},
@@ -46,9 +46,9 @@ impl PatchPeer {
     /// Applies the changes of labels and metadata to `spec`.
     fn patch(&self, spec: &mut PeerSpec) -> Result<(), Rejection> {
         let (set, remove) = (&self.labels, &self.remove_labels);
-        patch("labels", &mut spec.labels, set, "removeLabels", remove)?;
+        patch_attributes("labels", &mut spec.labels, set, "removeLabels", remove)?;
         let (set, remove) = (&self.metadata, &self.remove_metadata);
-        patch("metadata", &mut spec.metadata, set, "removeMetadata", remove)
+        patch_attributes("metadata", &mut spec.metadata, set, "removeMetadata", remove)
     }
 }
 
@@ -91,7 +91,7 @@ impl Handler for PatchPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        patched(view, &self.id, |spec| self.patch(spec))
+        patch_spec(view, &self.id, |spec| self.patch(spec))
     }
 }
 
@@ -117,19 +117,19 @@ impl Handler for PatchPeerSpec {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        patched(view, &self.attributes.id, |spec| self.patch(spec))
+        patch_spec(view, &self.attributes.id, |spec| self.patch(spec))
     }
 }
 
 /// Applies `change` to a peer's spec and returns the effects.
-fn patched(
+fn patch_spec(
     view: &View<'_>,
     id: &PeerId,
     change: impl FnOnce(&mut PeerSpec) -> Result<(), Rejection>,
 ) -> Result<Effects, Rejection> {
-    let before = peer(view, id)?;
+    let before = require_peer(view, id)?;
     let mut after = before.clone();
-    view.check_form(check::FORM, change(&mut after.spec))?;
+    view.check_result(check::FORM, change(&mut after.spec))?;
     if after == *before {
         return Ok(Effects::unchanged());
     }
@@ -138,7 +138,7 @@ fn patched(
         .event(Event::PeerPatched(id.clone())))
 }
 
-fn patch(
+fn patch_attributes(
     field: &'static str,
     attributes: &mut Attributes,
     set: &Attributes,

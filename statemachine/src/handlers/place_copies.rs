@@ -54,20 +54,20 @@ impl Handler for PlaceCopies {
                 continue;
             };
             let namespace = view.mesh.namespace(&id.namespace);
-            let few = namespace.is_some_and(|namespace| copies.len() <= namespace.spec.replicas as usize);
+            let within_limit = namespace.is_some_and(|namespace| copies.len() <= namespace.spec.replicas as usize);
             let may_hold = |peer: &PeerId| {
                 let admitted = view
                     .mesh
                     .peer(peer)
-                    .filter(|peer| namespace.is_some_and(|namespace| namespace.admits(peer)));
+                    .filter(|peer| namespace.is_some_and(|namespace| namespace.allows_service_of(peer)));
                 let placement_status = admitted.map(placement_status);
                 placement_status == Some(PlacementStatus::AcceptsShards)
                     || (placement_status == Some(PlacementStatus::KeepsShards) && before.replicas.contains(peer))
             };
             let mut all: Vec<&PeerId> = before.owner.iter().chain(copies).collect();
             all.sort_unstable();
-            let twice = all.windows(2).any(|pair| pair[0] == pair[1]);
-            if few && !twice && copies.iter().all(may_hold) && before.replicas != *copies {
+            let has_duplicate = all.windows(2).any(|pair| pair[0] == pair[1]);
+            if within_limit && !has_duplicate && copies.iter().all(may_hold) && before.replicas != *copies {
                 let after = Shard {
                     replicas: copies.clone(),
                     ..before.clone()

@@ -34,15 +34,15 @@ impl Handler for RegisterPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_form(check::FORM, self.spec.check())?;
+        view.check_result(check::FORM, self.spec.check())?;
         let taken = view.mesh.peer(&self.id).map(|peer| Rejection::AlreadyExists {
             kind: "peer".to_owned(),
             id: self.id.to_string(),
             current: peer.meta.etag(),
         });
-        view.check_form(check::RECORD_ABSENT, taken.map_or(Ok(()), Err))?;
+        view.check_result(check::RECORD_ABSENT, taken.map_or(Ok(()), Err))?;
         let (measured, limit) = (view.mesh.peer_count(), view.mesh.settings().peers_max);
-        super::room(view, check::PEERS_BELOW_LIMIT, "peers", measured, limit)?;
+        super::check_quota(view, check::PEERS_BELOW_LIMIT, "peers", measured, limit)?;
         let peer = Peer::new(self.id.clone(), self.spec.clone());
         Ok(Effects::default()
             .put(Record::Peer(peer.into()))

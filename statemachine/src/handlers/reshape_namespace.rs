@@ -8,17 +8,16 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    namespace,
-    namespaces::{at_rest, begin},
-    on_namespace,
+    namespaces::{begin_operation, check_idle},
+    require_namespace, require_namespace_operation,
 };
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, View, check,
     plan::{
-        reshape::moved,
+        reshape::count_moves,
         shards::{PlacementStatus, placement_status},
     },
-    record::{Kind, Namespace, NamespacePhase, NamespaceSpec, Operation, OperationState, Phase, Target},
+    record::{Kind, Namespace, NamespacePhase, NamespaceSpec, Operation, OperationState, Phase, ReshapeTarget},
     rejection::percent,
 };
 
@@ -30,7 +29,7 @@ pub struct ReshapeNamespace {
     /// The new spec. Its policy is ignored: the current one is kept.
     pub spec: NamespaceSpec,
     /// The target placement: see [`crate::plan::reshape::target`].
-    pub target: Target,
+    pub target: ReshapeTarget,
     /// Maximum share of shards that may move avoidably, in tenths of a percent. `None` uses the policy's limit.
     pub moved_permille_max: Option<u32>,
 }
@@ -53,7 +52,7 @@ pub struct AdvanceReshape {
 }
 
 impl AdvanceReshape {
-    fn moved(&self) -> Rejection {
+    fn outdated(&self) -> Rejection {
         Rejection::OperationMoved {
             operation: self.operation.clone(),
             step: self.step,
@@ -88,21 +87,21 @@ impl Handler for ReshapeNamespace {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = namespace(view, &self.id)?;
-        at_rest(view, before)?;
-        let (shards, asked) = (before.spec.shards, self.spec.shards);
-        view.check(check::SHARD_COUNT_KEPT, asked, shards, asked == shards, || {
+        let before = require_namespace(view, &self.id)?;
+        check_idle(view, before)?;
+        let (shards, requested) = (before.spec.shards, self.spec.shards);
+        view.check(check::SHARD_COUNT_KEPT, requested, shards, requested == shards, || {
             Rejection::ShardCountFixed {
                 namespace: self.id.clone(),
                 shards,
-                asked,
+                asked: requested,
             }
         })?;
         let spec = NamespaceSpec {
             policy: before.spec.policy,
             ..self.spec.clone()
         };
-        view.check_form(
+        view.check_result(
             check::FORM,
             spec.check(view.mesh.feature_level())
                 .and_then(|()| self.target.check(shards)),
@@ -111,7 +110,7 @@ impl Handler for ReshapeNamespace {
             .target
             .owners
             .iter()
-            .filter(|owner| **owner != Target::NO_OWNER)
+            .filter(|owner| **owner != ReshapeTarget::NO_OWNER)
             .count();
         let measured = format!("{placed} shards with an owner");
         view.check(check::SHARDS_HAVE_A_PLACE, measured, 1, placed > 0, || {
@@ -121,7 +120,7 @@ impl Handler for ReshapeNamespace {
             }
         })?;
         self.check_targets(view, before)?;
-        let moved = moved(view.mesh, before, &self.target);
+        let moved = count_moves(view.mesh, before, &self.target);
         let measured = moved.avoidable_permille(shards);
         let limit = self.moved_permille_max.unwrap_or(before.spec.policy.moved_permille_max);
         let within = measured <= limit;
@@ -139,12 +138,12 @@ impl Handler for ReshapeNamespace {
         if spec == before.spec && moved.all == 0 {
             return Ok(Effects::unchanged());
         }
-        let (effects, operation) = begin(view, &self.id, &["move its owners", "move its copies"], moved.all)?;
+        let (effects, operation) = begin_operation(view, &self.id, &["move its owners", "move its copies"], moved.all)?;
         let after = Namespace {
             spec,
             phase: NamespacePhase::Reshaping,
             operation: Some(operation),
-            target: Some(Box::new(Target {
+            target: Some(Box::new(ReshapeTarget {
                 before: before.spec.clone(),
                 ..self.target.clone()
             })),
@@ -165,16 +164,15 @@ impl ReshapeNamespace {
             (shard.owner.as_ref() != Some(to)).then_some(to)
         });
         let unfit = moving.collect::<BTreeSet<_>>().into_iter().find(|to| {
-            !view
-                .mesh
-                .peer(to)
-                .is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards && namespace.admits(peer))
+            !view.mesh.peer(to).is_some_and(|peer| {
+                placement_status(peer) == PlacementStatus::AcceptsShards && namespace.allows_service_of(peer)
+            })
         });
         let refused = unfit.map(|peer| Rejection::TargetUnfit {
             peer: peer.clone(),
             why: "not given shards now: plan again".to_owned(),
         });
-        view.check_form(check::TARGET_TAKES_SHARDS, refused.map_or(Ok(()), Err))
+        view.check_result(check::TARGET_TAKES_SHARDS, refused.map_or(Ok(()), Err))
     }
 }
 
@@ -192,23 +190,23 @@ impl Handler for AdvanceReshape {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (before, namespace) = on_namespace(view, &self.operation, || self.moved())?;
-        let at = before.active_step();
-        let is_here = namespace.phase == NamespacePhase::Reshaping
-            && at == usize::try_from(self.step).ok()
+        let (before, namespace) = require_namespace_operation(view, &self.operation, || self.outdated())?;
+        let step_index = before.active_step();
+        let is_current = namespace.phase == NamespacePhase::Reshaping
+            && step_index == usize::try_from(self.step).ok()
             && before.done == self.before;
-        let (true, Some(at)) = (is_here, at) else {
-            return Err(self.moved());
+        let (true, Some(step_index)) = (is_current, step_index) else {
+            return Err(self.outdated());
         };
         let mut operation = before.clone();
         operation.done = self.done.min(operation.total);
         if !self.over {
             return Ok(Effects::default().put(Record::Operation(operation.into())));
         }
-        if let Some(step) = operation.steps.get_mut(at) {
+        if let Some(step) = operation.steps.get_mut(step_index) {
             step.phase = Phase::Done;
         }
-        if let Some(next) = operation.steps.get_mut(at + 1) {
+        if let Some(next) = operation.steps.get_mut(step_index + 1) {
             next.phase = Phase::Active;
             return Ok(Effects::default().put(Record::Operation(operation.into())));
         }

@@ -53,7 +53,7 @@ impl Handler for RestoreMesh {
                 current: known.meta.etag(),
             });
         }
-        let (mesh, timeline) = forked(view, &self.mesh, &self.cluster, self.timeline)?;
+        let (mesh, timeline) = fork_at_next_epoch(view, &self.mesh, &self.cluster, self.timeline)?;
         let mut effects = Effects::default().put(Record::Mesh(mesh.into()));
         if let Some(config) = view.mesh.config().filter(|config| config.witness.is_some()) {
             // A restored copy that called the original's witness would fence the original.
@@ -71,18 +71,18 @@ impl Handler for RestoreMesh {
                 ClusterPhase::Active | ClusterPhase::Draining => {
                     // Its nodes may have a longer history than the backup, so it must not be promoted.
                     spec.get_or_insert_with(|| before.spec.clone());
-                    let left = Cluster {
+                    let previous = Cluster {
                         state: ClusterPhase::Maintenance,
                         ..Cluster::clone(before)
                     };
                     effects = effects
-                        .put(Record::Cluster(left.into()))
+                        .put(Record::Cluster(previous.into()))
                         .event(Event::ClusterDescribed(before.id.clone()));
                 }
                 ClusterPhase::Passive | ClusterPhase::Maintenance => {}
             }
         }
-        let mut spec = spec.unwrap_or_else(super::init_mesh::first_spec);
+        let mut spec = spec.unwrap_or_else(super::init_mesh::default_cluster_spec);
         spec.replication_endpoints.clear();
         let cluster = Cluster {
             id: self.cluster.clone(),
@@ -112,7 +112,7 @@ impl Handler for RecoverMesh {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (mesh, timeline) = forked(view, &self.mesh, &self.cluster, self.timeline)?;
+        let (mesh, timeline) = fork_at_next_epoch(view, &self.mesh, &self.cluster, self.timeline)?;
         Ok(Effects::default()
             .put(Record::Mesh(mesh.into()))
             .event(Event::MeshRecovered(timeline)))
@@ -120,7 +120,7 @@ impl Handler for RecoverMesh {
 }
 
 /// Returns the mesh's record with a new timeline, forked at the current position with the next epoch.
-fn forked(
+fn fork_at_next_epoch(
     view: &View<'_>,
     id: &MeshId,
     cluster: &ClusterId,

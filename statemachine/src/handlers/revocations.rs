@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{EndSessions, found, room};
+use super::{EndSessions, check_quota, require_found};
 use crate::{
     Effects, Handler, Record, Rejection, Rule, View, check,
     record::{Kind, Meta, Revocation},
@@ -66,7 +66,7 @@ impl Handler for RevokeCredentials {
                 "the time is in the future, so new credentials would be refused too; omit it to mean now",
             )),
         };
-        view.check_form(check::FORM, check_subject(&self.subject).and(time))?;
+        view.check_result(check::FORM, check_subject(&self.subject).and(time))?;
         let subject = self.subject.clone();
         let ended = EndSessions { subject, id: None }.validate(view)?;
         match view.mesh.revocation(&self.subject) {
@@ -74,7 +74,7 @@ impl Handler for RevokeCredentials {
             Some(_) => {}
             None => {
                 let count = view.mesh.revocations().count() as u64;
-                room(
+                check_quota(
                     view,
                     check::REVOCATIONS_BELOW_LIMIT,
                     "revocations",
@@ -120,7 +120,7 @@ impl Handler for LiftRevocation {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let revocation = view.mesh.revocation(&self.subject);
-        found(view, check::REVOCATION_EXISTS, revocation, "revocation", &self.subject)?;
+        require_found(view, check::REVOCATION_EXISTS, revocation, "revocation", &self.subject)?;
         Ok(Effects::default().delete(Kind::Revocation, &self.subject))
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::room;
+use super::check_quota;
 use crate::{
     Effects, Handler, Hash, Record, Rejection, Rule, View, check,
     record::{Approvers, Kind, Meta, Session, SessionScope},
@@ -61,8 +61,8 @@ impl Handler for BeginSession {
         } else {
             Ok(())
         };
-        view.check_form(check::FORM, form)?;
-        let over = |session: &&Session| {
+        view.check_result(check::FORM, form)?;
+        let is_expired = |session: &&Session| {
             session.expires_ms.saturating_add(GRACE_MS) <= now_ms
                 || view.mesh.was_seized_after(session.meta.created.revision)
         };
@@ -73,15 +73,15 @@ impl Handler for BeginSession {
             .filter(|session| session.subject == *subject)
             .collect();
         own.sort_by_key(|session| session.meta.created.revision);
-        let too_many = (own.len() + 1).saturating_sub(SESSIONS_PER_SUBJECT_MAX);
-        let mut gone: Vec<Hash> = own.iter().take(too_many).map(|session| session.id).collect();
-        let old = view.mesh.sessions().filter(over).map(|session| session.id);
-        gone.extend(
-            old.filter(|id| !own.iter().take(too_many).any(|own| own.id == *id))
+        let excess = (own.len() + 1).saturating_sub(SESSIONS_PER_SUBJECT_MAX);
+        let mut deleted: Vec<Hash> = own.iter().take(excess).map(|session| session.id).collect();
+        let old = view.mesh.sessions().filter(is_expired).map(|session| session.id);
+        deleted.extend(
+            old.filter(|id| !own.iter().take(excess).any(|own| own.id == *id))
                 .take(EXPIRED_PER_COMMAND_MAX),
         );
-        let left = view.mesh.session_count().saturating_sub(gone.len() as u64);
-        room(view, check::SESSIONS_BELOW_LIMIT, "sessions", left, SESSIONS_MAX)?;
+        let remaining = view.mesh.session_count().saturating_sub(deleted.len() as u64);
+        check_quota(view, check::SESSIONS_BELOW_LIMIT, "sessions", remaining, SESSIONS_MAX)?;
         let session = Session {
             id: self.id,
             subject: subject.clone(),
@@ -90,7 +90,7 @@ impl Handler for BeginSession {
             meta: Meta::default(),
         };
         let effects = Effects::default().put(Record::Session(session.into()));
-        Ok(gone
+        Ok(deleted
             .into_iter()
             .fold(effects, |effects, id| effects.delete(Kind::Session, id.to_string())))
     }

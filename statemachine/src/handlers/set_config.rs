@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Changes some settings and resets others to their defaults. Other settings are kept. It uses the stored names of
-/// settings ([`Definition::stored`]).
+/// settings ([`Definition::stored_name`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetConfig {
     /// Settings to set.
@@ -31,7 +31,7 @@ impl Handler for SetConfig {
     }
 
     fn approvers(&self, mesh: &MeshState) -> Approvers {
-        let mut after = before(mesh).clone();
+        let mut after = current_overrides(mesh).clone();
         after.retain(|name, _| !self.reset.contains(name));
         after.extend(self.set.iter().map(|(name, value)| (name.clone(), *value)));
         protection::approvers(mesh, self.action()).max(protection::approvers_of_settings(mesh, &after))
@@ -42,18 +42,18 @@ impl Handler for SetConfig {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        put(view, self.merged(view.mesh), view.mesh.witness(), None)
+        put_config(view, self.merged(view.mesh), view.mesh.witness(), None)
     }
 }
 
 impl SetConfig {
     /// Returns the overrides after this change.
     pub(super) fn merged(&self, mesh: &MeshState) -> Result<Overrides, Rejection> {
-        let mut overrides = before(mesh).clone();
+        let mut overrides = current_overrides(mesh).clone();
         for name in &self.reset {
             // Settings of another release can be reset, even if this one does not know them.
-            if mesh.feature_level() < UNKNOWN_LEVEL || !before(mesh).contains_key(name) {
-                known(name, mesh)?;
+            if mesh.feature_level() < KEEPS_UNKNOWN_SINCE || !current_overrides(mesh).contains_key(name) {
+                require_setting(name, mesh)?;
             }
             if self.set.contains_key(name) {
                 let why = format!("`{name}` is to be set and reset at once");
@@ -97,16 +97,16 @@ impl Handler for RollbackConfig {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        put(view, Ok(self.overrides.clone()), view.mesh.witness(), Some(self.to))
+        put_config(view, Ok(self.overrides.clone()), view.mesh.witness(), Some(self.to))
     }
 }
 
 /// From this feature level on, stored settings that this release does not know are kept. Below it, they cause every
 /// change to be rejected, to match the first release.
-const UNKNOWN_LEVEL: u32 = 3;
+const KEEPS_UNKNOWN_SINCE: u32 = 3;
 
 /// Returns the current overrides.
-fn before(mesh: &MeshState) -> &Overrides {
+fn current_overrides(mesh: &MeshState) -> &Overrides {
     static NOTHING: Overrides = Overrides::new();
     mesh.config().map_or(&NOTHING, |config| &config.overrides)
 }
@@ -127,7 +127,7 @@ fn check_rebalance(mesh: &MeshState, settings: &Settings) -> Result<(), Rejectio
 }
 
 /// Returns a setting's definition, or a rejection if it is unknown. Settings of later feature levels count as unknown.
-fn known(name: &str, mesh: &MeshState) -> Result<&'static Definition, Rejection> {
+fn require_setting(name: &str, mesh: &MeshState) -> Result<&'static Definition, Rejection> {
     let found = definition_of(name).filter(|definition| definition.level <= mesh.feature_level());
     found.ok_or_else(|| {
         let shown: String = name.chars().take(80).flat_map(char::escape_default).collect();
@@ -136,24 +136,24 @@ fn known(name: &str, mesh: &MeshState) -> Result<&'static Definition, Rejection>
 }
 
 /// Validates every setting, drops default values, and stores the record if anything changed.
-pub(super) fn put(
+pub(super) fn put_config(
     view: &View<'_>,
     overrides: Result<Overrides, Rejection>,
     witness: Option<&str>,
     rollback_of: Option<Revision>,
 ) -> Result<Effects, Rejection> {
     let mesh = view.mesh;
-    let before = before(mesh);
+    let before = current_overrides(mesh);
     let checked = overrides.and_then(|overrides| {
         // Stored settings stay, even if another release set them and this one does not know them.
-        let stays = |name: &str, value| mesh.feature_level() >= UNKNOWN_LEVEL && before.get(name) == Some(value);
+        let stays = |name: &str, value| mesh.feature_level() >= KEEPS_UNKNOWN_SINCE && before.get(name) == Some(value);
         for (name, value) in overrides.iter().filter(|(name, value)| !stays(name, value)) {
-            known(name, mesh)?.check_named(name, *value)?;
+            require_setting(name, mesh)?.check_named(name, *value)?;
         }
-        check_rebalance(mesh, &Settings::of(&overrides))?;
+        check_rebalance(mesh, &Settings::from_overrides(&overrides))?;
         Ok(overrides)
     });
-    view.check_form(
+    view.check_result(
         check::SETTINGS_KNOWN,
         checked.as_ref().map(|_| ()).map_err(Clone::clone),
     )?;
@@ -163,7 +163,7 @@ pub(super) fn put(
         return Ok(Effects::unchanged());
     }
     let differs = |name: &str| before.get(name) != overrides.get(name);
-    let known = DEFINITIONS.iter().map(Definition::stored);
+    let known = DEFINITIONS.iter().map(Definition::stored_name);
     let mut names: Vec<String> = known.filter(|name| differs(name)).map(str::to_owned).collect();
     let added = overrides.keys().filter(|name| !before.contains_key(*name));
     let unknown = before

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     SetConfig,
-    regions::{put_topology, topology_or_first},
+    regions::{put_topology, topology_or_new},
     set_config,
 };
 use crate::{
@@ -47,13 +47,13 @@ impl Handler for SetConfigWithWitness {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let witness = self.witness.as_deref();
-        view.check_form(
+        view.check_result(
             check::FORM,
             witness.map_or(Ok(()), |address| check_endpoint(Config::WITNESS, address)),
         )?;
-        let effects = set_config::put(view, self.settings.merged(view.mesh), witness, None)?;
+        let effects = set_config::put_config(view, self.settings.merged(view.mesh), witness, None)?;
         Ok(match witness {
-            Some(_) => effects.and(put_topology(view, topology_or_first(view)?)),
+            Some(_) => effects.and(put_topology(view, topology_or_new(view)?)),
             None => effects,
         })
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{on_namespace, reshape_namespace::cancel_reshape};
+use super::{require_namespace_operation, reshape_namespace::cancel_reshape};
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, PeerId, Record, Rejection, View,
     plan::shards::{PlacementStatus, placement_status},
@@ -17,7 +17,8 @@ use crate::{
 pub const BATCH_MAX: usize = 500;
 
 /// The detail of an operation that has deleted all shards and waits for leases to expire.
-const WAITS: &str = "waits until its peers' leases are over: one that hears nothing may still serve its shards";
+const LEASE_WAIT_DETAIL: &str =
+    "waits until its peers' leases are over: one that hears nothing may still serve its shards";
 
 /// The placement of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +43,7 @@ pub struct ShapeNamespace {
 }
 
 impl ShapeNamespace {
-    fn moved(&self) -> Rejection {
+    fn outdated(&self) -> Rejection {
         Rejection::OperationMoved {
             operation: self.operation.clone(),
             step: self.done,
@@ -51,26 +52,26 @@ impl ShapeNamespace {
 
     /// Returns true if every named peer currently accepts shards, and no placement names a peer twice or has too many
     /// replicas.
-    fn fits(&self, view: &View<'_>, namespace: &Namespace) -> bool {
-        let takes = |peer: &PeerId| {
-            view.mesh
-                .peer(peer)
-                .is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards && namespace.admits(peer))
+    fn are_placements_valid(&self, view: &View<'_>, namespace: &Namespace) -> bool {
+        let accepts_shards = |peer: &PeerId| {
+            view.mesh.peer(peer).is_some_and(|peer| {
+                placement_status(peer) == PlacementStatus::AcceptsShards && namespace.allows_service_of(peer)
+            })
         };
         self.placements.iter().all(|placement| {
             let mut all: Vec<&PeerId> = placement.owner.iter().chain(&placement.replicas).collect();
-            let (named, few) = (all.len(), placement.replicas.len() <= namespace.spec.replicas as usize);
+            let (named, within_limit) = (all.len(), placement.replicas.len() <= namespace.spec.replicas as usize);
             all.sort_unstable();
             all.dedup();
-            few && all.len() == named && all.into_iter().all(takes)
+            within_limit && all.len() == named && all.into_iter().all(accepts_shards)
         })
     }
 
-    fn make(&self, view: &View<'_>, namespace: &Namespace) -> Result<Vec<Record>, Rejection> {
-        let left = namespace.spec.shards.saturating_sub(self.done) as usize;
+    fn create_shards(&self, view: &View<'_>, namespace: &Namespace) -> Result<Vec<Record>, Rejection> {
+        let remaining = namespace.spec.shards.saturating_sub(self.done) as usize;
         let count = self.placements.len();
-        if count == 0 || count > left.min(BATCH_MAX) || !self.fits(view, namespace) {
-            return Err(self.moved());
+        if count == 0 || count > remaining.min(BATCH_MAX) || !self.are_placements_valid(view, namespace) {
+            return Err(self.outdated());
         }
         // The revision exceeds every earlier shard epoch, because each epoch increment takes a revision. A recreated
         // namespace therefore starts above any token that old peers or their data may still hold.
@@ -112,20 +113,20 @@ impl Handler for ShapeNamespace {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (before, namespace) = on_namespace(view, &self.operation, || self.moved())?;
+        let (before, namespace) = require_namespace_operation(view, &self.operation, || self.outdated())?;
         let id = &namespace.id;
         if before.done != self.done {
-            return Err(self.moved());
+            return Err(self.outdated());
         }
         let mut effects = Effects::default();
         let after = match namespace.phase {
             NamespacePhase::Creating => {
-                effects.puts = self.make(view, namespace)?;
+                effects.puts = self.create_shards(view, namespace)?;
                 let done = self
                     .done
                     .saturating_add(u32::try_from(effects.puts.len()).unwrap_or(u32::MAX));
-                let whole = done >= namespace.spec.shards;
-                let (advanced, ended) = advance(view, before, done, whole);
+                let is_complete = done >= namespace.spec.shards;
+                let (advanced, ended) = record_progress(view, before, done, is_complete);
                 effects = effects.and(advanced);
                 ended.then(|| Namespace {
                     phase: NamespacePhase::Active,
@@ -139,25 +140,26 @@ impl Handler for ShapeNamespace {
                 let mut next = before.clone();
                 if shards.iter().any(|shard| may_be_served(view, shard)) {
                     let terms = Terms::of(view.mesh.settings());
-                    let until_ms = view.stamp.mesh_time_ms.saturating_add(terms.over_ms(terms.lease_ms));
+                    let until_ms = view.stamp.mesh_time_ms.saturating_add(terms.expiry_ms(terms.lease_ms));
                     next.terms.served_until_ms = Some(until_ms);
                 }
-                let gone = shards.len() < BATCH_MAX;
-                let quiet = is_quiet(&next, view.stamp.mesh_time_ms);
-                if gone && !quiet {
+                let all_deleted = shards.len() < BATCH_MAX;
+                let leases_over = have_leases_expired(&next, view.stamp.mesh_time_ms);
+                if all_deleted && !leases_over {
                     if shards.is_empty() {
-                        return Err(self.moved());
+                        return Err(self.outdated());
                     }
                     if next.detail.is_empty() {
-                        next.detail = WAITS.to_owned();
+                        next.detail = LEASE_WAIT_DETAIL.to_owned();
                         next.terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
                     }
-                } else if gone && next.terms.waiting_since_wall_ms.is_some() {
+                } else if all_deleted && next.terms.waiting_since_wall_ms.is_some() {
                     next.detail.clear();
                     next.terms.waiting_since_wall_ms = None;
                 }
                 effects.deletes = shards.iter().map(|shard| (Kind::Shard, shard.id.to_string())).collect();
-                let (advanced, ended) = advance(view, &next, self.done.saturating_add(count), gone && quiet);
+                let (advanced, ended) =
+                    record_progress(view, &next, self.done.saturating_add(count), all_deleted && leases_over);
                 effects = effects.and(advanced);
                 if ended {
                     effects = effects
@@ -166,7 +168,7 @@ impl Handler for ShapeNamespace {
                 }
                 None
             }
-            NamespacePhase::Active | NamespacePhase::Reshaping => return Err(self.moved()),
+            NamespacePhase::Active | NamespacePhase::Reshaping => return Err(self.outdated()),
         };
         Ok(match after {
             Some(after) => effects
@@ -189,7 +191,7 @@ fn may_be_served(view: &View<'_>, shard: &Shard) -> bool {
 /// Returns true if all leases on the shards that an operation deleted have expired. Until then the namespace keeps its
 /// name, so that no new shard gets the id of one that is still served.
 #[must_use]
-pub fn is_quiet(operation: &Operation, now_ms: u64) -> bool {
+pub fn have_leases_expired(operation: &Operation, now_ms: u64) -> bool {
     operation
         .terms
         .served_until_ms
@@ -197,7 +199,7 @@ pub fn is_quiet(operation: &Operation, now_ms: u64) -> bool {
 }
 
 /// Records an operation's progress, and ends it if `last`. An operation that was rolled back ends as cancelled.
-fn advance(view: &View<'_>, before: &Operation, done: u32, last: bool) -> (Effects, bool) {
+fn record_progress(view: &View<'_>, before: &Operation, done: u32, last: bool) -> (Effects, bool) {
     let mut operation = before.clone();
     operation.done = done.min(operation.total);
     let mut effects = Effects::default();
@@ -227,7 +229,11 @@ fn is_rolling_back(operation: &Operation) -> bool {
 
 /// Cancels a namespace operation. A creation is rolled back by the same operation, which ends as cancelled once all
 /// shards are deleted. A deletion cannot be cancelled.
-pub(super) fn unwind(view: &View<'_>, operation: &Operation, id: &NamespaceId) -> Result<Effects, Rejection> {
+pub(super) fn cancel_namespace_operation(
+    view: &View<'_>,
+    operation: &Operation,
+    id: &NamespaceId,
+) -> Result<Effects, Rejection> {
     let Some(namespace) = view.mesh.namespace(id) else {
         return Ok(Effects::unchanged());
     };

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{peer, status_reason};
+use super::{require_peer, status_reason};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Rule, View, check,
     record::{Kind, Operation, OperationKind, OperationState, Peer, PeerStatus, Phase, SelectedState, Selection, Step},
@@ -29,18 +29,18 @@ impl Handler for UndrainPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        Ok(undrain(view, peer(view, &self.id)?))
+        Ok(undrain(view, require_peer(view, &self.id)?))
     }
 }
 
 /// Returns the effects that undo a peer's drain. Cancelling the drain's operation has the same effects.
 pub(super) fn undrain(view: &View<'_>, before: &Peer) -> Effects {
     let why = format!("cancelled by {}", view.origin.actor);
-    unwind(view, before, OperationState::Cancelled, &why)
+    undo_drain(view, before, OperationState::Cancelled, &why)
 }
 
 /// Undoes a peer's drain. If the drain's operation is running, ends it in `state`.
-pub(super) fn unwind(view: &View<'_>, before: &Peer, state: OperationState, why: &str) -> Effects {
+pub(super) fn undo_drain(view: &View<'_>, before: &Peer, state: OperationState, why: &str) -> Effects {
     match before.status {
         PeerStatus::Active | PeerStatus::Cordoned => return Effects::unchanged(),
         PeerStatus::Draining | PeerStatus::Drained => {}
@@ -64,7 +64,7 @@ pub(super) fn unwind(view: &View<'_>, before: &Peer, state: OperationState, why:
     match running {
         Some(operation) => {
             let undone = format!("undo: {} is {} again", before.id, status.word());
-            finish(effects, ended(view, operation, state, why, undone))
+            put_finished(effects, end_early(view, operation, state, why, undone))
         }
         None => effects,
     }
@@ -72,7 +72,7 @@ pub(super) fn unwind(view: &View<'_>, before: &Peer, state: OperationState, why:
 
 /// Aborts a multi-peer drain. Running drains that it began are undone. Drained peers stay drained, because they may
 /// have been shut down already. Other peers are unchanged.
-pub(super) fn unwind_all(
+pub(super) fn abort_multi_drain(
     view: &View<'_>,
     operation: &Operation,
     selection: &Selection,
@@ -93,7 +93,7 @@ pub(super) fn unwind_all(
                     peer.filter(|peer| peer.status == PeerStatus::Draining && peer.operation == selected.operation);
                 match (own, drains) {
                     (Some(_), Some(peer)) => {
-                        effects = effects.and(unwind(view, peer, state, why));
+                        effects = effects.and(undo_drain(view, peer, state, why));
                         selected.state = SelectedState::Returned;
                         returned += 1;
                     }
@@ -117,16 +117,16 @@ pub(super) fn unwind_all(
         }
     }
     let (drained, all) = (after.count(SelectedState::Drained), after.peers.len());
-    let left =
+    let summary =
         format!("{drained} of {all} peers are drained and stay so; returned to what they were before: {returned}");
     let undone = format!("undo: return peers that were being drained: {returned}");
-    let mut ended = ended(view, operation, state, &format!("{why}: {left}"), undone);
+    let mut ended = end_early(view, operation, state, &format!("{why}: {summary}"), undone);
     ended.done = u32::try_from(drained).unwrap_or(u32::MAX);
     ended.kind = OperationKind::DrainPeers(after.into());
-    finish(effects, ended)
+    put_finished(effects, ended)
 }
 
-fn finish(effects: Effects, operation: Operation) -> Effects {
+fn put_finished(effects: Effects, operation: Operation) -> Effects {
     effects
         .event(Event::OperationFinished {
             operation: OperationId::clone(&operation.id),
@@ -136,7 +136,7 @@ fn finish(effects: Effects, operation: Operation) -> Effects {
 }
 
 /// Returns an operation that ended early. From feature level 2, a final step describes what was undone.
-fn ended(view: &View<'_>, operation: &Operation, state: OperationState, why: &str, undone: String) -> Operation {
+fn end_early(view: &View<'_>, operation: &Operation, state: OperationState, why: &str, undone: String) -> Operation {
     let mut operation = operation.clone();
     operation.state = state;
     operation.detail = why.to_owned();

@@ -47,7 +47,7 @@ impl Deref for Text<'_> {
 
 impl Key {
     pub(super) fn new(text: &str) -> Self {
-        match number(text) {
+        match decode_ulid(text) {
             Some(number) if !text.bytes().any(|symbol| symbol.is_ascii_lowercase()) => Self::Ulid(number.to_be_bytes()),
             Some(_) | None => Self::Text(text.into()),
         }
@@ -57,7 +57,7 @@ impl Key {
     pub(super) fn ulid_ms(&self) -> Option<u64> {
         let number = match self {
             Self::Ulid(bytes) => u128::from_be_bytes(*bytes),
-            Self::Text(text) => number(text)?,
+            Self::Text(text) => decode_ulid(text)?,
         };
         u64::try_from(number >> (5 * (SYMBOLS - TIME_SYMBOLS))).ok()
     }
@@ -101,7 +101,7 @@ impl PartialOrd for Key {
 }
 
 /// Decodes a ULID to its number. Returns `None` for any other text.
-fn number(text: &str) -> Option<u128> {
+fn decode_ulid(text: &str) -> Option<u128> {
     // 26 symbols are 130 bits, so the first one is at most 7.
     if text.len() != SYMBOLS || text.as_bytes()[0] > b'7' {
         return None;

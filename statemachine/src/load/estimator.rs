@@ -79,7 +79,7 @@ impl Estimator {
             let mut figures = Figure::all(scorer, &peers, &self.pools);
             if figures.iter().any(|figure| figure.valid().is_some()) {
                 let mut series = earlier.remove(name).unwrap_or_default();
-                series.swings.screen(&mut figures, &peers, &self.pools);
+                series.swings.mark_erratic(&mut figures, &peers, &self.pools);
                 changed |= series.observe(scorer, figures, &observation);
                 self.series.insert(name.to_owned(), series);
             }
@@ -123,12 +123,12 @@ impl Estimator {
         };
         for members in &self.pools.members {
             let sharing = members.iter().filter(|peer| peers[**peer].has_share);
-            let heard = sharing.filter_map(|peer| Some((*peer, peers[*peer].heard?)));
-            let fleet = Fleet::new(heard.clone().map(|(_, heard)| &heard.report).collect());
+            let reporting = sharing.filter_map(|peer| Some((*peer, peers[*peer].heartbeat?)));
+            let fleet = Fleet::new(reporting.clone().map(|(_, heartbeat)| &heartbeat.report).collect());
             let mut lowering = BTreeMap::new();
-            for (peer, heard) in heard {
+            for (peer, heartbeat) in reporting {
                 for scorer in scorers {
-                    let rating = scorer.fitness(&heard.report, &fleet);
+                    let rating = scorer.fitness(&heartbeat.report, &fleet);
                     fitness.peers[peer] = fitness.peers[peer].min(rating);
                     if rating < FITNESS_FULL {
                         lowering.insert(scorer.name.to_owned(), scorer.weight);
@@ -136,7 +136,7 @@ impl Estimator {
                 }
                 if peers[peer].is_new {
                     let gauge = self.fitness.entry(peers[peer].peer.id.clone()).or_default();
-                    gauge.sample(fitness.peers[peer], heard.last_ms);
+                    gauge.sample(fitness.peers[peer], heartbeat.last_ms);
                 }
             }
             fitness.scorers.push(lowering);
@@ -173,13 +173,13 @@ impl Estimator {
             );
             let unheard = sharing
                 .iter()
-                .filter(|input| input.peer.health == Health::Alive && input.heard.is_none());
+                .filter(|input| input.peer.health == Health::Alive && input.heartbeat.is_none());
             let mut pool = Pool {
-                unheard: unheard.count() as u32,
+                unreported: unheard.count() as u32,
                 ..mix.pool(members.iter().map(|peer| inputs[*peer].shards).sum())
             };
             if pool.unit == LoadUnit::Shards {
-                pool.not_reporting = self.not_reporting(inputs, &indexes);
+                pool.not_reporting = self.non_reporting_owners(inputs, &indexes);
             }
             pool.scorers.extend(lowering.clone());
             pools.push(pool);
@@ -193,7 +193,7 @@ impl Estimator {
     }
 
     /// Returns the owners among a pool's sharing peers that lack a figure which another owner reports.
-    fn not_reporting(&self, inputs: &[PeerInput<'_>], sharing: &[usize]) -> BTreeSet<PeerId> {
+    fn non_reporting_owners(&self, inputs: &[PeerInput<'_>], sharing: &[usize]) -> BTreeSet<PeerId> {
         let owners = || sharing.iter().copied().filter(|peer| inputs[*peer].shards > 0);
         let figures = self.series.values().map(|series| &series.figures);
         figures
@@ -217,7 +217,7 @@ impl Estimator {
         let mut scorers = pool.into_iter().flat_map(|pool| points.mixes[pool].terms.keys());
         let implausible = scorers.find_map(|name| match self.series.get(name)?.figures[index] {
             Figure::Implausible { figure, limit } => Some(Exclusion::Implausible { figure, limit }),
-            Figure::Unheard | Figure::Missing | Figure::Valid { .. } => None,
+            Figure::NoReport | Figure::Missing | Figure::Valid { .. } => None,
         });
         PeerLoad {
             id: input.peer.id.clone(),

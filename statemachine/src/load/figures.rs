@@ -1,4 +1,4 @@
-//! Reads each peer's record and latest report: its standing, its figures, and their plausibility.
+//! Reads each peer's record and latest report: its eligibility, its reported load, and whether that is plausible.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ const LOAD_ALWAYS_PLAUSIBLE: u64 = 1_000_000;
 /// One peer's record and latest report.
 pub(super) struct PeerInput<'a> {
     pub peer: &'a Peer,
-    pub heard: Option<&'a HeartbeatState>,
+    pub heartbeat: Option<&'a HeartbeatState>,
     /// True if the report has not been sampled yet.
     pub is_new: bool,
     pub shards: u64,
@@ -40,54 +40,54 @@ impl<'a> PeerInput<'a> {
         let inputs = peers().map(|(peer, pool)| {
             let heard = reports.get(&peer.id);
             let condition = heard.map(|heard| heard.report.condition);
-            let absence = absence(peer, condition, &about_to_drain, heard_pools.contains(pool));
-            let shards = mesh.shards_owned(&peer.id);
+            let absence = no_share_reason(peer, condition, &about_to_drain, heard_pools.contains(pool));
+            let shards = mesh.owned_count(&peer.id);
             let stays_empty = peer.status == PeerStatus::Cordoned && shards == 0;
             Self {
                 peer,
-                heard: heard.map(|heard| &**heard),
+                heartbeat: heard.map(|heard| &**heard),
                 is_new: heard != sampled.get(&peer.id),
                 shards,
                 has_share: pool.is_some() && absence.is_none() && !stays_empty,
-                exclusion: absence.or_else(|| restriction(peer, condition)),
+                exclusion: absence.or_else(|| no_shards_reason(peer, condition)),
             }
         });
         inputs.collect()
     }
 
     pub fn report(&self) -> Option<&'a Report> {
-        self.heard.map(|heard| &heard.report)
+        self.heartbeat.map(|heard| &heard.report)
     }
 }
 
 /// Returns the reason why a peer has no share.
-fn absence(
+fn no_share_reason(
     peer: &Peer,
     condition: Option<Condition>,
     about_to_drain: &BTreeSet<&PeerId>,
-    pool_is_heard: bool,
+    pool_has_heartbeats: bool,
 ) -> Option<Exclusion> {
     if peer.health == Health::Dead {
         return Some(Exclusion::Dead);
     }
-    if ReplicatedHealth::of(peer).going || about_to_drain.contains(&peer.id) {
+    if ReplicatedHealth::of(peer).departing || about_to_drain.contains(&peer.id) {
         return Some(Exclusion::Draining);
     }
     match condition {
         Some(Condition::HandingOver) => Some(Exclusion::HandingOver),
         Some(Condition::Leaving) => Some(Exclusion::Leaving),
         Some(Condition::Ready | Condition::Busy) | None => {
-            (peer.health == Health::Unknown && pool_is_heard).then_some(Exclusion::NeverHeard)
+            (peer.health == Health::Unknown && pool_has_heartbeats).then_some(Exclusion::NoHeartbeat)
         }
     }
 }
 
 /// Returns the reason why a peer that keeps its shards receives no more.
-fn restriction(peer: &Peer, condition: Option<Condition>) -> Option<Exclusion> {
+fn no_shards_reason(peer: &Peer, condition: Option<Condition>) -> Option<Exclusion> {
     let reasons = [
         (peer.status == PeerStatus::Cordoned, Exclusion::Cordoned),
         (peer.health == Health::Suspect, Exclusion::Suspect),
-        (peer.health == Health::Alive && condition.is_none(), Exclusion::Unheard),
+        (peer.health == Health::Alive && condition.is_none(), Exclusion::NoReport),
         (condition == Some(Condition::Busy), Exclusion::Busy),
     ];
     reasons
@@ -99,7 +99,7 @@ fn restriction(peer: &Peer, condition: Option<Condition>) -> Option<Exclusion> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Figure {
     /// There is no report.
-    Unheard,
+    NoReport,
     /// The report lacks the figure.
     Missing,
     Implausible {
@@ -120,16 +120,16 @@ impl Figure {
                 .load(report)
                 .map_or(Self::Missing, |(load, capacity)| Self::Valid { load, capacity })
         };
-        let mut figures = vec![Self::Unheard; peers.len()];
+        let mut figures = vec![Self::NoReport; peers.len()];
         for members in &pools.members {
             for peer in members {
-                figures[*peer] = peers[*peer].report().map_or(Self::Unheard, read);
+                figures[*peer] = peers[*peer].report().map_or(Self::NoReport, read);
             }
             let sharing = members.iter().filter(|peer| peers[**peer].has_share);
             let (loads, capacities) = sharing.filter_map(|peer| figures[*peer].valid()).unzip();
             let (median_load, median_capacity) = (positive_median(loads), positive_median(capacities));
             for peer in members {
-                figures[*peer] = figures[*peer].checked(median_load, median_capacity);
+                figures[*peer] = figures[*peer].check_plausible(median_load, median_capacity);
             }
         }
         figures
@@ -139,11 +139,11 @@ impl Figure {
     pub fn valid(self) -> Option<(u64, u64)> {
         match self {
             Self::Valid { load, capacity } => Some((load, capacity)),
-            Self::Unheard | Self::Missing | Self::Implausible { .. } => None,
+            Self::NoReport | Self::Missing | Self::Implausible { .. } => None,
         }
     }
 
-    fn checked(self, median_load: Option<u64>, median_capacity: Option<u64>) -> Self {
+    fn check_plausible(self, median_load: Option<u64>, median_capacity: Option<u64>) -> Self {
         let Some((load, capacity)) = self.valid() else {
             return self;
         };

@@ -23,11 +23,11 @@ pub struct Pool {
     pub unit: LoadUnit,
     /// The scorers that count in this pool, with their weights.
     pub scorers: BTreeMap<String, u64>,
-    /// The number of live peers that this leader has not heard yet. The load of their shards is a guess.
-    pub unheard: u32,
+    /// The number of live peers that have not reported to this leader yet. The load of their shards is a guess.
+    pub unreported: u32,
     /// The owners that make the pool count shards, because they report no load while others do.
     pub not_reporting: BTreeSet<PeerId>,
-    /// The exchange rate: so many points equal so many of `unit`.
+    /// The conversion ratio: a number of points, and the equivalent amount of `unit`.
     pub(super) rate: (u128, u128),
 }
 
@@ -52,13 +52,13 @@ pub enum Exclusion {
     /// It reported `LEAVING`.
     Leaving,
     /// It has never sent a heartbeat, but other peers of its pool have.
-    NeverHeard,
+    NoHeartbeat,
     /// It is cordoned.
     Cordoned,
     /// It is suspect.
     Suspect,
-    /// It is alive, but this leader has not heard it yet.
-    Unheard,
+    /// It is alive, but has not reported to this leader yet.
+    NoReport,
     /// It reported `BUSY`.
     Busy,
     /// Its fitness is below [`super::FITNESS_MIN`].
@@ -97,7 +97,7 @@ pub struct PeerLoad {
     pub fitness: u64,
     /// The progress of its ramp in thousandths; 1,000 unless it is a newcomer.
     pub ramp: u64,
-    /// The condition in its latest report; `None` if this leader has not heard it.
+    /// The condition in its latest report; `None` if it has not reported to this leader.
     pub condition: Option<Condition>,
     /// The reason why it receives no shards, if any.
     pub exclusion: Option<Exclusion>,
@@ -115,7 +115,7 @@ impl PeerLoad {
 
     /// Returns true if the peer may receive shards of the namespaces that select it.
     #[must_use]
-    pub fn takes(&self) -> bool {
+    pub fn accepts_shards(&self) -> bool {
         self.has_share() && self.exclusion.is_none()
     }
 
@@ -201,10 +201,10 @@ impl Loads {
         self.shards_of(&id.namespace).get(id.index)
     }
 
-    /// Returns true if this leader has heard every live peer that may own shards.
+    /// Returns true if every live peer that may own shards has reported to this leader.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.pools.iter().all(|pool| pool.unheard == 0)
+        self.pools.iter().all(|pool| pool.unreported == 0)
     }
 }
 

@@ -17,9 +17,9 @@ pub fn eligible_owners(mesh: &MeshState, namespace: &Namespace) -> Vec<usize> {
     let spec = &namespace.spec;
     let holders = Holders::new(mesh, namespace, spec);
     let peers = mesh.peers_after(None).map(|peer| &**peer).enumerate();
-    let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| holders.include(peer)).collect();
+    let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| holders.matches(peer)).collect();
     if let Some(region) = preferred_region(spec) {
-        let stays = |peer: &Peer| peer.health != Health::Dead && !ReplicatedHealth::of(peer).going;
+        let stays = |peer: &Peer| peer.health != Health::Dead && !ReplicatedHealth::of(peer).departing;
         if selected
             .iter()
             .any(|(_, peer)| peer.spec.region == region && stays(peer))
@@ -52,13 +52,13 @@ impl Pools {
         for namespace in mesh.namespaces_after(None) {
             let spec = &namespace.spec;
             let known = by_selector.entry((HoldersKey::of(mesh, namespace), preferred_region(spec)));
-            let first = known.or_insert_with(|| unite(&mut parents, &eligible_owners(mesh, namespace)));
+            let first = known.or_insert_with(|| union_all(&mut parents, &eligible_owners(mesh, namespace)));
             first_owners.extend(first.map(|peer| (&namespace.id, peer)));
         }
         let mut by_root: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for peer in 0..parents.len() {
             if parents[peer].is_some() {
-                by_root.entry(root(&mut parents, peer)).or_default().push(peer);
+                by_root.entry(find_root(&mut parents, peer)).or_default().push(peer);
             }
         }
         let members: Vec<Vec<usize>> = by_root.into_values().collect();
@@ -80,16 +80,16 @@ impl Pools {
 }
 
 /// Puts peers into one set, and returns one of its peers. A peer without a parent is in no set.
-fn unite(parents: &mut [Option<usize>], peers: &[usize]) -> Option<usize> {
-    let first = root(parents, *peers.first()?);
+fn union_all(parents: &mut [Option<usize>], peers: &[usize]) -> Option<usize> {
+    let first = find_root(parents, *peers.first()?);
     for peer in peers {
-        let other = root(parents, *peer);
+        let other = find_root(parents, *peer);
         parents[other] = Some(first);
     }
     Some(first)
 }
 
-fn root(parents: &mut [Option<usize>], mut peer: usize) -> usize {
+fn find_root(parents: &mut [Option<usize>], mut peer: usize) -> usize {
     while let Some(parent) = parents[peer].filter(|parent| *parent != peer) {
         parents[peer] = parents[parent];
         peer = parent;

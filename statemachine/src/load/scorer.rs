@@ -64,9 +64,9 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// Returns the lower median of a telemetry figure, over the peers that report at least `least`.
+    /// Returns the lower median of a telemetry value, over the peers that report at least `min`.
     #[must_use]
-    pub fn median(&self, name: &str, least: u64) -> Option<u64> {
+    pub fn median(&self, name: &str, min: u64) -> Option<u64> {
         let mut sorted = self.sorted.borrow_mut();
         let values = sorted.entry(name.to_owned()).or_insert_with(|| {
             let reported = self.reports.iter().filter_map(|report| report.telemetry.get(name));
@@ -74,7 +74,7 @@ impl<'a> Fleet<'a> {
             values.sort_unstable();
             values
         });
-        lower_median(&values[values.partition_point(|value| *value < least)..])
+        lower_median(&values[values.partition_point(|value| *value < min)..])
     }
 }
 

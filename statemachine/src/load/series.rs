@@ -104,7 +104,7 @@ impl Series {
         let moved = changes.records || changes.owners || self.sums.is_empty();
         if moved {
             self.resize(observation);
-            self.add_up(ownership);
+            self.update_sums(ownership);
         }
         let splits = peers.iter().zip(&figures).enumerate().map(|(index, (input, figure))| {
             if *figure == Figure::Missing {
@@ -113,33 +113,33 @@ impl Series {
             if self.swings.is_erratic(&input.peer.id) {
                 return (self.sums[index].shards > 0).then_some(Split::FORGET);
             }
-            let (heard, (load, capacity)) = input.heard.zip(figure.valid())?;
+            let (heartbeat, (load, capacity)) = input.heartbeat.zip(figure.valid())?;
             let history = self.histories.entry(input.peer.id.clone()).or_default();
             let is_new = input.is_new || history.capacity.get(Horizon::Recent).is_none();
             if is_new {
-                history.capacity.sample(capacity, heard.last_ms);
+                history.capacity.sample(capacity, heartbeat.last_ms);
             }
             if input.shards == 0 {
-                history.smoother = Smoother::inheriting(heard.last_ms);
+                history.smoother = Smoother::inheriting(heartbeat.last_ms);
                 return None;
             }
             let (sum, last_move) = (self.sums[index], ownership.last_moves[index]);
-            // A peer that fell silent before it measured its shards must not pass them on as idle.
+            // If a peer fell silent before it measured its shards, their load is unknown, and not zero.
             let is_unmeasured = load == 0 && (sum.shards == 0 || history.smoother.is_empty());
             if is_unmeasured && matches!(input.peer.health, Health::Suspect | Health::Dead) {
                 return (sum.shards > 0).then_some(Split::FORGET);
             }
             // An outdated report is still better than no estimate at all.
-            if sum.shards > 0 && !(is_new && covers(heard, last_move, terms)) {
+            if sum.shards > 0 && !(is_new && is_report_current(heartbeat, last_move, terms)) {
                 return None;
             }
             let sample = Sample {
                 load,
-                hottest: scorer.hottest(&heard.report),
+                hottest: scorer.hottest(&heartbeat.report),
                 last_move,
             };
             let smoothed = (sum.shards == input.shards).then_some(sum.load.smoothed);
-            let gain = history.record(sample, smoothed, heard.last_ms, terms)?;
+            let gain = history.record(sample, smoothed, heartbeat.last_ms, terms)?;
             Some(
                 history
                     .sample
@@ -151,7 +151,7 @@ impl Series {
         let sampled = splits.iter().any(Option::is_some);
         if sampled {
             self.apply(&splits, ownership);
-            self.add_up(ownership);
+            self.update_sums(ownership);
         }
         moved || sampled
     }
@@ -182,7 +182,7 @@ impl Series {
         }
     }
 
-    fn add_up(&mut self, ownership: &Ownership) {
+    fn update_sums(&mut self, ownership: &Ownership) {
         let mut sums = vec![PeerSum::default(); ownership.peer_count()];
         self.for_each(ownership, |owner, estimate| {
             if let Some(sum) = sums.get_mut(owner)
@@ -216,15 +216,15 @@ impl Series {
 }
 
 /// Returns true if a report describes the shards that the peer has had since its last move.
-fn covers(heard: &HeartbeatState, last_move: LastMove, terms: Terms) -> bool {
-    let seen = heard.report.seen_revision;
+fn is_report_current(heartbeat: &HeartbeatState, last_move: LastMove, terms: Terms) -> bool {
+    let revision = heartbeat.report.seen_revision;
     // Peers without the SDK may send no revision, or always the same.
-    let wait_ms = if seen == Revision(0) || seen >= last_move.revision {
+    let wait_ms = if revision == Revision(0) || revision >= last_move.revision {
         0
     } else {
         terms.suspect_after_ms
     };
-    heard.last_ms >= last_move.mesh_ms.saturating_add(wait_ms)
+    heartbeat.last_ms >= last_move.mesh_ms.saturating_add(wait_ms)
 }
 
 impl History {
@@ -238,7 +238,7 @@ impl History {
             self.smoother = Smoother::default();
         }
         // Peers average over a period, so the first reports after a move are partly about other shards.
-        let period_ms = terms.beat_every_ms().max(MEASURED_OVER_MS);
+        let period_ms = terms.heartbeat_interval_ms().max(MEASURED_OVER_MS);
         let is_clean = now_ms >= self.sample.last_move.mesh_ms.saturating_add(period_ms);
         let estimate = Estimate {
             recent: self.sample.load << FRACTION_BITS,

@@ -68,7 +68,7 @@ pub(super) fn assign(peers: &mut [PeerLoad], sharing: &[usize], capacities: &[u6
         .iter()
         .zip(capacities)
         .map(|(peer, capacity)| (&peers[*peer], *capacity.max(&1)));
-    let fit = fit_capacities(&Vec::from_iter(members), load, trigger_percent);
+    let fit = apply_fitness(&Vec::from_iter(members), load, trigger_percent);
     let total = fit.iter().copied().map(u128::from).sum();
     let mut ramped = Vec::new();
     for (peer, capacity) in sharing.iter().zip(&fit) {
@@ -77,7 +77,7 @@ pub(super) fn assign(peers: &mut [PeerLoad], sharing: &[usize], capacities: &[u6
         peer.capacity_ppb = part(BILLION).max(1);
         peer.full_share = part(load);
         peer.count_share = part(shards * 1_000).div_ceil(1_000);
-        // The ramp limits what a newcomer receives. It takes nothing away that the peer has already.
+        // The ramp limits only the load that a newcomer receives. It never removes load that the peer already has.
         let reached = scale(RAMP_FULL, peer.load.into(), peer.full_share.into()).min(RAMP_FULL);
         ramped.push(scale(*capacity, peer.ramp.max(reached).into(), RAMP_FULL.into()));
     }
@@ -89,7 +89,7 @@ pub(super) fn assign(peers: &mut [PeerLoad], sharing: &[usize], capacities: &[u6
 /// Multiplies each peer's capacity by its fitness. A peer that is beyond the trigger even at full fitness counts as fit.
 ///
 /// Overload makes a peer slow. A smaller share would count the overload twice, and a plan would nearly empty the peer.
-fn fit_capacities(members: &[(&PeerLoad, u64)], pool_load: u64, trigger_percent: u64) -> Vec<u64> {
+fn apply_fitness(members: &[(&PeerLoad, u64)], pool_load: u64, trigger_percent: u64) -> Vec<u64> {
     let lower = |(peer, capacity): &(&PeerLoad, u64)| capacity * peer.fitness.max(FITNESS_FLOOR);
     let total: u128 = members.iter().map(lower).map(u128::from).sum();
     let fit = members.iter().map(|member @ (peer, capacity)| {

@@ -33,18 +33,18 @@ struct PeerSwings {
 
 impl Swings {
     /// Counts new swings, and marks the figures of erratic peers as implausible.
-    pub fn screen(&mut self, figures: &mut [Figure], peers: &[PeerInput<'_>], pools: &Pools) {
+    pub fn mark_erratic(&mut self, figures: &mut [Figure], peers: &[PeerInput<'_>], pools: &Pools) {
         self.0
             .retain(|id, _| peers.binary_search_by(|input| input.peer.id.cmp(id)).is_ok());
         for members in &pools.members {
             let loads = members.iter().filter_map(|peer| Some(figures[*peer].valid()?.0));
             let extreme = positive_median(loads.collect()).map_or(u64::MAX, |median| median.saturating_mul(FACTOR));
             for &peer in members {
-                let Some((heard, (load, capacity))) = peers[peer].heard.zip(figures[peer].valid()) else {
+                let Some((heartbeat, (load, capacity))) = peers[peer].heartbeat.zip(figures[peer].valid()) else {
                     continue;
                 };
                 let swings = self.0.entry(peers[peer].peer.id.clone()).or_default();
-                swings.sample(load, extreme.max(capacity), heard.last_ms);
+                swings.sample(load, extreme.max(capacity), heartbeat.last_ms);
                 if swings.count >= SWINGS_MAX {
                     figures[peer] = Figure::Implausible {
                         figure: swings.peak,

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{room::Begin, shards::may_keep_shards};
+use super::{room::MoveStart, shards::may_keep_shards};
 use crate::{
     MeshState, PeerId, Revision,
     record::{MoveStep, Shard, ShardId},
@@ -20,7 +20,7 @@ const BACKOFF_MAX_MS: u64 = 300_000;
 /// Tracks moves, and backs off from peers to which they failed.
 #[derive(Debug, Default, Clone)]
 pub struct MoveBackoff {
-    seen: BTreeMap<ShardId, TrackedMove>,
+    tracked: BTreeMap<ShardId, TrackedMove>,
     backoffs: BTreeMap<PeerId, Backoff>,
 }
 
@@ -30,7 +30,7 @@ struct TrackedMove {
     to: PeerId,
     /// The shard's epoch when the move was observed. A different epoch means that another command changed the shard.
     epoch: u64,
-    at: MoveProgress,
+    progress: MoveProgress,
 }
 
 /// A move's progress when it was last observed.
@@ -45,7 +45,7 @@ enum MoveProgress {
 /// The backoff of a peer to which a move failed, with no successful move since.
 #[derive(Debug, Default, Clone, Copy)]
 struct Backoff {
-    times: u32,
+    failures: u32,
     until_ms: u64,
 }
 
@@ -65,7 +65,7 @@ impl TrackedMove {
         if shard.owner.as_ref() == Some(&self.to) {
             return MoveOutcome::Succeeded;
         }
-        let (given_up, runs) = match self.at {
+        let (is_aborted, is_running) = match self.progress {
             // Beginning and ending the move each increment the version.
             MoveProgress::Planned(version) => (
                 shard.meta.version > version.saturating_add(1),
@@ -77,7 +77,7 @@ impl TrackedMove {
             ),
         };
         // Moves to a draining or dead target are cancelled. That does not count as a refusal.
-        match given_up && !runs && may_keep_shards(mesh, &self.to) && shard.epoch == self.epoch {
+        match is_aborted && !is_running && may_keep_shards(mesh, &self.to) && shard.epoch == self.epoch {
             true => MoveOutcome::Refused,
             false => MoveOutcome::Other,
         }
@@ -87,61 +87,61 @@ impl TrackedMove {
 impl MoveBackoff {
     /// Updates the backoffs from the outcomes of tracked moves, and tracks the moves that are running now.
     pub fn update_backoffs(&mut self, mesh: &MeshState, now_ms: u64) {
-        let seen = std::mem::take(&mut self.seen);
-        let over: Vec<(PeerId, MoveOutcome)> = seen
+        let tracked = std::mem::take(&mut self.tracked);
+        let outcomes: Vec<(PeerId, MoveOutcome)> = tracked
             .into_iter()
-            .filter_map(|(id, seen)| {
-                let outcome = seen.outcome(mesh, mesh.shard(&id)?);
-                Some((seen.to, outcome))
+            .filter_map(|(id, tracked)| {
+                let outcome = tracked.outcome(mesh, mesh.shard(&id)?);
+                Some((tracked.to, outcome))
             })
             .collect();
         // Handle successes first, so that a peer that accepts one shard and refuses another is avoided.
-        for (peer, outcome) in &over {
+        for (peer, outcome) in &outcomes {
             if *outcome == MoveOutcome::Succeeded {
                 self.backoffs.remove(peer);
             }
         }
-        for (peer, outcome) in over {
+        for (peer, outcome) in outcomes {
             if outcome == MoveOutcome::Refused {
-                self.strike(peer, now_ms);
+                self.record_failure(peer, now_ms);
             }
         }
         self.backoffs.retain(|peer, _| mesh.peer(peer).is_some());
-        for shard in mesh.moving() {
+        for shard in mesh.moving_shards() {
             let Some(moving) = &shard.moving else { continue };
-            let seen = TrackedMove {
+            let tracked = TrackedMove {
                 to: moving.to.clone(),
                 epoch: shard.epoch,
-                at: MoveProgress::Step(moving.begun, moving.step),
+                progress: MoveProgress::Step(moving.begun, moving.step),
             };
-            self.seen.insert(shard.id.clone(), seen);
+            self.tracked.insert(shard.id.clone(), tracked);
         }
     }
 
     /// Tracks moves that are about to begin, because they may end before the next [`MoveBackoff::update_backoffs`].
-    pub fn expect(&mut self, mesh: &MeshState, moves: &[Begin]) {
+    pub fn track_planned(&mut self, mesh: &MeshState, moves: &[MoveStart]) {
         for (id, epoch, to, _) in moves {
             let Some(shard) = mesh.shard(id) else { continue };
-            let seen = TrackedMove {
+            let tracked = TrackedMove {
                 to: to.clone(),
                 epoch: *epoch,
-                at: MoveProgress::Planned(shard.meta.version),
+                progress: MoveProgress::Planned(shard.meta.version),
             };
-            self.seen.insert(id.clone(), seen);
+            self.tracked.insert(id.clone(), tracked);
         }
     }
 
     /// Starts or doubles a peer's backoff. Moves that fail during a backoff began before it, so they do not count
     /// again.
-    fn strike(&mut self, peer: PeerId, now_ms: u64) {
+    fn record_failure(&mut self, peer: PeerId, now_ms: u64) {
         let backoff = self.backoffs.entry(peer).or_default();
-        if backoff.times > 0 && now_ms < backoff.until_ms {
+        if backoff.failures > 0 && now_ms < backoff.until_ms {
             return;
         }
         let wait_ms = BACKOFF_MIN_MS
-            .saturating_mul(1 << backoff.times.min(16))
+            .saturating_mul(1 << backoff.failures.min(16))
             .min(BACKOFF_MAX_MS);
-        backoff.times = backoff.times.saturating_add(1);
+        backoff.failures = backoff.failures.saturating_add(1);
         backoff.until_ms = now_ms.saturating_add(wait_ms);
     }
 
@@ -156,13 +156,13 @@ impl MoveBackoff {
 
     /// Returns true if, after its backoff, a peer must complete one trial move before it gets more.
     #[must_use]
-    pub fn tries(&self, peer: &PeerId) -> bool {
+    pub fn needs_trial(&self, peer: &PeerId) -> bool {
         self.backoffs.contains_key(peer)
     }
 
     /// Returns the time until the next backoff ends, in ms, or `None` if none is running.
     #[must_use]
-    pub fn next_ms(&self, now_ms: u64) -> Option<u64> {
+    pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
         let left = self
             .backoffs
             .values()

@@ -13,12 +13,12 @@ use crate::{
 };
 
 /// Returns the members with busy, unfit and stopping peers marked as accepting no shards.
-pub(super) fn ready(members: Members, loads: &Loads) -> Members {
-    members.taking_only(|peer| Readiness::of(loads, peer).takes())
+pub(super) fn restrict_to_ready(members: Members, loads: &Loads) -> Members {
+    members.accepting_only(|peer| Readiness::of(loads, peer).accepts_shards())
 }
 
-/// Sorts shards so that the light ones come last, and even out what the heavy ones left uneven.
-pub(super) fn heaviest_first(shards: &mut [&Shard], loads: &Loads) {
+/// Sorts shards by descending load, so that the light ones, placed last, fill the remaining gaps.
+pub(super) fn sort_heaviest_first(shards: &mut [&Shard], loads: &Loads) {
     shards.sort_by_cached_key(|shard| Reverse(loads.shard(&shard.id)));
 }
 
@@ -26,17 +26,17 @@ pub(super) fn heaviest_first(shards: &mut [&Shard], loads: &Loads) {
 #[must_use]
 pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Layout {
     let spec = &namespace.spec;
-    let all = Members::of(mesh, namespace).keeping(&about_to_drain(mesh));
-    let ready = ready(all.clone(), loads);
+    let all = Members::of(mesh, namespace).not_accepting(&about_to_drain(mesh));
+    let ready = restrict_to_ready(all.clone(), loads);
     let has_room = |peer: &PeerId| loads.peer(peer).is_none_or(|peer| !peer.overloaded);
-    let with_room = ready.clone().taking_only(has_room);
+    let with_room = ready.clone().accepting_only(has_room);
     // A whole namespace on a minority of the peers would overload those instead.
     let members = if with_room.possible_owners(spec) * 2 > ready.possible_owners(spec) {
         with_room
     } else if ready.possible_owners(spec) > 0 {
         ready
     } else {
-        all.taking_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping)
+        all.accepting_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping)
     };
     layout(mesh, &namespace.id, spec, members, Purpose::Repair)
 }
@@ -55,8 +55,9 @@ pub(super) fn next_layout(
     projection: &mut Projection<'_>,
 ) -> Option<Layout> {
     let (id, loads) = (&namespace.id, projection.loads());
-    let ready = ready(members.clone(), loads);
-    // A member that takes nothing also gives nothing up. That suits a repair, but a reshape may relieve a busy peer.
+    let ready = restrict_to_ready(members.clone(), loads);
+    // A member that accepts no shards also keeps all of its own. That suits a repair, but a reshape may relieve a busy
+    // peer.
     let proposing = match purpose {
         Purpose::Repair => &ready,
         Purpose::Balance => &members,
@@ -72,16 +73,19 @@ pub(super) fn next_layout(
     let moves =
         |shard: &&Shard| shard.owner.is_none() || proposed.owner(shard.id.index as usize) != shard.owner.as_ref();
     let mut moving: Vec<&Shard> = movable.filter(moves).collect();
-    heaviest_first(&mut moving, loads);
+    sort_heaviest_first(&mut moving, loads);
     moving.sort_by_cached_key(|shard| targets.lasting_owner(shard).is_some());
     for shard in moving {
         wanted().then_some(())?;
         let Some(owner) = owners.get_mut(shard.id.index as usize) else {
             continue;
         };
-        let (from, proposal) = (targets.lasting_owner(shard), owner.filter(|to| targets.takes(*to)));
+        let (from, proposal) = (
+            targets.lasting_owner(shard),
+            owner.filter(|to| targets.accepts_shards(*to)),
+        );
         let to = match from {
-            Some(_) if is_resting(mesh, namespace, shard) => None,
+            Some(_) if is_in_cooldown(mesh, namespace, shard) => None,
             Some(from) => proposal.filter(|to| !targets.is_measured || targets.evens_out(shard, from, *to)),
             None => proposal
                 .filter(|_| !targets.is_measured)
@@ -100,7 +104,7 @@ pub(super) fn next_layout(
 }
 
 /// Returns true if the rebalancer moved the shard less than its cooldown ago.
-fn is_resting(mesh: &MeshState, namespace: &Namespace, shard: &Shard) -> bool {
+fn is_in_cooldown(mesh: &MeshState, namespace: &Namespace, shard: &Shard) -> bool {
     let rested_ms = shard
         .balanced_ms
         .map(|moved_ms| mesh.stamp().mesh_time_ms.saturating_sub(moved_ms));

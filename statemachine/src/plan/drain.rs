@@ -41,58 +41,58 @@ pub fn plan(mesh: &MeshState, peer: &Peer) -> Plan {
             step("move its shards to other peers", Phase::Active),
             step("confirm that it owns nothing", Phase::Pending),
         ],
-        moves: u32::try_from(mesh.shards_owned(&peer.id)).unwrap_or(u32::MAX),
+        moves: u32::try_from(mesh.owned_count(&peer.id)).unwrap_or(u32::MAX),
     }
 }
 
 /// Describes in one line what a drain waits for during `step`.
 #[must_use]
-pub fn waits_for(mesh: &MeshState, peer: &Peer, step: usize, forced: bool) -> String {
-    ShardView::now(mesh).waits_for(peer, step, forced)
+pub fn describe_wait(mesh: &MeshState, peer: &Peer, step: usize, forced: bool) -> String {
+    ShardView::new(mesh).describe_wait(peer, step, forced)
 }
 
 /// Returns the drain with its progress updated. Returns `None` if its record is up to date, or if it waits for no
 /// shards.
 #[must_use]
 pub fn progress_update(mesh: &MeshState, before: &Operation) -> Option<Operation> {
-    let seen = ShardView::now(mesh);
+    let view = ShardView::new(mesh);
     let OperationKind::DrainPeer(peer) = &before.kind else {
         return None;
     };
-    let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.shards_assigned(peer) > 0;
-    waits.then(|| seen.updated_drain(before)).flatten()
+    let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.assigned_count(peer) > 0;
+    waits.then(|| view.updated_drain(before)).flatten()
 }
 
 /// Returns the updated drains of peers that gain or lose shards through `puts`.
 #[must_use]
 pub fn progress(mesh: &MeshState, puts: &[Record]) -> Vec<Operation> {
-    let mut seen = ShardView::now(mesh);
+    let mut view = ShardView::new(mesh);
     for put in puts {
         if let Record::Shard(after) = put {
-            seen.put(after);
+            view.put(after);
         }
     }
-    let touched = seen.changed_roles.iter().filter(|(_, (before, after))| before != after);
+    let touched = view.changed_roles.iter().filter(|(_, (before, after))| before != after);
     let drains: Vec<&Operation> = touched
         .filter_map(|(peer, _)| mesh.operation(mesh.peer(peer)?.operation.as_ref()?))
         .collect();
     // Every node runs this for every entry, so all drains share one inspection budget.
-    seen.inspected_max = INSPECTED_MAX / drains.len().max(1);
+    view.inspected_max = INSPECTED_MAX / drains.len().max(1);
     drains
         .into_iter()
-        .filter_map(|drain| seen.updated_drain(drain))
+        .filter_map(|drain| view.updated_drain(drain))
         .collect()
 }
 
 /// Describes the shards and replicas that a peer still holds when its drain ends early.
 #[must_use]
-pub fn left(mesh: &MeshState, peer: &PeerId) -> String {
-    ShardView::now(mesh).role_counts(peer).left()
+pub fn describe_remaining(mesh: &MeshState, peer: &PeerId) -> String {
+    ShardView::new(mesh).role_counts(peer).describe()
 }
 
 /// Counts the peers' paused and disabled shards, which block a drain, and describes the first few.
 #[must_use]
-pub fn held<'a>(mesh: &MeshState, peers: impl IntoIterator<Item = &'a PeerId>) -> (u64, String) {
+pub fn held_shards<'a>(mesh: &MeshState, peers: impl IntoIterator<Item = &'a PeerId>) -> (u64, String) {
     let mut causes = Causes::default();
     if is_anything_held(mesh) {
         let owned = peers.into_iter().flat_map(|peer| mesh.owned_by(peer));
@@ -100,12 +100,12 @@ pub fn held<'a>(mesh: &MeshState, peers: impl IntoIterator<Item = &'a PeerId>) -
             .filter_map(|id| mesh.shard(id))
             .for_each(|shard| causes.add_held(shard));
     }
-    (causes.all as u64, causes.text())
+    (causes.total as u64, causes.text())
 }
 
 /// Returns true if any shard of the mesh is paused or disabled.
 fn is_anything_held(mesh: &MeshState) -> bool {
-    mesh.shards_of_status(ShardStatus::Paused) > 0 || mesh.shards_of_status(ShardStatus::Disabled) > 0
+    mesh.shard_count_by_status(ShardStatus::Paused) > 0 || mesh.shard_count_by_status(ShardStatus::Disabled) > 0
 }
 
 /// A peer's role for a shard.
@@ -126,7 +126,7 @@ struct RoleCounts {
 
 impl RoleCounts {
     /// Returns the peers involved in a shard, with their roles.
-    fn of(shard: &Shard) -> impl Iterator<Item = (&PeerId, ShardRole)> {
+    fn roles_in(shard: &Shard) -> impl Iterator<Item = (&PeerId, ShardRole)> {
         let target = shard.moving.as_ref().map(|moving| &moving.to);
         let owner = shard.owner.iter().map(|peer| (peer, ShardRole::Owned));
         let copies = shard.replicas.iter().map(|peer| (peer, ShardRole::Copy));
@@ -135,8 +135,8 @@ impl RoleCounts {
             .chain(target.map(|peer| (peer, ShardRole::Incoming)))
     }
 
-    fn add(&mut self, seat: ShardRole) {
-        let count = match seat {
+    fn add(&mut self, role: ShardRole) {
+        let count = match role {
             ShardRole::Owned => &mut self.owned,
             ShardRole::Copy => &mut self.copies,
             ShardRole::Incoming => &mut self.incoming,
@@ -145,11 +145,11 @@ impl RoleCounts {
     }
 
     /// Describes the counts of owned shards and replicas.
-    fn left(self) -> String {
+    fn describe(self) -> String {
         match (self.owned, self.copies) {
-            (0, copies) if copies > 0 => many(copies, "copy"),
-            (owned, 0) => many(owned, "shard"),
-            (owned, copies) => format!("{} and {}", many(owned, "shard"), many(copies, "copy")),
+            (0, copies) if copies > 0 => pluralize(copies, "copy"),
+            (owned, 0) => pluralize(owned, "shard"),
+            (owned, copies) => format!("{} and {}", pluralize(owned, "shard"), pluralize(copies, "copy")),
         }
     }
 }
@@ -167,7 +167,7 @@ struct ShardView<'a> {
 }
 
 impl<'a> ShardView<'a> {
-    fn now(mesh: &'a MeshState) -> Self {
+    fn new(mesh: &'a MeshState) -> Self {
         Self {
             mesh,
             puts: BTreeMap::new(),
@@ -180,11 +180,11 @@ impl<'a> ShardView<'a> {
     fn put(&mut self, after: &'a Shard) {
         self.puts.insert(&after.id, after);
         let before = self.mesh.shard(&after.id);
-        for (peer, seat) in before.into_iter().flat_map(RoleCounts::of) {
-            self.changed_roles.entry(peer).or_default().0.add(seat);
+        for (peer, role) in before.into_iter().flat_map(RoleCounts::roles_in) {
+            self.changed_roles.entry(peer).or_default().0.add(role);
         }
-        for (peer, seat) in RoleCounts::of(after) {
-            self.changed_roles.entry(peer).or_default().1.add(seat);
+        for (peer, role) in RoleCounts::roles_in(after) {
+            self.changed_roles.entry(peer).or_default().1.add(role);
         }
     }
 
@@ -196,9 +196,9 @@ impl<'a> ShardView<'a> {
         let (before, after) = self.changed_roles.get(peer).copied().unwrap_or_default();
         let count = |all: u64, before, after| all.saturating_add(after).saturating_sub(before);
         RoleCounts {
-            owned: count(self.mesh.shards_owned(peer), before.owned, after.owned),
-            copies: count(self.mesh.shards_copied(peer), before.copies, after.copies),
-            incoming: count(self.mesh.shards_coming(peer), before.incoming, after.incoming),
+            owned: count(self.mesh.owned_count(peer), before.owned, after.owned),
+            copies: count(self.mesh.replica_count(peer), before.copies, after.copies),
+            incoming: count(self.mesh.incoming_count(peer), before.incoming, after.incoming),
         }
     }
 
@@ -214,21 +214,21 @@ impl<'a> ShardView<'a> {
         let done = u64::from(before.total).saturating_sub(self.role_counts(&peer.id).owned);
         let after = Operation {
             done: u32::try_from(done).unwrap_or(u32::MAX),
-            detail: self.waits_for(peer, step, before.terms.forced),
+            detail: self.describe_wait(peer, step, before.terms.forced),
             ..before.clone()
         };
         (after != *before).then_some(after)
     }
 
-    fn waits_for(&self, peer: &Peer, step: usize, forced: bool) -> String {
+    fn describe_wait(&self, peer: &Peer, step: usize, forced: bool) -> String {
         let counts = self.role_counts(&peer.id);
-        let (what, causes) = match counts {
+        let (summary, causes) = match counts {
             RoleCounts {
                 owned: 0, copies: 0, ..
             } if forced => {
                 return "owns nothing; forced, so it waits for nobody".to_owned();
             }
-            counts if forced => return format!("forced: leaves {} behind", counts.left()),
+            counts if forced => return format!("forced: leaves {} behind", counts.describe()),
             RoleCounts {
                 owned: 0,
                 copies: 0,
@@ -246,37 +246,37 @@ impl<'a> ShardView<'a> {
                 copies: 0,
                 incoming,
             } => {
-                let what = format!(
+                let summary = format!(
                     "owns nothing; waits until {} to it are given up",
-                    many(incoming, "move")
+                    pluralize(incoming, "move")
                 );
-                (what, Causes::default())
+                (summary, Causes::default())
             }
             RoleCounts { owned: 0, copies, .. } => {
-                let what = format!(
+                let summary = format!(
                     "owns nothing; waits for {} to be placed elsewhere",
-                    many(copies, "copy")
+                    pluralize(copies, "copy")
                 );
-                (what, self.replica_blockers(peer))
+                (summary, self.replica_blockers(peer))
             }
             RoleCounts { owned, .. } => {
-                let what = format!("waits for {} to move", many(owned, "shard"));
-                (what, self.shard_blockers(peer))
+                let summary = format!("waits for {} to move", pluralize(owned, "shard"));
+                (summary, self.shard_blockers(peer))
             }
         };
-        match causes.all {
-            0 => what,
-            _ => format!("{what}: {}", causes.text()),
+        match causes.total {
+            0 => summary,
+            _ => format!("{summary}: {}", causes.text()),
         }
     }
 
     /// Lists why shards are still on their owner: they are paused or disabled, have no eligible target, or are moving.
     fn shard_blockers(&self, peer: &Peer) -> Causes {
         let mut causes = Causes::default();
-        let is_its = |shard: &&Shard| shard.owner.as_ref() == Some(&peer.id);
+        let is_owned = |shard: &&Shard| shard.owner.as_ref() == Some(&peer.id);
         if is_anything_held(self.mesh) {
             let owned = self.mesh.owned_by(&peer.id).take(self.inspected_max);
-            let owned = owned.filter_map(|id| self.shard(id)).filter(is_its);
+            let owned = owned.filter_map(|id| self.shard(id)).filter(is_owned);
             owned.for_each(|shard| causes.add_held(shard));
         }
         // Skip from one namespace to the next, because each may have tens of thousands of shards.
@@ -290,8 +290,8 @@ impl<'a> ShardView<'a> {
         };
         let first_of_each = std::iter::successors(next(None), |last| next(Some(last)));
         self.add_stranded(&mut causes, peer, first_of_each.map(|shard| &shard.id));
-        let moving = self.mesh.moving().filter_map(|shard| self.shard(&shard.id));
-        for shard in moving.filter(is_its) {
+        let moving = self.mesh.moving_shards().filter_map(|shard| self.shard(&shard.id));
+        for shard in moving.filter(is_owned) {
             let Some(Move { to, step, .. }) = &shard.moving else {
                 continue;
             };
@@ -307,7 +307,7 @@ impl<'a> ShardView<'a> {
     fn replica_blockers(&self, peer: &Peer) -> Causes {
         let mut causes = Causes::default();
         let mut stranded = Vec::new();
-        for id in self.mesh.copied_by(&peer.id).take(self.inspected_max) {
+        for id in self.mesh.replicas_on(&peer.id).take(self.inspected_max) {
             let Some(shard) = self.shard(id).filter(|shard| shard.replicas.contains(&peer.id)) else {
                 continue;
             };
@@ -348,7 +348,7 @@ impl<'a> ShardView<'a> {
 #[derive(Debug, Default)]
 struct Causes {
     named: Vec<String>,
-    all: usize,
+    total: usize,
 }
 
 impl Causes {
@@ -356,7 +356,7 @@ impl Causes {
         if self.named.len() < drain_peers::NAMED_MAX {
             self.named.push(cause());
         }
-        self.all += 1;
+        self.total += 1;
     }
 
     fn add_held(&mut self, shard: &Shard) {
@@ -370,15 +370,15 @@ impl Causes {
 
     fn text(&self) -> String {
         let named: Vec<&str> = self.named.iter().map(String::as_str).collect();
-        drain_peers::first_of(&named, self.all)
+        drain_peers::format_truncated(&named, self.total)
     }
 }
 
 /// Formats a count with its noun: `1 shard`, `2 shards`, `2 copies`.
-fn many(count: u64, what: &str) -> String {
-    match (count, what.strip_suffix('y')) {
-        (1, _) => format!("1 {what}"),
+fn pluralize(count: u64, noun: &str) -> String {
+    match (count, noun.strip_suffix('y')) {
+        (1, _) => format!("1 {noun}"),
         (_, Some(stem)) => format!("{count} {stem}ies"),
-        (_, None) => format!("{count} {what}s"),
+        (_, None) => format!("{count} {noun}s"),
     }
 }

@@ -6,7 +6,7 @@ use super::shards::about_to_drain;
 use crate::{
     ClusterId, MeshState, PeerId,
     record::{
-        Operation, OperationKind, OperationState, Peer, PeerStatus, Phase, Selected, SelectedState, Selection, Step,
+        Operation, OperationKind, OperationState, Peer, PeerStatus, Phase, SelectedPeer, SelectedState, Selection, Step,
     },
     selector::Selector,
 };
@@ -16,29 +16,29 @@ pub(super) const NAMED_MAX: usize = 3;
 
 /// The peers that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Choice {
+pub struct MatchedPeers {
     /// The active and cordoned peers, ordered by id.
     pub peers: Vec<PeerId>,
     /// Number of matching peers that are draining, drained, or queued in another operation. They need no new drain.
-    pub set_aside: u64,
+    pub skipped: u64,
 }
 
 /// Selects the peers in the current state.
 #[must_use]
-pub fn choose(mesh: &MeshState, selector: &Selector) -> Choice {
-    let mut choice = Choice {
+pub fn match_peers(mesh: &MeshState, selector: &Selector) -> MatchedPeers {
+    let mut choice = MatchedPeers {
         peers: Vec::new(),
-        set_aside: 0,
+        skipped: 0,
     };
     let selected = mesh
         .peers_after(None)
         .filter(|peer| selector.matches(&peer.spec.labels));
-    let about_to_go = about_to_drain(mesh);
+    let queued = about_to_drain(mesh);
     for peer in selected {
         match peer.status {
-            PeerStatus::Active | PeerStatus::Cordoned if about_to_go.contains(&peer.id) => choice.set_aside += 1,
+            PeerStatus::Active | PeerStatus::Cordoned if queued.contains(&peer.id) => choice.skipped += 1,
             PeerStatus::Active | PeerStatus::Cordoned => choice.peers.push(peer.id.clone()),
-            PeerStatus::Draining | PeerStatus::Drained => choice.set_aside += 1,
+            PeerStatus::Draining | PeerStatus::Drained => choice.skipped += 1,
         }
     }
     choice
@@ -68,8 +68,8 @@ pub struct Shortage {
 /// Returns the cluster that would have the fewest active peers left, among those that lose some. Peers queued in other
 /// running drains count as gone. Returns `None` if no active peer is drained.
 #[must_use]
-pub fn active_left(mesh: &MeshState, going: &BTreeSet<&PeerId>, needed: u64) -> Option<Shortage> {
-    let losing = going.iter().filter_map(|id| mesh.peer(id));
+pub fn fewest_active_left(mesh: &MeshState, draining: &BTreeSet<&PeerId>, needed: u64) -> Option<Shortage> {
+    let losing = draining.iter().filter_map(|id| mesh.peer(id));
     let losing: BTreeSet<&ClusterId> = losing
         .filter(|peer| peer.status == PeerStatus::Active)
         .map(|peer| &peer.spec.cluster)
@@ -77,10 +77,10 @@ pub fn active_left(mesh: &MeshState, going: &BTreeSet<&PeerId>, needed: u64) -> 
     if losing.is_empty() {
         return None;
     }
-    let about_to_go = about_to_drain(mesh);
+    let queued = about_to_drain(mesh);
     let mut left: BTreeMap<&ClusterId, u64> = losing.into_iter().map(|cluster| (cluster, 0)).collect();
     for peer in mesh.peers_after(None) {
-        let stays = peer.status == PeerStatus::Active && !going.contains(&peer.id) && !about_to_go.contains(&peer.id);
+        let stays = peer.status == PeerStatus::Active && !draining.contains(&peer.id) && !queued.contains(&peer.id);
         if stays && let Some(count) = left.get_mut(&peer.spec.cluster) {
             *count += 1;
         }
@@ -106,7 +106,7 @@ pub fn selection(operation: &Operation) -> Option<&Selection> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Round {
     /// The peers' states after this round, before the drains in `begin` are started.
-    pub peers: Vec<Selected>,
+    pub peers: Vec<SelectedPeer>,
     /// Indexes of the peers whose drain begins now.
     pub begin: Vec<usize>,
     /// The operation's detail after this round.
@@ -117,12 +117,15 @@ impl Round {
     /// Returns true if the round would change nothing.
     #[must_use]
     pub fn is_idle(&self, operation: &Operation, selection: &Selection) -> bool {
-        self.begin.is_empty() && self.peers == selection.peers && self.waits_for == operation.detail && !self.is_over()
+        self.begin.is_empty()
+            && self.peers == selection.peers
+            && self.waits_for == operation.detail
+            && !self.is_finished()
     }
 
     /// Returns true if every peer has reached a final state.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.begin.is_empty() && self.peers.iter().all(|selected| selected.state.is_settled())
     }
 }
@@ -144,11 +147,11 @@ pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> 
     let mut room = mesh
         .settings()
         .operations_running_max
-        .saturating_sub(mesh.operations_running());
+        .saturating_sub(mesh.running_operation_count());
     let mut begin = Vec::new();
-    let mut held = None;
+    let mut blocker = None;
     let mut guard = ActivePeersGuard::new(mesh, operation.terms.forced);
-    for (at, selected) in peers.iter_mut().enumerate() {
+    for (index, selected) in peers.iter_mut().enumerate() {
         if selected.state != SelectedState::Waiting {
             continue;
         }
@@ -169,18 +172,18 @@ pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> 
                 (selected.state, selected.operation) = (SelectedState::Drained, peer.operation.clone());
             }
             PeerStatus::Active | PeerStatus::Cordoned if room == 0 => {
-                held = Some("too many operations run".to_owned());
+                blocker = Some("too many operations run".to_owned());
             }
-            PeerStatus::Active | PeerStatus::Cordoned => match guard.takes(peer) {
+            PeerStatus::Active | PeerStatus::Cordoned => match guard.reserve(peer) {
                 Ok(()) => {
-                    begin.push(at);
+                    begin.push(index);
                     (free, room) = (free - 1, room - 1);
                 }
-                Err(why) => held = Some(why),
+                Err(why) => blocker = Some(why),
             },
         }
     }
-    let waits_for = waits_for(&peers, &begin, held);
+    let waits_for = describe_wait(&peers, &begin, blocker);
     Round {
         peers,
         begin,
@@ -189,7 +192,7 @@ pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> 
 }
 
 /// Returns the current state of a peer whose drain has begun.
-fn current_state(mesh: &MeshState, selected: &Selected) -> SelectedState {
+fn current_state(mesh: &MeshState, selected: &SelectedPeer) -> SelectedState {
     let Some(peer) = mesh.peer(&selected.peer) else {
         return SelectedState::Gone;
     };
@@ -216,7 +219,7 @@ struct ActivePeersGuard<'a> {
 
 impl<'a> ActivePeersGuard<'a> {
     fn new(mesh: &'a MeshState, forced: bool) -> Self {
-        let needed = if forced { 0 } else { needed(mesh) };
+        let needed = if forced { 0 } else { active_peers_min(mesh) };
         Self {
             mesh,
             needed,
@@ -224,7 +227,7 @@ impl<'a> ActivePeersGuard<'a> {
         }
     }
 
-    fn takes(&mut self, peer: &'a Peer) -> Result<(), String> {
+    fn reserve(&mut self, peer: &'a Peer) -> Result<(), String> {
         if peer.status != PeerStatus::Active || self.needed == 0 {
             return Ok(());
         }
@@ -248,12 +251,13 @@ impl<'a> ActivePeersGuard<'a> {
 
 /// Returns the number of active peers that a cluster must keep in a multi-peer drain. It is at least one.
 #[must_use]
-pub fn needed(mesh: &MeshState) -> u64 {
+pub fn active_peers_min(mesh: &MeshState) -> u64 {
     mesh.settings().peers_active_min.max(1)
 }
 
-fn waits_for(peers: &[Selected], begin: &[usize], held: Option<String>) -> String {
-    let begun = |(at, selected): &(usize, &Selected)| begin.contains(at) || selected.state == SelectedState::Draining;
+fn describe_wait(peers: &[SelectedPeer], begin: &[usize], blocker: Option<String>) -> String {
+    let begun =
+        |(index, selected): &(usize, &SelectedPeer)| begin.contains(index) || selected.state == SelectedState::Draining;
     let draining: Vec<&str> = peers
         .iter()
         .enumerate()
@@ -262,25 +266,25 @@ fn waits_for(peers: &[Selected], begin: &[usize], held: Option<String>) -> Strin
         .collect();
     let mut text = match draining.as_slice() {
         [] => String::new(),
-        some => format!("drains {}", names(some)),
+        some => format!("drains {}", format_names(some)),
     };
-    if let Some(why) = held {
-        let stop = if text.is_empty() { "" } else { "; " };
-        text.push_str(&format!("{stop}the next one waits: {why}"));
+    if let Some(why) = blocker {
+        let separator = if text.is_empty() { "" } else { "; " };
+        text.push_str(&format!("{separator}the next one waits: {why}"));
     }
     text
 }
 
 /// Formats the first few names, and the number of others.
 #[must_use]
-pub fn names(all: &[&str]) -> String {
-    first_of(all.get(..NAMED_MAX).unwrap_or(all), all.len())
+pub fn format_names(all: &[&str]) -> String {
+    format_truncated(all.get(..NAMED_MAX).unwrap_or(all), all.len())
 }
 
-/// Formats `named`, and the number of others out of `all`.
-pub(super) fn first_of(named: &[&str], all: usize) -> String {
+/// Formats `named`, and the number of others out of `total`.
+pub(super) fn format_truncated(named: &[&str], total: usize) -> String {
     let shown = named.join(", ");
-    match all.saturating_sub(named.len()) {
+    match total.saturating_sub(named.len()) {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }

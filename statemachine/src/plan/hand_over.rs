@@ -33,11 +33,11 @@ pub fn is_stuck(
     peer: &PeerId,
     condition: impl Fn(&PeerId) -> Option<Condition>,
 ) -> bool {
-    if mesh.shards_owned(peer) == 0 || mesh.moving().any(|shard| shard.owner.as_ref() == Some(peer)) {
+    if mesh.owned_count(peer) == 0 || mesh.moving_shards().any(|shard| shard.owner.as_ref() == Some(peer)) {
         return false;
     }
     let about_to_drain = about_to_drain(mesh);
-    let takes = |other: &PeerId| {
+    let accepts = |other: &PeerId| {
         other != peer
             && !about_to_drain.contains(other)
             && condition(other).is_none_or(|condition| condition == Condition::Ready)
@@ -57,7 +57,12 @@ pub fn is_stuck(
         let spec = &namespace.spec;
         let is_untried = namespace.phase != NamespacePhase::Deleting
             && tried.insert((HoldersKey::of(mesh, namespace), preferred_region(spec)));
-        if is_untried && Members::of(mesh, namespace).taking_only(takes).possible_owners(spec) > 0 {
+        if is_untried
+            && Members::of(mesh, namespace)
+                .accepting_only(accepts)
+                .possible_owners(spec)
+                > 0
+        {
             return false;
         }
         after = Some(ShardId {

@@ -30,9 +30,9 @@ impl<'a> Holders<'a> {
     }
 
     /// Returns true if the peer may hold the namespace's shards.
-    pub fn include(&self, peer: &Peer) -> bool {
+    pub fn matches(&self, peer: &Peer) -> bool {
         let selects = |selector: &Selector| selector.matches(&peer.spec.labels);
-        self.namespace.admits(peer) && self.selector.as_ref().is_some_and(selects)
+        self.namespace.allows_service_of(peer) && self.selector.as_ref().is_some_and(selects)
     }
 }
 

@@ -8,10 +8,10 @@ use std::{
 
 use super::{
     avoid::MoveBackoff,
-    by_load::{heaviest_first, ready},
+    by_load::{restrict_to_ready, sort_heaviest_first},
     hand_over::is_handing_over,
     holders::HoldersKey,
-    room::{Begin, RunningMoves},
+    room::{MoveStart, RunningMoves},
     shards::{
         Members, PlacementStatus, Purpose, about_to_drain, can_assign_without_move, has_serving_owner, layout,
         may_keep_shards, placement_status,
@@ -21,7 +21,7 @@ use super::{
 use crate::{
     BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
     load::Loads,
-    record::{Cause, Move, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
+    record::{Move, MoveCause, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
 };
 
 /// Maximum number of actions of each kind per round.
@@ -35,7 +35,7 @@ pub struct Round {
     /// Move steps to end, because the source is dead, the target is no longer eligible, or the step timed out.
     pub end: Vec<EndMoveStep>,
     /// Moves to begin now, for shards that cannot stay with their owner.
-    pub begin: Vec<Begin>,
+    pub begin: Vec<MoveStart>,
     /// Replica changes: the shard, its version, and its new replicas.
     pub copies: Vec<(ShardId, u64, Vec<PeerId>)>,
     /// Number of shards that must move but wait for a concurrency limit.
@@ -51,11 +51,11 @@ impl Round {
         self.end.is_empty() && self.begin.is_empty() && self.copies.is_empty()
     }
 
-    /// Returns commands that begin at most `most` moves. Moves of a drain are grouped under its operation.
+    /// Returns commands that begin at most `max` moves. Moves of a drain are grouped under its operation.
     #[must_use]
-    pub fn moves(&self, mesh: &MeshState, most: usize) -> Vec<BeginMoves> {
-        let mut all: BTreeMap<Option<OperationId>, Vec<Begin>> = BTreeMap::new();
-        for begin in self.begin.iter().take(most) {
+    pub fn move_commands(&self, mesh: &MeshState, max: usize) -> Vec<BeginMoves> {
+        let mut all: BTreeMap<Option<OperationId>, Vec<MoveStart>> = BTreeMap::new();
+        for begin in self.begin.iter().take(max) {
             all.entry(drain_of(mesh, begin)).or_default().push(begin.clone());
         }
         let all = all.into_iter();
@@ -64,13 +64,13 @@ impl Round {
 }
 
 /// Returns the drain that a move belongs to.
-fn drain_of(mesh: &MeshState, (id, _, _, cause): &Begin) -> Option<OperationId> {
+fn drain_of(mesh: &MeshState, (id, _, _, cause): &MoveStart) -> Option<OperationId> {
     match cause {
-        Cause::Drained => {
+        MoveCause::Drained => {
             let owner = mesh.shard(id)?.owner.as_ref()?;
             mesh.peer(owner)?.operation.clone()
         }
-        Cause::Placed | Cause::Asked | Cause::Died | Cause::Balanced => None,
+        MoveCause::Placed | MoveCause::Asked | MoveCause::Died | MoveCause::Balanced => None,
     }
 }
 
@@ -86,16 +86,16 @@ fn shards_to_place(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
     let losing = mesh
         .peers_after(None)
         .filter(|peer| placement_status(peer) == PlacementStatus::MustEvacuate);
-    let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.copied_by(&peer.id)));
+    let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.replicas_on(&peer.id)));
     let short = mesh
         .namespaces_after(None)
-        .filter(|namespace| is_repaired(namespace))
-        .flat_map(|namespace| mesh.short_of(namespace));
-    mesh.unowned().chain(lost).chain(short.map(|shard| &shard.id))
+        .filter(|namespace| is_repairable(namespace))
+        .flat_map(|namespace| mesh.under_replicated(namespace));
+    mesh.unowned_shards().chain(lost).chain(short.map(|shard| &shard.id))
 }
 
 /// Returns false for a namespace that is being created or deleted. Its operation takes care of its shards.
-fn is_repaired(namespace: &Namespace) -> bool {
+fn is_repairable(namespace: &Namespace) -> bool {
     match namespace.phase {
         NamespacePhase::Active | NamespacePhase::Reshaping => true,
         NamespacePhase::Creating | NamespacePhase::Deleting => false,
@@ -105,7 +105,9 @@ fn is_repaired(namespace: &Namespace) -> bool {
 /// Returns the next round for this state, its loads and this mesh time.
 #[must_use]
 pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) -> Round {
-    let ends = mesh.moving().filter_map(|shard| end(mesh, loads, shard, now_ms));
+    let ends = mesh
+        .moving_shards()
+        .filter_map(|shard| step_to_end(mesh, loads, shard, now_ms));
     let mut round = Round {
         end: ends.take(ROUND_MAX).collect(),
         ..Round::default()
@@ -121,7 +123,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     let mut previous: Option<(HoldersKey<'_>, Candidates)> = None;
     let mut scheduler = MoveScheduler {
         running: RunningMoves::now(mesh),
-        slow: slow(mesh, now_ms),
+        slow: slow_peers(mesh, now_ms),
         blocked: false,
         avoid,
         tried: BTreeSet::new(),
@@ -133,20 +135,20 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         let Some(id) = to_place.first().map(|shard| &shard.namespace) else {
             continue;
         };
-        let Some(namespace) = mesh.namespace(id).filter(|namespace| is_repaired(namespace)) else {
+        let Some(namespace) = mesh.namespace(id).filter(|namespace| is_repairable(namespace)) else {
             continue;
         };
         let key = HoldersKey::of(mesh, namespace);
         previous.take_if(|(other, _)| *other != key);
         let (_, candidates) = previous.get_or_insert_with(|| {
-            let members = Members::of(mesh, namespace).keeping(&leaving);
+            let members = Members::of(mesh, namespace).not_accepting(&leaving);
             (key, Candidates::new(members, &avoided, loads))
         });
         let mut shards: Vec<&Shard> = to_place.iter().filter_map(|id| mesh.shard(id)).collect();
         if mesh.joined_count(namespace.service_name()) > 0 && is_starting_up(mesh, &candidates.all, now_ms) {
             round.waiting += shards.extract_if(.., |shard| shard.owner.is_none()).count() as u64;
         }
-        heaviest_first(&mut shards, loads);
+        sort_heaviest_first(&mut shards, loads);
         scheduler.blocked = false;
         place(
             mesh,
@@ -170,29 +172,29 @@ fn is_starting_up(mesh: &MeshState, members: &Members, now_ms: u64) -> bool {
 
 /// The members of a namespace. Consecutive namespaces with the same holders share them.
 struct Candidates {
-    /// Busy and unfit members take shards here.
+    /// All members. Busy and unfit ones are marked as accepting shards.
     all: Members,
-    /// Busy and unfit members take nothing here.
+    /// All members. Busy and unfit ones are marked as accepting no shards.
     ready: Members,
     /// True if a member takes shards now, or will once it is no longer avoided or busy.
-    able: bool,
+    may_accept: bool,
 }
 
 impl Candidates {
     fn new(members: Members, avoided: &BTreeSet<&PeerId>, loads: &Loads) -> Self {
-        let members = members.taking_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping);
-        let able = members.members.iter().any(|member| member.takes);
-        let all = members.keeping(avoided);
+        let members = members.accepting_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping);
+        let able = members.members.iter().any(|member| member.accepts_shards);
+        let all = members.not_accepting(avoided);
         Self {
-            ready: ready(all.clone(), loads),
+            ready: restrict_to_ready(all.clone(), loads),
             all,
-            able,
+            may_accept: able,
         }
     }
 }
 
 /// Returns the command that ends a move's current step, if the step must end.
-fn end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<EndMoveStep> {
+fn step_to_end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<EndMoveStep> {
     let Move {
         begun,
         to,
@@ -240,9 +242,9 @@ impl MoveScheduler<'_> {
 }
 
 /// Returns the peers in moves that have used more than half of their step timeout.
-fn slow(mesh: &MeshState, now_ms: u64) -> BTreeSet<PeerId> {
+fn slow_peers(mesh: &MeshState, now_ms: u64) -> BTreeSet<PeerId> {
     let mut slow = BTreeSet::new();
-    for shard in mesh.moving() {
+    for shard in mesh.moving_shards() {
         let Some(moving) = &shard.moving else { continue };
         let namespace = mesh.namespace(&shard.id.namespace);
         let step_ms = namespace.map_or(0, |namespace| namespace.spec.policy.step_ms);
@@ -261,7 +263,7 @@ enum Need {
 }
 
 /// Returns the placement that a shard needs, if it is possible now. Otherwise counts the shard as waiting or stuck.
-fn need(
+fn placement_need(
     mesh: &MeshState,
     loads: &Loads,
     candidates: &Candidates,
@@ -283,7 +285,7 @@ fn need(
             return (!shard.replicas.iter().all(may_keep_shards)).then_some(Need::Copies);
         }
     }
-    let able = candidates.able;
+    let may_accept = candidates.may_accept;
     let members = if has_serving_owner(mesh, shard) {
         &candidates.ready
     } else {
@@ -293,14 +295,14 @@ fn need(
         .members
         .iter()
         .zip(&members.ids)
-        .filter(|(member, _)| member.takes);
+        .filter(|(member, _)| member.accepts_shards);
     if !stays {
-        let some = accepting.next().is_some();
-        let free = some && !scheduler.blocked && scheduler.running.lets_go(mesh, shard);
-        scheduler.blocked |= some && !free && !scheduler.waits_for_slow(mesh, shard, None);
-        round.stuck += u64::from(!some && !able);
-        round.waiting += u64::from(!free && able);
-        return free.then_some(Need::Owner);
+        let has_target = accepting.next().is_some();
+        let can_begin = has_target && !scheduler.blocked && scheduler.running.admits_source(mesh, shard);
+        scheduler.blocked |= has_target && !can_begin && !scheduler.waits_for_slow(mesh, shard, None);
+        round.stuck += u64::from(!has_target && !may_accept);
+        round.waiting += u64::from(!can_begin && may_accept);
+        return can_begin.then_some(Need::Owner);
     }
     // If no other peer can take a replica, change nothing unless a current replica must go.
     let settled = shard.replicas.iter().all(may_keep_shards) && accepting.all(|(_, peer)| shard.involves(peer));
@@ -320,7 +322,7 @@ fn place(
     let loads = projection.loads();
     let needs: Vec<(&Shard, Need)> = to_place
         .iter()
-        .filter_map(|shard| need(mesh, loads, candidates, shard, scheduler, round).map(|need| (*shard, need)))
+        .filter_map(|shard| placement_need(mesh, loads, candidates, shard, scheduler, round).map(|need| (*shard, need)))
         .collect();
     if needs.is_empty() {
         return;
@@ -333,7 +335,8 @@ fn place(
         match need {
             Need::Owner if scheduler.blocked => round.waiting += 1,
             Need::Owner => {
-                // The strategy moves no shard off an owner that could keep it, as one that hands over could.
+                // The strategy never moves a shard off an eligible owner, and an owner that is handing over is still
+                // eligible.
                 let by_strategy =
                     !targets.is_measured && !shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner));
                 let proposed = by_strategy
@@ -371,16 +374,16 @@ fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut Move
     if can_assign_without_move(mesh, shard, to) {
         round
             .begin
-            .push((shard.id.clone(), shard.epoch, to.clone(), Cause::Placed));
+            .push((shard.id.clone(), shard.epoch, to.clone(), MoveCause::Placed));
         return;
     }
     let cause = if has_serving_owner(mesh, shard) {
-        Cause::Drained
+        MoveCause::Drained
     } else {
-        Cause::Died
+        MoveCause::Died
     };
     scheduler.running.add(shard, to);
-    if scheduler.avoid.tries(to) {
+    if scheduler.avoid.needs_trial(to) {
         scheduler.tried.insert(to.clone());
     }
     round.begin.push((shard.id.clone(), shard.epoch, to.clone(), cause));

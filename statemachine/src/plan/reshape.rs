@@ -2,14 +2,14 @@
 //! remaining moves.
 
 use super::{
-    by_load::{next_layout, ready},
+    by_load::{next_layout, restrict_to_ready},
     shards::{Layout, Members, PlacementStatus, Purpose, layout, may_keep_shards, placement_status},
     targets::Projection,
 };
 use crate::{
     MeshState, PeerId,
     load::Loads,
-    record::{Cause, Health, Namespace, NamespaceSpec, PeerStatus, Shard, ShardId, ShardStatus, Target},
+    record::{Health, MoveCause, Namespace, NamespaceSpec, PeerStatus, ReshapeTarget, Shard, ShardId, ShardStatus},
 };
 
 /// Computes the placement of a namespace's shards under a new spec.
@@ -23,8 +23,8 @@ pub fn target(
     spec: &NamespaceSpec,
     loads: &Loads,
     wanted: &dyn Fn() -> bool,
-) -> Option<Target> {
-    let members = Members::under(mesh, namespace, spec);
+) -> Option<ReshapeTarget> {
+    let members = Members::for_spec(mesh, namespace, spec);
     let mut projection = Projection::new(mesh, loads);
     let placed = next_layout(
         wanted,
@@ -37,9 +37,9 @@ pub fn target(
     )?;
     let owners = placed.map.owners.iter().map(|owner| {
         let index = owner.and_then(|index| u16::try_from(index).ok());
-        index.unwrap_or(Target::NO_OWNER)
+        index.unwrap_or(ReshapeTarget::NO_OWNER)
     });
-    Some(Target {
+    Some(ReshapeTarget {
         before: namespace.spec.clone(),
         owners: owners.collect(),
         peers: placed.members.ids,
@@ -66,10 +66,10 @@ impl MoveCounts {
 
 /// Counts the shards that a target placement would move from their current owners.
 #[must_use]
-pub fn moved(mesh: &MeshState, namespace: &Namespace, target: &Target) -> MoveCounts {
+pub fn count_moves(mesh: &MeshState, namespace: &Namespace, target: &ReshapeTarget) -> MoveCounts {
     let mut moved = MoveCounts::default();
     for shard in mesh.shards_of(&namespace.id) {
-        if bound_for(mesh, shard, target).is_some() {
+        if move_target(mesh, shard, target).is_some() {
             moved.all += 1;
             moved.avoidable += u32::from(owner_stays(mesh, shard));
         }
@@ -82,15 +82,15 @@ fn owner_stays(mesh: &MeshState, shard: &Shard) -> bool {
 }
 
 /// Returns the peer that a shard should move to now, or `None` if it is in place or cannot move.
-fn bound_for<'a>(mesh: &MeshState, shard: &Shard, target: &'a Target) -> Option<&'a PeerId> {
-    wanted_at(shard, target).filter(|to| {
+fn move_target<'a>(mesh: &MeshState, shard: &Shard, target: &'a ReshapeTarget) -> Option<&'a PeerId> {
+    planned_owner(shard, target).filter(|to| {
         mesh.peer(to)
             .is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards)
     })
 }
 
 /// Returns the target owner of an active shard that is not in place, even if that peer accepts no shards.
-fn wanted_at<'a>(shard: &Shard, target: &'a Target) -> Option<&'a PeerId> {
+fn planned_owner<'a>(shard: &Shard, target: &'a ReshapeTarget) -> Option<&'a PeerId> {
     let to = target.owner(shard.id.index)?;
     (shard.status == ShardStatus::Active && shard.owner.as_ref() != Some(to)).then_some(to)
 }
@@ -105,7 +105,7 @@ fn is_in_doubt(mesh: &MeshState, peer: &PeerId) -> bool {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct RemainingWork {
     /// Moves that can begin: the shard, its epoch, the target and the cause.
-    pub begin: Vec<(ShardId, u64, PeerId, Cause)>,
+    pub begin: Vec<(ShardId, u64, PeerId, MoveCause)>,
     /// Number of shards that are moving, for any cause.
     pub moving: u32,
     /// Number of shards whose target peer is suspect.
@@ -132,26 +132,27 @@ impl RemainingWork {
 /// Computes the remaining owner changes. A shard stays where it is if it has been paused or disabled, or if its target
 /// no longer accepts shards.
 #[must_use]
-pub fn rest(mesh: &MeshState, namespace: &Namespace, target: &Target) -> RemainingWork {
-    let mut rest = RemainingWork::default();
+pub fn remaining_work(mesh: &MeshState, namespace: &Namespace, target: &ReshapeTarget) -> RemainingWork {
+    let mut remaining = RemainingWork::default();
     for shard in mesh.shards_of(&namespace.id) {
-        rest.moving += u32::from(shard.moving.is_some());
-        if let Some(to) = bound_for(mesh, shard, target) {
-            rest.begin
-                .push((shard.id.clone(), shard.epoch, to.clone(), Cause::Placed));
-        } else if wanted_at(shard, target).is_some_and(|to| is_in_doubt(mesh, to)) {
-            rest.in_doubt += 1;
+        remaining.moving += u32::from(shard.moving.is_some());
+        if let Some(to) = move_target(mesh, shard, target) {
+            remaining
+                .begin
+                .push((shard.id.clone(), shard.epoch, to.clone(), MoveCause::Placed));
+        } else if planned_owner(shard, target).is_some_and(|to| is_in_doubt(mesh, to)) {
+            remaining.in_doubt += 1;
         }
     }
-    rest
+    remaining
 }
 
 /// Returns the replica changes to make once the owners are in place: the shard, its version, and its new replicas.
 /// Shards that wait for a new owner are skipped, because the layout would promote one of their replicas and so remove
 /// it.
 #[must_use]
-pub fn copies(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Vec<(ShardId, u64, Vec<PeerId>)> {
-    let members = ready(Members::of(mesh, namespace), loads);
+pub fn replica_changes(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Vec<(ShardId, u64, Vec<PeerId>)> {
+    let members = restrict_to_ready(Members::of(mesh, namespace), loads);
     let placed: Layout = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Repair);
     let mut changed = Vec::new();
     for shard in mesh.shards_of(&namespace.id) {

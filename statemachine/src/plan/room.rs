@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use crate::{
     MeshState, NamespaceId, PeerId, Rule, check,
-    record::{Cause, Guardrail, GuardrailRule, Shard, ShardId},
+    record::{Guardrail, GuardrailRule, MoveCause, Shard, ShardId},
 };
 
 /// A move that could begin: the shard, its epoch, the target and the cause.
-pub type Begin = (ShardId, u64, PeerId, Cause);
+pub type MoveStart = (ShardId, u64, PeerId, MoveCause);
 
 /// Counts of running moves: in total, by source or target peer, and by namespace.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -24,9 +24,9 @@ pub struct LimitUsage {
     /// The rule.
     pub rule: &'static Rule,
     /// The counted moves, in words.
-    pub what: String,
+    pub description: String,
     /// The current number of moves.
-    pub now: u64,
+    pub current: u64,
     /// The maximum number of moves.
     pub limit: u64,
 }
@@ -36,7 +36,7 @@ impl RunningMoves {
     #[must_use]
     pub fn now(mesh: &MeshState) -> Self {
         let mut running = Self::default();
-        for shard in mesh.moving() {
+        for shard in mesh.moving_shards() {
             if let Some(moving) = &shard.moving {
                 running.add(shard, &moving.to);
             }
@@ -56,32 +56,37 @@ impl RunningMoves {
     /// Returns the usage of every limit that applies to moving a shard to a peer.
     #[must_use]
     pub fn limit_usage(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Vec<LimitUsage> {
-        let held = |rule, what, now, limit| LimitUsage { rule, what, now, limit };
+        let usage = |rule, what, now, limit| LimitUsage {
+            rule,
+            description: what,
+            current: now,
+            limit,
+        };
         let of_peer = |peer: &PeerId| {
             let what = format!("moves of peer {peer}");
             let limit = mesh.settings().moves_per_peer_max;
-            held(check::MOVES_OF_PEER_BELOW_LIMIT, what, self.of_peer(peer), limit)
+            usage(check::MOVES_OF_PEER_BELOW_LIMIT, what, self.peer_moves(peer), limit)
         };
         let id = &shard.id.namespace;
-        let (now, limit) = self.of_namespace(mesh, id);
+        let (now, limit) = self.namespace_usage(mesh, id);
         let all = mesh.settings().moves_max;
-        let mut found = vec![
-            held(check::MOVES_BELOW_LIMIT, "moves".to_owned(), self.all, all),
-            held(
+        let mut usages = vec![
+            usage(check::MOVES_BELOW_LIMIT, "moves".to_owned(), self.all, all),
+            usage(
                 check::MOVES_OF_NAMESPACE_BELOW_LIMIT,
                 format!("moves of namespace {id}"),
                 now,
                 limit,
             ),
         ];
-        found.extend(shard.owner.iter().chain([to]).map(of_peer));
-        found
+        usages.extend(shard.owner.iter().chain([to]).map(of_peer));
+        usages
     }
 
     /// Returns true if the limits allow moving the shard, ignoring the target's limit.
     #[must_use]
-    pub fn lets_go(&self, mesh: &MeshState, shard: &Shard) -> bool {
-        let (now, limit) = self.of_namespace(mesh, &shard.id.namespace);
+    pub fn admits_source(&self, mesh: &MeshState, shard: &Shard) -> bool {
+        let (now, limit) = self.namespace_usage(mesh, &shard.id.namespace);
         let owner = shard.owner.as_ref().is_none_or(|owner| self.has_room(mesh, owner));
         self.all < mesh.settings().moves_max && now < limit && owner
     }
@@ -89,20 +94,20 @@ impl RunningMoves {
     /// Returns true if the limits allow moving the shard to the peer.
     #[must_use]
     pub fn admits(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
-        self.lets_go(mesh, shard) && self.has_room(mesh, to)
+        self.admits_source(mesh, shard) && self.has_room(mesh, to)
     }
 
     /// Returns true if a peer may take part in one more move.
     #[must_use]
     pub fn has_room(&self, mesh: &MeshState, peer: &PeerId) -> bool {
-        self.of_peer(peer) < mesh.settings().moves_per_peer_max
+        self.peer_moves(peer) < mesh.settings().moves_per_peer_max
     }
 
     /// Returns the first limit that keeps a shard from beginning to move to a peer, if any.
     #[must_use]
     pub fn limit_reached(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Option<Guardrail> {
         let (settings, namespace) = (mesh.settings(), &shard.id.namespace);
-        let (now, limit) = self.of_namespace(mesh, namespace);
+        let (now, limit) = self.namespace_usage(mesh, namespace);
         let shared = [
             Guardrail::new(GuardrailRule::Moves, self.all, settings.moves_max),
             Guardrail::new(GuardrailRule::NamespaceMoves, now, limit).in_namespace(namespace),
@@ -110,7 +115,7 @@ impl RunningMoves {
         let peers = shard.owner.iter().chain([to]).map(|peer| {
             Guardrail::new(
                 GuardrailRule::PeerMoves,
-                self.of_peer(peer),
+                self.peer_moves(peer),
                 settings.moves_per_peer_max,
             )
             .for_peer(peer)
@@ -119,11 +124,11 @@ impl RunningMoves {
         limits.find(|guardrail| guardrail.measured >= guardrail.limit)
     }
 
-    fn of_peer(&self, peer: &PeerId) -> u64 {
+    fn peer_moves(&self, peer: &PeerId) -> u64 {
         self.peers.get(peer).copied().unwrap_or_default()
     }
 
-    fn of_namespace(&self, mesh: &MeshState, id: &NamespaceId) -> (u64, u64) {
+    fn namespace_usage(&self, mesh: &MeshState, id: &NamespaceId) -> (u64, u64) {
         let limit = mesh.namespace(id).map(|namespace| namespace.spec.policy.moves_max);
         let now = self.namespaces.get(id).copied().unwrap_or_default();
         (now, limit.map_or(0, u64::from))

@@ -22,52 +22,52 @@ pub struct Members {
 impl Members {
     /// Returns a namespace's members: the peers that may receive shards or keep the ones they have.
     pub fn of(mesh: &MeshState, namespace: &Namespace) -> Self {
-        Self::under(mesh, namespace, &namespace.spec)
+        Self::for_spec(mesh, namespace, &namespace.spec)
     }
 
     /// Returns the members that a namespace would have under `spec`.
-    pub(super) fn under(mesh: &MeshState, namespace: &Namespace, spec: &NamespaceSpec) -> Self {
+    pub(super) fn for_spec(mesh: &MeshState, namespace: &Namespace, spec: &NamespaceSpec) -> Self {
         let holders = Holders::new(mesh, namespace, spec);
-        let selects = |peer: &&Peer| holders.include(peer);
+        let selects = |peer: &&Peer| holders.matches(peer);
         let peers: Vec<&Peer> = mesh.peers_after(None).map(|peer| &**peer).filter(selects).collect();
-        let heard = peers.iter().any(|peer| has_sent_heartbeat(peer));
-        Self::selected(peers.into_iter(), heard)
+        let any_heartbeat = peers.iter().any(|peer| has_sent_heartbeat(peer));
+        Self::selected(peers.into_iter(), any_heartbeat)
     }
 
-    /// Builds the members from peers that are already selected. If any selected peer has sent a heartbeat (`heard`),
-    /// peers that never have get no shards, because those shards would not be served. If none has, the data plane sends
-    /// no heartbeats, and all peers get shards.
-    pub fn selected<'a>(peers: impl Iterator<Item = &'a Peer>, heard: bool) -> Self {
-        let mut found = Self::default();
+    /// Builds the members from peers that are already selected. If any selected peer has sent a heartbeat
+    /// (`any_heartbeat`), peers that never have get no shards, because those shards would not be served. If none has,
+    /// the data plane sends no heartbeats, and all peers get shards.
+    pub fn selected<'a>(peers: impl Iterator<Item = &'a Peer>, any_heartbeat: bool) -> Self {
+        let mut members = Self::default();
         for peer in peers {
-            let takes = match placement_status(peer) {
+            let accepts = match placement_status(peer) {
                 PlacementStatus::AcceptsShards => true,
                 PlacementStatus::KeepsShards => false,
                 PlacementStatus::MustEvacuate => continue,
             };
-            found.ids.push(peer.id.clone());
-            found.members.push(Member {
+            members.ids.push(peer.id.clone());
+            members.members.push(Member {
                 id: peer.id.to_string(),
                 weight: peer.spec.weight,
                 region: peer.spec.region.clone(),
                 zone: peer.spec.zone.clone(),
-                takes: takes && (has_sent_heartbeat(peer) || !heard),
+                accepts_shards: accepts && (has_sent_heartbeat(peer) || !any_heartbeat),
             });
         }
-        found
+        members
     }
 
     /// Marks `peers` as accepting no new shards. They keep what they have.
     #[must_use]
-    pub fn keeping(self, peers: &BTreeSet<&PeerId>) -> Self {
-        self.taking_only(|id| !peers.contains(id))
+    pub fn not_accepting(self, peers: &BTreeSet<&PeerId>) -> Self {
+        self.accepting_only(|id| !peers.contains(id))
     }
 
-    /// Marks the members that fail `takes` as accepting no new shards. They keep what they have.
+    /// Marks the members that fail `accepts` as accepting no new shards. They keep what they have.
     #[must_use]
-    pub fn taking_only(mut self, takes: impl Fn(&PeerId) -> bool) -> Self {
+    pub fn accepting_only(mut self, accepts: impl Fn(&PeerId) -> bool) -> Self {
         for (id, member) in self.ids.iter().zip(&mut self.members) {
-            member.takes &= takes(id);
+            member.accepts_shards &= accepts(id);
         }
         self
     }
@@ -76,7 +76,7 @@ impl Members {
     #[must_use]
     pub fn with_newcomers(mut self, peers: &BTreeSet<&PeerId>) -> Self {
         for (id, member) in self.ids.iter().zip(&mut self.members) {
-            member.takes |= peers.contains(&id);
+            member.accepts_shards |= peers.contains(&id);
         }
         self
     }
@@ -89,7 +89,7 @@ impl Members {
     /// Returns the number of members that may become owners.
     pub(super) fn possible_owners(&self, spec: &NamespaceSpec) -> usize {
         let region = self.owner_region(spec);
-        let accepting = self.members.iter().filter(|member| member.takes);
+        let accepting = self.members.iter().filter(|member| member.accepts_shards);
         accepting
             .filter(|member| region.is_none_or(|region| member.region == region))
             .count()
@@ -105,7 +105,7 @@ impl Members {
 /// Returns the peers that are queued in a multi-peer drain. Shards placed on them now would have to move twice.
 #[must_use]
 pub fn about_to_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
-    let selections = mesh.running().filter_map(drain_peers::selection);
+    let selections = mesh.running_operations().filter_map(drain_peers::selection);
     let waiting = selections
         .flat_map(|selection| &selection.peers)
         .filter(|selected| selected.state == SelectedState::Waiting);
@@ -163,31 +163,32 @@ pub fn has_sent_heartbeat(peer: &Peer) -> bool {
     }
 }
 
-/// Returns true if a peer other than `but` currently accepts new shards of the namespace: see [`Members::selected`].
+/// Returns true if a peer other than `except` currently accepts new shards of the namespace: see [`Members::selected`].
 #[must_use]
 pub fn has_eligible_target(
     mesh: &MeshState,
     namespace: &NamespaceId,
-    but: &PeerId,
+    except: &PeerId,
     leaving: &BTreeSet<&PeerId>,
 ) -> bool {
     let Some(holders) = Holders::of(mesh, namespace) else {
         return false;
     };
-    let (mut heard, mut unheard_take) = (false, false);
+    let (mut any_heartbeat, mut any_accepts) = (false, false);
     for peer in mesh.peers_after(None).map(|peer| &**peer) {
-        if !holders.include(peer) {
+        if !holders.matches(peer) {
             continue;
         }
-        let takes =
-            peer.id != *but && placement_status(peer) == PlacementStatus::AcceptsShards && !leaving.contains(&peer.id);
-        if takes && has_sent_heartbeat(peer) {
+        let accepts = peer.id != *except
+            && placement_status(peer) == PlacementStatus::AcceptsShards
+            && !leaving.contains(&peer.id);
+        if accepts && has_sent_heartbeat(peer) {
             return true;
         }
-        heard |= has_sent_heartbeat(peer);
-        unheard_take |= takes;
+        any_heartbeat |= has_sent_heartbeat(peer);
+        any_accepts |= accepts;
     }
-    unheard_take && !heard
+    any_accepts && !any_heartbeat
 }
 
 /// The placement of a namespace's shards.
@@ -209,7 +210,7 @@ impl Layout {
         members: Members,
         owners: &[Option<usize>],
     ) -> Option<Self> {
-        let mut before = before(mesh, namespace, spec, &members, Purpose::Repair);
+        let mut before = current_map(mesh, namespace, spec, &members, Purpose::Repair);
         let width = spec.replicas as usize;
         for (shard, (owner, chosen)) in before.owners.iter_mut().zip(owners).enumerate() {
             let previous = std::mem::replace(owner, *chosen);
@@ -303,7 +304,7 @@ pub fn layout_while(
     members: Members,
     purpose: Purpose,
 ) -> Option<Layout> {
-    let before = before(mesh, namespace, spec, &members, purpose);
+    let before = current_map(mesh, namespace, spec, &members, purpose);
     assign(wanted, namespace, spec, members, &before)
 }
 
@@ -334,7 +335,13 @@ fn assign(
 }
 
 /// Returns the current placement by member index. A moving shard counts for its target.
-fn before(mesh: &MeshState, namespace: &NamespaceId, spec: &NamespaceSpec, members: &Members, purpose: Purpose) -> Map {
+fn current_map(
+    mesh: &MeshState,
+    namespace: &NamespaceId,
+    spec: &NamespaceSpec,
+    members: &Members,
+    purpose: Purpose,
+) -> Map {
     let (shards, replicas) = (spec.shards as usize, spec.replicas as usize);
     let mut map = Map {
         owners: vec![None; shards],

@@ -63,9 +63,9 @@ impl Scenario {
             region,
             peers,
         } = self;
-        let goes = !(without.is_empty() && without_zones.is_empty());
-        let described = strategy.is_some() || replicas.is_some() || region.is_some() || peers.is_some();
-        match goes && nodes.is_empty() && !described {
+        let removes_peers = !(without.is_empty() && without_zones.is_empty());
+        let changes_spec = strategy.is_some() || replicas.is_some() || region.is_some() || peers.is_some();
+        match removes_peers && nodes.is_empty() && !changes_spec {
             true => Purpose::Repair,
             false => Purpose::Balance,
         }
@@ -87,7 +87,7 @@ pub struct SimulatedMove {
 
 /// The shard counts of one peer.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Load {
+pub struct ShardCounts {
     /// Shards that it owns.
     pub owned: u64,
     /// Shards of which it holds a replica.
@@ -102,7 +102,7 @@ pub struct Simulation {
     /// Number of new copies that would be created.
     pub copied: u64,
     /// Each peer's shard counts before and after the change.
-    pub loads: BTreeMap<PeerId, (Load, Load)>,
+    pub loads: BTreeMap<PeerId, (ShardCounts, ShardCounts)>,
     /// Shards of the namespace.
     pub shards: u32,
     /// Number of shards that would have no owner.
@@ -128,20 +128,20 @@ impl Simulation {
 
 /// A scenario with its resulting peers, which all namespaces share.
 #[derive(Debug)]
-pub struct Stage<'a> {
+pub struct Simulator<'a> {
     scenario: &'a Scenario,
     peers: BTreeMap<PeerId, Peer>,
     /// The peers' loads after the namespaces simulated so far.
     projection: Projection<'a>,
 }
 
-impl<'a> Stage<'a> {
+impl<'a> Simulator<'a> {
     /// Prepares the scenario.
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] if a peer is named twice, does not exist, or has a weight of 0.
     pub fn new(mesh: &MeshState, scenario: &'a Scenario, loads: &'a Loads) -> Result<Self, Rejection> {
-        let peers = peers(mesh, scenario)?;
+        let peers = scenario_peers(mesh, scenario)?;
         Ok(Self {
             scenario,
             peers,
@@ -153,7 +153,7 @@ impl<'a> Stage<'a> {
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] if the resulting namespace spec is invalid.
-    pub fn play(
+    pub fn simulate(
         &mut self,
         mesh: &MeshState,
         namespace: &Namespace,
@@ -170,14 +170,14 @@ impl<'a> Stage<'a> {
         spec.check(mesh.feature_level())?;
         let holders = Holders::new(mesh, namespace, &spec);
         // Removed peers count too, because a drain leaves them registered.
-        let heard = mesh
+        let any_heartbeat = mesh
             .peers_after(None)
-            .any(|peer| has_sent_heartbeat(peer) && holders.include(peer));
+            .any(|peer| has_sent_heartbeat(peer) && holders.matches(peer));
         // The labels of a new peer are unknown. Assume that it will be selected and will send heartbeats.
         let nodes = scenario.nodes.iter().map(|node| &node.id);
         let newcomers: BTreeSet<&PeerId> = nodes.filter(|id| mesh.peer(id).is_none()).collect();
-        let selected = |peer: &&Peer| holders.include(peer) || newcomers.contains(&peer.id);
-        let members = Members::selected(peers.values().filter(selected), heard).with_newcomers(&newcomers);
+        let selected = |peer: &&Peer| holders.matches(peer) || newcomers.contains(&peer.id);
+        let members = Members::selected(peers.values().filter(selected), any_heartbeat).with_newcomers(&newcomers);
         let after = next_layout(
             wanted,
             mesh,
@@ -192,7 +192,7 @@ impl<'a> Stage<'a> {
 }
 
 /// Returns the peers after the scenario, by id.
-fn peers(mesh: &MeshState, scenario: &Scenario) -> Result<BTreeMap<PeerId, Peer>, Rejection> {
+fn scenario_peers(mesh: &MeshState, scenario: &Scenario) -> Result<BTreeMap<PeerId, Peer>, Rejection> {
     let mut peers: BTreeMap<PeerId, Peer> = mesh
         .peers_after(None)
         .map(|peer| (peer.id.clone(), (**peer).clone()))
@@ -291,7 +291,9 @@ fn compare(
         let stays = shard.status != ShardStatus::Active;
         let owner = if stays { shard.owner.as_ref() } else { after.owner(at) };
         let replicas = after.copies(shard, spec.replicas, may_keep_shards);
-        let load = |loads: &mut BTreeMap<PeerId, (Load, Load)>, peer: &PeerId, add: fn(&mut (Load, Load))| {
+        let load = |loads: &mut BTreeMap<PeerId, (ShardCounts, ShardCounts)>,
+                    peer: &PeerId,
+                    add: fn(&mut (ShardCounts, ShardCounts))| {
             add(loads.entry(peer.clone()).or_default());
         };
         let loads = &mut simulation.loads;
@@ -329,7 +331,7 @@ fn compare(
 
 /// Difference of one shard between two states.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Changed {
+pub struct ShardDiff {
     /// Its index.
     pub shard: u32,
     /// The owner and epoch before, or `None` if the shard did not exist.
@@ -340,7 +342,7 @@ pub struct Changed {
 
 /// Returns the shards of a namespace whose owner or epoch differs between two states.
 #[must_use]
-pub fn diff(before: &MeshState, after: &MeshState, id: &NamespaceId) -> Vec<Changed> {
+pub fn diff(before: &MeshState, after: &MeshState, id: &NamespaceId) -> Vec<ShardDiff> {
     let owners = |mesh: &MeshState| -> BTreeMap<u32, (Option<PeerId>, u64)> {
         let shards = mesh.shards_of(id);
         shards
@@ -348,18 +350,18 @@ pub fn diff(before: &MeshState, after: &MeshState, id: &NamespaceId) -> Vec<Chan
             .collect()
     };
     let (mut old, new) = (owners(before), owners(after));
-    let mut changed: Vec<Changed> = new
+    let mut changed: Vec<ShardDiff> = new
         .into_iter()
         .filter_map(|(shard, after)| {
             let before = old.remove(&shard);
-            (before.as_ref() != Some(&after)).then_some(Changed {
+            (before.as_ref() != Some(&after)).then_some(ShardDiff {
                 shard,
                 before,
                 after: Some(after),
             })
         })
         .collect();
-    changed.extend(old.into_iter().map(|(shard, before)| Changed {
+    changed.extend(old.into_iter().map(|(shard, before)| ShardDiff {
         shard,
         before: Some(before),
         after: None,

@@ -40,16 +40,16 @@ impl Readiness {
                 Exclusion::Implausible { .. } => Self::Doubtful,
                 Exclusion::Dead
                 | Exclusion::Draining
-                | Exclusion::NeverHeard
+                | Exclusion::NoHeartbeat
                 | Exclusion::Cordoned
                 | Exclusion::Suspect
-                | Exclusion::Unheard => Self::Ready,
+                | Exclusion::NoReport => Self::Ready,
             })
     }
 
     /// Returns true if the peer receives copies, and shards that another peer still serves.
     #[must_use]
-    pub fn takes(self) -> bool {
+    pub fn accepts_shards(self) -> bool {
         self <= Self::Doubtful
     }
 }
@@ -81,7 +81,7 @@ impl<'a> Projection<'a> {
             loads,
             peers: peers.collect(),
         };
-        for shard in mesh.moving() {
+        for shard in mesh.moving_shards() {
             if let Some(moving) = &shard.moving {
                 projection.add_move(shard, &moving.to);
             }
@@ -104,7 +104,7 @@ impl<'a> Projection<'a> {
         target.shards += 1;
     }
 
-    fn of(&self, peer: &PeerId) -> AssignedLoad {
+    fn assigned_to(&self, peer: &PeerId) -> AssignedLoad {
         self.peers.get(peer).copied().unwrap_or_default()
     }
 }
@@ -116,7 +116,7 @@ struct Candidate {
     /// False if the namespace prefers another region.
     in_region: bool,
     capacity: u64,
-    holding: AssignedLoad,
+    assigned: AssignedLoad,
     /// The top of its band, and its limit of shards, once every shard that needs an owner has one.
     limit: AssignedLoad,
 }
@@ -174,7 +174,7 @@ impl<'a, 'l> Targets<'a, 'l> {
             capacity: capacity(id)
                 .unwrap_or_else(|| scale(member.weight.into(), capacities, weights))
                 .max(1),
-            holding: projection.of(id),
+            assigned: projection.assigned_to(id),
             limit: AssignedLoad::default(),
         });
         let mut targets = Self {
@@ -202,8 +202,8 @@ impl<'a, 'l> Targets<'a, 'l> {
             .eligible_candidates()
             .filter(|(_, candidate)| candidate.readiness == self.best)
         {
-            total.load += candidate.holding.load;
-            total.shards += candidate.holding.shards;
+            total.load += candidate.assigned.load;
+            total.shards += candidate.assigned.shards;
             capacity += u128::from(candidate.capacity);
         }
         let loads = self.projection.loads.shards_of(namespace);
@@ -232,7 +232,7 @@ impl<'a, 'l> Targets<'a, 'l> {
 
     fn eligible_candidates(&self) -> impl Iterator<Item = (usize, &Candidate)> {
         let all = self.candidates.iter().enumerate();
-        all.filter(|(index, candidate)| candidate.in_region && self.members.members[*index].takes)
+        all.filter(|(index, candidate)| candidate.in_region && self.members.members[*index].accepts_shards)
     }
 
     /// Returns a shard's owner, if it is a member in the right region that is not about to stop.
@@ -242,13 +242,15 @@ impl<'a, 'l> Targets<'a, 'l> {
         (candidate.in_region && candidate.readiness != Readiness::Stopping).then_some(owner)
     }
 
-    pub fn takes(&self, member: usize) -> bool {
-        self.candidates[member].readiness.takes()
+    pub fn accepts_shards(&self, member: usize) -> bool {
+        self.candidates[member].readiness.accepts_shards()
     }
 
     /// Returns the member that is emptiest with the shard. A holder of a copy goes first, if it stays within its band.
     pub fn choose(&self, shard: &Shard, has_serving_owner: bool) -> Option<usize> {
-        if self.best == Readiness::Stopping || (has_serving_owner && (self.is_region_stopping || !self.best.takes())) {
+        if self.best == Readiness::Stopping
+            || (has_serving_owner && (self.is_region_stopping || !self.best.accepts_shards()))
+        {
             return None;
         }
         let load = self.projection.loads.shard(&shard.id);
@@ -262,7 +264,11 @@ impl<'a, 'l> Targets<'a, 'l> {
             .eligible_candidates()
             .filter(|(_, candidate)| candidate.readiness == self.best);
         let best = ready.min_by_key(|(index, candidate)| {
-            let Candidate { holding, limit, .. } = candidate;
+            let Candidate {
+                assigned: holding,
+                limit,
+                ..
+            } = candidate;
             let in_zone_of_copy = self.spreads_over_zones
                 && copies
                     .iter()
@@ -286,7 +292,7 @@ impl<'a, 'l> Targets<'a, 'l> {
     pub fn evens_out(&self, shard: &Shard, from: usize, to: usize) -> bool {
         let load = self.projection.loads.shard(&shard.id);
         let (source, target) = (&self.candidates[from], &self.candidates[to]);
-        target.fullness(target.holding.load + load) <= source.fullness(source.holding.load.saturating_sub(load))
+        target.fullness(target.assigned.load + load) <= source.fullness(source.assigned.load.saturating_sub(load))
     }
 
     /// Counts a move, so that later choices see it.
@@ -294,7 +300,7 @@ impl<'a, 'l> Targets<'a, 'l> {
         self.projection.add_move(shard, &self.members.ids[to]);
         let from = shard.owner.as_ref().and_then(|owner| self.members.index(owner));
         for member in from.into_iter().chain([to]) {
-            self.candidates[member].holding = self.projection.of(&self.members.ids[member]);
+            self.candidates[member].assigned = self.projection.assigned_to(&self.members.ids[member]);
         }
     }
 }

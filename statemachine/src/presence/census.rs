@@ -1,6 +1,6 @@
 //! Peer health according to the replicated state, which every node can compute.
 
-use super::replaced::replaced;
+use super::replaced::replaced_peers;
 use crate::{
     MeshState, PeerId, Revision,
     record::{Health, Peer, PeerStatus},
@@ -15,7 +15,7 @@ pub struct ReplicatedHealth {
     pub since_ms: u64,
     /// True if the peer is draining or drained. An operator may switch such a peer off, so its silence does not
     /// indicate a network failure. Its shards must move anyway.
-    pub going: bool,
+    pub departing: bool,
     /// The revision at which the current process joined; none for a registered peer.
     pub joined: Option<Revision>,
     /// False if heartbeats must not make the peer alive: see [`crate::record::Joined::may_serve`].
@@ -29,7 +29,7 @@ impl ReplicatedHealth {
         Self {
             health: peer.health,
             since_ms: peer.health_since_ms,
-            going: match peer.status {
+            departing: match peer.status {
                 PeerStatus::Draining | PeerStatus::Drained => true,
                 PeerStatus::Active | PeerStatus::Cordoned => false,
             },
@@ -38,13 +38,13 @@ impl ReplicatedHealth {
         }
     }
 
-    /// Returns all peers. A suspect peer that a later joiner has replaced counts as going.
+    /// Returns all peers. A suspect peer that a later joiner has replaced counts as departing.
     pub fn all(mesh: &MeshState) -> impl Iterator<Item = (&PeerId, Self)> {
-        let replaced = replaced(mesh);
+        let replaced = replaced_peers(mesh);
         mesh.peers_after(None).map(move |peer| {
-            let mut known = Self::of(peer);
-            known.going |= replaced.contains(&peer.id);
-            (&peer.id, known)
+            let mut stored = Self::of(peer);
+            stored.departing |= replaced.contains(&peer.id);
+            (&peer.id, stored)
         })
     }
 }
@@ -59,14 +59,14 @@ pub struct MassSilence {
     /// Number of silent peers. It includes peers that have just returned, if others would otherwise be declared dead.
     pub silent: u64,
     /// Number of alive and suspect peers. Neither number includes draining or leaving peers.
-    pub of: u64,
+    pub total: u64,
 }
 
 impl MassSilence {
     /// Detects mass silence from the counts. A single silent peer is never mass silence.
-    pub(super) fn found(silent: u64, of: u64, percent_max: u64) -> Option<Self> {
-        let too_many = silent > 1 && silent.saturating_mul(100) > of.saturating_mul(percent_max);
-        too_many.then_some(Self { silent, of })
+    pub(super) fn detect(silent: u64, total: u64, percent_max: u64) -> Option<Self> {
+        let too_many = silent > 1 && silent.saturating_mul(100) > total.saturating_mul(percent_max);
+        too_many.then_some(Self { silent, total })
     }
 }
 
@@ -84,7 +84,7 @@ pub struct Census {
     /// Shards that may be unserved. Their owner is suspect or dead, or has never sent a heartbeat although other peers
     /// have.
     pub shards_of_silent: u64,
-    /// Mass silence according to these counts; see [`Census::heard`].
+    /// Mass silence according to these counts; see [`Census::with_leader_view`].
     pub mass_silence: Option<MassSilence>,
 }
 
@@ -93,33 +93,33 @@ impl Census {
     #[must_use]
     pub fn of(mesh: &MeshState) -> Self {
         let mut census = Self::default();
-        let (mut silent, mut there) = (0_u64, 0_u64);
-        for (_, known) in ReplicatedHealth::all(mesh) {
-            let stays = u64::from(!known.going);
-            match known.health {
+        let (mut silent, mut total) = (0_u64, 0_u64);
+        for (_, stored) in ReplicatedHealth::all(mesh) {
+            let stays = u64::from(!stored.departing);
+            match stored.health {
                 Health::Unknown => census.unknown += 1,
                 Health::Alive => {
                     census.alive += 1;
-                    there += stays;
+                    total += stays;
                 }
                 Health::Suspect => {
                     census.suspect += 1;
-                    there += stays;
+                    total += stays;
                     silent += stays;
                 }
                 Health::Dead => census.dead += 1,
             }
         }
-        census.mass_silence = MassSilence::found(silent, there, mesh.settings().presence_silent_percent_max);
+        census.mass_silence = MassSilence::detect(silent, total, mesh.settings().presence_silent_percent_max);
         // If no peer sends heartbeats, the data plane does not use them, and silence means nothing.
-        let speak = census.alive + census.suspect + census.dead > 0;
+        let uses_heartbeats = census.alive + census.suspect + census.dead > 0;
         let is_silent = |health| match health {
             Health::Alive => false,
-            Health::Unknown => speak,
+            Health::Unknown => uses_heartbeats,
             Health::Suspect | Health::Dead => true,
         };
         let owners = mesh.peers_after(None).filter(|peer| is_silent(peer.health));
-        census.shards_of_silent = owners.map(|peer| mesh.shards_owned(&peer.id)).sum();
+        census.shards_of_silent = owners.map(|peer| mesh.owned_count(&peer.id)).sum();
         census
     }
 
@@ -127,8 +127,8 @@ impl Census {
     /// which peers reported that they are leaving. Except for those peers, followers reach the same result a moment
     /// later.
     #[must_use]
-    pub fn heard(self, leads: bool, mass_silence: Option<MassSilence>) -> Self {
-        match leads {
+    pub fn with_leader_view(self, is_leader: bool, mass_silence: Option<MassSilence>) -> Self {
+        match is_leader {
             true => Self { mass_silence, ..self },
             false => self,
         }

@@ -18,7 +18,7 @@ struct Service<'a> {
 }
 
 /// Returns the replaced peers. Each live peer replaces at most one of its service that fell silent before it joined.
-pub(super) fn replaced(mesh: &MeshState) -> BTreeSet<&PeerId> {
+pub(super) fn replaced_peers(mesh: &MeshState) -> BTreeSet<&PeerId> {
     let suspects = mesh.peers_after(None).filter(|peer| peer.health == Health::Suspect);
     let mut services: BTreeMap<&ServiceId, Service<'_>> = suspects
         .filter_map(|peer| Some((peer.service()?, Service::default())))
@@ -44,11 +44,11 @@ pub(super) fn replaced(mesh: &MeshState) -> BTreeSet<&PeerId> {
             Health::Unknown => {}
         }
     }
-    services.into_values().flat_map(Service::pair).collect()
+    services.into_values().flat_map(Service::find_replaced).collect()
 }
 
 impl<'a> Service<'a> {
-    fn pair(mut self) -> Vec<&'a PeerId> {
+    fn find_replaced(mut self) -> Vec<&'a PeerId> {
         self.joins_ms.sort_unstable();
         self.deaths_ms.sort_unstable();
         self.silent.sort_by_key(|(since_ms, _)| *since_ms);
@@ -56,7 +56,8 @@ impl<'a> Service<'a> {
         let mut deaths_ms = self.deaths_ms.into_iter();
         let mut replaced = Vec::new();
         for join_ms in self.joins_ms {
-            // A death after the join uses the joiner up. Otherwise one joiner would replace all, one after the other.
+            // A joiner that is followed by a death has already replaced that peer. Otherwise one joiner would replace
+            // every peer in turn.
             if silent.peek().is_some_and(|(since_ms, _)| *since_ms <= join_ms)
                 && !deaths_ms.any(|death_ms| death_ms > join_ms)
             {

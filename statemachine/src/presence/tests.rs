@@ -17,7 +17,7 @@ impl Fleet {
         let unknown = ReplicatedHealth {
             health: Health::Unknown,
             since_ms: 0,
-            going: false,
+            departing: false,
             joined: None,
             may_serve: true,
         };
@@ -42,7 +42,7 @@ impl Fleet {
         let ids: Vec<PeerId> = self.known.keys().cloned().collect();
         for (at, id) in ids.iter().enumerate() {
             let Some(report) = says(at) else { continue };
-            let lease = self.table.beat(id, self.known[id], self.now_ms, report);
+            let lease = self.table.record_heartbeat(id, self.known[id], self.now_ms, report);
             if lease > 0 {
                 self.leases.insert(id.clone(), self.now_ms + lease);
             }
@@ -51,8 +51,8 @@ impl Fleet {
             .table
             .evaluate(self.now_ms, self.known.iter().map(|(id, known)| (id, *known)));
         self.mass = findings.mass_silence.is_some();
-        self.table.settled(findings.seen.iter().map(|(id, ..)| id));
-        for (id, from, to) in findings.seen {
+        self.table.clear_pending(findings.transitions.iter().map(|(id, ..)| id));
+        for (id, from, to) in findings.transitions {
             let known = self.known.get_mut(&id).unwrap();
             assert_eq!(known.health, from);
             (known.health, known.since_ms) = (to, self.now_ms);
@@ -74,7 +74,7 @@ impl Fleet {
     /// Marks the selected peers as drained.
     fn drain(&mut self, drained: impl Fn(usize) -> bool) {
         for (at, known) in self.known.values_mut().enumerate() {
-            known.going |= drained(at);
+            known.departing |= drained(at);
         }
     }
 
@@ -166,7 +166,7 @@ fn no_lease_is_granted_after_a_fork_until_unknown_leases_expire() {
     let (terms, forked_ms) = (Terms::default(), fleet.now_ms);
     fleet.table.set_terms(terms, out(terms.lease_ms, Some(forked_ms)));
     fleet.leases.clear();
-    let over_ms = terms.over_ms(terms.lease_ms);
+    let over_ms = terms.expiry_ms(terms.lease_ms);
     while fleet.now_ms + 1_000 - forked_ms < over_ms {
         fleet.second(|peer| peer != 2);
         assert!(fleet.leases.is_empty(), "after {} ms", fleet.now_ms - forked_ms);
@@ -261,13 +261,16 @@ fn peer_gets_no_lease_while_its_suspicion_is_pending() {
     let late = fleet.now_ms + 5_000;
     let others = [(&id, alive)];
     let findings = fleet.table.evaluate(late, others.into_iter());
-    assert_eq!(findings.seen, [(id.clone(), Health::Alive, Health::Suspect)]);
+    assert_eq!(findings.transitions, [(id.clone(), Health::Alive, Health::Suspect)]);
     // The peer sends a heartbeat while the proposal is in flight. The proposal may still commit with its original time.
-    let beat = |fleet: &mut Fleet| fleet.table.beat(&id, alive, late + 1, Report::default());
+    let beat = |fleet: &mut Fleet| fleet.table.record_heartbeat(&id, alive, late + 1, Report::default());
     assert_eq!(beat(&mut fleet), 0);
     let again = fleet.table.evaluate(late + 2, others.into_iter());
-    assert_eq!(again.seen, findings.seen, "a pending suspicion is proposed again");
-    fleet.table.settled([&id].into_iter());
+    assert_eq!(
+        again.transitions, findings.transitions,
+        "a pending suspicion is proposed again"
+    );
+    fleet.table.clear_pending([&id].into_iter());
     assert_eq!(beat(&mut fleet), 10_000);
 }
 
@@ -281,10 +284,17 @@ fn leaving_peer_heartbeat_is_recorded_without_a_lease() {
         ..Report::default()
     };
     let known = fleet.known[&id];
-    assert_eq!(fleet.table.beat(&id, known, fleet.now_ms + 1, leaving.clone()), 0);
-    assert_eq!(fleet.table.heard(&id).unwrap().report, leaving);
     assert_eq!(
-        fleet.table.beat(&id, known, fleet.now_ms + 2, Report::default()),
+        fleet
+            .table
+            .record_heartbeat(&id, known, fleet.now_ms + 1, leaving.clone()),
+        0
+    );
+    assert_eq!(fleet.table.state_of(&id).unwrap().report, leaving);
+    assert_eq!(
+        fleet
+            .table
+            .record_heartbeat(&id, known, fleet.now_ms + 2, Report::default()),
         10_000
     );
 }
@@ -296,17 +306,17 @@ fn heartbeat_burst_does_not_revive_a_peer() {
     let known = ReplicatedHealth {
         health: Health::Dead,
         since_ms: 0,
-        going: false,
+        departing: false,
         joined: None,
         may_serve: true,
     };
     let alive = |table: &mut Table, now_ms: u64| {
-        table.beat(&peer, known, now_ms, Report::default());
+        table.record_heartbeat(&peer, known, now_ms, Report::default());
         let findings = table.evaluate(now_ms, std::iter::once((&peer, known)));
-        !findings.seen.is_empty()
+        !findings.transitions.is_empty()
     };
     assert!((0..1_000).all(|beat| !alive(&mut table, 100 + beat / 100)));
-    let paced = (1..).find(|beat| alive(&mut table, 200 + beat * terms.beat_soonest_ms()));
+    let paced = (1..).find(|beat| alive(&mut table, 200 + beat * terms.fast_interval_ms()));
     assert_eq!(paced, Some(u64::from(terms.steady_beats) - 1));
 }
 

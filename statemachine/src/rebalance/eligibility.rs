@@ -10,7 +10,7 @@ use crate::{
         shards::{PlacementStatus, about_to_drain, may_keep_shards, placement_status},
     },
     record::{
-        Cause, Guardrail, GuardrailRule, Health, Namespace, NamespacePhase, Peer, PlanPurpose, PlannedMove, Shard,
+        Guardrail, GuardrailRule, Health, MoveCause, Namespace, NamespacePhase, Peer, PlanPurpose, PlannedMove, Shard,
         ShardStatus, SkipReason, StrategyKind,
     },
 };
@@ -62,7 +62,7 @@ impl<'a> Eligibility<'a> {
             )
         });
         let target = mesh.peer(&planned.to).filter(|peer| {
-            holders.include(peer)
+            holders.matches(peer)
                 && placement_status(peer) == PlacementStatus::AcceptsShards
                 && !self.about_to_drain.contains(&peer.id)
         });
@@ -124,7 +124,7 @@ pub(crate) fn is_balancing_to(shard: &Shard, peer: &PeerId) -> bool {
     shard
         .moving
         .as_ref()
-        .is_some_and(|moving| moving.cause == Cause::Balanced && moving.to == *peer)
+        .is_some_and(|moving| moving.cause == MoveCause::Balanced && moving.to == *peer)
 }
 
 /// Returns true if a move would bring a shard's owner into the zone of one of its copies.

@@ -25,7 +25,7 @@ const WIDTH_SAMPLE: usize = 512;
 
 /// The next step of an executing plan.
 pub(crate) struct Advance<'a> {
-    /// The head after the step.
+    /// The plan's record after the step.
     pub plan: Plan,
     /// The moves to begin: index, shard and target.
     pub begin: Vec<(u32, &'a Shard, &'a PeerId)>,
@@ -44,7 +44,7 @@ pub(crate) fn advance<'a>(
         .filter(|_| before.state == PlanState::Executing)?;
     let before = with_time_counted(before, now);
     let mut plan = before.clone();
-    settle_lost(mesh, &mut plan);
+    cancel_lost_moves(mesh, &mut plan);
     let mut chooser = Chooser {
         mesh,
         body,
@@ -56,13 +56,13 @@ pub(crate) fn advance<'a>(
             begin: Vec::new(),
         },
     };
-    if let Some(end) = overdue(mesh, &before, body, throttle, now) {
+    if let Some(end) = overdue_reason(mesh, &before, body, throttle, now) {
         chooser.step.plan.finish(end, now);
         return Some(chooser.step);
     }
     let throttled = chooser.choose(throttle);
     let mut step = chooser.step;
-    // A measured value changes all the time. Only another hit is worth a write.
+    // The measured value changes constantly, so the record is rewritten only for a different guardrail.
     if !before
         .throttled
         .as_ref()
@@ -100,8 +100,8 @@ impl<'a> Chooser<'a, '_> {
                     .execution
                     .running
                     .first()
-                    .is_some_and(|first| *first < plan.trial());
-                let waits = (trial_runs && index >= plan.trial()) || self.step.begin.len() >= BEGIN_MAX;
+                    .is_some_and(|first| *first < plan.trial_moves());
+                let waits = (trial_runs && index >= plan.trial_moves()) || self.step.begin.len() >= BEGIN_MAX;
                 if plan.paused || throttle.is_some() || waits {
                     return throttle.filter(|_| !plan.paused).cloned();
                 }
@@ -164,7 +164,7 @@ pub fn next_move_waits_for(mesh: &MeshState, plan: &Plan) -> Option<Guardrail> {
 }
 
 /// Returns the reason to fail a plan that has taken too long, if any.
-fn overdue(
+fn overdue_reason(
     mesh: &MeshState,
     plan: &Plan,
     body: &PlanBody,
@@ -186,10 +186,10 @@ fn overdue(
 }
 
 /// Estimates how many of a plan's moves the concurrency limits admit at once.
-pub(crate) fn width(mesh: &MeshState, plan: &Plan) -> u32 {
+pub(crate) fn estimate_concurrency(mesh: &MeshState, plan: &Plan) -> u32 {
     let moves = mesh.plan_body(&plan.id).into_iter().flat_map(|body| &body.moves);
-    let (mut running, mut seen, mut full_rounds, mut in_full_rounds) = (RunningMoves::default(), 0_u32, 0, 0);
-    for planned in moves.skip(plan.trial() as usize).take(WIDTH_SAMPLE) {
+    let (mut running, mut sampled, mut full_rounds, mut in_full_rounds) = (RunningMoves::default(), 0_u32, 0, 0);
+    for planned in moves.skip(plan.trial_moves() as usize).take(WIDTH_SAMPLE) {
         let Some(shard) = mesh.shard(&planned.shard) else {
             continue;
         };
@@ -198,19 +198,19 @@ pub(crate) fn width(mesh: &MeshState, plan: &Plan) -> u32 {
             ..shard.clone()
         };
         if !running.admits(mesh, &shard, &planned.to) {
-            (running, full_rounds, in_full_rounds) = (RunningMoves::default(), full_rounds + 1, seen);
+            (running, full_rounds, in_full_rounds) = (RunningMoves::default(), full_rounds + 1, sampled);
         }
         running.add(&shard, &planned.to);
-        seen += 1;
+        sampled += 1;
     }
-    in_full_rounds.checked_div(full_rounds).unwrap_or(seen)
+    in_full_rounds.checked_div(full_rounds).unwrap_or(sampled)
 }
 
-/// Returns a copy of the head with its active time counted up to now. Every change of a started plan begins with this.
+/// Returns a copy of the plan with its active time counted up to now. Every change of a started plan begins with this.
 pub(crate) fn with_time_counted(before: &Plan, now: Stamp) -> Plan {
     let mut plan = before.clone();
-    let stands = (plan.paused || plan.throttled.is_some()) && plan.execution.running.is_empty();
-    if plan.state == PlanState::Executing && !stands {
+    let is_halted = (plan.paused || plan.throttled.is_some()) && plan.execution.running.is_empty();
+    if plan.state == PlanState::Executing && !is_halted {
         plan.execution.active_ms += now.mesh_time_ms.saturating_sub(plan.execution.counted_ms);
     }
     plan.execution.counted_ms = now.mesh_time_ms;
@@ -224,7 +224,7 @@ pub(crate) fn in_flight<'a>(mesh: &'a MeshState, plan: &'a Plan) -> impl Iterato
 }
 
 /// Returns the moves in flight whose shard was deleted. No step ends them.
-pub(crate) fn lost(mesh: &MeshState, plan: &Plan) -> Vec<u32> {
+pub(crate) fn lost_moves(mesh: &MeshState, plan: &Plan) -> Vec<u32> {
     let runs = |planned: &PlannedMove| {
         let shard = mesh.shard(&planned.shard);
         shard.is_some_and(|shard| shard.epoch == planned.epoch && is_balancing_to(shard, &planned.to))
@@ -235,16 +235,16 @@ pub(crate) fn lost(mesh: &MeshState, plan: &Plan) -> Vec<u32> {
         .collect()
 }
 
-/// Records the moves of [`lost`] as cancelled.
-pub(crate) fn settle_lost(mesh: &MeshState, plan: &mut Plan) {
-    for index in lost(mesh, plan) {
+/// Records the moves of [`lost_moves`] as cancelled.
+pub(crate) fn cancel_lost_moves(mesh: &MeshState, plan: &mut Plan) {
+    for index in lost_moves(mesh, plan) {
         plan.execution.running.remove(&index);
         plan.execution.failed.insert(index, MoveFailure::Cancelled);
     }
 }
 
 /// Ends an executing plan if too many of its moves have failed, or if all have ended.
-pub(crate) fn conclude(plan: &mut Plan, now: Stamp) {
+pub(crate) fn finish_if_over(plan: &mut Plan, now: Stamp) {
     let too_many_among = |first: u32| {
         let failures = plan.execution.failed.range(..first);
         let failures = failures.filter(|(_, failure)| **failure != MoveFailure::Cancelled);
@@ -255,7 +255,7 @@ pub(crate) fn conclude(plan: &mut Plan, now: Stamp) {
     }
     if too_many_among(plan.total) {
         plan.finish(PlanEnd::MovesFailed, now);
-    } else if too_many_among(plan.trial()) {
+    } else if too_many_among(plan.trial_moves()) {
         plan.finish(PlanEnd::TrialFailed, now);
     } else if plan.execution.cursor == plan.total && plan.execution.running.is_empty() {
         plan.finish(PlanEnd::Completed, now);

@@ -45,7 +45,7 @@ pub fn starts_unattended(mesh: &MeshState, plan: &Plan) -> bool {
 ///
 /// A namespace's own approvals hold for load in every mode.
 pub(crate) fn is_automatic(mesh: &MeshState, plan: &Plan, body: &PlanBody) -> bool {
-    let is_auto = |mode| plan.by_controller && RebalanceMode::of(mode) == RebalanceMode::Auto;
+    let is_auto = |mode| plan.by_controller && RebalanceMode::from_setting(mode) == RebalanceMode::Auto;
     match plan.purpose {
         PlanPurpose::Load => {
             is_auto(mesh.settings().rebalance_mode) && namespace_approvers(mesh, body) == Approvers::None
@@ -101,9 +101,9 @@ pub(crate) fn start(view: &View<'_>, mut plan: Plan, body: &PlanBody) -> Vec<Pla
     changed
 }
 
-/// Stores changed heads, with the events of their transitions and the controller's new state.
+/// Stores changed plans, with the events of their transitions and the controller's new state.
 pub(crate) fn store(view: &View<'_>, plans: Vec<Plan>) -> Effects {
-    let controller = follow(view, &plans);
+    let controller = sync_rebalancer(view, &plans);
     let mut effects = Effects::default();
     for plan in plans {
         let (before, id, state) = (view.mesh.plan(&plan.id), plan.id.clone(), plan.state);
@@ -126,8 +126,8 @@ pub(crate) fn store(view: &View<'_>, plans: Vec<Plan>) -> Effects {
     effects.and(controller)
 }
 
-/// Moves the controller's state along with the plans that change theirs.
-fn follow(view: &View<'_>, changed: &[Plan]) -> Effects {
+/// Updates the controller's state to match the plans whose state changed.
+fn sync_rebalancer(view: &View<'_>, changed: &[Plan]) -> Effects {
     let transitions = |plan: &&Plan| view.mesh.plan(&plan.id).is_none_or(|before| before.state != plan.state);
     // A plan without moves is complete when it is made.
     let Some(first) = changed.iter().filter(|plan| plan.total > 0).find(transitions) else {
@@ -148,7 +148,7 @@ fn follow(view: &View<'_>, changed: &[Plan]) -> Effects {
 
 /// Returns the executing plan, or else the newest pending one, with the controller's state for it.
 ///
-/// The heads in `changed` replace the stored ones.
+/// The plans in `changed` replace the stored ones.
 pub(crate) fn open_plan(mesh: &MeshState, changed: &[Plan]) -> Option<(RebalancerState, PlanId)> {
     let mut states = BTreeMap::new();
     for plan in mesh.pending_plans().chain(mesh.executing_plan()).chain(changed) {

@@ -27,7 +27,7 @@ pub(crate) fn inverse(mesh: &MeshState, plan: &Plan, body: &PlanBody, now: Stamp
         if has_returned {
             continue;
         }
-        planned.shift(&mut shares);
+        planned.shift_load(&mut shares);
         let back = PlannedMove {
             epoch: planned.epoch.saturating_add(1),
             from: planned.to.clone(),
@@ -42,15 +42,17 @@ pub(crate) fn inverse(mesh: &MeshState, plan: &Plan, body: &PlanBody, now: Stamp
     }
     moves.reverse();
     let mut arriving = BTreeMap::new();
-    for (shard, moving) in mesh.moving().filter_map(|shard| Some((shard, shard.moving.as_ref()?))) {
+    for (shard, moving) in mesh
+        .moving_shards()
+        .filter_map(|shard| Some((shard, shard.moving.as_ref()?)))
+    {
         for (peer, change) in shard.owner.iter().map(|owner| (owner, -1)).chain([(&moving.to, 1)]) {
             *arriving.entry(peer).or_insert(0_i64) += change;
         }
     }
     for share in &mut shares {
         let arriving = arriving.get(&share.peer).copied().unwrap_or_default();
-        share.shards =
-            u32::try_from(mesh.shards_owned(&share.peer).saturating_add_signed(arriving)).unwrap_or(u32::MAX);
+        share.shards = u32::try_from(mesh.owned_count(&share.peer).saturating_add_signed(arriving)).unwrap_or(u32::MAX);
     }
     let not_moved =
         blocked.into_iter().map(

@@ -12,13 +12,13 @@ use crate::record::{
 impl PlanBody {
     /// Returns the reason for each move, with the load of both peers before and after it.
     #[must_use]
-    pub fn whys(&self) -> Vec<String> {
+    pub fn move_reasons(&self) -> Vec<String> {
         let mut shares = self.before.clone();
         let percent = |share: Option<PeerShare>| share.map_or(0, |share| share.percent());
         let why = |planned: &PlannedMove| {
-            let [from_before, to_before] = planned.ends(&shares).map(percent);
-            planned.shift(&mut shares);
-            let [from_after, to_after] = planned.ends(&shares).map(percent);
+            let [from_before, to_before] = planned.source_and_target(&shares).map(percent);
+            planned.shift_load(&mut shares);
+            let [from_after, to_after] = planned.source_and_target(&shares).map(percent);
             let (from, to) = (&planned.from, &planned.to);
             let reason = match planned.reason {
                 MoveReason::Relieve => "source overloaded",

@@ -25,7 +25,7 @@ impl Approvers {
     /// Converts an index into [`Self::WORDS`]. An out-of-range value, which no setting accepts, gives the strictest
     /// rule.
     #[must_use]
-    pub fn of(value: u64) -> Self {
+    pub fn from_setting(value: u64) -> Self {
         match value {
             0 => Self::None,
             1 => Self::Operator,
@@ -47,7 +47,7 @@ impl Approvers {
 
     /// Describes the approvers for messages: `another admin`.
     #[must_use]
-    pub const fn said(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::None => "nobody",
             Self::Operator => "another operator",
@@ -144,7 +144,7 @@ pub struct Decision {
 
 /// A record that the request's effects depend on, with its version at staging time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Read {
+pub struct ReadVersion {
     /// The record's kind.
     pub kind: Kind,
     /// Its id.
@@ -180,7 +180,7 @@ pub struct Approval {
     /// Hash of its effects when it was staged.
     pub effects: Hash,
     /// The records that those effects depend on.
-    pub reads: Vec<Read>,
+    pub reads: Vec<ReadVersion>,
     /// The required approvers. They are raised if the rules have become stricter since staging.
     pub approvers: Approvers,
     /// The version of the settings that required approval.
@@ -204,7 +204,7 @@ impl Approval {
 
     /// Counts the approvals whose scope satisfies the current rule.
     #[must_use]
-    pub fn agreed(&self) -> usize {
+    pub fn approval_count(&self) -> usize {
         let scope = self.approvers.scope();
         let counts = |decision: &&Decision| decision.agrees && decision.scope >= scope;
         self.decisions.iter().filter(counts).count()
@@ -213,7 +213,7 @@ impl Approval {
     /// Returns true if the request is approved, but its change is made outside of apply and has not been made yet.
     #[must_use]
     pub fn waits_for_requester(&self) -> bool {
-        let made = staging::carried_out(self);
+        let made = staging::executed_detail(self);
         self.state == ApprovalState::Approved && self.command.handler().is_made_outside() && self.detail != made
     }
 

@@ -111,7 +111,7 @@ macro_rules! settings {
             pub fn overrides(&self) -> Overrides {
                 let all = DEFINITIONS.iter().zip([$($(self.$field,)*)*]);
                 let changed = all.filter(|(definition, value)| *value != definition.default);
-                let changed = changed.map(|(definition, value)| (definition.stored().to_owned(), value));
+                let changed = changed.map(|(definition, value)| (definition.stored_name().to_owned(), value));
                 changed.chain(self.unknown.clone()).chain(self.extra_weights.clone()).collect()
             }
 
@@ -298,7 +298,7 @@ pub type Overrides = BTreeMap<String, u64>;
 impl Settings {
     /// Applies overrides to the defaults.
     #[must_use]
-    pub fn of(overrides: &Overrides) -> Self {
+    pub fn from_overrides(overrides: &Overrides) -> Self {
         let mut settings = Self::default();
         for (name, value) in overrides {
             settings.set(name, *value);
@@ -323,22 +323,22 @@ pub const FORMER_NAMES: &[(&str, &str)] = &[
 /// Looks up a definition by current or former name, at any feature level.
 #[must_use]
 pub fn definition(name: &str) -> Option<&'static Definition> {
-    let since = FORMER_NAMES.iter().find(|(former, _)| *former == name);
-    let name = since.map_or(name, |(_, since)| since);
+    let current = FORMER_NAMES.iter().find(|(former, _)| *former == name);
+    let name = current.map_or(name, |(_, current)| current);
     DEFINITIONS.iter().find(|definition| definition.name == name)
 }
 
 /// Looks up a definition by stored name, at any feature level.
 #[must_use]
 pub fn stored_definition(name: &str) -> Option<&'static Definition> {
-    definition(name).filter(|definition| definition.stored() == name)
+    definition(name).filter(|definition| definition.stored_name() == name)
 }
 
 impl Definition {
     /// Returns the name under which the setting is stored and proposed.
     #[must_use]
-    pub fn stored(&self) -> &'static str {
-        let former = FORMER_NAMES.iter().find(|(_, since)| *since == self.name);
+    pub fn stored_name(&self) -> &'static str {
+        let former = FORMER_NAMES.iter().find(|(_, current)| *current == self.name);
         former.map_or(self.name, |(former, _)| former)
     }
 
@@ -347,7 +347,7 @@ impl Definition {
     /// # Errors
     /// [`Rejection::InvalidArgument`] naming the setting and its range.
     pub fn check(&self, value: u64) -> Result<(), Rejection> {
-        self.check_named(self.stored(), value)
+        self.check_named(self.stored_name(), value)
     }
 
     /// Checks a value against the range. The refusal calls the setting `name`.
@@ -374,13 +374,13 @@ impl Settings {
     pub fn approvers(&self, action: &str, level: u32) -> Approvers {
         let name = [APPROVALS, action].concat();
         if level < 3 {
-            return self.get(&name).map_or(Approvers::None, Approvers::of);
+            return self.get(&name).map_or(Approvers::None, Approvers::from_setting);
         }
         let rule = self.get(&name).or_else(|| self.unknown.get(&name).copied());
         rule.map_or(Approvers::None, |rule| {
             let unknown = self.unknown.iter().filter(|(name, _)| name.starts_with(APPROVALS));
             let rules = unknown.map(|(_, rule)| *rule).chain([rule]);
-            rules.map(Approvers::of).max().unwrap_or(Approvers::None)
+            rules.map(Approvers::from_setting).max().unwrap_or(Approvers::None)
         })
     }
 }
@@ -411,7 +411,7 @@ impl Config {
     /// Returns the settings in force.
     #[must_use]
     pub fn settings(&self) -> Arc<Settings> {
-        Arc::new(Settings::of(&self.overrides))
+        Arc::new(Settings::from_overrides(&self.overrides))
     }
 }
 
@@ -444,7 +444,7 @@ mod tests {
     #[test]
     fn value_of_renamed_setting_counts_under_either_name() {
         let overrides = Overrides::from([("policy.lag".to_owned(), 7), ("approvals.peers.remove".to_owned(), 2)]);
-        let settings = Settings::of(&overrides);
+        let settings = Settings::from_overrides(&overrides);
         assert_eq!((settings.learner_lag_max, settings.unknown.len()), (7, 0));
         assert_eq!(settings.approvers("peers.deregister", 3), Approvers::Admin);
         assert_eq!(settings.overrides(), overrides, "it stays stored as it was");
@@ -461,7 +461,7 @@ mod tests {
 
     #[test]
     fn unknown_approval_rule_applies_to_all_protected_actions() {
-        let unknown = |name: &str, value| Settings::of(&Overrides::from([(name.to_owned(), value)]));
+        let unknown = |name: &str, value| Settings::from_overrides(&Overrides::from([(name.to_owned(), value)]));
         let settings = unknown("approvals.peers.retire", 2);
         for action in ["peers.deregister", "config.set", "peers.retire"] {
             assert_eq!(settings.approvers(action, 3), Approvers::Admin, "{action}");
@@ -488,7 +488,7 @@ mod tests {
         };
         let overrides = settings.overrides();
         assert_eq!(overrides, Overrides::from([("limits.peers".to_owned(), 5)]));
-        assert_eq!(Settings::of(&overrides), settings);
+        assert_eq!(Settings::from_overrides(&overrides), settings);
         assert_eq!(settings.get("limits.peers"), Some(5));
     }
 }

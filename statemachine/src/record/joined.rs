@@ -7,7 +7,7 @@ use crate::{Hash, Revision, ServiceId, Stamp};
 
 /// The process that holds a joined peer's name. A takeover replaces it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Joined {
+pub struct JoinedProcess {
     /// The service that it joined.
     pub service: ServiceId,
     /// SHA-256 of its secret; none after it has left.
@@ -24,7 +24,7 @@ pub struct Joined {
     pub fenced_through: Option<ShardId>,
 }
 
-impl Joined {
+impl JoinedProcess {
     /// Returns true if the process has reported that it stopped for good.
     #[must_use]
     pub fn has_left(&self) -> bool {

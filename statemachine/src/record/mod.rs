@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::peer::check_endpoint;
 use self::stored::Stored;
 pub use self::{
-    approval::{Approval, ApprovalState, Approvers, Decision, Read, Scope},
+    approval::{Approval, ApprovalState, Approvers, Decision, ReadVersion, Scope},
     attributes::Attributes,
     certificate::Certificate,
     checkpoint::Checkpoint,
@@ -40,11 +40,13 @@ pub use self::{
         stored_definition,
     },
     guardrail::{Guardrail, GuardrailRule, duration_text},
-    joined::Joined,
+    joined::JoinedProcess,
     mesh::Mesh,
-    namespace::{HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, StrategyKind, Target},
+    namespace::{
+        HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, ReshapeTarget, StrategyKind,
+    },
     operation::{
-        Deadline, Operation, OperationKind, OperationOptions, OperationState, Phase, Selected, SelectedState,
+        Deadline, Operation, OperationKind, OperationOptions, OperationState, Phase, SelectedPeer, SelectedState,
         Selection, Step,
     },
     peer::{ATTRIBUTES_MAX, Health, Peer, PeerSpec, PeerStatus, WEIGHT_DEFAULT, check_attribute_key, check_attributes},
@@ -57,8 +59,10 @@ pub use self::{
     rebalancer::{Findings, Newcomer, Outlier, Rebalancer, RebalancerState},
     revocation::Revocation,
     session::{Session, SessionScope},
-    shard::{Cause, FencingToken, Move, MoveStep, Shard, ShardId, ShardStatus},
-    topology::{Enrolled, Failover, FailoverStep, Hold, TailImport, Topology, Voter, VoterConfig, VoterVersion},
+    shard::{FencingToken, Move, MoveCause, MoveStep, Shard, ShardId, ShardStatus},
+    topology::{
+        EnrolledCluster, Failover, FailoverStep, HistoryHold, TailImport, Topology, Voter, VoterConfig, VoterVersion,
+    },
     weights::{EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, weighted_scorer},
 };
 use crate::{

@@ -164,7 +164,7 @@ pub struct Namespace {
     /// The operation that is running on it.
     pub operation: Option<OperationId>,
     /// The target placement, during a reshape.
-    pub target: Option<Box<Target>>,
+    pub target: Option<Box<ReshapeTarget>>,
     /// The change ticket of the last change.
     pub ticket: String,
     /// The record's version and timestamps.
@@ -189,7 +189,7 @@ impl Namespace {
 
     /// Returns true if the peer's service allows it to hold the namespace's shards. The selector applies as well.
     #[must_use]
-    pub fn admits(&self, peer: &Peer) -> bool {
+    pub fn allows_service_of(&self, peer: &Peer) -> bool {
         match peer.service() {
             Some(service) => service.as_str() == self.service_name(),
             None => self.service.is_none(),
@@ -199,17 +199,17 @@ impl Namespace {
 
 /// The target placement of a reshape.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
+pub struct ReshapeTarget {
     /// The previous spec, which is restored if the reshape is cancelled.
     pub before: NamespaceSpec,
     /// The peers that shards may go to.
     pub peers: Vec<PeerId>,
-    /// Each shard's owner as an index into `peers`, ordered by shard index. [`Target::NO_OWNER`] marks a shard without
+    /// Each shard's owner as an index into `peers`, ordered by shard index. [`Self::NO_OWNER`] marks a shard without
     /// one.
     pub owners: Vec<u16>,
 }
 
-impl Target {
+impl ReshapeTarget {
     /// Marks a shard without an owner.
     pub const NO_OWNER: u16 = u16::MAX;
 

@@ -33,12 +33,12 @@ pub struct Selection {
     /// Number of controller rounds so far. The next round's command must name it.
     pub round: u32,
     /// The peers that were selected when it began, in order of id.
-    pub peers: Vec<Selected>,
+    pub peers: Vec<SelectedPeer>,
 }
 
 /// One peer of a multi-peer drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Selected {
+pub struct SelectedPeer {
     /// The peer.
     pub peer: PeerId,
     /// Its progress.

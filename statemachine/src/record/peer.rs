@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, Joined, Meta};
+use super::{Attributes, JoinedProcess, Meta};
 use crate::{ClusterId, OperationId, PeerId, Rejection, ServiceId, rejection::check_range};
 
 /// Maximum number of labels, and of metadata entries, per record.
@@ -122,7 +122,7 @@ pub struct Peer {
     pub meta: Meta,
     /// None if an operator registered the peer. Since feature level 3.
     #[serde(skip)]
-    pub joined: Option<Arc<Joined>>,
+    pub joined: Option<Arc<JoinedProcess>>,
 }
 
 impl Peer {
@@ -196,18 +196,18 @@ pub(super) fn check_word(field: &'static str, text: &str) -> Result<(), Rejectio
 
 /// Checks for `host:port`. The host is a name, an IPv4 address or a bracketed IPv6 address, and the port is 1 to 65535.
 pub(crate) fn check_endpoint(field: &'static str, endpoint: &str) -> Result<(), Rejection> {
-    let wrong = |why: &str| {
+    let invalid = |why: &str| {
         let shown: String = endpoint.chars().take(80).flat_map(char::escape_default).collect();
         Err(Rejection::invalid(field, format!("`{shown}` {why}; write host:port")))
     };
     if endpoint.len() > ENDPOINT_BYTES_MAX {
-        return wrong("is too long");
+        return invalid("is too long");
     }
     let Some((host, port)) = endpoint.rsplit_once(':') else {
-        return wrong("has no port");
+        return invalid("has no port");
     };
     if !port.bytes().all(|b| b.is_ascii_digit()) || !matches!(port.parse::<u16>(), Ok(1..)) {
-        return wrong("has no port within 1 to 65535");
+        return invalid("has no port within 1 to 65535");
     }
     let name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -215,7 +215,7 @@ pub(crate) fn check_endpoint(field: &'static str, endpoint: &str) -> Result<(), 
         Some(inner) => inner.parse::<core::net::Ipv6Addr>().is_ok(),
         None => !host.is_empty() && host.chars().all(name),
     };
-    if fits { Ok(()) } else { wrong("has no valid host") }
+    if fits { Ok(()) } else { invalid("has no valid host") }
 }
 
 /// Checks the number of attributes and the form of each key and value.

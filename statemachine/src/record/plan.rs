@@ -78,7 +78,7 @@ impl PlanVerb {
     }
 
     /// Names the states in which the verb takes effect.
-    pub(crate) const fn needs(self) -> &'static str {
+    pub(crate) const fn required_states(self) -> &'static str {
         match self {
             Self::Approve | Self::Reject => "pending",
             Self::Cancel => "pending or executing",
@@ -382,13 +382,13 @@ impl Plan {
 
     /// Returns the number of moves that have to end before the others begin.
     #[must_use]
-    pub fn trial(&self) -> u32 {
+    pub fn trial_moves(&self) -> u32 {
         self.total.saturating_mul(Self::TRIAL_PERCENT).div_ceil(100)
     }
 
     /// Returns the number of rounds of concurrent moves that the first `moves` moves take.
     pub(crate) fn rounds(&self, moves: u32) -> u64 {
-        let (trial, width) = (self.trial().min(moves), self.execution.width.max(1));
+        let (trial, width) = (self.trial_moves().min(moves), self.execution.width.max(1));
         u64::from(trial.div_ceil(width) + (moves - trial).div_ceil(width))
     }
 

@@ -42,7 +42,7 @@ pub struct PeerShare {
     pub share: u64,
     /// The number of shards that it owns.
     pub shards: u32,
-    /// The unit that people are shown.
+    /// The unit for display.
     pub unit: LoadUnit,
     /// Fixed-point factor of `load`, `share` and the load of its moves; 1 for whole units.
     pub scale: u32,
@@ -111,7 +111,7 @@ pub struct PlanBody {
     pub not_moved: Vec<Guardrail>,
 }
 
-/// A plan's body as a record. It is apart from the head, so that progress does not write it again.
+/// A plan's body as a record. It is separate from the head, so that progress updates do not rewrite it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanBodyRecord {
     /// The plan.
@@ -183,10 +183,10 @@ impl PlanBody {
 
     /// Returns the predicted load per peer after the last move.
     #[must_use]
-    pub fn after(&self) -> Vec<PeerShare> {
+    pub fn shares_after(&self) -> Vec<PeerShare> {
         let mut shares = self.before.clone();
         for planned in &self.moves {
-            planned.shift(&mut shares);
+            planned.shift_load(&mut shares);
         }
         shares
     }
@@ -230,7 +230,7 @@ impl PlanBody {
 
 impl PlannedMove {
     /// Moves the shard's load from source to target. `shares` is in order of id.
-    pub(crate) fn shift(&self, shares: &mut [PeerShare]) {
+    pub(crate) fn shift_load(&self, shares: &mut [PeerShare]) {
         if let Some(from) = index_of(shares, &self.from).and_then(|index| shares.get_mut(index)) {
             (from.load, from.shards) = (from.load.saturating_sub(self.load), from.shards.saturating_sub(1));
         }
@@ -240,7 +240,7 @@ impl PlannedMove {
     }
 
     /// Returns the entries of source and target. `shares` is in order of id.
-    pub(crate) fn ends(&self, shares: &[PeerShare]) -> [Option<PeerShare>; 2] {
+    pub(crate) fn source_and_target(&self, shares: &[PeerShare]) -> [Option<PeerShare>; 2] {
         [&self.from, &self.to].map(|peer| shares.get(index_of(shares, peer)?).cloned())
     }
 }

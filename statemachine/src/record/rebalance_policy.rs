@@ -57,7 +57,7 @@ impl RebalanceMode {
 
     /// Returns the mode that a setting's value stands for.
     #[must_use]
-    pub const fn of(value: u64) -> Self {
+    pub const fn from_setting(value: u64) -> Self {
         match value {
             1 => Self::Propose,
             2 => Self::Auto,

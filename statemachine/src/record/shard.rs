@@ -26,18 +26,18 @@ impl FromStr for ShardId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || {
+        let invalid = || {
             format!(
                 "`{}` is not a shard: write NAMESPACE/NUMBER",
                 text.chars().take(80).collect::<String>()
             )
         };
-        let (namespace, index) = text.split_once('/').ok_or_else(wrong)?;
+        let (namespace, index) = text.split_once('/').ok_or_else(invalid)?;
         let namespace = NamespaceId::new(namespace).map_err(|error| error.to_string())?;
-        let index: u32 = index.parse().map_err(|_| wrong())?;
+        let index: u32 = index.parse().map_err(|_| invalid())?;
         let id = Self { namespace, index };
         // Accept only the canonical form: no sign and no leading zeros.
-        if id.to_string() == text { Ok(id) } else { Err(wrong()) }
+        if id.to_string() == text { Ok(id) } else { Err(invalid()) }
     }
 }
 
@@ -92,7 +92,7 @@ impl MoveStep {
 
 /// The cause of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Cause {
+pub enum MoveCause {
     /// Its namespace was created or changed.
     Placed,
     /// An operator requested the move.
@@ -105,7 +105,7 @@ pub enum Cause {
     Balanced,
 }
 
-impl Cause {
+impl MoveCause {
     /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
@@ -131,7 +131,7 @@ pub struct Move {
     /// The hand-off protocol, from the policy when the move began.
     pub hand_off: HandOff,
     /// The cause.
-    pub cause: Cause,
+    pub cause: MoveCause,
     /// The operation that the move belongs to.
     pub operation: Option<OperationId>,
     /// The deadline of the current step, in mesh time.
@@ -197,12 +197,12 @@ impl Shard {
     /// Returns the shard with a new owner and the next epoch. If the new owner was a replica, the old owner replaces
     /// it.
     #[must_use]
-    pub fn handed_to(&self, owner: PeerId) -> Self {
+    pub fn with_owner(&self, owner: PeerId) -> Self {
         let mut replicas = self.replicas.clone();
-        if let Some(seat) = replicas.iter().position(|replica| *replica == owner) {
+        if let Some(index) = replicas.iter().position(|replica| *replica == owner) {
             match &self.owner {
-                Some(before) => replicas[seat] = before.clone(),
-                None => drop(replicas.remove(seat)),
+                Some(before) => replicas[index] = before.clone(),
+                None => drop(replicas.remove(index)),
             }
         }
         let owner = Some(owner);

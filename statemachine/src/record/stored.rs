@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Approval, Certificate, Checkpoint, Cluster, Config, Joined, Mesh, Namespace, Operation, OperationOptions,
+    Approval, Certificate, Checkpoint, Cluster, Config, JoinedProcess, Mesh, Namespace, Operation, OperationOptions,
     Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Revocation, Session, Shard, Topology,
 };
 use crate::ServiceId;
@@ -54,7 +54,7 @@ pub(super) enum Stored {
     /// Level 3.
     Revocation(Arc<Revocation>),
     /// Level 3: the fields of `PeerObserved`, and [`Peer::joined`].
-    PeerJoined(Arc<Peer>, String, u64, Arc<Joined>),
+    PeerJoined(Arc<Peer>, String, u64, Arc<JoinedProcess>),
     /// Level 3: a namespace with [`Namespace::service`] or [`Ownership::Affinity`].
     NamespaceOfService(Arc<Namespace>, RebalancePolicy, Option<ServiceId>, Ownership),
 }

@@ -14,7 +14,7 @@ use crate::{ClusterId, OperationId, Revision, Term, TimelineId};
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
     /// The enrolled clusters, including the active one.
-    pub clusters: BTreeMap<ClusterId, Enrolled>,
+    pub clusters: BTreeMap<ClusterId, EnrolledCluster>,
     /// The voters of the mesh lease and of takeovers.
     pub voters: VoterConfig,
     /// The running planned failover.
@@ -44,7 +44,7 @@ impl Topology {
 
 /// A cluster that takes part in replication.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enrolled {
+pub struct EnrolledCluster {
     /// The remainder of every epoch that this cluster picks. See [`crate::next_epoch`].
     pub slot: u16,
     /// The API endpoints of its nodes, as it reported them.
@@ -52,12 +52,12 @@ pub struct Enrolled {
     /// True once it holds a copy of the mesh.
     pub seeded: bool,
     /// The history that is kept for it.
-    pub hold: Option<Hold>,
+    pub hold: Option<HistoryHold>,
 }
 
 /// Keeps history from being compacted before a passive cluster has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub struct HistoryHold {
     /// The revision that the cluster acknowledged. It is kept, with all later ones.
     pub revision: Revision,
     /// The mesh time of the acknowledgement. The hold expires `replication.hold` later.

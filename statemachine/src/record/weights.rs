@@ -20,7 +20,7 @@ pub const EXTRA_WEIGHT: Definition = Definition {
     level: 3,
 };
 
-/// Returns the scorer whose weight a setting is. A scorer's name has the form of an id.
+/// Returns the scorer that a weight setting belongs to. A scorer's name has the form of an id.
 #[must_use]
 pub fn weighted_scorer(setting: &str) -> Option<&str> {
     setting

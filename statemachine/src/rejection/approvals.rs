@@ -29,7 +29,7 @@ macro_rules! approvals {
             },
             hint: format!(
                 "`{} reject {approval}` withdraws it; to execute it, ask another person to approve",
-                approval.commands()
+                approval.cli_group()
             ),
             measure: ("the requester", "somebody else"),
         }
@@ -43,7 +43,7 @@ macro_rules! approvals {
         } => {
             code: "approval_given",
             detail: format!("`{actor}` has agreed to request `{approval}` already; it waits for another person"),
-            hint: format!("`{} get {approval}` shows the decisions", approval.commands()),
+            hint: format!("`{} get {approval}` shows the decisions", approval.cli_group()),
             measure: (format!("{actor} has agreed"), "another person"),
         }
 
@@ -83,7 +83,7 @@ macro_rules! approvals {
             code: "scope_missing",
             detail: format!(
                 "this has to be decided by {}, which takes the scope {}",
-                approvers.said(),
+                approvers.description(),
                 needed.word()
             ),
             hint: format!(

@@ -92,11 +92,11 @@ macro_rules! drains {
                 ),
             },
             hint: match peer {
-                None => "`mesh presence list` shows who is suspect or dead, `mesh peers list -l SELECTOR` whom a \
-                         selector selects; bring those back, register or uncordon a peer, or select others"
+                None => "check the peers with `mesh presence list` and `mesh peers list -l SELECTOR`; then restore, \
+                         register or uncordon a peer, or change the selector"
                     .to_owned(),
                 Some(_) => format!(
-                    "`mesh presence list` shows who is suspect or dead: bring those back, or register or uncordon a \
+                    "restore the suspect or dead peers in `mesh presence list`, or register or uncordon a \
                      peer that `mesh namespaces get {namespace}` selects; `--force` leaves the shards behind"
                 ),
             },

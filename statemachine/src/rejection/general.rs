@@ -27,9 +27,9 @@ macro_rules! general {
             code: "not_found",
             detail: format!("there is no {kind} `{id}`"),
             hint: match kind.as_str() {
-                "operation" => "`mesh operations list` shows what there is".to_owned(),
+                "operation" => "check the id with `mesh operations list`".to_owned(),
                 "rebalance-plan" => "`mesh shards rebalance list` shows the plans that are kept".to_owned(),
-                _ => format!("`mesh {kind}s list` shows what there is"),
+                _ => format!("check the id with `mesh {kind}s list`"),
             },
             measure: ("absent", "present"),
         }
@@ -47,9 +47,9 @@ macro_rules! general {
             detail: format!("{kind} `{id}` exists; its ETag is {current}"),
             hint: match kind.as_str() {
                 "peer" => format!(
-                    "choose another id, or change the one there: `mesh peers set {id}`, `mesh peers label {id}`; \
-                     another cluster takes `mesh peers drain {id} --wait`, `mesh peers deregister {id}`, and this \
-                     again"
+                    "choose another id, or change the existing peer: `mesh peers set {id}`, `mesh peers label {id}`; \
+                     to change its cluster, run `mesh peers drain {id} --wait` and `mesh peers deregister {id}`, \
+                     then register it again"
                 ),
                 _ => "choose another id, or change the existing record".to_owned(),
             },
@@ -113,7 +113,7 @@ macro_rules! general {
         } => {
             code: "idempotency_key_expired",
             detail: format!("the idempotency key is {age_ms} ms old; keys of this form are kept for {ttl_ms} ms"),
-            hint: "look whether the first attempt took effect (`mesh audit list`), then use a new key",
+            hint: "check if the first attempt took effect (`mesh audit list`), then use a new key",
             measure: (format!("{age_ms} ms"), format!("{ttl_ms} ms")),
         }
 

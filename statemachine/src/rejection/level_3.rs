@@ -17,8 +17,8 @@ macro_rules! level_3 {
                  subject, and `{subject}` may be one"
             ),
             hint: format!(
-                "in the configuration of every node give the `[[auth.binding]]` that matches `{certificate}` a \
-                 `subject`, the one of the same person's token, and reload; then the request is asked for and approved \
+                "on every node, set `subject` in the `[[auth.binding]]` that matches `{certificate}` to the \
+                 subject of that person's token, and reload; then submit and approve the request again \
                  under that subject"
             ),
             measure: ("maybe one person", "two persons"),
@@ -58,7 +58,7 @@ macro_rules! level_3 {
                     "make a new plan with `mesh shards rebalance plan`".to_owned()
                 }
             },
-            measure: (state.word(), verb.needs()),
+            measure: (state.word(), verb.required_states()),
         }
 
         /// Only one plan executes at a time.

@@ -108,7 +108,7 @@ macro_rules! mesh {
                 "cluster `{cluster}` is not known to follow the active one, so it would go on with nothing"
             ),
             hint: format!(
-                "set up replication first: describe where it is reached with `mesh clusters apply {cluster}`, then \
+                "set up replication first: set its endpoints with `mesh clusters apply {cluster}`, then \
                  wait until `mesh clusters get {cluster}` shows it ready"
             ),
             measure: ("unknown", "ready"),
@@ -172,7 +172,7 @@ macro_rules! mesh {
             detail: format!(
                 "feature level {asked}: the mesh is at {current}, and the newest program knows up to {known}"
             ),
-            hint: "`mesh upgrade status` shows what the nodes can do",
+            hint: "`mesh upgrade status` shows the feature level that each node supports",
             measure: (asked, format!("{current} to {known}")),
         }
 

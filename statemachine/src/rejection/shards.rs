@@ -40,8 +40,8 @@ macro_rules! shards {
             code: "namespace_in_use",
             detail: format!("{served} shards of namespace `{namespace}` are not disabled"),
             hint: format!(
-                "`mesh shards disable {namespace} --all` first; `--force --confirm {namespace}` takes them away as \
-                 they are"
+                "run `mesh shards disable {namespace} --all` first, or add `--force --confirm {namespace}` to \
+                 delete them while they are served"
             ),
             measure: (served, 0),
         }

@@ -57,7 +57,7 @@ impl Progress {
         Ok(changed.map(|(kind, id)| index_key(kind, &id, revision)).collect())
     }
 
-    /// Checks the state that the staged rows add up to against the header and the staged history.
+    /// Checks the state loaded from the staged rows against the header and the staged history.
     ///
     /// # Errors
     /// They disagree.

@@ -7,23 +7,23 @@ use statemachine_rules::selector::{FIRST_MARK, is_mark};
 /// A selector in which each quoted value is replaced by one placeholder character.
 pub(super) struct Quoted<'s> {
     /// The selector with placeholders.
-    pub(super) rest: Cow<'s, str>,
+    pub(super) masked: Cow<'s, str>,
     /// Each quoted value as written, and unescaped.
     values: Vec<(&'s str, String)>,
 }
 
 impl<'s> Quoted<'s> {
     /// Wraps a text in which quotes are ordinary characters.
-    pub(super) const fn none(text: &'s str) -> Self {
+    pub(super) const fn literal(text: &'s str) -> Self {
         Self {
-            rest: Cow::Borrowed(text),
+            masked: Cow::Borrowed(text),
             values: Vec::new(),
         }
     }
 
     /// Replaces every value that begins and ends with a quote.
-    pub(super) fn of(text: &'s str) -> Self {
-        let mut quoted = Self::none(text);
+    pub(super) fn mask(text: &'s str) -> Self {
+        let mut quoted = Self::literal(text);
         if !text.contains('"') {
             return quoted;
         }
@@ -31,7 +31,7 @@ impl<'s> Quoted<'s> {
         while let Some(character) = text[at..].chars().next() {
             // A value begins after one of these characters. A key never has quotes.
             let begins = matches!(before, Some('=' | '(' | ','));
-            let found = if begins { read(&text[at..]) } else { None };
+            let found = if begins { read_quoted(&text[at..]) } else { None };
             // A placeholder character outside quotes is in a value that no label has. In that case, quotes are not
             // interpreted.
             let mark = char::from_u32(FIRST_MARK + u32::try_from(quoted.values.len()).unwrap_or(u32::MAX));
@@ -42,7 +42,7 @@ impl<'s> Quoted<'s> {
                     at += length;
                     before = Some(mark);
                 }
-                _ if is_mark(character) => return Self::none(text),
+                _ if is_mark(character) => return Self::literal(text),
                 _ => {
                     rest.push(character);
                     at += character.len_utf8();
@@ -52,7 +52,7 @@ impl<'s> Quoted<'s> {
                 }
             }
         }
-        quoted.rest = Cow::Owned(rest);
+        quoted.masked = Cow::Owned(rest);
         quoted
     }
 
@@ -65,7 +65,7 @@ impl<'s> Quoted<'s> {
     }
 
     /// Returns `part` with its placeholders replaced by the original text.
-    pub(super) fn written<'p>(&self, part: &'p str) -> Cow<'p, str> {
+    pub(super) fn unmask<'p>(&self, part: &'p str) -> Cow<'p, str> {
         if self.values.is_empty() {
             return Cow::Borrowed(part);
         }
@@ -84,7 +84,7 @@ impl<'s> Quoted<'s> {
 
 /// Reads a quoted value at the start of `text`, and returns its written length and its unescaped value. Returns `None`
 /// if there is none, or if the value continues after the closing quote.
-fn read(text: &str) -> Option<(usize, String)> {
+fn read_quoted(text: &str) -> Option<(usize, String)> {
     let mut value = String::new();
     let mut characters = text.char_indices();
     if characters.next()?.1 != '"' {

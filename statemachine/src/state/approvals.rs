@@ -64,7 +64,7 @@ impl MeshState {
 
     /// Returns the number of pending requests.
     #[must_use]
-    pub fn approvals_pending(&self) -> u64 {
+    pub fn pending_approval_count(&self) -> u64 {
         self.approvals.pending.len() as u64
     }
 
@@ -81,13 +81,13 @@ impl MeshState {
     }
 
     /// Returns the pending requests that are expired or stale at a mesh time, each with its final state and the reason.
-    pub fn approvals_over(&self, now_ms: u64) -> impl Iterator<Item = (&Approval, ApprovalState, String)> {
+    pub fn approvals_to_end(&self, now_ms: u64) -> impl Iterator<Item = (&Approval, ApprovalState, String)> {
         self.pending_approvals().filter_map(move |approval| {
             if approval.expires_ms <= now_ms {
                 let why = "nobody decided in time".to_owned();
                 return Some((approval, ApprovalState::Expired, why));
             }
-            staging::moved(self, approval).map(|why| (approval, ApprovalState::Stale, why))
+            staging::why_stale(self, approval).map(|why| (approval, ApprovalState::Stale, why))
         })
     }
 }

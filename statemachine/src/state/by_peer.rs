@@ -37,7 +37,7 @@ impl ByPeer {
     }
 
     /// Returns a peer's shards, from the one after `after`.
-    pub(super) fn of(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &ShardId> {
+    pub(super) fn shards_of(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &ShardId> {
         let range = (
             after.cloned().map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
@@ -46,8 +46,8 @@ impl ByPeer {
     }
 
     /// Returns all shards in order of peer, from the one after `last`. Returns none if `last` has no owner.
-    pub(super) fn from(&self, last: Option<&Shard>) -> impl Iterator<Item = &ShardId> {
-        let rest_of_owner = last.and_then(|shard| Some(self.of(shard.owner.as_ref()?, Some(&shard.id))));
+    pub(super) fn all_after(&self, last: Option<&Shard>) -> impl Iterator<Item = &ShardId> {
+        let rest_of_owner = last.and_then(|shard| Some(self.shards_of(shard.owner.as_ref()?, Some(&shard.id))));
         let start = match last {
             None => Some(Bound::Unbounded),
             Some(shard) => shard.owner.clone().map(Bound::Excluded),

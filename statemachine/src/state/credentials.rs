@@ -3,7 +3,7 @@
 use super::MeshState;
 use crate::{
     Hash, PeerId,
-    record::{Joined, Revocation, Session},
+    record::{JoinedProcess, Revocation, Session},
 };
 
 impl MeshState {
@@ -31,7 +31,7 @@ impl MeshState {
     }
 
     /// Returns true if the peer's own subject was revoked after this process joined.
-    pub(crate) fn is_peer_revoked(&self, id: &PeerId, joined: &Joined) -> bool {
+    pub(crate) fn is_peer_revoked(&self, id: &PeerId, joined: &JoinedProcess) -> bool {
         let mesh = self.mesh().filter(|_| !self.revocations.is_empty());
         let revocation = mesh.and_then(|mesh| self.revocation(&format!("spiffe://{}/peer/{id}", mesh.id)));
         revocation.is_some_and(|revocation| {

@@ -1,7 +1,7 @@
 //! Loads the state from stored rows. The digest is recomputed from the bytes read and compared with the stored one, so
 //! corruption is detected before any request is served.
 
-use super::{RECENT_MAX, Recent, State};
+use super::{RECENT_MAX, RevisionHashes, State};
 use crate::{
     ClusterState, FEATURE_LEVEL, Hash, Record, Recorded,
     codec::{self, Format},
@@ -54,7 +54,7 @@ impl LoadError {
 
     /// Returns true if the rows come from another release and are not known to be damaged.
     #[must_use]
-    pub fn is_of_another_release(&self) -> bool {
+    pub fn is_from_another_release(&self) -> bool {
         match self {
             Self::TooNew { .. } => true,
             Self::Row { error, .. } | Self::Head(error) => matches!(error, codec::Error::Version { .. }),
@@ -82,19 +82,19 @@ impl Loader {
     ///
     /// # Errors
     /// The row does not decode.
-    pub fn row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
-        let named = |error| LoadError::Row {
+    pub fn load_row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
+        let row_error = |error| LoadError::Row {
             table,
             key: hex(key),
             error,
         };
         match table {
             Table::Records if key.first() == Some(&rows::IDEMPOTENCY) => {
-                let hash = self.state.mesh.idempotency.load(key, value).map_err(named)?;
+                let hash = self.state.mesh.idempotency.load(key, value).map_err(row_error)?;
                 self.state.mesh.load_hash(hash);
             }
             Table::Records => {
-                let record: Record = codec::decode(Format::Record, value).map_err(named)?;
+                let record: Record = codec::decode(Format::Record, value).map_err(row_error)?;
                 // The mesh's own record comes first, so the level is checked before any record of a newer release is
                 // decoded.
                 if let Record::Mesh(mesh) = &record
@@ -107,20 +107,20 @@ impl Loader {
                 self.state.mesh.load_record(record, row_hash(key, value));
             }
             Table::History => {
-                let recorded = Recorded::decode(value).map_err(named)?;
+                let recorded = Recorded::decode(value).map_err(row_error)?;
                 let recent = &mut self.state.mesh.recent;
                 if recent.len() == RECENT_MAX {
                     recent.pop_front();
                 }
                 let revision = recorded.unit.position.revision;
-                recent.push_back(Recent {
+                recent.push_back(RevisionHashes {
                     revision,
                     chain: recorded.chain,
                     digest: recorded.digest,
                 });
             }
             Table::Index => {}
-            Table::Cluster => self.state.cluster.load(value, &mut self.replayed).map_err(named)?,
+            Table::Cluster => self.state.cluster.load(value, &mut self.replayed).map_err(row_error)?,
         }
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Loader {
             .collect();
         self.state.cluster.chain = cluster_chain;
         self.state.cluster.sequence = cluster_sequence;
-        if !self.state.cluster.is_as_replayed(&self.replayed) {
+        if !self.state.cluster.matches_replay(&self.replayed) {
             return Err(LoadError::Cluster);
         }
         let newest = self.state.mesh.recent.back();

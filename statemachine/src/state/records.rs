@@ -86,7 +86,7 @@ impl MeshState {
     }
 
     /// Applies effects to the records of a scratch copy, so that a handler can validate several commands in a row.
-    pub(crate) fn draft(&mut self, effects: &Effects) {
+    pub(crate) fn apply_draft(&mut self, effects: &Effects) {
         for record in &effects.puts {
             self.insert(record.clone(), Hash::default());
         }

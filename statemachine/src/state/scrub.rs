@@ -22,25 +22,25 @@ pub struct Mismatch(pub String);
 /// Verifies stored rows from one consistent snapshot. Tables may come in any order, but the rows of each must be
 /// ordered by key.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct RowScrubber {
     digest: Digest,
     cluster: ClusterState,
     replayed: ClusterState,
     newest: Option<(Revision, Hash, Hash)>,
 }
 
-impl Tally {
+impl RowScrubber {
     /// Adds one row.
     ///
     /// # Errors
     /// The row does not decode, or does not follow the previous one.
-    pub fn row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Mismatch> {
+    pub fn add_row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Mismatch> {
         let damaged = |error: codec::Error| Mismatch(format!("table {table:?}, row {}: {error}", hex(key)));
         match table {
             Table::Records => self.digest.add(row_hash(key, value)),
             Table::History => {
                 let recorded = Recorded::decode(value).map_err(damaged)?;
-                self.follow(&recorded)?;
+                self.check_history_row(&recorded)?;
             }
             Table::Index => {}
             Table::Cluster => self.cluster.load(value, &mut self.replayed).map_err(damaged)?,
@@ -48,15 +48,15 @@ impl Tally {
         Ok(())
     }
 
-    fn follow(&mut self, recorded: &Recorded) -> Result<(), Mismatch> {
+    fn check_history_row(&mut self, recorded: &Recorded) -> Result<(), Mismatch> {
         let revision = recorded.unit.position.revision;
         let before = self.newest.map(|(before, ..)| before);
         if let Some(before) = before.filter(|before| before.next() != revision) {
             return Err(Mismatch(format!("table History: revision {revision} follows {before}")));
         }
         // The chain begins with zeros. After a compaction, the hash before the oldest revision is unknown.
-        let begins = (revision == Revision(1)).then(Hash::default);
-        let chain = self.newest.map(|(_, chain, _)| chain).or(begins);
+        let initial = (revision == Revision(1)).then(Hash::default);
+        let chain = self.newest.map(|(_, chain, _)| chain).or(initial);
         if chain.is_some_and(|chain| recorded.chain != audit::extend(chain, &recorded.bytes)) {
             return Err(Mismatch(format!(
                 "table History, revision {revision}: it does not extend the audit chain"
@@ -89,10 +89,10 @@ impl Tally {
             )));
         }
         (self.cluster.chain, self.cluster.sequence) = (head.cluster_chain, head.cluster_sequence);
-        if !self.cluster.is_as_replayed(&self.replayed) {
+        if !self.cluster.matches_replay(&self.replayed) {
             return Err(Mismatch("table Cluster does not match its audit chain".to_owned()));
         }
-        if in_memory.sequence == self.cluster.sequence && !in_memory.is_as_replayed(&self.cluster) {
+        if in_memory.sequence == self.cluster.sequence && !in_memory.matches_replay(&self.cluster) {
             return Err(Mismatch(
                 "the cluster partition in memory does not match table Cluster".to_owned(),
             ));
@@ -107,8 +107,8 @@ impl MeshState {
     ///
     /// # Errors
     /// A record in memory is corrupt.
-    pub fn recount(&self, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Mismatch> {
-        let mut count = Recount {
+    pub fn scrub_memory(&self, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Mismatch> {
+        let mut count = RecordScrubber {
             digest: Digest::default(),
             pace,
         };
@@ -138,18 +138,18 @@ impl MeshState {
         let records = records.chain(self.sessions.values().map(|row| row.with_hash(Record::Session)));
         let records = records.chain(self.revocations.values().map(|row| row.with_hash(Record::Revocation)));
         let mut records = records.chain(self.checkpoints.values().map(|row| row.with_hash(Record::Checkpoint)));
-        let go_on = records.try_fold(true, |go_on, (record, hash)| {
+        let proceed = records.try_fold(true, |proceed, (record, hash)| {
             let (kind, id) = (record.kind(), record.id());
-            let go_on = go_on && count.add(&rows::record_key(kind, &id), &record, hash)?;
+            let proceed = proceed && count.add(&rows::record_key(kind, &id), &record, hash)?;
             // The map key may be corrupt even if the record is intact.
             if self.record(kind, &id).is_none_or(|found| found != record) {
                 return Err(Mismatch(format!(
                     "{kind:?} {id} is in memory, but is not found by its id"
                 )));
             }
-            Ok(go_on)
+            Ok(proceed)
         })?;
-        if !go_on || !self.idempotency.rows(|key, value| count.add_unhashed(key, value)) {
+        if !proceed || !self.idempotency.visit_rows(|key, value| count.add_unhashed(key, value)) {
             return Ok(());
         }
         if count.digest != self.digest {
@@ -171,7 +171,7 @@ impl MeshState {
         let newest = (self.position.revision, self.chain, self.digest());
         let recent = self.recent.back();
         let recent = recent.is_none_or(|recent| (recent.revision, recent.chain, recent.digest) == newest);
-        for (follows, what) in [
+        for (is_intact, what) in [
             (self.settings == settings, "the settings"),
             (self.running == running, "the list of running operations"),
             (
@@ -182,7 +182,7 @@ impl MeshState {
             (self.services_index_matches(), "the list of joined peers"),
             (recent, "position, chain or digest"),
         ] {
-            if !follows {
+            if !is_intact {
                 return Err(Mismatch(format!("{what} in memory is corrupt")));
             }
         }
@@ -190,12 +190,12 @@ impl MeshState {
     }
 }
 
-struct Recount<'a> {
+struct RecordScrubber<'a> {
     digest: Digest,
     pace: &'a mut dyn FnMut(usize) -> bool,
 }
 
-impl Recount<'_> {
+impl RecordScrubber<'_> {
     /// Adds a record. Its row was encoded at the feature level of its last change.
     fn add(&mut self, key: &[u8], record: &Record, hash: Hash) -> Result<bool, Mismatch> {
         let mut rows = Format::Record.levels().map(|level| record.encode(level));
@@ -281,14 +281,14 @@ mod tests {
     }
 
     fn tally(rows: &[RowChange], state: &State) -> Result<Revision, Mismatch> {
-        let mut tally = Tally::default();
+        let mut tally = RowScrubber::default();
         let mut last = std::collections::BTreeMap::new();
         for row in rows {
             last.insert((row.table, row.key.clone()), row.value.clone());
         }
         for ((table, key), value) in last {
             if let Some(value) = value {
-                tally.row(table, &key, &value)?;
+                tally.add_row(table, &key, &value)?;
             }
         }
         tally.finish(&state.head_row(), &state.cluster)
@@ -301,7 +301,7 @@ mod tests {
         let mut bytes = 0;
         state
             .mesh
-            .recount(&mut |more| {
+            .scrub_memory(&mut |more| {
                 bytes += more;
                 true
             })
@@ -330,7 +330,7 @@ mod tests {
             rows.extend(apply(&mut state, &entry).rows);
         }
         assert_eq!(tally(&rows, &state), Ok(Revision(4)));
-        state.mesh.recount(&mut |_| true).unwrap();
+        state.mesh.scrub_memory(&mut |_| true).unwrap();
         let mut stored = std::collections::BTreeMap::new();
         for row in rows {
             stored.insert((row.table, row.key), row.value);
@@ -342,7 +342,7 @@ mod tests {
             if *table == Table::Records && key[0] < rows::IDEMPOTENCY {
                 versions.insert(value[1]);
             }
-            loader.row(*table, key, value).unwrap();
+            loader.load_row(*table, key, value).unwrap();
         }
         assert_eq!(versions.into_iter().collect::<Vec<_>>(), [1, 2]);
         let again = loader.finish(Some(&state.head_row())).unwrap();
@@ -376,17 +376,17 @@ mod tests {
         let id = PeerId::new("p1").unwrap();
         let row = state.mesh.peers.get_mut(&id).unwrap();
         Arc::make_mut(&mut row.record).spec.weight ^= 4;
-        let found = state.mesh.recount(&mut |_| true).unwrap_err();
+        let found = state.mesh.scrub_memory(&mut |_| true).unwrap_err();
         assert!(found.0.contains("in memory is corrupt"), "{found}");
 
         let (mut state, _) = applied();
         state.mesh.peers.remove(&id);
-        let found = state.mesh.recount(&mut |_| true).unwrap_err();
+        let found = state.mesh.scrub_memory(&mut |_| true).unwrap_err();
         assert!(found.0.contains("do not add up"), "{found}");
     }
     #[test]
     fn corrupt_index_or_head_in_memory_is_detected() {
-        let whole = |state: &State| state.mesh.recount(&mut |_| true);
+        let whole = |state: &State| state.mesh.scrub_memory(&mut |_| true);
         let (state, rows) = applied();
         whole(&state).unwrap();
 
@@ -411,12 +411,12 @@ mod tests {
         moved.cluster.removed.insert(crate::NodeId(4));
         assert!(tally(&rows, &moved).unwrap_err().0.contains("in memory"));
         moved.cluster.sequence += 1;
-        let mut counted = Tally::default();
+        let mut counted = RowScrubber::default();
         for row in rows
             .iter()
             .filter_map(|row| Some((row.table, &row.key, row.value.as_ref()?)))
         {
-            counted.row(row.0, row.1, row.2).unwrap();
+            counted.add_row(row.0, row.1, row.2).unwrap();
         }
         assert_eq!(counted.finish(&state.head_row(), &moved.cluster), Ok(Revision(2)));
     }

@@ -17,14 +17,14 @@ pub(super) struct Shards {
     pub(super) namespaces: OrdMap<NamespaceId, Row<Namespace>>,
     pub(super) all: OrdMap<ShardId, Row<Shard>>,
     owned: ByPeer,
-    copied: ByPeer,
+    replicated: ByPeer,
     /// Moving shards, by target peer.
     moving: ByPeer,
     unowned: OrdSet<ShardId>,
     /// Number of shards in each status.
     statuses: OrdMap<ShardStatus, u64>,
     /// Number of placed replicas per namespace.
-    copies: OrdMap<NamespaceId, u64>,
+    replica_counts: OrdMap<NamespaceId, u64>,
 }
 
 impl Shards {
@@ -48,9 +48,9 @@ impl Shards {
             None => drop(self.unowned.insert(id.clone())),
         }
         for replica in &shard.replicas {
-            self.copied.insert(replica, id);
+            self.replicated.insert(replica, id);
         }
-        self.count(&id.namespace, |count| count.saturating_add(shard.replicas.len() as u64));
+        self.update_replica_count(&id.namespace, |count| count.saturating_add(shard.replicas.len() as u64));
         *self.statuses.entry(shard.status).or_default() += 1;
         if let Some(moving) = &shard.moving {
             self.moving.insert(&moving.to, id);
@@ -66,9 +66,9 @@ impl Shards {
             None => drop(self.unowned.remove(id)),
         }
         for replica in &before.replicas {
-            self.copied.remove(replica, id);
+            self.replicated.remove(replica, id);
         }
-        self.count(&id.namespace, |count| {
+        self.update_replica_count(&id.namespace, |count| {
             count.saturating_sub(before.replicas.len() as u64)
         });
         let left = self.statuses.get(&before.status).copied().unwrap_or_default();
@@ -81,10 +81,10 @@ impl Shards {
         }
     }
 
-    fn count(&mut self, namespace: &NamespaceId, change: impl Fn(u64) -> u64) {
-        match change(self.copies.get(namespace).copied().unwrap_or_default()) {
-            0 => drop(self.copies.remove(namespace)),
-            count => drop(self.copies.insert(namespace.clone(), count)),
+    fn update_replica_count(&mut self, namespace: &NamespaceId, change: impl Fn(u64) -> u64) {
+        match change(self.replica_counts.get(namespace).copied().unwrap_or_default()) {
+            0 => drop(self.replica_counts.remove(namespace)),
+            count => drop(self.replica_counts.insert(namespace.clone(), count)),
         }
     }
 
@@ -95,11 +95,11 @@ impl Shards {
             derived.add_to_indexes(&row.record);
         }
         derived.owned == self.owned
-            && derived.copied == self.copied
+            && derived.replicated == self.replicated
             && derived.moving == self.moving
             && derived.unowned == self.unowned
             && derived.statuses == self.statuses
-            && derived.copies == self.copies
+            && derived.replica_counts == self.replica_counts
     }
 }
 
@@ -162,12 +162,12 @@ impl MeshState {
 
     /// Returns the shards that a peer owns, in order.
     pub fn owned_by(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
-        self.shards.owned.of(peer, None)
+        self.shards.owned.shards_of(peer, None)
     }
 
     /// Returns the shards that a peer owns, in order, starting after `after`.
     pub fn owned_after(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &Arc<Shard>> {
-        self.shards.owned.of(peer, after).filter_map(|id| self.row(id))
+        self.shards.owned.shards_of(peer, after).filter_map(|id| self.row(id))
     }
 
     /// Returns the shards ordered by owner, namespace and index, starting after `after`. Unowned shards come last.
@@ -177,7 +177,7 @@ impl MeshState {
             Some(shard) => Bound::Excluded(shard.id.clone()),
         };
         let unowned = self.shards.unowned.range((start, Bound::Unbounded));
-        let all = self.shards.owned.from(after).chain(unowned);
+        let all = self.shards.owned.all_after(after).chain(unowned);
         all.filter_map(|id| self.row(id))
     }
 
@@ -187,34 +187,39 @@ impl MeshState {
 
     /// Returns the number of shards in a status.
     #[must_use]
-    pub fn shards_of_status(&self, status: ShardStatus) -> u64 {
+    pub fn shard_count_by_status(&self, status: ShardStatus) -> u64 {
         self.shards.statuses.get(&status).copied().unwrap_or_default()
     }
 
     /// Returns the shards that a peer holds as a replica, in order.
-    pub fn copied_by(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
-        self.shards.copied.of(peer, None)
+    pub fn replicas_on(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
+        self.shards.replicated.shards_of(peer, None)
     }
 
     /// Returns the shards that are moving to a peer, in order.
     pub fn moving_to(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
-        self.shards.moving.of(peer, None)
+        self.shards.moving.shards_of(peer, None)
     }
 
     /// Returns all moving shards, ordered by target peer.
-    pub fn moving(&self) -> impl Iterator<Item = &Shard> {
-        self.shards.moving.from(None).filter_map(|id| self.shard(id))
+    pub fn moving_shards(&self) -> impl Iterator<Item = &Shard> {
+        self.shards.moving.all_after(None).filter_map(|id| self.shard(id))
     }
 
     /// Returns the shards without an owner, in order.
-    pub fn unowned(&self) -> impl Iterator<Item = &ShardId> {
+    pub fn unowned_shards(&self) -> impl Iterator<Item = &ShardId> {
         self.shards.unowned.iter()
     }
 
     /// Returns a namespace's under-replicated shards. If there are any, it iterates over all of the namespace's shards.
-    pub fn short_of(&self, namespace: &Namespace) -> impl Iterator<Item = &Arc<Shard>> {
+    pub fn under_replicated(&self, namespace: &Namespace) -> impl Iterator<Item = &Arc<Shard>> {
         let wanted = namespace.spec.replicas;
-        let copies = self.shards.copies.get(&namespace.id).copied().unwrap_or_default();
+        let copies = self
+            .shards
+            .replica_counts
+            .get(&namespace.id)
+            .copied()
+            .unwrap_or_default();
         let short = copies < u64::from(wanted) * u64::from(namespace.spec.shards);
         let shards = short.then(|| self.shards_of(&namespace.id)).into_iter().flatten();
         shards.filter(move |shard| shard.replicas.len() < wanted as usize)
@@ -228,25 +233,25 @@ impl MeshState {
 
     /// Returns the number of shards that a peer owns.
     #[must_use]
-    pub fn shards_owned(&self, peer: &PeerId) -> u64 {
+    pub fn owned_count(&self, peer: &PeerId) -> u64 {
         self.shards.owned.count(peer)
     }
 
     /// Returns the number of shards that a peer owns, holds as a replica, or is about to own.
     #[must_use]
-    pub fn shards_assigned(&self, peer: &PeerId) -> u64 {
-        self.shards_owned(peer) + self.shards_copied(peer) + self.shards_coming(peer)
+    pub fn assigned_count(&self, peer: &PeerId) -> u64 {
+        self.owned_count(peer) + self.replica_count(peer) + self.incoming_count(peer)
     }
 
     /// Returns the number of shards that a peer holds as a replica.
     #[must_use]
-    pub fn shards_copied(&self, peer: &PeerId) -> u64 {
-        self.shards.copied.count(peer)
+    pub fn replica_count(&self, peer: &PeerId) -> u64 {
+        self.shards.replicated.count(peer)
     }
 
     /// Returns the number of shards that are moving to a peer.
     #[must_use]
-    pub fn shards_coming(&self, peer: &PeerId) -> u64 {
+    pub fn incoming_count(&self, peer: &PeerId) -> u64 {
         self.shards.moving.count(peer)
     }
 
@@ -261,7 +266,7 @@ impl MeshState {
 
     /// Counts a namespace's shards in a status. It iterates over all of them.
     #[must_use]
-    pub fn shards_in(&self, namespace: &NamespaceId, status: ShardStatus) -> u64 {
+    pub fn count_shards_in(&self, namespace: &NamespaceId, status: ShardStatus) -> u64 {
         self.shards_of(namespace).filter(|shard| shard.status == status).count() as u64
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::MeshState;
 use crate::{
     ClusterId, Position, Revision, Term, Timeline, TimelineId, audit,
-    record::{ClusterPhase, Enrolled, Failover, FailoverStep, Fencing, Topology, Voter},
+    record::{ClusterPhase, EnrolledCluster, Failover, FailoverStep, Fencing, Topology, Voter},
     term::FIRST_RESTORED_SLOT,
 };
 
@@ -18,7 +18,7 @@ impl MeshState {
 
     /// Returns a cluster's entry in the topology.
     #[must_use]
-    pub fn enrolled(&self, id: &ClusterId) -> Option<&Enrolled> {
+    pub fn enrolled(&self, id: &ClusterId) -> Option<&EnrolledCluster> {
         self.topology()?.clusters.get(id)
     }
 

@@ -1,10 +1,10 @@
 //! Commits a unit to the state. Local and replicated units take the same path.
 
-use super::{MeshState, RECENT_MAX, Recent};
+use super::{MeshState, RECENT_MAX, RevisionHashes};
 use crate::{
     Change, Hash, Outcome, Recorded, Rejection, Unit, audit,
     digest::row_hash,
-    idempotency::{RowUpdate, Verdict},
+    idempotency::{KeyLookup, RowUpdate},
     record::Record,
     rows::{self, RowChange, Table},
 };
@@ -13,21 +13,21 @@ impl MeshState {
     /// Commits a unit: updates records, idempotency keys, chain, version vector and digest. The caller has checked its
     /// position.
     pub(crate) fn commit(&mut self, unit: Unit, bytes: Vec<u8>, rows: &mut Vec<RowChange>) -> Recorded {
-        self.remember(&unit, rows);
+        self.update_idempotency(&unit, rows);
         // The unit that raises the level is still encoded at the previous level.
         let level = self.feature_level();
         for change in unit.changes() {
-            self.change(change, &unit, level, rows);
+            self.commit_change(change, &unit, level, rows);
         }
         self.position = unit.position;
         self.stamp = unit.stamp;
         self.chain = audit::extend(self.chain, &bytes);
-        self.count();
+        self.update_version_vector();
         let digest = self.digest();
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
         }
-        self.recent.push_back(Recent {
+        self.recent.push_back(RevisionHashes {
             revision: unit.position.revision,
             chain: self.chain,
             digest,
@@ -48,7 +48,7 @@ impl MeshState {
     }
 
     /// Expires old idempotency keys, and stores this unit's key.
-    fn remember(&mut self, unit: &Unit, rows: &mut Vec<RowChange>) {
+    fn update_idempotency(&mut self, unit: &Unit, rows: &mut Vec<RowChange>) {
         let now_ms = unit.stamp.mesh_time_ms;
         let mut updates = self.idempotency.expire(now_ms);
         if let Some(given) = unit
@@ -58,7 +58,7 @@ impl MeshState {
             .filter(|_| is_remembered(&unit.outcome))
         {
             let actor = &unit.origin.actor;
-            if let Verdict::New { expires_ms } = self.idempotency.judge(actor, given, now_ms, self.settings()) {
+            if let KeyLookup::New { expires_ms } = self.idempotency.classify(actor, given, now_ms, self.settings()) {
                 updates.extend(
                     self.idempotency
                         .insert(actor, given, unit.position.revision, expires_ms),
@@ -78,7 +78,7 @@ impl MeshState {
         }
     }
 
-    fn change(&mut self, change: &Change, unit: &Unit, level: u32, rows: &mut Vec<RowChange>) {
+    fn commit_change(&mut self, change: &Change, unit: &Unit, level: u32, rows: &mut Vec<RowChange>) {
         let Some((kind, id)) = change.key() else { return };
         let key = rows::record_key(kind, &id);
         let (replaced, value) = match &change.after {
@@ -107,7 +107,7 @@ impl MeshState {
     }
 
     /// Counts the unit as originated by the cluster that is active on its timeline. A hand-over counts for the predecessor.
-    fn count(&mut self) {
+    fn update_version_vector(&mut self) {
         let timeline = match self.timelines() {
             [.., parent, last] if last.epoch == parent.epoch && last.fork.next() == self.position.revision => parent,
             [.., last] => last,

@@ -22,13 +22,13 @@ const ROUNDS_MAX: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Bounds {
     /// Below this, the member receives shards from other members.
-    pub least: u64,
+    pub min: u64,
     /// Empty seats first fill members up to this.
     pub low: u64,
     /// Members are filled up to this.
     pub high: u64,
     /// Above this, the member gives up shards.
-    pub most: u64,
+    pub max: u64,
 }
 
 impl Bounds {
@@ -44,10 +44,10 @@ impl Bounds {
         // Scales the share by a factor in thousandths.
         let part = |thousandths: u64| share * thousandths / (total * 1000);
         Self {
-            least: floor.min(part(1000 - 20 * slack)),
+            min: floor.min(part(1000 - 20 * slack)),
             low: floor.min(part(1000 - 8 * slack)),
             high: ceiling.max(part(1000 + 8 * slack)),
-            most: ceiling.max(part(1000 + 10 * slack)),
+            max: ceiling.max(part(1000 + 10 * slack)),
         }
     }
 }
@@ -98,15 +98,17 @@ pub fn assign_while<S: Strategy>(
             .get(shard * width..(shard + 1) * width)
             .unwrap_or_default()
     };
-    let had = |shard: usize| {
+    let previous_holders = |shard: usize| {
         let all = before.owners.get(shard).into_iter().chain(copies_before(shard));
         all.copied().flatten()
     };
-    let holders: Vec<Vec<usize>> = (0..shards.len()).map(|shard| had(shard).collect()).collect();
+    let holders: Vec<Vec<usize>> = (0..shards.len())
+        .map(|shard| previous_holders(shard).collect())
+        .collect();
     let pinned = |shard: usize| before.pinned.get(shard).copied().unwrap_or_default();
-    let owner_stays = |shard: usize, member: usize| pinned(shard) != Pinned::Nothing || !members[member].takes;
-    let copy_stays = |shard: usize, member: usize| pinned(shard) == Pinned::All || !members[member].takes;
-    let weights = members.iter().map(|member| match member.takes {
+    let owner_stays = |shard: usize, member: usize| pinned(shard) != Pinned::Nothing || !members[member].accepts_shards;
+    let copy_stays = |shard: usize, member: usize| pinned(shard) == Pinned::All || !members[member].accepts_shards;
+    let weights = members.iter().map(|member| match member.accepts_shards {
         true => u64::from(member.weight.max(1)),
         false => 0,
     });
@@ -115,29 +117,30 @@ pub fn assign_while<S: Strategy>(
     let mut owners = Layer::new(wanted, strategy, shards, &holders, 1, owning.collect());
     owners.keep(&before.owners, owner_stays, |_, _| true);
     // An owner in a replica's zone would force that replica to move.
-    let quiet = |shard: usize, member: usize| {
+    let outside_copy_zones = |shard: usize, member: usize| {
         let copies = copies_before(shard).iter().flatten();
         copies
             .filter(|copy| **copy != member)
             .all(|copy| !strategy.conflict(*copy, member))
     };
-    map.owners = owners.fill_all(quiet, |_, _| true)?;
-    let apart = |shard: usize, member: usize| map.owners[shard].is_none_or(|owner| !strategy.conflict(owner, member));
-    let another = |shard: usize, member: usize| map.owners[shard] != Some(member);
+    map.owners = owners.fill_all(outside_copy_zones, |_, _| true)?;
+    let no_conflict =
+        |shard: usize, member: usize| map.owners[shard].is_none_or(|owner| !strategy.conflict(owner, member));
+    let is_distinct = |shard: usize, member: usize| map.owners[shard] != Some(member);
     let mut kept = vec![None; shards.len() * replicas];
     for shard in 0..shards.len() {
         // Swapping an owner with a replica moves no data.
         let old = before.owners.get(shard).copied().flatten();
-        let old = old.filter(|old| another(shard, *old));
+        let old = old.filter(|old| is_distinct(shard, *old));
         let copies = copies_before(shard).iter().flatten();
-        let copies = copies.filter_map(|copy| if another(shard, *copy) { Some(*copy) } else { old });
+        let copies = copies.filter_map(|copy| if is_distinct(shard, *copy) { Some(*copy) } else { old });
         for (seat, member) in (shard * replicas..(shard + 1) * replicas).zip(copies) {
             kept[seat] = Some(member);
         }
     }
     let mut copies = Layer::new(wanted, strategy, shards, &holders, replicas, weights.collect());
-    copies.keep(&kept, copy_stays, apart);
-    map.replicas = copies.fill_all(apart, another)?;
+    copies.keep(&kept, copy_stays, no_conflict);
+    map.replicas = copies.fill_all(no_conflict, is_distinct)?;
     Some(map)
 }
 
@@ -190,12 +193,12 @@ impl<'a, S: Strategy> Layer<'a, S> {
             .filter_map(|other| self.seats[other])
     }
 
-    fn sit(&mut self, seat: usize, member: usize) {
+    fn occupy(&mut self, seat: usize, member: usize) {
         self.seats[seat] = Some(member);
         self.loads[member] += 1;
     }
 
-    fn leave(&mut self, seat: usize) {
+    fn vacate(&mut self, seat: usize) {
         if let Some(member) = self.seats[seat].take() {
             self.loads[member] -= 1;
         }
@@ -207,13 +210,13 @@ impl<'a, S: Strategy> Layer<'a, S> {
         &mut self,
         before: &[Option<usize>],
         stays: impl Fn(usize, usize) -> bool,
-        may: impl Fn(usize, usize) -> bool,
+        is_allowed: impl Fn(usize, usize) -> bool,
     ) {
         for (seat, member) in before.iter().take(self.seats.len()).enumerate() {
             let Some(member) = *member else { continue };
             self.fixed[seat] = stays(seat / self.width, member) && self.others(seat).all(|other| other != member);
-            if self.fixed[seat] || self.fits(seat, member, &may) {
-                self.sit(seat, member);
+            if self.fixed[seat] || self.fits(seat, member, &is_allowed) {
+                self.occupy(seat, member);
             }
         }
         let idle = self.loads.iter().zip(&self.weights);
@@ -227,12 +230,12 @@ impl<'a, S: Strategy> Layer<'a, S> {
         self.bounds = bounds.collect();
     }
 
-    /// Fills all seats. Prefers members that pass `apart`, and falls back to any that pass `another`. Returns `None`
-    /// once `wanted` is false.
+    /// Fills all seats. Prefers members that pass `no_conflict`, and falls back to any that pass `is_distinct`. Returns
+    /// `None` once `wanted` is false.
     fn fill_all(
         &mut self,
-        apart: impl Fn(usize, usize) -> bool,
-        another: impl Fn(usize, usize) -> bool,
+        no_conflict: impl Fn(usize, usize) -> bool,
+        is_distinct: impl Fn(usize, usize) -> bool,
     ) -> Option<Vec<Option<usize>>> {
         // If all occupied seats are fixed, fill each empty seat only once. A run that resumes with some of them filled
         // then reaches the same result.
@@ -242,14 +245,14 @@ impl<'a, S: Strategy> Layer<'a, S> {
             let seats = self.seats.clone();
             // If no seat is empty, give the excess to underfilled members first, instead of scattering it.
             if seats.iter().all(Option::is_some) {
-                self.lift(&apart)?;
+                self.top_up(&no_conflict)?;
             }
-            self.relieve();
-            self.fill(&apart, &another)?;
+            self.shed_excess();
+            self.fill(&no_conflict, &is_distinct)?;
             if once {
                 break;
             }
-            self.lift(&apart)?;
+            self.top_up(&no_conflict)?;
             if self.seats == seats {
                 break;
             }
@@ -261,54 +264,58 @@ impl<'a, S: Strategy> Layer<'a, S> {
         (self.wanted)().then_some(())
     }
 
-    fn fits(&self, seat: usize, member: usize, apart: impl Fn(usize, usize) -> bool) -> bool {
+    fn fits(&self, seat: usize, member: usize, no_conflict: impl Fn(usize, usize) -> bool) -> bool {
         let shard = seat / self.width;
         self.weights[member] > 0
-            && apart(shard, member)
+            && no_conflict(shard, member)
             && self.others(seat).all(|other| !self.strategy.conflict(other, member))
     }
 
     /// Removes the most distant shards from members above their upper bound.
-    fn relieve(&mut self) {
+    fn shed_excess(&mut self) {
         if self
             .loads
             .iter()
             .zip(&self.bounds)
-            .all(|(load, bounds)| *load <= bounds.most)
+            .all(|(load, bounds)| *load <= bounds.max)
         {
             return;
         }
-        for (member, mut seats) in self.held().into_iter().enumerate() {
-            while self.loads[member] > self.bounds[member].most {
+        for (member, mut seats) in self.movable_seats().into_iter().enumerate() {
+            while self.loads[member] > self.bounds[member].max {
                 let Some(seat) = seats.pop() else { break };
-                self.leave(seat);
+                self.vacate(seat);
             }
         }
     }
 
     /// Moves seats from the fullest members to those far below their share.
-    fn lift(&mut self, apart: impl Fn(usize, usize) -> bool) -> Option<()> {
-        let poor = |layer: &Self, member: usize| layer.loads[member] < layer.bounds[member].least;
-        let lifted: Vec<usize> = (0..self.loads.len()).filter(|member| poor(self, *member)).collect();
+    fn top_up(&mut self, no_conflict: impl Fn(usize, usize) -> bool) -> Option<()> {
+        let is_underfilled = |layer: &Self, member: usize| layer.loads[member] < layer.bounds[member].min;
+        let lifted: Vec<usize> = (0..self.loads.len())
+            .filter(|member| is_underfilled(self, *member))
+            .collect();
         if lifted.is_empty() {
             return Some(());
         }
-        let mut held = self.held();
-        let gives = |layer: &Self, member: usize| layer.loads[member] > layer.bounds[member].low;
+        let mut held = self.movable_seats();
+        let can_donate = |layer: &Self, member: usize| layer.loads[member] > layer.bounds[member].low;
         for member in lifted {
             self.check_wanted()?;
-            let givers = (0..self.loads.len()).filter(|giver| gives(self, *giver));
-            let mut fullest: BTreeSet<(u64, usize)> = givers.map(|giver| (self.fullness(giver), giver)).collect();
-            while poor(self, member) {
+            let donors = (0..self.loads.len()).filter(|donor| can_donate(self, *donor));
+            let mut fullest: BTreeSet<(u64, usize)> = donors.map(|donor| (self.fullness(donor), donor)).collect();
+            while is_underfilled(self, member) {
                 self.check_wanted()?;
-                let Some((_, giver)) = fullest.pop_last() else { break };
-                let farthest = held[giver].iter().rposition(|seat| self.fits(*seat, member, &apart));
+                let Some((_, donor)) = fullest.pop_last() else { break };
+                let farthest = held[donor]
+                    .iter()
+                    .rposition(|seat| self.fits(*seat, member, &no_conflict));
                 let Some(at) = farthest else { continue };
-                let seat = held[giver].remove(at);
-                self.leave(seat);
-                self.sit(seat, member);
-                if gives(self, giver) {
-                    fullest.insert((self.fullness(giver), giver));
+                let seat = held[donor].remove(at);
+                self.vacate(seat);
+                self.occupy(seat, member);
+                if can_donate(self, donor) {
+                    fullest.insert((self.fullness(donor), donor));
                 }
             }
         }
@@ -320,13 +327,13 @@ impl<'a, S: Strategy> Layer<'a, S> {
     }
 
     /// Returns the total number of seats that members lack to reach their `low` bounds.
-    fn lacking(&self) -> u64 {
+    fn total_deficit(&self) -> u64 {
         let lacks = self.loads.iter().zip(&self.bounds);
         lacks.map(|(load, bounds)| bounds.low.saturating_sub(*load)).sum()
     }
 
     /// Returns each member's movable seats, nearest first.
-    fn held(&self) -> Vec<Vec<usize>> {
+    fn movable_seats(&self) -> Vec<Vec<usize>> {
         let mut held: Vec<Vec<(u64, usize)>> = vec![Vec::new(); self.loads.len()];
         for (seat, member) in self.seats.iter().enumerate() {
             if let Some(member) = member.filter(|_| !self.fixed[seat]) {
@@ -342,42 +349,46 @@ impl<'a, S: Strategy> Layer<'a, S> {
     }
 
     /// Fills the empty seats.
-    fn fill(&mut self, apart: impl Fn(usize, usize) -> bool, another: impl Fn(usize, usize) -> bool) -> Option<()> {
+    fn fill(
+        &mut self,
+        no_conflict: impl Fn(usize, usize) -> bool,
+        is_distinct: impl Fn(usize, usize) -> bool,
+    ) -> Option<()> {
         let empty: Vec<usize> = (0..self.seats.len())
             .filter(|seat| self.seats[*seat].is_none())
             .collect();
-        let mut lacking = self.lacking();
+        let mut lacking = self.total_deficit();
         let mut left = empty.len() as u64;
         for seat in empty {
             self.check_wanted()?;
             let shard = seat / self.width;
-            let strict = |member: usize| self.fits(seat, member, &apart);
+            let strict = |member: usize| self.fits(seat, member, &no_conflict);
             let loose = |member: usize| {
-                self.weights[member] > 0 && another(shard, member) && self.others(seat).all(|other| other != member)
+                self.weights[member] > 0 && is_distinct(shard, member) && self.others(seat).all(|other| other != member)
             };
             let lacks = |member: usize| self.loads[member] < self.bounds[member].low;
             let room = |member: usize| self.loads[member] < self.bounds[member].high;
             let found = (lacking >= left)
-                .then(|| self.best(shard, |member| lacks(member) && strict(member)))
+                .then(|| self.best_member(shard, |member| lacks(member) && strict(member)))
                 .flatten()
-                .or_else(|| self.best(shard, |member| room(member) && strict(member)))
-                .or_else(|| self.best(shard, strict))
-                .or_else(|| self.best(shard, |member| room(member) && loose(member)))
-                .or_else(|| self.best(shard, loose));
+                .or_else(|| self.best_member(shard, |member| room(member) && strict(member)))
+                .or_else(|| self.best_member(shard, strict))
+                .or_else(|| self.best_member(shard, |member| room(member) && loose(member)))
+                .or_else(|| self.best_member(shard, loose));
             left -= 1;
             if let Some(member) = found {
                 lacking -= u64::from(lacks(member));
-                self.sit(seat, member);
+                self.occupy(seat, member);
             }
         }
         Some(())
     }
 
     /// Returns the nearest allowed member that already holds the shard, or else the nearest allowed member.
-    fn best(&self, shard: usize, may: impl Fn(usize) -> bool) -> Option<usize> {
+    fn best_member(&self, shard: usize, is_allowed: impl Fn(usize) -> bool) -> Option<usize> {
         let seed = self.shards[shard];
-        let holders = self.holders[shard].iter().copied().filter(|member| may(*member));
+        let holders = self.holders[shard].iter().copied().filter(|member| is_allowed(*member));
         let nearest = holders.min_by_key(|member| self.strategy.distance(seed, *member));
-        nearest.or_else(|| self.strategy.nearest(seed, may))
+        nearest.or_else(|| self.strategy.nearest(seed, is_allowed))
     }
 }

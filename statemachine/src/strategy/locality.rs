@@ -21,11 +21,14 @@ impl Locality {
         let mut places: Vec<_> = members.iter().map(place).collect();
         places.sort_unstable();
         places.dedup();
-        let there = |member: &Member| region.is_empty() || member.region == region;
-        let anyone = members.iter().any(there);
+        let in_region = |member: &Member| region.is_empty() || member.region == region;
+        let any_in_region = members.iter().any(in_region);
         Self {
             order: Rendezvous::new(members),
-            preferred: members.iter().map(|member| !anyone || there(member)).collect(),
+            preferred: members
+                .iter()
+                .map(|member| !any_in_region || in_region(member))
+                .collect(),
             zones: members
                 .iter()
                 .map(|member| places.partition_point(|other| *other < place(member)))

@@ -34,7 +34,7 @@ pub struct Member {
     /// Its zone; may be empty.
     pub zone: String,
     /// True if it accepts new shards. Otherwise it only keeps the ones it has.
-    pub takes: bool,
+    pub accepts_shards: bool,
 }
 
 /// The part of a shard's placement that must not change.
@@ -74,9 +74,9 @@ pub trait Strategy {
     fn members(&self) -> usize;
 
     /// Returns the nearest member that may take the shard.
-    fn nearest(&self, shard: u64, may: impl Fn(usize) -> bool) -> Option<usize> {
+    fn nearest(&self, shard: u64, is_allowed: impl Fn(usize) -> bool) -> Option<usize> {
         (0..self.members())
-            .filter(|member| may(*member))
+            .filter(|member| is_allowed(*member))
             .min_by_key(|member| self.distance(shard, *member))
     }
 

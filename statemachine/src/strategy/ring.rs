@@ -56,13 +56,13 @@ impl Strategy for Ring {
         self.own.len()
     }
 
-    fn nearest(&self, shard: u64, may: impl Fn(usize) -> bool) -> Option<usize> {
+    fn nearest(&self, shard: u64, is_allowed: impl Fn(usize) -> bool) -> Option<usize> {
         let at = self.points.partition_point(|(point, _)| *point < shard);
         let (before, after) = self.points.split_at(at);
         let walk = after.iter().chain(before).take(STEPS_MAX);
         let mut members = walk.map(|(_, member)| *member as usize);
-        members.find(|member| may(*member)).or_else(|| {
-            let all = (0..self.own.len()).filter(|member| may(*member));
+        members.find(|member| is_allowed(*member)).or_else(|| {
+            let all = (0..self.own.len()).filter(|member| is_allowed(*member));
             all.min_by_key(|member| self.distance(shard, *member))
         })
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meshkit_statemachine::{
     ApprovalId, ApproveStaged, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer, EndStaged, Event,
-    FinalizeUpgrade, Hold, HoldShard, MeshId, NodeId, Origin, Outcome, PatchPeer, Proposal, Record, Recorded,
+    FinalizeUpgrade, HoldAction, HoldShard, MeshId, NodeId, Origin, Outcome, PatchPeer, Proposal, Record, Recorded,
     RejectStaged, Rejection, Revision, RollbackConfig, SetConfig, UndrainPeer, dry_run, preview,
     record::{Approval, ApprovalState, Approvers, HandOff, PeerStatus, Scope},
     staging,
@@ -124,7 +124,7 @@ fn staged_request_executes_in_the_commit_of_its_approval() {
     let staged = world.state.mesh.approval(id).unwrap().clone();
     assert_eq!((staged.requester(), staged.state), ("alice", ApprovalState::Pending));
     assert_eq!(staged.expires_ms, world.now_ms + DAY_MS);
-    assert_eq!(world.state.mesh.approvals_pending(), 1);
+    assert_eq!(world.state.mesh.pending_approval_count(), 1);
 
     let recorded = ask(&mut world, "bob", approve(id, Scope::Operate));
     assert_eq!(status(&world, 1), PeerStatus::Draining);
@@ -139,14 +139,14 @@ fn staged_request_executes_in_the_commit_of_its_approval() {
         approved.meta.changed, recorded.unit.position,
         "in one commit with the effects"
     );
-    let operation = world.state.mesh.running().next().unwrap();
+    let operation = world.state.mesh.running_operations().next().unwrap();
     assert_eq!(operation.meta.created, recorded.unit.position);
     assert_eq!(
         (operation.actor.as_str(), operation.reason.as_str()),
         ("alice", "alice says so"),
         "in the requester's name"
     );
-    assert_eq!(world.state.mesh.approvals_pending(), 0);
+    assert_eq!(world.state.mesh.pending_approval_count(), 0);
     assert_eq!(world.reload().head_row(), world.state.head_row());
 }
 
@@ -237,7 +237,7 @@ fn two_admins_rule_requires_distinct_approvers() {
     let mut world = world(Approvers::TwoAdmins);
     let id = stage(&mut world, "alice", drain(1));
     let first = decide(&mut world, "bob", approve(&id, Scope::Admin)).unwrap();
-    assert_eq!((first.state, first.agreed()), (ApprovalState::Pending, 1));
+    assert_eq!((first.state, first.approval_count()), (ApprovalState::Pending, 1));
     assert_eq!(status(&world, 1), PeerStatus::Active);
     assert_eq!(
         code(decide(&mut world, "bob", approve(&id, Scope::Admin))),
@@ -327,9 +327,9 @@ fn changed_drain_detail_does_not_make_a_request_stale() {
         HoldShard { id, hold }.into()
     };
     let owner = shards::shard(&world, 0).owner.unwrap();
-    world.run(held(Hold::Pause)).unwrap();
+    world.run(held(HoldAction::Pause)).unwrap();
     let id = stage(&mut world, "alice", DrainPeer { id: owner.clone() }.into());
-    world.run(held(Hold::Resume)).unwrap();
+    world.run(held(HoldAction::Resume)).unwrap();
     decide(&mut world, "bob", approve(&id, Scope::Operate)).unwrap();
     assert_eq!(world.state.mesh.peer(&owner).unwrap().status, PeerStatus::Draining);
 }
@@ -402,7 +402,7 @@ fn request_expires_by_mesh_time() {
         code(decide(&mut world, "bob", approve(&id, Scope::Operate))),
         "approval_expired"
     );
-    assert_eq!(world.state.mesh.approvals_over(world.now_ms).count(), 1);
+    assert_eq!(world.state.mesh.approvals_to_end(world.now_ms).count(), 1);
     world.run(EndStaged {}.into()).unwrap();
     let ended = world.state.mesh.approval(&id).unwrap();
     assert_eq!(ended.state, ApprovalState::Expired);

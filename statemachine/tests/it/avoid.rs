@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use meshkit_statemachine::{
-    DrainPeer, EndMoveStep, Hold, HoldShard, PeerId, PlaceCopies, StepEnd,
+    DrainPeer, EndMoveStep, HoldAction, HoldShard, PeerId, PlaceCopies, StepEnd,
     load::Loads,
     plan::{
         avoid::MoveBackoff,
@@ -41,21 +41,21 @@ impl Leader {
         let mesh = world.state.mesh.clone();
         self.avoid.update_backoffs(&mesh, world.now_ms);
         let round = reconcile::round(&mesh, world.now_ms, &self.avoid, &Loads::default());
-        self.avoid.expect(&mesh, &round.begin);
+        self.avoid.track_planned(&mesh, &round.begin);
         for (_, _, to, _) in &round.begin {
             *self.begun.entry(to.clone()).or_default() += 1;
         }
         for end in round.end.clone() {
             world.run(end.into()).unwrap();
         }
-        for begin in round.moves(&mesh, 500) {
+        for begin in round.move_commands(&mesh, 500) {
             let of_a_drain = mesh.peers_after(None).any(|peer| peer.operation == begin.operation);
             assert!(begin.operation.is_some() && of_a_drain);
             world.run(begin.into()).unwrap();
         }
         let copies = round.copies.clone();
         world.run(PlaceCopies { copies }.into()).unwrap();
-        let moving: Vec<Shard> = world.state.mesh.moving().cloned().collect();
+        let moving: Vec<Shard> = world.state.mesh.moving_shards().cloned().collect();
         for shard in moving {
             let moving = shard.moving.unwrap();
             assert!(moving.operation.is_some());
@@ -107,12 +107,12 @@ fn drain(world: &mut World, peer: u8) {
 fn refused_shards_go_elsewhere_and_the_target_is_avoided() {
     let mut world = heard(4, 120, 0);
     let odd = peer_id(2);
-    let had = world.state.mesh.shards_owned(&odd);
+    let had = world.state.mesh.owned_count(&odd);
     drain(&mut world, 1);
     let mut leader = Leader::default();
     leader.passes(&mut world, &odd, Response::Failed, 60);
-    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
-    assert_eq!(world.state.mesh.shards_owned(&odd), had);
+    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.owned_count(&odd), had);
     let begun = leader.begun(&odd);
     assert!((1..=17).contains(&begun), "{begun}");
     leader.passes(&mut world, &odd, Response::Failed, 300);
@@ -131,11 +131,11 @@ fn only_target_is_retried_with_backoff_until_it_accepts() {
     let round = leader.pass(&mut world, &odd, Response::Failed);
     assert_eq!(
         (round.stuck, round.waiting),
-        (0, world.state.mesh.shards_owned(&peer_id(1)))
+        (0, world.state.mesh.owned_count(&peer_id(1)))
     );
     leader.passes(&mut world, &odd, Response::Ready, 310);
-    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]
@@ -146,10 +146,10 @@ fn unresponsive_target_delays_only_one_step_and_one_shard() {
     let mut leader = Leader::default();
     // This covers the timeout of one step, and of the moves begun before the first timeout.
     leader.passes(&mut world, &odd, Response::Nothing, 130);
-    let left = world.state.mesh.shards_owned(&peer_id(1));
+    let left = world.state.mesh.owned_count(&peer_id(1));
     assert!(left <= 1, "{left}");
     leader.passes(&mut world, &odd, Response::Nothing, 130);
-    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
     let begun = leader.begun(&odd);
     assert!((1..=20).contains(&begun), "{begun}");
 }
@@ -164,7 +164,7 @@ fn peer_without_heartbeats_gets_no_shards_if_others_send_them() {
     }
     let silent = peer_id(3);
     let mesh = &world.state.mesh;
-    let had = mesh.shards_assigned(&silent);
+    let had = mesh.assigned_count(&silent);
     let node = Node {
         id: PeerId::new("new").unwrap(),
         weight: None,
@@ -200,20 +200,20 @@ fn peer_without_heartbeats_gets_no_shards_if_others_send_them() {
     assert!(noted(&silent) && !(0..3).any(|peer| noted(&peer_id(peer))));
     drain(&mut world, 1);
     reconcile_until_idle(&mut world, |_| true);
-    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
-    assert_eq!(world.state.mesh.shards_assigned(&silent), had);
+    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.assigned_count(&silent), had);
     world.run(observe(&silent, Health::Unknown, Health::Alive)).unwrap();
     drain(&mut world, 2);
     reconcile_until_idle(&mut world, |_| true);
-    assert!(world.state.mesh.shards_assigned(&silent) > had);
+    assert!(world.state.mesh.assigned_count(&silent) > had);
 }
 
 #[test]
 fn drain_moves_replicas_of_held_shards_but_not_their_owners() {
     let mut world = heard(5, 100, 1);
     let going = peer_id(2);
-    let copied: Vec<_> = world.state.mesh.copied_by(&going).take(2).cloned().collect();
-    for (id, hold) in copied.iter().zip([Hold::Pause, Hold::Disable]) {
+    let copied: Vec<_> = world.state.mesh.replicas_on(&going).take(2).cloned().collect();
+    for (id, hold) in copied.iter().zip([HoldAction::Pause, HoldAction::Disable]) {
         let id = id.clone();
         world.run(HoldShard { id, hold }.into()).unwrap();
     }
@@ -224,25 +224,25 @@ fn drain_moves_replicas_of_held_shards_but_not_their_owners() {
     let before = owners(&world);
     drain(&mut world, 2);
     reconcile_until_idle(&mut world, |_| true);
-    assert_eq!(world.state.mesh.shards_assigned(&going), 0);
+    assert_eq!(world.state.mesh.assigned_count(&going), 0);
     assert_eq!(owners(&world), before);
     for (id, status) in copied.iter().zip([ShardStatus::Paused, ShardStatus::Disabled]) {
         let shard = world.state.mesh.shard(id).unwrap();
         assert_eq!((shard.status, shard.replicas.len()), (status, 1));
     }
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]
 fn held_shard_with_a_lost_owner_keeps_its_remaining_replica() {
     let mut world = heard(6, 100, 2);
     let going = peer_id(2);
-    let id = world.state.mesh.copied_by(&going).next().unwrap().clone();
+    let id = world.state.mesh.replicas_on(&going).next().unwrap().clone();
     let before = world.state.mesh.shard(&id).unwrap().clone();
     let left = before.replicas.iter().find(|peer| **peer != going).unwrap().clone();
     let pause = HoldShard {
         id: id.clone(),
-        hold: Hold::Pause,
+        hold: HoldAction::Pause,
     };
     world.run(pause.into()).unwrap();
     let owner = before.owner.clone().unwrap();
@@ -261,7 +261,7 @@ fn held_shard_with_a_lost_owner_keeps_its_remaining_replica() {
     assert!(after.replicas.contains(&left) && !after.replicas.contains(&going));
     for (peer, (_, load)) in &simulated.loads {
         let mesh = &world.state.mesh;
-        let held = (mesh.shards_owned(peer), mesh.shards_copied(peer));
+        let held = (mesh.owned_count(peer), mesh.replica_count(peer));
         assert_eq!(held, (load.owned, load.copies), "{peer} has what was simulated");
     }
 }

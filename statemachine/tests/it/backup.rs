@@ -2,7 +2,7 @@
 
 use meshkit_statemachine::{
     self as sm, ClusterId, Epoch, Event, Outcome, Rejection, RestoreMesh, Revision, TimelineId,
-    backup::{Check, Decoder, Encoder, End, Header, Part, Row, TABLES, VerifiedBackup, index_rows},
+    backup::{BackupVerifier, Decoder, Encoder, End, Header, Part, Row, TABLES, VerifiedBackup, index_rows},
     record::{ClusterPhase, Kind},
     rows::{Table, history_key},
 };
@@ -37,10 +37,10 @@ pub fn save(world: &World) -> Vec<u8> {
             .map(|(key, value)| Row::new(table, key.clone(), value.clone()).unwrap())
             .collect();
         for rows in rows.chunks(3) {
-            bytes.extend(encoder.rows(rows.to_vec()));
+            bytes.extend(encoder.encode_rows(rows.to_vec()));
         }
     }
-    bytes.extend(encoder.end().1);
+    bytes.extend(encoder.finish().1);
     bytes
 }
 
@@ -50,7 +50,7 @@ fn parts(bytes: &[u8], piece: usize) -> Result<(Vec<Part>, End), String> {
     let mut parts = Vec::new();
     for piece in bytes.chunks(piece) {
         decoder.push(piece);
-        while let Some(part) = decoder.part().map_err(|damage| damage.to_string())? {
+        while let Some(part) = decoder.next_part().map_err(|damage| damage.to_string())? {
             parts.push(part);
         }
     }
@@ -60,9 +60,9 @@ fn parts(bytes: &[u8], piece: usize) -> Result<(Vec<Part>, End), String> {
 
 pub fn check(bytes: &[u8]) -> Result<VerifiedBackup, String> {
     let (parts, end) = parts(bytes, 4096)?;
-    let mut check = Check::new();
+    let mut check = BackupVerifier::new();
     for part in &parts {
-        check.part(part).map_err(|wrong| wrong.to_string())?;
+        check.verify_part(part).map_err(|wrong| wrong.to_string())?;
     }
     check.finish(end).map_err(|wrong| wrong.to_string())
 }
@@ -129,10 +129,10 @@ fn every_bit_flip_and_truncation_is_detected_and_located() {
     }
     for length in 0..bytes.len() {
         let damage = parts(&bytes[..length], 4096).unwrap_err();
-        assert!(damage.contains("breaks off"), "cut to {length}: {damage}");
+        assert!(damage.contains("is truncated"), "cut to {length}: {damage}");
     }
     let longer = [bytes.as_slice(), b"x"].concat();
-    assert!(parts(&longer, 4096).unwrap_err().contains("follows the end"));
+    assert!(parts(&longer, 4096).unwrap_err().contains("after the trailer"));
 }
 
 #[test]

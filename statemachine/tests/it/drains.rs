@@ -89,7 +89,7 @@ fn advance(operation: &Operation) -> Command {
 fn due(world: &World) -> Vec<Command> {
     let mesh = &world.state.mesh;
     let mut due = Vec::new();
-    for operation in mesh.running() {
+    for operation in mesh.running_operations() {
         match selection(operation) {
             None => due.push(advance(operation)),
             Some(several) if round(mesh, operation, several).is_idle(operation, several) => {}
@@ -108,7 +108,7 @@ fn due(world: &World) -> Vec<Command> {
 /// Returns the number of the operation's running drains.
 fn draining(world: &World, id: &OperationId) -> usize {
     let of_it = |operation: &&Operation| operation.terms.parent.as_ref() == Some(id);
-    world.state.mesh.running().filter(of_it).count()
+    world.state.mesh.running_operations().filter(of_it).count()
 }
 
 #[test]

@@ -143,12 +143,14 @@ mod level_2 {
     use meshkit_statemachine::{
         AdvanceDrainPeers, AdvanceReshape, ApproveStaged, BeginMoves, BeginSession, CompactHistory, CreateNamespace,
         DeleteNamespace, DeregisterPeer, DrainPeerWithTerms, DrainPeers, EndMoveStep, EndSessions, EndStaged,
-        ExpireDrain, FEATURE_LEVEL, FinalizeUpgrade, Hash, Hold, HoldShard, MeshId, MoveShard, NamespaceId, NodeAction,
-        ObservePeers, PatchPeerSpec, PlaceCopies, Placement, RecordChange, RejectStaged, ReshapeNamespace,
+        ExpireDrain, FEATURE_LEVEL, FinalizeUpgrade, Hash, HoldAction, HoldShard, MeshId, MoveShard, NamespaceId,
+        NodeAction, ObservePeers, PatchPeerSpec, PlaceCopies, Placement, RecordChange, RejectStaged, ReshapeNamespace,
         SetNamespacePolicy, ShapeNamespace, StepEnd, UndrainPeer,
         load::Loads,
         plan::reshape,
-        record::{Cause, HandOff, Health, NamespacePolicy, NamespaceSpec, Scope, SessionScope, ShardId, StrategyKind},
+        record::{
+            HandOff, Health, MoveCause, NamespacePolicy, NamespaceSpec, Scope, SessionScope, ShardId, StrategyKind,
+        },
     };
 
     use super::*;
@@ -219,7 +221,13 @@ mod level_2 {
             namespace: id.clone(),
             index,
         };
-        for hold in [Hold::Pause, Hold::Resume, Hold::Disable, Hold::Enable, Hold::Disable] {
+        for hold in [
+            HoldAction::Pause,
+            HoldAction::Resume,
+            HoldAction::Disable,
+            HoldAction::Enable,
+            HoldAction::Disable,
+        ] {
             transcript.propose(HoldShard { id: shard(0), hold }.into(), "", None);
         }
         let seen = vec![
@@ -230,7 +238,7 @@ mod level_2 {
         let to = peer_id(7);
         transcript.propose(MoveShard { id: shard(1), to }.into(), "room", None);
         let epoch = transcript.world.state.mesh.shard(&shard(2)).unwrap().epoch;
-        let moves = vec![(shard(2), epoch, peer_id(7), Cause::Drained)];
+        let moves = vec![(shard(2), epoch, peer_id(7), MoveCause::Drained)];
         let operation = None;
         transcript.propose(BeginMoves { moves, operation }.into(), "", None);
         for (index, end, by) in [
@@ -407,7 +415,11 @@ mod level_2 {
         let proposal = transcript.world.proposal(DrainPeer { id: peer_id(2) }.into());
         drop(transcript.propose_as(proposal, "", None));
         transcript.propose(EndStaged {}.into(), "", None);
-        assert_eq!(transcript.world.state.mesh.approvals_pending(), 0, "{one} is stale");
+        assert_eq!(
+            transcript.world.state.mesh.pending_approval_count(),
+            0,
+            "{one} is stale"
+        );
         transcript.propose(UndrainPeer { id: peer_id(2) }.into(), "", None);
         let three = stage(transcript, "bob");
         transcript.propose(ApproveStaged { id: three, scope }.into(), "yes", None);

@@ -48,7 +48,7 @@ fn a_drain_runs_step_by_step_to_its_end() {
     world.run(cordon(1)).unwrap();
     world.run(drain(1)).unwrap();
     assert_eq!(status(&world, 1), PeerStatus::Draining);
-    let operation = world.state.mesh.running().next().unwrap().clone();
+    let operation = world.state.mesh.running_operations().next().unwrap().clone();
     assert_eq!(operation.active_step(), Some(1));
     for rule in [
         cordon(1),
@@ -80,7 +80,7 @@ fn a_drain_runs_step_by_step_to_its_end() {
     let ended = world.state.mesh.operation(&operation.id).unwrap();
     assert_eq!(ended.state, OperationState::Succeeded);
     assert!(ended.steps.iter().all(|step| step.phase == Phase::Done));
-    assert_eq!(world.state.mesh.operations_running(), 0);
+    assert_eq!(world.state.mesh.running_operation_count(), 0);
     assert_eq!(world.run(advance(2)).unwrap_err().code(), "operation_moved");
     assert_eq!(
         world
@@ -108,7 +108,7 @@ fn cancel_and_undrain_have_the_same_effect() {
     by_cancel.run(register(1)).unwrap();
     by_cancel.run(drain(1)).unwrap();
     let mut by_undrain = by_cancel.clone();
-    let id = by_cancel.state.mesh.running().next().unwrap().id.clone();
+    let id = by_cancel.state.mesh.running_operations().next().unwrap().id.clone();
     by_cancel.run(CancelOperation { id: id.clone() }.into()).unwrap();
     by_undrain.run(undrain(1)).unwrap();
     for world in [&by_cancel, &by_undrain] {
@@ -349,7 +349,7 @@ fn ended_operations_make_room_for_new_ones() {
     world.run(register(1)).unwrap();
     world.run(register(2)).unwrap();
     world.run(drain(2)).unwrap();
-    let kept = world.state.mesh.running().next().unwrap().id.clone();
+    let kept = world.state.mesh.running_operations().next().unwrap().id.clone();
     for _ in 0..10 {
         world.run(drain(1)).unwrap();
         world.run(undrain(1)).unwrap();

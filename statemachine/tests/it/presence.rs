@@ -16,7 +16,7 @@ fn census(world: &World) -> Census {
 }
 
 fn owned(world: &World, peers: impl IntoIterator<Item = u8>) -> u64 {
-    let shards = |peer| world.state.mesh.shards_owned(&peer_id(peer));
+    let shards = |peer| world.state.mesh.owned_count(&peer_id(peer));
     peers.into_iter().map(shards).sum()
 }
 
@@ -68,15 +68,15 @@ fn census_detects_mass_silence_and_excludes_drained_peers() {
     for peer in 1..3 {
         seen(&mut world, peer, Health::Alive, Health::Suspect);
     }
-    assert_eq!(census(&world).mass_silence, Some(MassSilence { silent: 3, of: 5 }));
+    assert_eq!(census(&world).mass_silence, Some(MassSilence { silent: 3, total: 5 }));
     world.run(DrainPeer { id: peer_id(0) }.into()).unwrap();
-    assert_eq!(census(&world).mass_silence, Some(MassSilence { silent: 2, of: 4 }));
+    assert_eq!(census(&world).mass_silence, Some(MassSilence { silent: 2, total: 4 }));
     world.run(DrainPeer { id: peer_id(1) }.into()).unwrap();
     let found = census(&world);
     assert_eq!((found.mass_silence, found.suspect), (None, 3));
     // The leader uses its own heartbeats, even if the replicated state lags.
-    let heard = Some(MassSilence { silent: 2, of: 3 });
-    assert_eq!(found.heard(true, heard).mass_silence, heard);
-    assert_eq!(found.heard(false, heard).mass_silence, None);
+    let heard = Some(MassSilence { silent: 2, total: 3 });
+    assert_eq!(found.with_leader_view(true, heard).mass_silence, heard);
+    assert_eq!(found.with_leader_view(false, heard).mass_silence, None);
     assert_eq!(found.shards_of_silent, owned(&world, 0..3));
 }

@@ -196,7 +196,7 @@ fn decide(world: &World, agrees: bool) -> Option<Command> {
 
 pub fn command(step: &Step, world: &World) -> Option<Command> {
     let state = &world.state;
-    let running = state.mesh.running().next();
+    let running = state.mesh.running_operations().next();
     Some(match step {
         Step::Register(n) => register(*n),
         Step::Deregister(n) => DeregisterPeer { id: peer_id(*n) }.into(),
@@ -451,7 +451,7 @@ proptest! {
             prop_assert_eq!(clusters(&state), clusters(was));
             let approvals = |state: &State| state.mesh.approvals_before(None).cloned().collect::<Vec<_>>();
             prop_assert_eq!(approvals(&state), approvals(was));
-            prop_assert_eq!(state.mesh.approvals_pending(), was.mesh.approvals_pending());
+            prop_assert_eq!(state.mesh.pending_approval_count(), was.mesh.pending_approval_count());
             prop_assert!(state.mesh.plans().eq(was.mesh.plans()));
             prop_assert_eq!(state.mesh.rebalancer(), was.mesh.rebalancer());
             prop_assert_eq!(state.mesh.config(), was.mesh.config());
@@ -536,7 +536,7 @@ proptest! {
         let mut read = || -> Result<(), LoadError> {
             for (table, rows) in &world.rows {
                 for (key, value) in rows {
-                    loader.row(*table, key, value)?;
+                    loader.load_row(*table, key, value)?;
                 }
             }
             Ok(())

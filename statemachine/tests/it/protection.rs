@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meshkit_statemachine::{
     ApplyOutcome, ChangeNodes, Command, DeleteNamespace, DeregisterPeer, DrainPeerWithTerms, DrainPeers, Entry, Hash,
-    Hold, HoldShard, NodeAction, NodeId, Outcome, RollbackConfig, SetConfig, Stamp,
+    HoldAction, HoldShard, NodeAction, NodeId, Outcome, RollbackConfig, SetConfig, Stamp,
     cluster::{self, MemberKey},
     preview, protection,
     record::{ApprovalState, Approvers, DEFINITIONS, HandOff, Health, Scope, SettingUnit},
@@ -37,7 +37,7 @@ fn delete(forced: bool) -> DeleteNamespace {
 }
 
 fn disable() -> HoldShard {
-    let (id, hold) = (shards::shard_id(0), Hold::Disable);
+    let (id, hold) = (shards::shard_id(0), HoldAction::Disable);
     HoldShard { id, hold }
 }
 
@@ -302,8 +302,8 @@ fn a_later_certificate_replaces_a_members_key() {
     );
     let state = &world.reload().cluster;
     assert_eq!(state.key(NodeId(2)).map(|known| known.current), Some(key(2, 200)));
-    assert!(!state.admits_key(NodeId(2), Some(key(1, 100))));
-    assert!(state.admits_key(NodeId(2), Some(key(2, 150))) && state.admits_key(NodeId(3), Some(key(1, 1))));
+    assert!(!state.accepts_key(NodeId(2), Some(key(1, 100))));
+    assert!(state.accepts_key(NodeId(2), Some(key(2, 150))) && state.accepts_key(NodeId(3), Some(key(1, 1))));
     let removal = cluster::Command::RemoveNode {
         stamp: Stamp::default(),
         node: NodeId(2),

@@ -59,7 +59,7 @@ fn pass(world: &mut World) -> bool {
         .into()
     };
     if step == 0 {
-        let rest = reshape::rest(&world.state.mesh, &namespace, &target);
+        let rest = reshape::remaining_work(&world.state.mesh, &namespace, &target);
         let operation_id = Some(id.clone());
         let (done, over) = (operation.total - rest.len().min(operation.total), rest.is_empty());
         let moves = rest.begin.into_iter().take(500).collect();
@@ -68,7 +68,7 @@ fn pass(world: &mut World) -> bool {
             operation: operation_id,
         };
         world.run(begin.into()).unwrap();
-        let moving: Vec<_> = world.state.mesh.moving().cloned().collect();
+        let moving: Vec<_> = world.state.mesh.moving_shards().cloned().collect();
         for shard in moving {
             let moving = shard.moving.unwrap();
             let (begun, step, end) = (moving.begun, moving.step, StepEnd::Acknowledged);
@@ -92,12 +92,12 @@ fn pass(world: &mut World) -> bool {
         }
         return true;
     }
-    let copies = reshape::copies(&world.state.mesh, &namespace, &Loads::default());
+    let copies = reshape::replica_changes(&world.state.mesh, &namespace, &Loads::default());
     for batch in copies.chunks(500) {
         let copies = batch.to_vec();
         world.run(PlaceCopies { copies }.into()).unwrap();
     }
-    let placed = reshape::copies(&world.state.mesh, &namespace, &Loads::default());
+    let placed = reshape::replica_changes(&world.state.mesh, &namespace, &Loads::default());
     assert!(placed.is_empty(), "the step comes to its end: {placed:?}");
     world.run(advance(operation.done, true)).unwrap();
     true
@@ -271,7 +271,7 @@ fn shards_that_are_held_stay_where_they_are() {
     let planned = command(&world, ring(&world), Some(1_000));
     let pause = meshkit_statemachine::HoldShard {
         id: crate::shards::shard_id(held),
-        hold: meshkit_statemachine::Hold::Pause,
+        hold: meshkit_statemachine::HoldAction::Pause,
     };
     world.run(pause.into()).unwrap();
     world.run(planned).unwrap();
@@ -297,7 +297,7 @@ fn reshape_waits_for_a_suspect_target() {
     let late = peer_id(4);
     let rest = |world: &World| {
         let namespace = namespace(world);
-        reshape::rest(&world.state.mesh, &namespace, namespace.target.as_ref().unwrap())
+        reshape::remaining_work(&world.state.mesh, &namespace, namespace.target.as_ref().unwrap())
     };
     let all = rest(&world);
     let bound = all.begin.iter().filter(|(_, _, to, _)| *to == late).count();
@@ -367,7 +367,7 @@ fn peer_queued_for_a_drain_gets_no_shards() {
         expected: going,
     };
     world.run(several.into()).unwrap();
-    let held = |world: &World, peer: u8| world.state.mesh.shards_owned(&peer_id(peer));
+    let held = |world: &World, peer: u8| world.state.mesh.owned_count(&peer_id(peer));
     let before = (held(&world, 7), held(&world, 8));
     let operation = world.state.mesh.operations_before(None).next().unwrap().id.clone();
     let advance = AdvanceDrainPeers { operation, round: 0 };
@@ -384,7 +384,7 @@ fn reshape_with_an_unchanged_spec_fills_new_peers() {
     let same = namespace(&world).spec;
     world.run(command(&world, same, Some(1_000))).unwrap();
     while pass(&mut world) {}
-    let owned = world.state.mesh.shards_owned(&peer_id(4));
+    let owned = world.state.mesh.owned_count(&peer_id(4));
     assert!((60..=88).contains(&owned), "the new peer owns {owned} of 400");
 }
 
@@ -401,7 +401,7 @@ fn copies_of_shards_that_wait_for_an_owner_stay() {
     while world
         .state
         .mesh
-        .running()
+        .running_operations()
         .any(|operation| operation.active_step() == Some(0))
     {
         assert!(pass(&mut world));
@@ -410,8 +410,8 @@ fn copies_of_shards_that_wait_for_an_owner_stay() {
     world.run(DrainPeer { id: going.clone() }.into()).unwrap();
     let before = world.state.mesh.clone();
     let owned = before.owned_by(&going).count();
-    assert!(owned > 0 && before.copied_by(&going).next().is_some());
-    let copies = reshape::copies(&before, &namespace(&world), &Loads::default());
+    assert!(owned > 0 && before.replicas_on(&going).next().is_some());
+    let copies = reshape::replica_changes(&before, &namespace(&world), &Loads::default());
     assert_eq!(copies.len(), 60 - owned, "all others get one copy more");
     // The step finishes without placing replicas for those shards.
     assert!(pass(&mut world));

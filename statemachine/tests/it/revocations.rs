@@ -40,7 +40,7 @@ fn revocation_covers_the_current_second_and_never_moves_back() {
     let revocation = reloaded.mesh.revocation("bob").unwrap();
     assert!(revocation.covers(None) && revocation.covers(Some(now_s)));
     assert!(!revocation.covers(Some(now_s + 1)));
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn drain_obeys_move_limits_and_counts_progress() {
             .unwrap();
     }
     world.run(DrainPeer { id: peer_id(1) }.into()).unwrap();
-    let owned = world.state.mesh.shards_owned(&peer_id(1));
+    let owned = world.state.mesh.owned_count(&peer_id(1));
     assert!(owned > 40, "{owned}");
     assert_eq!(drain(&world).detail, format!("waits for {owned} shards to move"));
     let mut moved = 0;
@@ -45,7 +45,11 @@ fn drain_obeys_move_limits_and_counts_progress() {
         let (moves, operation) = (round.begin, None);
         let planned = moves.len();
         world.run(BeginMoves { moves, operation }.into()).unwrap();
-        assert_eq!(world.state.mesh.moving().count(), planned, "all that was planned");
+        assert_eq!(
+            world.state.mesh.moving_shards().count(),
+            planned,
+            "all that was planned"
+        );
         let full = reconcile::round(
             &world.state.mesh,
             world.now_ms,
@@ -53,7 +57,7 @@ fn drain_obeys_move_limits_and_counts_progress() {
             &Loads::default(),
         );
         assert!(full.is_idle(), "nothing is proposed while there is no room: {full:?}");
-        let moving: Vec<_> = world.state.mesh.moving().cloned().collect();
+        let moving: Vec<_> = world.state.mesh.moving_shards().cloned().collect();
         for shard in moving {
             let step = shard.moving.unwrap();
             let ready = EndMoveStep {
@@ -74,7 +78,7 @@ fn drain_obeys_move_limits_and_counts_progress() {
         "{}",
         drain(&world).detail
     );
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]

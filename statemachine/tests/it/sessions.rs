@@ -57,7 +57,7 @@ fn session_exists_until_it_is_ended_for_its_subject() {
     assert_eq!(world.state.mesh.session_count(), 1);
     assert!(world.state.mesh.session(id(3)).is_some());
     assert_eq!(world.reload().head_row(), world.state.head_row());
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]

@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meshkit_statemachine::{
-    BeginMoves, CancelOperation, Command, CordonPeer, CreateNamespace, DeleteNamespace, DrainPeer, EndMoveStep, Hold,
-    HoldShard, MeshState, MoveShard, NamespaceId, ObservePeers, OperationId, PeerId, PlaceCopies, Placement, Rejection,
-    ShapeNamespace, StepEnd, is_quiet,
+    BeginMoves, CancelOperation, Command, CordonPeer, CreateNamespace, DeleteNamespace, DrainPeer, EndMoveStep,
+    HoldAction, HoldShard, MeshState, MoveShard, NamespaceId, ObservePeers, OperationId, PeerId, PlaceCopies,
+    Placement, Rejection, ShapeNamespace, StepEnd, have_leases_expired,
     load::Loads,
     plan::{
         avoid::MoveBackoff,
         reconcile,
         shards::{Members, Purpose, layout},
-        simulate::{self, Node, Scenario, Simulation, Stage},
+        simulate::{self, Node, Scenario, Simulation, Simulator},
     },
     presence::Terms,
     record::{
-        Cause, FencingToken, HandOff, Health, MoveStep, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec,
+        FencingToken, HandOff, Health, MoveCause, MoveStep, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec,
         OperationState, Phase, Shard, ShardId, ShardStatus, StrategyKind,
     },
 };
@@ -25,7 +25,7 @@ use crate::world::{World, peer_id, register};
 
 /// Simulates a scenario on a namespace.
 pub fn simulate(mesh: &MeshState, namespace: &Namespace, scenario: &Scenario) -> Result<Simulation, Rejection> {
-    let played = Stage::new(mesh, scenario, &Loads::default())?.play(mesh, namespace, &|| true)?;
+    let played = Simulator::new(mesh, scenario, &Loads::default())?.simulate(mesh, namespace, &|| true)?;
     Ok(played.unwrap())
 }
 
@@ -180,19 +180,21 @@ fn namespace_is_created_in_batches_and_deleted() {
     let mesh = &world.state.mesh;
     assert_eq!(mesh.shard_count(), 1_200);
     assert_eq!(mesh.namespace(&orders()).unwrap().phase, NamespacePhase::Active);
-    let owned: u64 = (0..4).map(|peer| mesh.shards_owned(&peer_id(peer))).sum();
+    let owned: u64 = (0..4).map(|peer| mesh.owned_count(&peer_id(peer))).sum();
     assert_eq!(owned, 1_200);
     assert_eq!(
-        (0..4).map(|peer| mesh.copied_by(&peer_id(peer)).count()).sum::<usize>(),
+        (0..4)
+            .map(|peer| mesh.replicas_on(&peer_id(peer)).count())
+            .sum::<usize>(),
         1_200
     );
     let loaded = world.reload();
     assert_eq!(loaded.mesh.digest(), world.state.mesh.digest());
     assert_eq!(
-        loaded.mesh.shards_owned(&peer_id(1)),
-        world.state.mesh.shards_owned(&peer_id(1))
+        loaded.mesh.owned_count(&peer_id(1)),
+        world.state.mesh.owned_count(&peer_id(1))
     );
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 
     let served = world.run(delete(false));
     assert!(
@@ -203,7 +205,7 @@ fn namespace_is_created_in_batches_and_deleted() {
     finish_deleting(&mut world);
     assert_eq!(world.state.mesh.shard_count(), 0);
     assert!(world.state.mesh.namespace(&orders()).is_none());
-    assert!((0..4).all(|peer| world.state.mesh.shards_assigned(&peer_id(peer)) == 0));
+    assert!((0..4).all(|peer| world.state.mesh.assigned_count(&peer_id(peer)) == 0));
 }
 
 /// A token that a peer or its data still holds is lower than every token of a recreated namespace.
@@ -212,8 +214,8 @@ fn recreated_namespace_has_higher_tokens() {
     let mut world = world(3, 4, 0, HandOff::Exclusive);
     let hold = |hold| HoldShard { id: shard_id(1), hold }.into();
     for _ in 0..10 {
-        world.run(hold(Hold::Disable)).unwrap();
-        world.run(hold(Hold::Enable)).unwrap();
+        world.run(hold(HoldAction::Disable)).unwrap();
+        world.run(hold(HoldAction::Enable)).unwrap();
     }
     let before = shard(&world, 1);
     world.run(delete(true)).unwrap();
@@ -240,10 +242,10 @@ fn deleted_namespace_keeps_its_name_until_leases_expire() {
     let waits = world.state.mesh.operation(&operation).unwrap().clone();
     assert!(waits.detail.contains("leases are over"), "{}", waits.detail);
     let terms = Terms::of(world.state.mesh.settings());
-    let over_ms = terms.over_ms(terms.lease_ms);
+    let over_ms = terms.expiry_ms(terms.lease_ms);
     assert!(over_ms > terms.lease_ms);
     let now_ms = world.state.mesh.stamp().mesh_time_ms;
-    assert!(!is_quiet(&waits, now_ms + over_ms - 1) && is_quiet(&waits, now_ms + over_ms));
+    assert!(!have_leases_expired(&waits, now_ms + over_ms - 1) && have_leases_expired(&waits, now_ms + over_ms));
     // A leader whose clock is ahead cannot end the wait early.
     let early = shape(&world, &operation, 500);
     assert!(matches!(world.run(early), Err(Rejection::OperationMoved { .. })));
@@ -332,7 +334,7 @@ fn move_between_live_peers_waits_for_both() {
         (after.owner, after.epoch, after.status),
         (Some(to), before.epoch + 1, ShardStatus::Active)
     );
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]
@@ -340,20 +342,20 @@ fn held_shards_stay_and_disabling_fences() {
     let mut world = world(2, 4, 0, HandOff::Exclusive);
     let hold = |hold| HoldShard { id: shard_id(1), hold }.into();
     let to = another(&world, 1, 2);
-    world.run(hold(Hold::Pause)).unwrap();
+    world.run(hold(HoldAction::Pause)).unwrap();
     assert!(matches!(
         world.run(move_to(1, &to)),
         Err(Rejection::ShardTransition { .. })
     ));
     let first = shard(&world, 1);
     assert_eq!(first.epoch, first.meta.created.revision.0);
-    world.run(hold(Hold::Disable)).unwrap();
+    world.run(hold(HoldAction::Disable)).unwrap();
     assert_eq!(shard(&world, 1).epoch, first.epoch + 1);
     assert!(matches!(
-        world.run(hold(Hold::Resume)),
+        world.run(hold(HoldAction::Resume)),
         Err(Rejection::ShardTransition { .. })
     ));
-    world.run(hold(Hold::Enable)).unwrap();
+    world.run(hold(HoldAction::Enable)).unwrap();
     assert_eq!(
         (shard(&world, 1).epoch, shard(&world, 1).status),
         (first.epoch + 2, ShardStatus::Active)
@@ -373,14 +375,14 @@ fn batches_of_moves_keep_to_the_limits() {
                 id.clone(),
                 world.state.mesh.shard(id).unwrap().epoch,
                 peer_id(1),
-                Cause::Drained,
+                MoveCause::Drained,
             )
         })
         .collect();
     let begin = BeginMoves { moves, operation: None };
     world.run(begin.into()).unwrap();
     assert!(owned.len() > 16);
-    assert_eq!(world.state.mesh.moving().count(), 16);
+    assert_eq!(world.state.mesh.moving_shards().count(), 16);
 }
 
 #[test]
@@ -506,7 +508,7 @@ pub fn reconcile(world: &mut World, acknowledges: impl Fn(&PeerId) -> bool) -> b
     world.run(begin.into()).unwrap();
     let copies = round.copies;
     world.run(PlaceCopies { copies }.into()).unwrap();
-    let moving: Vec<Shard> = world.state.mesh.moving().cloned().collect();
+    let moving: Vec<Shard> = world.state.mesh.moving_shards().cloned().collect();
     for shard in &moving {
         let moving = shard.moving.as_ref().unwrap();
         let waits_for = match moving.step {
@@ -555,19 +557,19 @@ fn a_drain_moves_everything_that_the_peer_holds() {
             }
         }
         let going = peer_id(2);
-        let held = world.state.mesh.shards_assigned(&going);
+        let held = world.state.mesh.assigned_count(&going);
         assert!(held > 60, "{held}");
         world.run(DrainPeer { id: going.clone() }.into()).unwrap();
         reconcile_until_idle(&mut world, |_| true);
         let mesh = &world.state.mesh;
-        assert_eq!(mesh.shards_assigned(&going), 0);
+        assert_eq!(mesh.assigned_count(&going), 0);
         assert!(
             mesh.shards_of(&orders())
                 .all(|shard| shard.owner.is_some() && shard.replicas.len() == 1)
         );
-        let most = (0..5).map(|peer| mesh.shards_owned(&peer_id(peer))).max().unwrap();
+        let most = (0..5).map(|peer| mesh.owned_count(&peer_id(peer))).max().unwrap();
         assert!(most <= 55, "{most}");
-        mesh.recount(&mut |_| true).unwrap();
+        mesh.scrub_memory(&mut |_| true).unwrap();
     }
 }
 
@@ -589,7 +591,7 @@ fn missing_replicas_are_placed_once_a_peer_is_available() {
     reconcile_until_idle(&mut world, |_| true);
     let mesh = &world.state.mesh;
     assert!(mesh.shards_of(&orders()).all(|shard| shard.replicas.len() == 2));
-    mesh.recount(&mut |_| true).unwrap();
+    mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]
@@ -629,7 +631,7 @@ fn shards_of_a_dead_peer_go_to_their_replicas() {
     // A dead peer acknowledges nothing.
     reconcile_until_idle(&mut world, |peer| *peer != dead);
     let mesh = &world.state.mesh;
-    assert_eq!(mesh.shards_assigned(&dead), 0);
+    assert_eq!(mesh.assigned_count(&dead), 0);
     let lost: Vec<&Shard> = before
         .iter()
         .filter(|shard| shard.owner.as_ref() == Some(&dead))
@@ -891,7 +893,7 @@ proptest! {
         (0..FLEET).for_each(|peer| fleet.act(&mut world, &Act::Look(peer)));
         prop_assert!(shard(&world, 0).moving.is_none());
         prop_assert_eq!(fleet.serving.first().cloned(), shard(&world, 0).owner);
-        world.state.mesh.recount(&mut |_| true).unwrap();
+        world.state.mesh.scrub_memory(&mut |_| true).unwrap();
     }
 }
 

@@ -18,7 +18,7 @@ fn members(names: impl IntoIterator<Item = usize>, zones: usize) -> Vec<Member> 
             weight: 100,
             region: format!("region-{}", name % 2),
             zone: format!("zone-{}", name % zones),
-            takes: true,
+            accepts_shards: true,
         })
         .collect();
     members.sort_by(|one, other| one.id.cmp(&other.id));
@@ -76,8 +76,8 @@ fn needed<S: Strategy>(seats: &[Option<usize>], members: &[Member]) -> u64 {
         .map(|member| Bounds::new(seats.len() as u64, u64::from(member.weight), total, S::SLACK_PERCENT));
     let (mut above, mut below) = (0, 0);
     for (load, bounds) in loads(seats, members.len()).into_iter().zip(bounds) {
-        above += load.saturating_sub(bounds.most);
-        below += bounds.least.saturating_sub(load);
+        above += load.saturating_sub(bounds.max);
+        below += bounds.min.saturating_sub(load);
     }
     let empty = seats.iter().filter(|seat| seat.is_none()).count() as u64;
     below.max(above + empty)
@@ -96,7 +96,7 @@ fn check_sound<S: Strategy>(map: &Map, members: &[Member], replicas: usize, what
     for (kind, seats) in [("owners", &map.owners), ("replicas", &map.replicas)] {
         for (member, load) in members.iter().zip(loads(seats, members.len())) {
             let bounds = Bounds::new(seats.len() as u64, u64::from(member.weight), total, S::SLACK_PERCENT);
-            assert!(load <= bounds.most, "{what}: {load} {kind} at {member:?}, {bounds:?}");
+            assert!(load <= bounds.max, "{what}: {load} {kind} at {member:?}, {bounds:?}");
         }
     }
 }
@@ -269,7 +269,7 @@ fn pinned_shards_and_non_accepting_members_keep_their_placement() {
     let mut all = members(0..10, 5);
     let seeds = seeds(1_000);
     let first = assign(&Rendezvous::new(&all), &all, &seeds, 1, &Map::default());
-    all[3].takes = false;
+    all[3].accepts_shards = false;
     all.remove(7);
     let all_before = members(0..10, 5);
     let mut before = moved_over(&first, &all_before, &all);

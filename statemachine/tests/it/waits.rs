@@ -1,7 +1,7 @@
 //! A waiting drain reports its blockers, in its record and in previews. They match the conditions that apply enforces.
 
 use meshkit_statemachine::{
-    AdvanceDrain, BeginMoves, Check, Command, CordonPeer, DrainPeer, Hold, HoldShard, PlaceCopies, Rejection,
+    AdvanceDrain, BeginMoves, Check, Command, CordonPeer, DrainPeer, HoldAction, HoldShard, PlaceCopies, Rejection,
     ShapeNamespace, StepEnd,
     load::Loads,
     plan::{avoid::MoveBackoff, drain, reconcile},
@@ -27,7 +27,7 @@ fn advance(world: &World) -> Command {
     AdvanceDrain { operation, step }.into()
 }
 
-fn hold(id: &ShardId, hold: Hold) -> Command {
+fn hold(id: &ShardId, hold: HoldAction) -> Command {
     let id = id.clone();
     HoldShard { id, hold }.into()
 }
@@ -74,8 +74,8 @@ fn drain_detail_names_held_shards_and_unresponsive_peers() {
     assert_eq!(shows_held(&world), None, "nothing is held");
     let all = owned(&world);
     let (paused, disabled) = (&all[0], &all[1]);
-    world.run(hold(paused, Hold::Pause)).unwrap();
-    world.run(hold(disabled, Hold::Disable)).unwrap();
+    world.run(hold(paused, HoldAction::Pause)).unwrap();
+    world.run(hold(disabled, HoldAction::Disable)).unwrap();
     let shown = shows_held(&world).unwrap();
     assert!(shown.passed, "it refuses nothing");
     let held = format!("{paused} is paused, {disabled} is disabled");
@@ -88,7 +88,7 @@ fn drain_detail_names_held_shards_and_unresponsive_peers() {
     world.now_ms += 1_000;
     world.run(advance(&world)).unwrap();
     let noted = operation(&world);
-    let moving: Vec<ShardId> = world.state.mesh.moving().map(|shard| shard.id.clone()).collect();
+    let moving: Vec<ShardId> = world.state.mesh.moving_shards().map(|shard| shard.id.clone()).collect();
     let first = shard(&world, moving[0].index).moving.unwrap().to;
     let prepares = format!(
         "{waits}, {first} has not said that it is ready for {} and {} more",
@@ -121,7 +121,7 @@ fn drain_detail_names_held_shards_and_unresponsive_peers() {
             && !detail.contains(&format!("stopped {} ", moving[0])),
         "{detail}"
     );
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]
@@ -146,10 +146,10 @@ fn drain_does_not_advance_until_replicas_have_moved() {
     while !owned(&world).is_empty() {
         begin_moves(&mut world);
     }
-    let copied: Vec<ShardId> = world.state.mesh.copied_by(&peer_id(1)).cloned().collect();
+    let copied: Vec<ShardId> = world.state.mesh.replicas_on(&peer_id(1)).cloned().collect();
     assert!(copied.len() > 1, "{copied:?}");
     // A replica of a paused shard is moved like any other.
-    world.run(hold(&copied[0], Hold::Pause)).unwrap();
+    world.run(hold(&copied[0], HoldAction::Pause)).unwrap();
     let waits = format!("owns nothing; waits for {} copies to be placed elsewhere", copied.len());
     assert_eq!(operation(&world).detail, waits);
     assert_eq!(world.run(advance(&world)).unwrap_err().code(), "peer_owns_shards");
@@ -163,12 +163,12 @@ fn drain_does_not_advance_until_replicas_have_moved() {
     });
     let copies = copies.collect();
     world.run(PlaceCopies { copies }.into()).unwrap();
-    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
     let detail = operation(&world).detail;
     assert!(detail.starts_with("owns nothing; gives data planes time"), "{detail}");
     world.run(advance(&world)).unwrap();
     world.run(advance(&world)).unwrap();
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]

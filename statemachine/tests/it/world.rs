@@ -151,7 +151,7 @@ impl World {
         for (table, rows) in &self.rows {
             let kept = |key: &[u8]| *table != Table::History || *key >= floor[..];
             for (key, value) in rows.iter().filter(|(key, _)| kept(key)) {
-                loader.row(*table, key, value)?;
+                loader.load_row(*table, key, value)?;
             }
         }
         loader.finish(Some(&self.state.head_row()))

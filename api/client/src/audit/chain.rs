@@ -14,8 +14,8 @@ pub(super) enum Fault {
 }
 
 impl From<String> for Fault {
-    fn from(what: String) -> Self {
-        Self::Broken(what)
+    fn from(reason: String) -> Self {
+        Self::Broken(reason)
     }
 }
 
@@ -68,7 +68,7 @@ impl Chain {
             return Err(format!("its bytes hash to {hash}, but it claims {}", record.hash).into());
         }
         let unit = Unit::decode(&record.canonical).map_err(|error| Fault::Unreadable(error.to_string()))?;
-        self.follows(&unit, record, previous)?;
+        self.check_predecessor(&unit, record, previous)?;
         let is_reworded = match shown::compare(&unit, record) {
             Comparison::Same => false,
             Comparison::Reworded => true,
@@ -88,7 +88,7 @@ impl Chain {
         })
     }
 
-    fn follows(&self, unit: &Unit, record: &AuditRecord, previous: Hash) -> Result<(), String> {
+    fn check_predecessor(&self, unit: &Unit, record: &AuditRecord, previous: Hash) -> Result<(), String> {
         match &self.last {
             Some((position, hash)) => {
                 if record.revision != position.revision.0 + 1 {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use statemachine::codec::Format;
 
-use super::{PAGE, Report, Signers, Verification, broken, chain::Chain, checkpoints, faulty};
+use super::{PAGE, Report, Signers, Verification, broken_trail, chain::Chain, fault_error, list_checkpoints};
 use crate::{Client, Error, Result};
 
 /// Maximum length of a line. A revision is at most 1 MiB, and its JSON a small multiple of that.
@@ -61,15 +61,15 @@ pub struct Export {
     mesh: String,
     checkpoints: Vec<AuditCheckpoint>,
     chain: Chain,
-    upto: u64,
-    next: Next,
+    final_revision: u64,
+    next: ExportStep,
 }
 
-enum Next {
+enum ExportStep {
     Head,
     Records,
     Checkpoints,
-    Nothing,
+    Done,
 }
 
 impl Export {
@@ -81,19 +81,19 @@ impl Export {
         Ok(Self {
             mesh: client.get_status(Default::default()).await?.message.mesh,
             // List the checkpoints first, so that the records include all of them.
-            checkpoints: checkpoints(client).await?,
+            checkpoints: list_checkpoints(client).await?,
             client: client.clone(),
             range,
             cursor: String::new(),
             chain: Chain::default(),
-            upto: 0,
-            next: Next::Head,
+            final_revision: 0,
+            next: ExportStep::Head,
         })
     }
 
     /// Returns the last exported revision and the expected final one.
     pub fn progress(&self) -> (u64, u64) {
-        (self.chain.last_revision(), self.upto)
+        (self.chain.last_revision(), self.final_revision)
     }
 
     /// Returns the number of records exported so far.
@@ -113,21 +113,21 @@ impl Export {
     /// the node's records do not form a chain. Otherwise the error of a call.
     pub async fn next(&mut self) -> Result<Option<String>> {
         match self.next {
-            Next::Head => {
-                self.next = Next::Records;
+            ExportStep::Head => {
+                self.next = ExportStep::Records;
                 let (format, mesh) = (Format::AuditExport.version(1).into(), self.mesh.clone());
-                frame(&Frame::Export { format, mesh }).map(Some)
+                encode_frame(&Frame::Export { format, mesh }).map(Some)
             }
-            Next::Records => self.page().await.map(Some),
-            Next::Checkpoints => {
-                self.next = Next::Nothing;
-                self.end().map(Some)
+            ExportStep::Records => self.next_page().await.map(Some),
+            ExportStep::Checkpoints => {
+                self.next = ExportStep::Done;
+                self.final_lines().map(Some)
             }
-            Next::Nothing => Ok(None),
+            ExportStep::Done => Ok(None),
         }
     }
 
-    async fn page(&mut self) -> Result<String> {
+    async fn next_page(&mut self) -> Result<String> {
         let request = ListAuditRecordsRequest {
             limit: PAGE,
             cursor: std::mem::take(&mut self.cursor),
@@ -141,15 +141,15 @@ impl Export {
         let mut lines = String::new();
         for record in &page.items {
             let linked = self.chain.extend(record);
-            linked.map_err(|fault| faulty(record.revision, fault))?;
-            line(RECORD, record, &mut lines)?;
+            linked.map_err(|fault| fault_error(record.revision, fault))?;
+            write_line(RECORD, record, &mut lines)?;
         }
-        self.upto = page.revision;
+        self.final_revision = page.revision;
         self.cursor = page.next_cursor;
         if self.cursor.is_empty() {
-            self.next = Next::Checkpoints;
+            self.next = ExportStep::Checkpoints;
         } else if page.items.is_empty() {
-            return Err(broken(
+            return Err(broken_trail(
                 self.chain.last_revision(),
                 "the listing has a next page, but returned no records",
             ));
@@ -157,7 +157,7 @@ impl Export {
         Ok(lines)
     }
 
-    fn end(&mut self) -> Result<String> {
+    fn final_lines(&mut self) -> Result<String> {
         if self.chain.is_empty() {
             return Err(Error::local(
                 "not_found",
@@ -171,7 +171,7 @@ impl Export {
         for checkpoint in &self.checkpoints {
             // A checkpoint directly before the first record anchors the chain.
             if (first.saturating_sub(1)..=last).contains(&checkpoint.revision) {
-                line(CHECKPOINT, checkpoint, &mut lines)?;
+                write_line(CHECKPOINT, checkpoint, &mut lines)?;
             }
         }
         let end = Frame::End {
@@ -180,7 +180,7 @@ impl Export {
             last_revision: last,
             head: self.chain.head(),
         };
-        lines.push_str(&frame(&end)?);
+        lines.push_str(&encode_frame(&end)?);
         Ok(lines)
     }
 }
@@ -196,7 +196,7 @@ pub fn verify_export<R: BufRead>(
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Report> {
     let (mut mesh, mut listed, mut end) = (None, Vec::new(), None);
-    each_line(&open, |line| {
+    for_each_line(&open, |line| {
         if end.is_some() {
             return Err(not_an_export("it has lines after its end marker"));
         }
@@ -208,7 +208,7 @@ pub fn verify_export<R: BufRead>(
             }
             Line::Frame(Frame::Export { .. }) => return Err(not_an_export("it has two headers")),
             Line::Frame(found) => end = Some(found),
-            Line::Checkpoint(text) => listed.push(read(text)?),
+            Line::Checkpoint(text) => listed.push(parse_message(text)?),
             Line::Record(_) => {}
         }
         if mesh.is_none() {
@@ -224,14 +224,14 @@ pub fn verify_export<R: BufRead>(
         head,
     }) = end
     else {
-        return Err(broken(0, "the file has no end marker: it was cut off"));
+        return Err(broken_trail(0, "the file has no end marker: it was cut off"));
     };
     let signers = ca.map(|ca| Signers::new(ca, &mesh)).transpose()?;
     let mut verification = Verification::new(mesh, signers, listed, exported)?;
-    each_line(&open, |line| {
+    for_each_line(&open, |line| {
         if let Line::Record(text) = line {
-            let record: AuditRecord = read(text)?;
-            verification.record(&record)?;
+            let record: AuditRecord = parse_message(text)?;
+            verification.verify_record(&record)?;
             progress(record.revision, last_revision);
         }
         Ok(())
@@ -239,7 +239,10 @@ pub fn verify_export<R: BufRead>(
     let report = verification.finish_file(last_revision)?;
     let found = (report.records, report.first_revision, report.head.as_str());
     if found != (records, first_revision, head.as_str()) {
-        return Err(broken(last_revision, "the file's records do not match its end marker"));
+        return Err(broken_trail(
+            last_revision,
+            "the file's records do not match its end marker",
+        ));
     }
     Ok(report)
 }
@@ -251,7 +254,10 @@ enum Line<'a> {
     Checkpoint(&'a str),
 }
 
-fn each_line<R: BufRead>(open: impl Fn() -> io::Result<R>, mut take: impl FnMut(Line<'_>) -> Result<()>) -> Result<()> {
+fn for_each_line<R: BufRead>(
+    open: impl Fn() -> io::Result<R>,
+    mut visit: impl FnMut(Line<'_>) -> Result<()>,
+) -> Result<()> {
     let unreadable = |error: io::Error| not_an_export(&format!("it cannot be read: {error}"));
     let mut file = open().map_err(unreadable)?;
     let mut text = String::new();
@@ -266,32 +272,32 @@ fn each_line<R: BufRead>(open: impl Fn() -> io::Result<R>, mut take: impl FnMut(
             return Ok(());
         }
         // Editors add a byte order mark, carriage returns, trailing blanks and empty lines.
-        let whole = text.strip_prefix('\u{feff}').unwrap_or(&text).trim_ascii_end();
-        if whole.is_empty() {
+        let trimmed = text.strip_prefix('\u{feff}').unwrap_or(&text).trim_ascii_end();
+        if trimmed.is_empty() {
             continue;
         }
         if !text.ends_with('\n') {
-            return Err(broken(0, "the file ends in the middle of a line: it was cut off"));
+            return Err(broken_trail(0, "the file ends in the middle of a line: it was cut off"));
         }
-        let inside = |head: &str| whole.strip_prefix(head)?.strip_suffix('}');
-        take(match (inside(RECORD), inside(CHECKPOINT)) {
+        let inside = |head: &str| trimmed.strip_prefix(head)?.strip_suffix('}');
+        visit(match (inside(RECORD), inside(CHECKPOINT)) {
             (Some(record), _) => Line::Record(record),
             (None, Some(checkpoint)) => Line::Checkpoint(checkpoint),
             (None, None) => {
-                let frame = serde_json::from_str(whole);
+                let frame = serde_json::from_str(trimmed);
                 Line::Frame(frame.map_err(|error| not_an_export(&error.to_string()))?)
             }
         })?;
     }
 }
 
-fn read<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M> {
+fn parse_message<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M> {
     proto::json::from_slice(text.as_bytes()).map_err(|error| not_an_export(&error.to_string()))
 }
 
-pub(super) fn line<M: prost::Message + prost::Name>(head: &str, message: &M, lines: &mut String) -> Result<()> {
-    let text = proto::json::to_string(message).map_err(|error| unwritable(&error.to_string()))?;
-    let text = without_later_fields(text).map_err(|error| unwritable(&error.to_string()))?;
+pub(super) fn write_line<M: prost::Message + prost::Name>(head: &str, message: &M, lines: &mut String) -> Result<()> {
+    let text = proto::json::to_string(message).map_err(|error| write_error(&error.to_string()))?;
+    let text = without_later_fields(text).map_err(|error| write_error(&error.to_string()))?;
     lines.push_str(head);
     lines.push_str(&text);
     lines.push_str("}\n");
@@ -318,7 +324,7 @@ fn without_later_fields(text: String) -> serde_json::Result<String> {
     serde_json::to_string(&record)
 }
 
-/// A service and affinity stay: they exist only from feature level 3 on, which the first release cannot decode.
+/// Keeps a service and affinity ownership: they need feature level 3, which the first release cannot decode anyway.
 fn remove_later_fields(record: &mut Value) {
     let settings = record.pointer_mut("/config/items").and_then(Value::as_array_mut);
     for setting in settings.into_iter().flatten().filter_map(Value::as_object_mut) {
@@ -336,12 +342,12 @@ fn remove_later_fields(record: &mut Value) {
     }
 }
 
-pub(super) fn frame(frame: &Frame) -> Result<String> {
-    let text = serde_json::to_string(frame).map_err(|error| unwritable(&error.to_string()))?;
+pub(super) fn encode_frame(frame: &Frame) -> Result<String> {
+    let text = serde_json::to_string(frame).map_err(|error| write_error(&error.to_string()))?;
     Ok(text + "\n")
 }
 
-fn unwritable(why: &str) -> Error {
+fn write_error(why: &str) -> Error {
     Error::local(
         "internal",
         tonic::Code::Internal,

@@ -68,7 +68,7 @@ pub(super) enum Comparison {
 
 /// Compares a readable form with `unit`.
 pub(super) fn compare(unit: &Unit, shown: &v1::AuditRecord) -> Comparison {
-    let hashed = api_records::of_unit_to_verify(unit);
+    let hashed = api_records::unit_record_to_verify(unit);
     // No `..`, so that a new field in the contract must be handled here. An archive may lack it.
     let v1::AuditRecord {
         revision,
@@ -117,7 +117,7 @@ pub(super) fn compare(unit: &Unit, shown: &v1::AuditRecord) -> Comparison {
         .iter()
         .find(|(_, same)| !same)
         .map(|(field, _)| (*field).to_owned());
-    match differs.or_else(|| in_changes(&hashed.changes, changes)) {
+    match differs.or_else(|| compare_changes(&hashed.changes, changes)) {
         Some(field) => Comparison::Contradicts(field),
         None if *detail == hashed.detail => Comparison::Same,
         None => Comparison::Reworded,
@@ -125,32 +125,32 @@ pub(super) fn compare(unit: &Unit, shown: &v1::AuditRecord) -> Comparison {
 }
 
 /// Returns the first contradiction in the changed records.
-fn in_changes(hashed: &[Change], shown: &[Change]) -> Option<String> {
+fn compare_changes(hashed: &[Change], shown: &[Change]) -> Option<String> {
     if hashed.len() != shown.len() {
         return Some("changes".to_owned());
     }
     let mut pairs = hashed.iter().zip(shown).enumerate();
-    pairs.find_map(|(at, (hashed, shown))| {
+    pairs.find_map(|(index, (hashed, shown))| {
         if hashed == shown {
             return None;
         }
-        let reflected = |change: &Change| proto::json::dynamic(&data_of(change)).ok();
+        let reflected = |change: &Change| proto::json::dynamic(&strip_text(change)).ok();
         let field = match (reflected(hashed), reflected(shown)) {
             (Some(hashed), Some(shown)) => contradiction(&hashed, &shown, &is_later)?,
             _ => String::new(),
         };
-        Some(format!("changes[{at}].{field}"))
+        Some(format!("changes[{index}].{field}"))
     })
 }
 
 /// Returns a change without derived values and human-readable text.
-fn data_of(change: &Change) -> Change {
+fn strip_text(change: &Change) -> Change {
     let mut change = change.clone();
     for record in [&mut change.before, &mut change.after] {
         match record.as_mut().and_then(|Record { record }| record.as_mut()) {
             Some(Form::Approval(approval)) => approval.hint.clear(),
             Some(Form::Cluster(cluster)) => cluster.readiness = Readiness::Unspecified.into(),
-            Some(Form::Config(config)) => config.items = stored(&config.items),
+            Some(Form::Config(config)) => config.items = stored_settings(&config.items),
             Some(Form::Namespace(namespace)) if namespace.ownership() == Ownership::Exclusive => {
                 namespace.set_ownership(Ownership::Unspecified);
             }
@@ -176,15 +176,15 @@ fn clear_sentences(guardrail: &mut v1::Guardrail) {
 
 /// Returns the explicitly set settings under their stored names. Defaults, ranges and descriptions depend on the
 /// release.
-fn stored(items: &[v1::Setting]) -> Vec<v1::Setting> {
+fn stored_settings(items: &[v1::Setting]) -> Vec<v1::Setting> {
     let set = items.iter().filter(|item| item.source() == Source::Set);
     let mut stored: Vec<v1::Setting> = set
         .map(|item| {
             let known = definition(&item.name);
             v1::Setting {
-                name: known.map_or(item.name.as_str(), |known| known.stored()).to_owned(),
+                name: known.map_or(item.name.as_str(), |known| known.stored_name()).to_owned(),
                 value: item.value,
-                // An address has no number: its text is the value.
+                // The witness setting has no numeric value, so its text (the address) is compared.
                 text: if item.name == Config::WITNESS {
                     item.text.clone()
                 } else {
@@ -219,14 +219,14 @@ fn contradiction(
                 contradiction(expected, actual, is_later).map(|inner| format!("{name}.{inner}"))
             }
             // For example, a record of a kind for which the contract had no message yet.
-            (Value::Message(expected), _) if is_hashed && has_only(expected, is_later) => None,
+            (Value::Message(expected), _) if is_hashed && has_only_later_fields(expected, is_later) => None,
             (Value::List(expected), Value::List(actual)) if expected.len() == actual.len() => {
                 let mut pairs = expected.iter().zip(actual).enumerate();
-                pairs.find_map(|(at, pair)| match pair {
+                pairs.find_map(|(index, pair)| match pair {
                     (Value::Message(expected), Value::Message(actual)) => {
-                        contradiction(expected, actual, is_later).map(|inner| format!("{name}[{at}].{inner}"))
+                        contradiction(expected, actual, is_later).map(|inner| format!("{name}[{index}].{inner}"))
                     }
-                    (expected, actual) => (expected != actual).then(|| format!("{name}[{at}]")),
+                    (expected, actual) => (expected != actual).then(|| format!("{name}[{index}]")),
                 })
             }
             _ => Some(name.to_owned()),
@@ -247,7 +247,7 @@ fn is_later(field: &FieldDescriptor) -> bool {
 }
 
 /// Returns true if a message has fields, and all of them were added later.
-fn has_only(message: &DynamicMessage, is_later: &dyn Fn(&FieldDescriptor) -> bool) -> bool {
+fn has_only_later_fields(message: &DynamicMessage, is_later: &dyn Fn(&FieldDescriptor) -> bool) -> bool {
     let mut fields = message.fields().peekable();
     fields.peek().is_some() && fields.all(|(field, _)| is_later(&field))
 }
@@ -313,7 +313,7 @@ mod tests {
                 ..Change::default()
             }]
         };
-        let differs = |edit| in_changes(&changes(|_| {}), &changes(edit));
+        let differs = |edit| compare_changes(&changes(|_| {}), &changes(edit));
         assert_eq!(differs(|plan| plan.outcome = "all done".into()), None);
         assert_eq!(
             differs(|plan| plan.throttled.get_or_insert_default().hint = "wait".into()),
@@ -352,11 +352,11 @@ mod tests {
                 "[1].after.namespace.ownership",
             ),
         ] {
-            assert_eq!(in_changes(&joined, &other), Some(format!("changes{field}")));
-            assert_eq!(in_changes(&other, &joined), Some(format!("changes{field}")));
+            assert_eq!(compare_changes(&joined, &other), Some(format!("changes{field}")));
+            assert_eq!(compare_changes(&other, &joined), Some(format!("changes{field}")));
         }
         let released = changes("", "", Ownership::Unspecified);
-        assert_eq!(in_changes(&changes("", "", Ownership::Exclusive), &released), None);
+        assert_eq!(compare_changes(&changes("", "", Ownership::Exclusive), &released), None);
     }
 
     #[test]

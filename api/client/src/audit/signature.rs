@@ -53,9 +53,9 @@ impl Signers {
         let (_, certificate) = X509Certificate::from_der(&checkpoint.certificate)
             .map_err(|_| "carries a certificate that does not decode".to_owned())?;
         let cluster = self.cluster_of_node(&certificate, &checkpoint.node)?;
-        let at = validation_time(&certificate, wall_ms);
+        let time = validation_time(&certificate, wall_ms);
         self.verifier
-            .verify_client_cert(&CertificateDer::from(checkpoint.certificate.as_slice()), &[], at)
+            .verify_client_cert(&CertificateDer::from(checkpoint.certificate.as_slice()), &[], time)
             .map_err(|error| format!("is signed with a certificate that the CA does not vouch for: {error}"))?;
         let hash = Hash::parse(&checkpoint.hash).ok_or("has a `hash` that is not a hash")?;
         let message = audit::checkpoint_message(&self.mesh, Revision(checkpoint.revision), hash);
@@ -98,9 +98,9 @@ fn validation_time(certificate: &X509Certificate<'_>, wall_ms: Option<u64>) -> U
     let seconds = |time: i64| u64::try_from(time).unwrap_or(0);
     let from = seconds(certificate.validity().not_before.timestamp());
     let until = seconds(certificate.validity().not_after.timestamp());
-    let at = match wall_ms {
+    let time_s = match wall_ms {
         Some(wall_ms) => wall_ms / 1_000,
         None => UnixTime::now().as_secs().min(until),
     };
-    UnixTime::since_unix_epoch(std::time::Duration::from_secs(at.max(from)))
+    UnixTime::since_unix_epoch(std::time::Duration::from_secs(time_s.max(from)))
 }

@@ -105,7 +105,7 @@ fn edited_trail(length: u64, edit: impl Fn(&mut Unit)) -> Vec<AuditRecord> {
                 hash: hash.to_string(),
                 previous_hash: previous.to_string(),
                 canonical,
-                ..api_records::of_unit(&unit)
+                ..api_records::unit_record(&unit)
             };
             (previous, parent) = (hash, unit.position);
             record
@@ -122,7 +122,7 @@ fn verify(
     let signers = ok(Signers::new(ca.pem.as_bytes(), "m1"));
     let mut verification = ok(Verification::new("m1".into(), Some(signers), listed, exported));
     for record in records {
-        verification.record(record)?;
+        verification.verify_record(record)?;
     }
     let revision = records.last().map_or(0, |record| record.revision);
     verification.finish(revision)

@@ -6,7 +6,7 @@ use statemachine::{Position, Record, TimelineId, Unit};
 
 /// The active cluster and the signers of each timeline.
 ///
-/// They are compared at the end: a pruned trail names its timelines only in a later record.
+/// They are compared only at the end, because in a pruned trail a later record may be the first to name a timeline.
 #[derive(Default)]
 pub(super) struct Timelines {
     active: BTreeMap<TimelineId, String>,
@@ -15,8 +15,8 @@ pub(super) struct Timelines {
 }
 
 impl Timelines {
-    /// Takes the timelines from a unit that changed the mesh's record. A later unit cannot reassign one.
-    pub(super) fn learn(&mut self, unit: &Unit) {
+    /// Records the timelines in a unit that changed the mesh's record. A later unit cannot reassign one.
+    pub(super) fn record_timelines(&mut self, unit: &Unit) {
         for change in unit.changes() {
             if let Some(Record::Mesh(mesh)) = &change.after {
                 for timeline in &mesh.timelines {
@@ -28,13 +28,16 @@ impl Timelines {
         }
     }
 
-    pub(super) fn record_signer(&mut self, at: Position, cluster: String) {
-        self.signers.entry((at.timeline, cluster)).or_insert(at.revision.0);
+    pub(super) fn record_signer(&mut self, position: Position, cluster: String) {
+        self.signers
+            .entry((position.timeline, cluster))
+            .or_insert(position.revision.0);
     }
 
     /// Returns the revision of the first checkpoint with a wrong signer, and the reason.
     ///
-    /// If a partial export does not name a timeline's cluster, its first signer stands for it.
+    /// If a partial export does not name a timeline's cluster, the timeline's first signer counts as the active
+    /// cluster.
     pub(super) fn first_fault(mut self) -> Option<(u64, String)> {
         let mut signers: Vec<_> = self.signers.into_iter().collect();
         signers.sort_by_key(|(_, revision)| *revision);

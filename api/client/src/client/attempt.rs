@@ -18,7 +18,7 @@ use crate::{
     Answer, CallOptions, Consistency, Downgrade, Endpoint, Error, Meta,
     connect::{ConnectError, Stage},
     methods::Rpc,
-    pool::{Connection, is_untouched},
+    pool::{Connection, is_unprocessed},
     tls::validity,
 };
 
@@ -26,24 +26,24 @@ use crate::{
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// UDP counts as blocked if nothing arrives for this long, not even a response to a ping.
-const SILENCE: Duration = Duration::from_millis(1_500);
+const UDP_SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Precedes the name of a TLS alert in the errors of both transports.
 pub(super) const FATAL_ALERT: &str = "fatal alert: ";
 
 /// The failure of one request.
-pub(super) enum Failed {
+pub(super) enum AttemptError {
     /// Nothing was sent.
     NotConnected(ConnectError),
     /// The server returned an error, or the connection `broke` before the response.
-    Refused { error: Error, broke: bool },
+    RequestFailed { error: Error, broke: bool },
 }
 
-impl Failed {
+impl AttemptError {
     /// A request that was sent, and whose response is missing or cannot be trusted.
     pub(super) fn unconfirmed(detail: String) -> Self {
         let error = Error::local("unavailable", Code::Unavailable, detail, "").into_retryable();
-        Self::Refused { error, broke: true }
+        Self::RequestFailed { error, broke: true }
     }
 }
 
@@ -56,16 +56,16 @@ pub(super) async fn send(
     key: &str,
     options: &CallOptions,
     deadline: Instant,
-) -> Result<Answer<Bytes>, Failed> {
+) -> Result<Answer<Bytes>, AttemptError> {
     let connect_by = deadline.min(Instant::now() + shared.connect_timeout);
     let connection = shared
         .pool
         .get(endpoint, connect_by)
         .await
-        .map_err(Failed::NotConnected)?;
-    let mut request = prepare(shared, rpc, request, options, connection.downgrade, deadline)?;
-    let version = ask_for_routing(shared, endpoint, rpc, &mut request);
-    let begun = SendMark::now(&connection);
+        .map_err(AttemptError::NotConnected)?;
+    let mut request = build_request(shared, rpc, request, options, connection.downgrade, deadline)?;
+    let version = add_routing_headers(shared, endpoint, rpc, &mut request);
+    let sent = SendMark::now(&connection);
     let mut grpc =
         Grpc::with_origin(connection.clone(), connection.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let unary = async {
@@ -79,12 +79,12 @@ pub(super) async fn send(
     };
     let status = match tokio::time::timeout_at(deadline, unary).await {
         Ok(Ok(response)) => {
-            learn_routing(shared, endpoint, response.metadata(), version == 0);
-            if !key.is_empty() && outlasted_lease(response.metadata(), begun.at.elapsed()) {
+            update_routing(shared, endpoint, response.metadata(), version == 0);
+            if !key.is_empty() && outlasted_lease(response.metadata(), sent.at.elapsed()) {
                 let detail = format!("{endpoint} responded after its cluster's lease may have ended");
-                return Err(Failed::unconfirmed(detail));
+                return Err(AttemptError::unconfirmed(detail));
             }
-            let mut meta = meta(shared, response.metadata(), endpoint, &connection);
+            let mut meta = response_meta(shared, response.metadata(), endpoint, &connection);
             meta.idempotency_key = key.to_owned();
             return Ok(Answer {
                 message: response.into_inner(),
@@ -92,9 +92,9 @@ pub(super) async fn send(
             });
         }
         Ok(Err(status)) => status,
-        Err(_) => return Err(silent(shared, endpoint, &connection, &begun)),
+        Err(_) => return Err(handle_timeout(shared, endpoint, &connection, &sent)),
     };
-    Err(failed(shared, endpoint, &connection, &status).await)
+    Err(classify_failure(shared, endpoint, &connection, &status).await)
 }
 
 /// Opens a stream at `endpoint` by `deadline`. The stream itself has no deadline.
@@ -105,20 +105,20 @@ pub(super) async fn open(
     request: &Bytes,
     options: &CallOptions,
     deadline: Instant,
-) -> Result<(Meta, tonic::Streaming<Bytes>), Failed> {
+) -> Result<(Meta, tonic::Streaming<Bytes>), AttemptError> {
     let connect_by = deadline.min(Instant::now() + shared.connect_timeout);
     let connection = shared
         .pool
         .get(endpoint, connect_by)
         .await
-        .map_err(Failed::NotConnected)?;
-    let mut request = prepare(shared, rpc, request, options, connection.downgrade, deadline)?;
-    let version = ask_for_routing(shared, endpoint, rpc, &mut request);
+        .map_err(AttemptError::NotConnected)?;
+    let mut request = build_request(shared, rpc, request, options, connection.downgrade, deadline)?;
+    let version = add_routing_headers(shared, endpoint, rpc, &mut request);
     request.metadata_mut().remove("grpc-timeout");
-    let began = SendMark::now(&connection);
+    let sent = SendMark::now(&connection);
     let mut grpc =
         Grpc::with_origin(connection.clone(), connection.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let begun = async {
+    let opening = async {
         grpc.ready().await.map_err(tonic::Status::from_error)?;
         grpc.server_streaming(
             request,
@@ -127,19 +127,19 @@ pub(super) async fn open(
         )
         .await
     };
-    match tokio::time::timeout_at(deadline, begun).await {
+    match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(response)) => {
-            learn_routing(shared, endpoint, response.metadata(), version == 0);
-            let meta = meta(shared, response.metadata(), endpoint, &connection);
+            update_routing(shared, endpoint, response.metadata(), version == 0);
+            let meta = response_meta(shared, response.metadata(), endpoint, &connection);
             Ok((meta, response.into_inner()))
         }
-        Ok(Err(status)) => Err(failed(shared, endpoint, &connection, &status).await),
-        Err(_) => Err(silent(shared, endpoint, &connection, &began)),
+        Ok(Err(status)) => Err(classify_failure(shared, endpoint, &connection, &status).await),
+        Err(_) => Err(handle_timeout(shared, endpoint, &connection, &sent)),
     }
 }
 
 /// Adds the version and the root of the known routing table to a request, and returns the version.
-fn ask_for_routing(shared: &Shared, endpoint: &Endpoint, rpc: Rpc, request: &mut Request<Bytes>) -> u64 {
+fn add_routing_headers(shared: &Shared, endpoint: &Endpoint, rpc: Rpc, request: &mut Request<Bytes>) -> u64 {
     let table = shared.directory.table();
     let version = if rpc.is_probe { 0 } else { table.version_for(endpoint) };
     request.metadata_mut().insert(names::ROUTING, version.into());
@@ -149,11 +149,11 @@ fn ask_for_routing(shared: &Shared, endpoint: &Endpoint, rpc: Rpc, request: &mut
     version
 }
 
-/// Takes the routing table from a response. If `is_expected`, a node that has a table must have sent it.
-fn learn_routing(shared: &Shared, endpoint: &Endpoint, metadata: &MetadataMap, is_expected: bool) {
+/// Updates the routing table from a response. If `is_expected`, a node that sent no table is marked as foreign.
+fn update_routing(shared: &Shared, endpoint: &Endpoint, metadata: &MetadataMap, is_expected: bool) {
     let sent = metadata.get_bin(names::ROUTING_BIN);
     match sent.map(|value| Routing::decode(value.to_bytes().ok()?).ok()) {
-        Some(Some(routing)) => shared.directory.update(|table| table.learn(endpoint, routing)),
+        Some(Some(routing)) => shared.directory.update(|table| table.merge(endpoint, routing)),
         None if is_expected => shared.directory.update(|table| table.mark_foreign(endpoint)),
         Some(None) | None => {}
     }
@@ -170,7 +170,7 @@ fn outlasted_lease(metadata: &MetadataMap, waited: Duration) -> bool {
 }
 
 /// Returns the metadata of a response, with its source.
-fn meta(shared: &Shared, metadata: &MetadataMap, endpoint: &Endpoint, connection: &Connection) -> Meta {
+fn response_meta(shared: &Shared, metadata: &MetadataMap, endpoint: &Endpoint, connection: &Connection) -> Meta {
     Meta {
         endpoint: endpoint.to_string(),
         cluster: shared.directory.table().cluster_of(endpoint).map(str::to_owned),
@@ -183,80 +183,87 @@ fn meta(shared: &Shared, metadata: &MetadataMap, endpoint: &Endpoint, connection
 /// The time and the UDP receive count at which a request was sent.
 struct SendMark {
     at: Instant,
-    heard: Option<u64>,
+    datagrams: Option<u64>,
 }
 
 impl SendMark {
     fn now(connection: &Connection) -> Self {
         Self {
             at: Instant::now(),
-            heard: connection.heard(),
+            datagrams: connection.datagrams_received(),
         }
     }
 
     /// Returns true if no UDP datagram has arrived since the request, and pings should have been answered by now.
-    fn nothing_since(&self, connection: &Connection) -> bool {
-        self.heard.is_some() && self.heard == connection.heard() && self.at.elapsed() >= SILENCE
+    fn is_udp_silent(&self, connection: &Connection) -> bool {
+        self.datagrams.is_some()
+            && self.datagrams == connection.datagrams_received()
+            && self.at.elapsed() >= UDP_SILENCE_MAX
     }
 }
 
 /// Handles a request that got no response by its deadline.
-fn silent(shared: &Shared, endpoint: &Endpoint, connection: &Connection, begun: &SendMark) -> Failed {
+fn handle_timeout(shared: &Shared, endpoint: &Endpoint, connection: &Connection, sent: &SendMark) -> AttemptError {
     // The node may be frozen rather than slow, so the next call gets a new connection.
-    if begun.nothing_since(connection) {
-        shared.pool.lost(endpoint);
+    if sent.is_udp_silent(connection) {
+        shared.pool.mark_quic_lost(endpoint);
     } else {
         shared.pool.forget(endpoint);
     }
     let error = Error::deadline(format!("{endpoint} did not respond in time"), "");
-    Failed::Refused { error, broke: true }
+    AttemptError::RequestFailed { error, broke: true }
 }
 
 /// Classifies an error status as a rejection, a broken connection, or an unsent request.
-async fn failed(shared: &Shared, endpoint: &Endpoint, connection: &Connection, status: &tonic::Status) -> Failed {
+async fn classify_failure(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    connection: &Connection,
+    status: &tonic::Status,
+) -> AttemptError {
     let error = Error::from_status(status);
-    learn_routing(shared, endpoint, status.metadata(), error.is_from_other_mesh());
+    update_routing(shared, endpoint, status.metadata(), error.is_from_other_mesh());
     if error.code() == "not_active" {
         shared
             .directory
-            .update(|table| table.learn_from_refusal(endpoint, error.problem()));
+            .update(|table| table.merge_not_active(endpoint, error.problem()));
     }
     let broke = !error.is_remote()
         && (std::error::Error::source(status).is_some()
             || matches!(status.code(), Code::Unavailable | Code::Cancelled));
     if !broke {
-        return Failed::Refused { error, broke };
+        return AttemptError::RequestFailed { error, broke };
     }
-    let ended = connection.why_ended().await;
-    if connection.fell_silent() {
-        shared.pool.lost(endpoint);
+    let close_reason = connection.close_reason().await;
+    if connection.is_idle_timed_out() {
+        shared.pool.mark_quic_lost(endpoint);
     } else {
         shared.pool.forget(endpoint);
     }
-    let is_alert = ended.as_ref().is_some_and(|why| why.contains(FATAL_ALERT));
-    if is_untouched(status) && !is_alert {
+    let is_alert = close_reason.as_ref().is_some_and(|why| why.contains(FATAL_ALERT));
+    if is_unprocessed(status) && !is_alert {
         let is_h3 = connection.transport() == "h3";
-        return Failed::NotConnected(ConnectError {
+        return AttemptError::NotConnected(ConnectError {
             stage: if is_h3 { Stage::Http3 } else { Stage::Http },
-            detail: ended.unwrap_or_else(|| "the node accepts no more requests on this connection".to_owned()),
+            detail: close_reason.unwrap_or_else(|| "the node accepts no more requests on this connection".to_owned()),
         });
     }
-    let why = ended.unwrap_or_else(|| error.detail().to_owned());
-    let error = broken(endpoint, &why, status.code());
-    Failed::Refused {
-        error: validity::explain(error, shared.certificate_validity.as_ref()),
+    let why = close_reason.unwrap_or_else(|| error.detail().to_owned());
+    let error = connection_error(endpoint, &why, status.code());
+    AttemptError::RequestFailed {
+        error: validity::add_renewal_hint(error, shared.certificate_validity.as_ref()),
         broke,
     }
 }
 
-fn prepare(
+fn build_request(
     shared: &Shared,
     rpc: Rpc,
     message: &Bytes,
     options: &CallOptions,
     downgrade: Option<Downgrade>,
     deadline: Instant,
-) -> Result<Request<Bytes>, Failed> {
+) -> Result<Request<Bytes>, AttemptError> {
     let mut request = Request::new(message.clone());
     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
     let metadata = request.metadata_mut();
@@ -278,10 +285,13 @@ fn prepare(
         metadata.insert("mesh-dry-run", MetadataValue::from_static("true"));
     }
     if !options.idempotency_key.is_empty() {
-        let key = options.idempotency_key.parse().map_err(|_| Failed::Refused {
-            error: Error::invalid("the idempotency key is not a valid header value", "use printable ASCII"),
-            broke: false,
-        })?;
+        let key = options
+            .idempotency_key
+            .parse()
+            .map_err(|_| AttemptError::RequestFailed {
+                error: Error::invalid("the idempotency key is not a valid header value", "use printable ASCII"),
+                broke: false,
+            })?;
         metadata.insert("idempotency-key", key);
     }
     Ok(request)
@@ -289,7 +299,7 @@ fn prepare(
 
 /// Returns the error for a connection that ended before the response. A TLS alert means that the server rejected the
 /// client certificate.
-fn broken(endpoint: &Endpoint, why: &str, status: Code) -> Error {
+fn connection_error(endpoint: &Endpoint, why: &str, status: Code) -> Error {
     if why.contains(FATAL_ALERT) {
         return Error::local(
             "unauthenticated",

@@ -67,7 +67,7 @@ impl Builder {
                 "set `ca` in the context, MESH_CA or --ca to the mesh's CA certificate (PEM)",
             ));
         }
-        let routing_file = RoutingFile::beside(context, ca.as_deref().unwrap_or_default());
+        let routing_file = RoutingFile::for_context(context, ca.as_deref().unwrap_or_default());
         let identity = context.read_identity()?;
         let (cert, key) = match context.credential() {
             Credential::Certificate { cert, key } => (Some(cert.as_path()), Some(key.as_path())),
@@ -75,12 +75,15 @@ impl Builder {
         };
         let identity = identity.as_ref().map(|(cert_pem, key_pem)| {
             let key_pem = key_pem.expose_secret().as_bytes();
-            (Pem::new("cert", cert_pem).at(cert), Pem::new("key", key_pem).at(key))
+            (
+                Pem::new("cert", cert_pem).with_path(cert),
+                Pem::new("key", key_pem).with_path(key),
+            )
         });
         let ca = ca
             .as_deref()
-            .map(|pem| Pem::new("ca", pem).at(context.ca().value.as_deref()));
-        let connector = TlsConnect::of_files(ca, identity)?;
+            .map(|pem| Pem::new("ca", pem).with_path(context.ca().value.as_deref()));
+        let connector = TlsConnect::from_files(ca, identity)?;
         let mut builder = Client::builder(endpoints, Arc::new(connector));
         builder.credential = context.credential().clone();
         builder.timeout = context.timeout();
@@ -89,7 +92,7 @@ impl Builder {
         builder
             .warnings
             .extend(key.and_then(api_input::secret::permission_warning));
-        builder.warnings.extend(ca.and_then(Pem::lapse_warning));
+        builder.warnings.extend(ca.and_then(Pem::validity_warning));
         Ok(builder)
     }
 

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use super::{
     Client, Shared,
-    attempt::{self, Failed},
-    outcome::{Verdict, verdict},
-    route::Next,
+    attempt::{self, AttemptError},
+    outcome::{Verdict, classify_outcome},
+    route::NextStep,
     target::Target,
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 /// Maximum number of timeout doublings.
 const DOUBLINGS_MAX: u32 = 8;
 /// The time limit of one attempt at an emergency promotion, which waits for the old lease to end.
-const TAKEOVER_ATTEMPT: Duration = Duration::from_secs(15);
+const TAKEOVER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of attempts per call, regardless of the deadline.
 const ATTEMPTS_MAX: u32 = 1_000;
 
@@ -41,22 +41,22 @@ pub(super) struct Call<'a> {
     /// The number of attempts that timed out.
     timeouts: u32,
     /// The last retryable error.
-    last: Option<Error>,
+    last_error: Option<Error>,
     /// True once a mutation was sent and its outcome is not known.
-    unknown: bool,
+    outcome_unknown: bool,
     /// True if the last failure itself, and not an earlier one, leaves the outcome unknown.
-    last_open: bool,
-    reloaded: bool,
-    /// True if the caller chose the key, and so can send the change again under it.
+    last_may_have_applied: bool,
+    token_reloaded: bool,
+    /// True if the caller chose the key, and so can safely repeat the change with it.
     key_given: bool,
     /// True if the key is a ULID that this call generated.
-    minted: bool,
+    is_key_generated: bool,
     /// True for a mutation that is not a dry run and must be applied at most once.
-    changes: bool,
+    is_change: bool,
 }
 
 impl<'a> Call<'a> {
-    /// Sets the idempotency key: the caller's, or a fresh ULID. `is_real` is false for a dry run.
+    /// Creates a call with the caller's idempotency key, or a fresh ULID. `is_real` is false for a dry run.
     pub(super) async fn new(
         shared: &'a Arc<Shared>,
         rpc: Rpc,
@@ -66,12 +66,12 @@ impl<'a> Call<'a> {
     ) -> Result<Self> {
         let mut timeout = options.timeout.unwrap_or(shared.timeout);
         let mut key = String::new();
-        let mut key_made = false;
+        let mut is_key_generated = false;
         if rpc.mutation {
             timeout = timeout.min(Client::MUTATION_TIMEOUT_MAX);
             if let Some(field) = request.key() {
                 if field.is_empty() {
-                    key_made = true;
+                    is_key_generated = true;
                     *field = rng::ulid(shared.entropy.as_ref());
                 }
                 key.clone_from(field);
@@ -82,13 +82,13 @@ impl<'a> Call<'a> {
         if timeout.is_zero() {
             return Err(Error::invalid("the timeout is 0", "give at least 1ms, such as 20s"));
         }
-        let key_given = !key_made && !key.is_empty();
+        let key_given = !is_key_generated && !key.is_empty();
         let deadline = Instant::now() + timeout;
         let target = Target::new(shared, rpc, &options, request.cluster(), deadline).await?;
         Ok(Self {
             shared,
             rpc,
-            changes: rpc.mutation && is_real,
+            is_change: rpc.mutation && is_real,
             bytes: request.to_wire(),
             request,
             key,
@@ -97,57 +97,58 @@ impl<'a> Call<'a> {
             target,
             attempts: 0,
             timeouts: 0,
-            last: None,
-            unknown: false,
-            last_open: false,
-            reloaded: false,
+            last_error: None,
+            outcome_unknown: false,
+            last_may_have_applied: false,
+            token_reloaded: false,
             key_given,
-            minted: key_made,
+            is_key_generated,
             options,
         })
     }
 
     pub(super) async fn run(mut self) -> Result<Answer<Bytes>> {
-        let mut endpoint = self.target.start()?;
+        let mut endpoint = self.target.first_endpoint()?;
         loop {
             self.attempts += 1;
             // Double the timeout after each timed-out attempt. Otherwise a slow request would never complete.
-            let patience = if self.once_only() {
+            let default_limit = if self.is_unsafe_to_retry() {
                 self.timeout
             } else if self.request.cluster().is_some() {
-                self.shared.attempt_timeout.max(TAKEOVER_ATTEMPT)
+                self.shared.attempt_timeout.max(TAKEOVER_ATTEMPT_TIMEOUT)
             } else {
                 self.shared
                     .attempt_timeout
                     .saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX))
             };
-            let limit = self.options.attempt_timeout.unwrap_or(patience);
-            let by = self.deadline.min(Instant::now() + limit);
-            let sent = attempt::send(
+            let limit = self.options.attempt_timeout.unwrap_or(default_limit);
+            let deadline = self.deadline.min(Instant::now() + limit);
+            let request = attempt::send(
                 self.shared,
                 &endpoint,
                 self.rpc,
                 &self.bytes,
                 &self.key,
                 &self.options,
-                by,
+                deadline,
             );
-            let sent = self.target.attempt(&endpoint, by, Box::pin(sent)).await;
-            let next = match sent.and_then(|answer| self.target.accept(&endpoint, &answer.meta).map(|()| answer)) {
-                Ok(mut answer) => {
-                    answer.meta.attempts = self.attempts;
-                    return Ok(answer);
-                }
-                Err(failed) => self.after_failure(&endpoint, failed),
-            };
+            let result = self.target.attempt(&endpoint, deadline, Box::pin(request)).await;
+            let next =
+                match result.and_then(|response| self.target.accept(&endpoint, &response.meta).map(|()| response)) {
+                    Ok(mut response) => {
+                        response.meta.attempts = self.attempts;
+                        return Ok(response);
+                    }
+                    Err(failed) => self.after_failure(&endpoint, failed),
+                };
             let (to, delay) = match next {
-                Next::Ask { endpoint, delay } => (endpoint, delay),
-                Next::Unreachable => return Err(self.unreachable()),
-                Next::Stop => return Err(self.give_up("")),
+                NextStep::Retry { endpoint, delay } => (endpoint, delay),
+                NextStep::Unreachable => return Err(self.unreachable_error()),
+                NextStep::Stop => return Err(self.give_up("")),
             };
             let now = Instant::now();
             if now + delay >= self.deadline || self.attempts >= ATTEMPTS_MAX {
-                return Err(self.out_of_time());
+                return Err(self.timeout_error());
             }
             tracing::debug!(method = self.rpc.path, from = %endpoint, to = %to, delay_ms = delay.as_millis(), attempt = self.attempts, "retrying request");
             tokio::time::sleep(delay).await;
@@ -156,73 +157,73 @@ impl<'a> Call<'a> {
     }
 
     /// Returns true for a change without an idempotency key, which a retry could apply twice.
-    fn once_only(&self) -> bool {
-        self.changes && self.key.is_empty()
+    fn is_unsafe_to_retry(&self) -> bool {
+        self.is_change && self.key.is_empty()
     }
 
     /// Records a failure and returns the next step.
-    fn after_failure(&mut self, endpoint: &Endpoint, failed: Failed) -> Next {
+    fn after_failure(&mut self, endpoint: &Endpoint, failed: AttemptError) -> NextStep {
         match failed {
-            Failed::NotConnected(error) => self.target.not_connected(endpoint, error),
-            Failed::Refused { error, broke } => {
-                let outcome = verdict(&error, broke);
+            AttemptError::NotConnected(error) => self.target.on_connect_error(endpoint, error),
+            AttemptError::RequestFailed { error, broke } => {
+                let outcome = classify_outcome(&error, broke);
                 self.timeouts += u32::from(error.code() == "deadline_exceeded");
-                self.last_open = outcome == Verdict::Open;
-                self.unknown = self.changes
+                self.last_may_have_applied = outcome == Verdict::Unknown;
+                self.outcome_unknown = self.is_change
                     && match outcome {
-                        Verdict::Open => true,
-                        Verdict::Refused => self.unknown,
+                        Verdict::Unknown => true,
+                        Verdict::AttemptNotApplied => self.outcome_unknown,
                         // Without a key, the state machine did not look for an earlier attempt.
-                        Verdict::Settled => self.unknown && self.once_only(),
+                        Verdict::NeverApplied => self.outcome_unknown && self.is_unsafe_to_retry(),
                     };
-                if self.last_open && self.once_only() {
+                if self.last_may_have_applied && self.is_unsafe_to_retry() {
                     self.target.forget_leader(endpoint);
-                    self.last = Some(error);
-                    return Next::Stop;
+                    self.last_error = Some(error);
+                    return NextStep::Stop;
                 }
                 let redirect = error.code() == "not_leader";
-                if self.stale_token(&error) {
-                    return Next::Ask {
+                if self.reload_rejected_token(&error) {
+                    return NextStep::Retry {
                         endpoint: endpoint.clone(),
                         delay: Duration::ZERO,
                     };
                 }
-                if self.clock_is_slow(&error) {
-                    return Next::Ask {
+                if self.replace_expired_key(&error) {
+                    return NextStep::Retry {
                         endpoint: endpoint.clone(),
                         delay: Duration::ZERO,
                     };
                 }
-                let mut next = self.target.refused(endpoint, &error, broke);
+                let mut next = self.target.on_request_error(endpoint, &error, broke);
                 if redirect && (self.options.only.is_some() || self.options.stay) {
-                    next = Next::Stop;
+                    next = NextStep::Stop;
                 }
                 if error.code() == "unauthenticated" {
-                    next = Next::Stop;
+                    next = NextStep::Stop;
                 }
-                self.last = Some(error);
+                self.last_error = Some(error);
                 next
             }
         }
     }
 
     /// Returns true, once per call, if the token was rejected and its file now holds a new one.
-    fn stale_token(&mut self, error: &Error) -> bool {
+    fn reload_rejected_token(&mut self, error: &Error) -> bool {
         let refused = matches!(error.code(), "unauthenticated" | "credential_expired");
-        if !refused || self.reloaded {
+        if !refused || self.token_reloaded {
             return false;
         }
-        self.reloaded = true;
+        self.token_reloaded = true;
         self.shared.reload_token()
     }
 
     /// Handles a fresh key that the mesh rejects as expired, once per call. A ULID contains its creation time, so this
     /// machine's clock is behind. Nothing was applied, so the call retries with a key without a timestamp.
-    fn clock_is_slow(&mut self, error: &Error) -> bool {
-        if error.code() != "idempotency_key_expired" || !self.minted || self.unknown {
+    fn replace_expired_key(&mut self, error: &Error) -> bool {
+        if error.code() != "idempotency_key_expired" || !self.is_key_generated || self.outcome_unknown {
             return false;
         }
-        self.minted = false;
+        self.is_key_generated = false;
         self.key = format!("sdk-{}", rng::ulid(self.shared.entropy.as_ref()));
         if let Some(field) = self.request.key() {
             field.clone_from(&self.key);
@@ -233,19 +234,19 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the error for a call that can no longer reach any endpoint.
-    fn unreachable(&mut self) -> Error {
+    fn unreachable_error(&mut self) -> Error {
         let error = self.shared.cannot_connect(self.target.route.attempts());
         // Nothing was sent this time.
-        self.last_open = false;
-        self.finish(error)
+        self.last_may_have_applied = false;
+        self.finish_error(error)
     }
 
-    fn out_of_time(&mut self) -> Error {
+    fn timeout_error(&mut self) -> Error {
         let waited = crate::duration::format(self.timeout);
         let suffix = format!(" (gave up after {waited} and {} attempts)", self.attempts);
-        match self.last.take() {
+        match self.last_error.take() {
             Some(error) => {
-                self.last = Some(error);
+                self.last_error = Some(error);
                 self.give_up(&suffix)
             }
             None => {
@@ -259,28 +260,36 @@ impl<'a> Call<'a> {
                 } else {
                     self.shared.cannot_connect(attempts).with_detail(&suffix)
                 };
-                self.finish(error)
+                self.finish_error(error)
             }
         }
     }
 
     fn give_up(&mut self, suffix: &str) -> Error {
-        let error = self.last.take().unwrap_or_else(|| Error::deadline("no response", ""));
+        let error = self
+            .last_error
+            .take()
+            .unwrap_or_else(|| Error::deadline("no response", ""));
         let error = if suffix.is_empty() {
             error
         } else {
             error.with_detail(suffix)
         };
-        self.finish(error)
+        self.finish_error(error)
     }
 
-    fn finish(&self, error: Error) -> Error {
-        let error = error.with_outcome(self.unknown, self.last_open, &self.key, self.key_given);
-        // The hint about an unknown outcome matters more.
-        let error = if self.unknown {
+    fn finish_error(&self, error: Error) -> Error {
+        let error = error.with_outcome(
+            self.outcome_unknown,
+            self.last_may_have_applied,
+            &self.key,
+            self.key_given,
+        );
+        // If the outcome is unknown, that hint takes precedence over the outage hint.
+        let error = if self.outcome_unknown {
             error
         } else {
-            self.target.explain(error)
+            self.target.add_outage_hint(error)
         };
         match error.code() {
             "not_leader" | "unavailable" => error.or_hint("see `mesh status`: there is no leader without a quorum"),

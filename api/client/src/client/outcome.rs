@@ -10,39 +10,39 @@ use crate::Error;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// This attempt may have been applied.
-    Open,
+    Unknown,
     /// This attempt was not applied. Earlier ones may have been: the rejection came before the key lookup, or the key
     /// has expired.
-    Refused,
+    AttemptNotApplied,
     /// No attempt with this key was or will be applied. The state machine looked the key up and stored this response
     /// under it.
-    Settled,
+    NeverApplied,
 }
 
 /// Classifies a failure. `broke` is true if the connection ended before the response.
-pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
+pub(super) fn classify_outcome(error: &Error, broke: bool) -> Verdict {
     if broke && !is_refused_certificate(error) {
-        return Verdict::Open;
+        return Verdict::Unknown;
     }
     if !error.is_remote() {
-        return of_status(error.status());
+        return classify_status(error.status());
     }
     if error.replayed() {
-        return Verdict::Settled;
+        return Verdict::NeverApplied;
     }
     match codes::Code::of(error.code()) {
         // For example, the response of a cluster without a leader.
-        codes::Code::Unavailable if error.problem().unchanged => Verdict::Refused,
-        codes::Code::Unavailable | codes::Code::DeadlineExceeded | codes::Code::Internal => Verdict::Open,
+        codes::Code::Unavailable if error.problem().unchanged => Verdict::AttemptNotApplied,
+        codes::Code::Unavailable | codes::Code::DeadlineExceeded | codes::Code::Internal => Verdict::Unknown,
         codes::Code::NotFound
         | codes::Code::ServiceUnknown
         | codes::Code::AlreadyExists
         | codes::Code::EtagMismatch
         | codes::Code::RevisionMismatch
         | codes::Code::PendingApproval
-        | codes::Code::IdempotencyKeyReused => Verdict::Settled,
-        // An unknown code is a rule's name only if it has the status that rules have.
-        codes::Code::Rule if error.status() == Code::FailedPrecondition => Verdict::Settled,
+        | codes::Code::IdempotencyKeyReused => Verdict::NeverApplied,
+        // An unknown code counts as a rule violation only if its status is `FailedPrecondition`.
+        codes::Code::Rule if error.status() == Code::FailedPrecondition => Verdict::NeverApplied,
         codes::Code::Rule
         // Both the state machine and the layers before it return these two, and the client cannot tell which did.
         | codes::Code::InvalidArgument
@@ -69,7 +69,7 @@ pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
         | codes::Code::Future
         | codes::Code::Diverged
         | codes::Code::NoSpace
-        | codes::Code::Unimplemented => Verdict::Refused,
+        | codes::Code::Unimplemented => Verdict::AttemptNotApplied,
     }
 }
 
@@ -88,13 +88,13 @@ fn is_refused_certificate(error: &Error) -> bool {
 
 /// Classifies a status from a proxy or from the client itself. Only statuses that are returned before forwarding rule
 /// out a change.
-fn of_status(status: Code) -> Verdict {
+fn classify_status(status: Code) -> Verdict {
     match status {
         Code::InvalidArgument
         | Code::NotFound
         | Code::PermissionDenied
         | Code::Unauthenticated
-        | Code::Unimplemented => Verdict::Refused,
+        | Code::Unimplemented => Verdict::AttemptNotApplied,
         Code::Ok
         | Code::Cancelled
         | Code::Unknown
@@ -106,7 +106,7 @@ fn of_status(status: Code) -> Verdict {
         | Code::OutOfRange
         | Code::Internal
         | Code::Unavailable
-        | Code::DataLoss => Verdict::Open,
+        | Code::DataLoss => Verdict::Unknown,
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
     fn only_state_machine_codes_settle_the_outcome() {
         let settled: Vec<&str> = codes::Code::ALL
             .into_iter()
-            .filter(|code| verdict(&answer(code.as_str(), code.grpc(), false), false) == Verdict::Settled)
+            .filter(|code| classify_outcome(&answer(code.as_str(), code.grpc(), false), false) == Verdict::NeverApplied)
             .map(codes::Code::as_str)
             .collect();
         assert_eq!(
@@ -168,13 +168,13 @@ mod tests {
         );
         for rule in ["peer_draining", "peer_owns_shards", "operation_finished"] {
             assert_eq!(
-                verdict(&answer(rule, Code::FailedPrecondition, false), false),
-                Verdict::Settled
+                classify_outcome(&answer(rule, Code::FailedPrecondition, false), false),
+                Verdict::NeverApplied
             );
         }
         assert_eq!(
-            verdict(&answer("not_known_yet", Code::PermissionDenied, false), false),
-            Verdict::Refused
+            classify_outcome(&answer("not_known_yet", Code::PermissionDenied, false), false),
+            Verdict::AttemptNotApplied
         );
     }
 
@@ -182,8 +182,8 @@ mod tests {
     fn replay_settles_the_outcome_and_broken_connection_does_not() {
         for code in codes::Code::ALL {
             let replayed = answer(code.as_str(), code.grpc(), true);
-            assert_eq!(verdict(&replayed, false), Verdict::Settled, "{code:?}");
-            assert_eq!(verdict(&replayed, true), Verdict::Open, "{code:?}");
+            assert_eq!(classify_outcome(&replayed, false), Verdict::NeverApplied, "{code:?}");
+            assert_eq!(classify_outcome(&replayed, true), Verdict::Unknown, "{code:?}");
         }
     }
 
@@ -195,11 +195,11 @@ mod tests {
                 unchanged,
                 ..Problem::default()
             };
-            verdict(&answer_of("unavailable", Code::Unavailable, problem, false), false)
+            classify_outcome(&answer_of("unavailable", Code::Unavailable, problem, false), false)
         };
         assert_eq!(
             (unavailable(true), unavailable(false)),
-            (Verdict::Refused, Verdict::Open)
+            (Verdict::AttemptNotApplied, Verdict::Unknown)
         );
     }
 
@@ -208,12 +208,15 @@ mod tests {
         use rustls::AlertDescription::{BadRecordMac, CertificateExpired, UnknownCA};
         let verdicts = [CertificateExpired, UnknownCA, BadRecordMac].map(|alert| {
             let detail = rustls::Error::AlertReceived(alert).to_string();
-            verdict(
+            classify_outcome(
                 &Error::local("unauthenticated", Code::Unauthenticated, detail, ""),
                 true,
             )
         });
-        assert_eq!(verdicts, [Verdict::Refused, Verdict::Refused, Verdict::Open]);
+        assert_eq!(
+            verdicts,
+            [Verdict::AttemptNotApplied, Verdict::AttemptNotApplied, Verdict::Unknown]
+        );
     }
 
     /// A proxy between the client and the mesh does not know the mutation's outcome.
@@ -221,10 +224,10 @@ mod tests {
     fn proxy_status_never_settles_the_outcome() {
         for status in (0..=16).map(Code::from_i32) {
             let error = Error::from_status(&tonic::Status::new(status, "a proxy"));
-            assert_ne!(verdict(&error, false), Verdict::Settled, "{status:?}");
+            assert_ne!(classify_outcome(&error, false), Verdict::NeverApplied, "{status:?}");
         }
-        let proxy = |status| verdict(&Error::from_status(&tonic::Status::new(status, "a proxy")), false);
-        assert_eq!(proxy(Code::Unavailable), Verdict::Open);
-        assert_eq!(proxy(Code::PermissionDenied), Verdict::Refused);
+        let proxy = |status| classify_outcome(&Error::from_status(&tonic::Status::new(status, "a proxy")), false);
+        assert_eq!(proxy(Code::Unavailable), Verdict::Unknown);
+        assert_eq!(proxy(Code::PermissionDenied), Verdict::AttemptNotApplied);
     }
 }

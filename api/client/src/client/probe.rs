@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     Client, Shared,
-    attempt::{self, Failed},
+    attempt::{self, AttemptError},
 };
 use crate::{
     Answer, CallOptions, Consistency, Endpoint, Error, Method, Result,
@@ -24,12 +24,12 @@ use crate::{
 /// The head start of each endpoint over the next one.
 const STAGGER: Duration = Duration::from_millis(150);
 /// Probe rate while the active cluster does not serve a call.
-const SEARCH: ProbeInterval = ProbeInterval {
+const SEARCH_INTERVAL: ProbeInterval = ProbeInterval {
     after_success: Duration::from_secs(1),
     after_failure: Duration::from_secs(1),
 };
 /// Probe rate for a peer's report of the clusters that it reaches.
-const REPORT: ProbeInterval = ProbeInterval {
+const REPORT_INTERVAL: ProbeInterval = ProbeInterval {
     after_success: Duration::from_secs(15),
     after_failure: Duration::from_secs(1),
 };
@@ -37,18 +37,21 @@ const REPORT: ProbeInterval = ProbeInterval {
 impl Client {
     /// Returns the clusters that responded to their last probe, and those that did not. Starts the probes that are due.
     pub(crate) fn reachability(&self) -> (Vec<String>, Vec<String>) {
-        start(&self.shared, REPORT, None);
-        (self.shared.directory.probed(true), self.shared.directory.probed(false))
+        start_probes(&self.shared, REPORT_INTERVAL, None);
+        (
+            self.shared.directory.clusters_by_reachability(true),
+            self.shared.directory.clusters_by_reachability(false),
+        )
     }
 }
 
-/// Asks the clusters other than `active` for their routing tables, in the background.
-pub(super) fn search(shared: &Arc<Shared>, active: &str) {
-    start(shared, SEARCH, Some(active));
+/// Fetches the routing tables of the clusters other than `active`, in the background.
+pub(super) fn search_active(shared: &Arc<Shared>, active: &str) {
+    start_probes(shared, SEARCH_INTERVAL, Some(active));
 }
 
 /// Starts the probes in their own tasks, so that a call with a short deadline still updates routing for the next one.
-fn start(shared: &Arc<Shared>, interval: ProbeInterval, except: Option<&str>) {
+fn start_probes(shared: &Arc<Shared>, interval: ProbeInterval, except: Option<&str>) {
     for cluster in shared.directory.begin_probes(interval, except) {
         let shared = Arc::clone(shared);
         tokio::spawn(async move {
@@ -67,9 +70,9 @@ pub(super) async fn first_live(shared: &Shared, endpoints: &[Endpoint]) -> Optio
     if endpoints.is_empty() {
         return None;
     }
-    let probes = endpoints.iter().zip(0..).map(|(endpoint, place)| {
+    let probes = endpoints.iter().zip(0..).map(|(endpoint, index)| {
         async move {
-            tokio::time::sleep(STAGGER * place).await;
+            tokio::time::sleep(STAGGER * index).await;
             ping(shared, endpoint).await.map(|()| endpoint.clone())
         }
         .boxed()
@@ -78,22 +81,24 @@ pub(super) async fn first_live(shared: &Shared, endpoints: &[Endpoint]) -> Optio
 }
 
 /// Succeeds if the endpoint responds and accepts the credential.
-pub(super) async fn ping(shared: &Shared, endpoint: &Endpoint) -> std::result::Result<(), Failed> {
+pub(super) async fn ping(shared: &Shared, endpoint: &Endpoint) -> std::result::Result<(), AttemptError> {
     let request = CanIRequest {
         what: "mesh.read".to_owned(),
     };
     match send::<CanI>(shared, endpoint, request).await {
         Ok(_) => Ok(()),
-        Err(Failed::Refused { error, broke: false }) if error.status() != tonic::Code::Unauthenticated => Ok(()),
+        Err(AttemptError::RequestFailed { error, broke: false }) if error.status() != tonic::Code::Unauthenticated => {
+            Ok(())
+        }
         Err(failed) => Err(failed),
     }
 }
 
-/// Asks all known endpoints at once, until one is in `cluster` or names its endpoints.
+/// Queries all known endpoints concurrently, until one is in `cluster` or returns its endpoints.
 ///
 /// # Errors
 /// `not_found` if the nodes that respond know no such cluster; otherwise the reason why none responded.
-pub(super) async fn locate(shared: &Shared, cluster: &str) -> Result<()> {
+pub(super) async fn locate_cluster(shared: &Shared, cluster: &str) -> Result<()> {
     let is_located = || !shared.directory.table().endpoints_of(cluster).is_empty();
     if is_located() {
         return Ok(());
@@ -106,14 +111,16 @@ pub(super) async fn locate(shared: &Shared, cluster: &str) -> Result<()> {
     let (mut attempts, mut refusal) = (Vec::new(), None);
     while let Some((endpoint, result)) = requests.next().await {
         match result {
-            Ok(answer) => {
+            Ok(response) => {
                 // A cluster that is alone or not seeded yet sends no table, but its status names it.
-                let own = Status::from_wire(answer.message).unwrap_or_default().cluster;
-                shared.directory.update(|table| table.place(endpoint, &own));
+                let own_cluster = Status::from_wire(response.message).unwrap_or_default().cluster;
+                shared
+                    .directory
+                    .update(|table| table.set_cluster(endpoint, &own_cluster));
                 refusal = Some(unknown_cluster(shared, cluster));
             }
-            Err(Failed::Refused { error, .. }) => refusal = refusal.or(Some(error)),
-            Err(Failed::NotConnected(why)) => attempts.push(Attempt {
+            Err(AttemptError::RequestFailed { error, .. }) => refusal = refusal.or(Some(error)),
+            Err(AttemptError::NotConnected(why)) => attempts.push(Attempt {
                 endpoint: endpoint.to_string(),
                 why: why.to_string(),
             }),
@@ -139,7 +146,7 @@ async fn send<M: Method>(
     shared: &Shared,
     endpoint: &Endpoint,
     request: M::Request,
-) -> std::result::Result<Answer<Bytes>, Failed> {
+) -> std::result::Result<Answer<Bytes>, AttemptError> {
     let options = CallOptions {
         consistency: Some(Consistency::Local),
         ..CallOptions::default()

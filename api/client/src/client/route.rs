@@ -13,20 +13,20 @@ use crate::{
 /// Maximum number of rounds over all endpoints while none is reachable.
 pub(super) const ROUNDS_MAX: u32 = 3;
 /// Number of redirects followed without delay. Later ones back off, because an election is probably running.
-const HOPS_AT_ONCE: u32 = 2;
+const IMMEDIATE_REDIRECTS: u32 = 2;
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 /// Maximum backoff during an election. A higher value delays the first write after a failover.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Maximum backoff if the client is throttled.
-const BACKOFF_SLOW_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_THROTTLED_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of attempts that fail with an unexpected status, which suggests a defect and not an outage.
 const UNEXPECTED_MAX: u32 = 4;
 
 /// A call's next step after a failure.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextStep {
     /// Retry at `endpoint` after `delay`.
-    Ask { endpoint: Endpoint, delay: Duration },
+    Retry { endpoint: Endpoint, delay: Duration },
     /// Give up: no endpoint is reachable.
     Unreachable,
     /// Give up: the error is final.
@@ -42,7 +42,7 @@ pub(super) struct Route {
     last_round: Vec<(Endpoint, ConnectError)>,
     rounds: u32,
     rounds_max: u32,
-    hops: u32,
+    redirects: u32,
     backoffs: u32,
     unexpected: u32,
 }
@@ -55,7 +55,7 @@ impl Route {
             last_round: Vec::new(),
             rounds: 0,
             rounds_max,
-            hops: 0,
+            redirects: 0,
             backoffs: 0,
             unexpected: 0,
         }
@@ -75,40 +75,51 @@ impl Route {
     }
 
     /// Returns the next step after `endpoint` could not be connected.
-    pub(super) fn not_connected(&mut self, endpoint: &Endpoint, error: ConnectError, entropy: &dyn Entropy) -> Next {
+    pub(super) fn on_connect_error(
+        &mut self,
+        endpoint: &Endpoint,
+        error: ConnectError,
+        entropy: &dyn Entropy,
+    ) -> NextStep {
         self.unreachable.retain(|(known, _)| known != endpoint);
         self.unreachable.push((endpoint.clone(), error));
         let untried = self
-            .after(endpoint)
+            .endpoints_after(endpoint)
             .find(|next| !self.unreachable.iter().any(|(tried, _)| tried == *next))
             .cloned();
         if let Some(next) = untried {
-            return Next::Ask {
+            return NextStep::Retry {
                 endpoint: next,
                 delay: Duration::ZERO,
             };
         }
         self.rounds += 1;
-        let hopeless = self.unreachable.iter().all(|(_, error)| error.stage == Stage::Tls);
-        if self.rounds >= self.rounds_max || hopeless {
-            return Next::Unreachable;
+        let all_failed_tls = self.unreachable.iter().all(|(_, error)| error.stage == Stage::Tls);
+        if self.rounds >= self.rounds_max || all_failed_tls {
+            return NextStep::Unreachable;
         }
         let Some(next) = self.endpoints.first().cloned() else {
-            return Next::Unreachable;
+            return NextStep::Unreachable;
         };
         self.last_round = std::mem::take(&mut self.unreachable);
-        Next::Ask {
+        NextStep::Retry {
             endpoint: next,
             delay: self.backoff(entropy),
         }
     }
 
     /// Returns the next step after `endpoint` returned `error`, or after the connection `broke`.
-    pub(super) fn refused(&mut self, endpoint: &Endpoint, error: &Error, broke: bool, entropy: &dyn Entropy) -> Next {
+    pub(super) fn on_request_error(
+        &mut self,
+        endpoint: &Endpoint,
+        error: &Error,
+        broke: bool,
+        entropy: &dyn Entropy,
+    ) -> NextStep {
         self.rounds = 0;
         self.unreachable.clear();
         if error.code() == "not_leader" {
-            return self.redirected(endpoint, error, entropy);
+            return self.on_redirect(endpoint, error, entropy);
         }
         if broke {
             if !matches!(
@@ -117,40 +128,42 @@ impl Route {
             ) {
                 self.unexpected += 1;
                 if self.unexpected >= UNEXPECTED_MAX {
-                    return Next::Stop;
+                    return NextStep::Stop;
                 }
             }
-            return Next::Ask {
-                endpoint: self.other(endpoint),
+            return NextStep::Retry {
+                endpoint: self.next_endpoint(endpoint),
                 delay: self.backoff(entropy),
             };
         }
         if !error.retryable() {
-            return Next::Stop;
+            return NextStep::Stop;
         }
-        let asked = Duration::from_millis(u64::from(error.problem().retry_after_ms));
+        let retry_after = Duration::from_millis(u64::from(error.problem().retry_after_ms));
         let (endpoint, delay) = match error.code() {
             // The caller's own quota is used up, and another node would apply the same limit.
-            "rate_limited" | "resource_exhausted" => (endpoint.clone(), self.backoff_up_to(BACKOFF_SLOW_MAX, entropy)),
+            "rate_limited" | "resource_exhausted" => {
+                (endpoint.clone(), self.backoff_up_to(BACKOFF_THROTTLED_MAX, entropy))
+            }
             // This leader is the first to know the result of the hand-over.
             "handing_over" => (endpoint.clone(), self.backoff(entropy)),
-            // Its `retry_after_ms` is for clients that cannot look for the active cluster.
+            // Ignore `retry_after_ms`: it is meant for clients that cannot search for the active cluster.
             "not_active" => {
-                return Next::Ask {
-                    endpoint: self.other(endpoint),
+                return NextStep::Retry {
+                    endpoint: self.next_endpoint(endpoint),
                     delay: self.backoff(entropy),
                 };
             }
-            _ => (self.other(endpoint), self.backoff(entropy)),
+            _ => (self.next_endpoint(endpoint), self.backoff(entropy)),
         };
-        Next::Ask {
+        NextStep::Retry {
             endpoint,
-            delay: delay.max(asked),
+            delay: delay.max(retry_after),
         }
     }
 
-    fn redirected(&mut self, endpoint: &Endpoint, error: &Error, entropy: &dyn Entropy) -> Next {
-        self.hops += 1;
+    fn on_redirect(&mut self, endpoint: &Endpoint, error: &Error, entropy: &dyn Entropy) -> NextStep {
+        self.redirects += 1;
         // Follow a plaintext redirect only from a plaintext loopback endpoint. A redirect must not move the token out
         // of TLS, regardless of the context's other endpoints.
         let plain = endpoint.is_plain_loopback();
@@ -158,18 +171,18 @@ impl Route {
         let leader = leader.filter(|leader| leader.is_tls() || plain);
         match leader {
             Some(leader) if leader != *endpoint => {
-                let delay = if self.hops <= HOPS_AT_ONCE {
+                let delay = if self.redirects <= IMMEDIATE_REDIRECTS {
                     Duration::ZERO
                 } else {
                     self.backoff(entropy)
                 };
-                Next::Ask {
+                NextStep::Retry {
                     endpoint: leader,
                     delay,
                 }
             }
-            _ => Next::Ask {
-                endpoint: self.other(endpoint),
+            _ => NextStep::Retry {
+                endpoint: self.next_endpoint(endpoint),
                 delay: self.backoff(entropy),
             },
         }
@@ -190,19 +203,19 @@ impl Route {
     }
 
     /// Returns the endpoint after `endpoint`, or the first one if `endpoint` is not configured.
-    pub(super) fn other(&self, endpoint: &Endpoint) -> Endpoint {
-        self.after(endpoint).next().unwrap_or(endpoint).clone()
+    pub(super) fn next_endpoint(&self, endpoint: &Endpoint) -> Endpoint {
+        self.endpoints_after(endpoint).next().unwrap_or(endpoint).clone()
     }
 
     /// Returns all configured endpoints, starting after `endpoint`.
-    fn after(&self, endpoint: &Endpoint) -> impl Iterator<Item = &Endpoint> {
+    fn endpoints_after(&self, endpoint: &Endpoint) -> impl Iterator<Item = &Endpoint> {
         let start = self
             .endpoints
             .iter()
             .position(|known| known == endpoint)
             .map_or(0, |index| index + 1);
-        let (before, behind) = self.endpoints.split_at(start.min(self.endpoints.len()));
-        behind.iter().chain(before)
+        let (before, following) = self.endpoints.split_at(start.min(self.endpoints.len()));
+        following.iter().chain(before)
     }
 
     fn backoff(&mut self, entropy: &dyn Entropy) -> Duration {
@@ -268,9 +281,9 @@ mod tests {
         Error::from_status(&tonic::Status::with_details(Code::Unavailable, "", bytes.into()))
     }
 
-    fn asked(next: Next) -> Endpoint {
+    fn asked(next: NextStep) -> Endpoint {
         match next {
-            Next::Ask { endpoint, .. } => endpoint,
+            NextStep::Retry { endpoint, .. } => endpoint,
             other => panic!("{other:?}"),
         }
     }
@@ -279,11 +292,23 @@ mod tests {
     fn endpoints_are_tried_in_order_and_rounds_end() {
         let mut route = Route::new(&[endpoint(1), endpoint(2)], ROUNDS_MAX);
         for _ in 0..2 {
-            assert_eq!(asked(route.not_connected(&endpoint(1), refused(), &Fixed)), endpoint(2));
-            assert_eq!(asked(route.not_connected(&endpoint(2), refused(), &Fixed)), endpoint(1));
+            assert_eq!(
+                asked(route.on_connect_error(&endpoint(1), refused(), &Fixed)),
+                endpoint(2)
+            );
+            assert_eq!(
+                asked(route.on_connect_error(&endpoint(2), refused(), &Fixed)),
+                endpoint(1)
+            );
         }
-        assert_eq!(asked(route.not_connected(&endpoint(1), refused(), &Fixed)), endpoint(2));
-        assert_eq!(route.not_connected(&endpoint(2), refused(), &Fixed), Next::Unreachable);
+        assert_eq!(
+            asked(route.on_connect_error(&endpoint(1), refused(), &Fixed)),
+            endpoint(2)
+        );
+        assert_eq!(
+            route.on_connect_error(&endpoint(2), refused(), &Fixed),
+            NextStep::Unreachable
+        );
         assert_eq!(route.attempts().len(), 2);
     }
 
@@ -294,24 +319,27 @@ mod tests {
             stage: Stage::Tls,
             detail: "unknown issuer".into(),
         };
-        assert_eq!(route.not_connected(&endpoint(1), error, &Fixed), Next::Unreachable);
+        assert_eq!(
+            route.on_connect_error(&endpoint(1), error, &Fixed),
+            NextStep::Unreachable
+        );
     }
 
     #[test]
     fn the_leader_is_followed_but_not_out_of_tls() {
         let mut route = Route::new(&[endpoint(1), endpoint(2)], ROUNDS_MAX);
-        let next = route.refused(&endpoint(1), &not_leader("https://127.0.0.1:9"), false, &Fixed);
+        let next = route.on_request_error(&endpoint(1), &not_leader("https://127.0.0.1:9"), false, &Fixed);
         assert_eq!(
             next,
-            Next::Ask {
+            NextStep::Retry {
                 endpoint: endpoint(9),
                 delay: Duration::ZERO
             }
         );
-        let next = route.refused(&endpoint(1), &not_leader("http://127.0.0.1:9"), false, &Fixed);
+        let next = route.on_request_error(&endpoint(1), &not_leader("http://127.0.0.1:9"), false, &Fixed);
         assert_eq!(asked(next), endpoint(2));
-        let next = route.refused(&endpoint(2), &not_leader(""), false, &Fixed);
-        assert!(matches!(next, Next::Ask { endpoint: e, delay } if e == endpoint(1) && delay > Duration::ZERO));
+        let next = route.on_request_error(&endpoint(2), &not_leader(""), false, &Fixed);
+        assert!(matches!(next, NextStep::Retry { endpoint: e, delay } if e == endpoint(1) && delay > Duration::ZERO));
     }
 
     #[test]
@@ -325,7 +353,7 @@ mod tests {
         let follows = |from: &Endpoint, to: &str| {
             // A plaintext endpoint in the context does not allow plaintext redirects from the others.
             let mut route = Route::new(&[tls.clone(), plain.clone(), far.clone()], ROUNDS_MAX);
-            asked(route.refused(from, &not_leader(to), false, &Fixed)) == at(to)
+            asked(route.on_request_error(from, &not_leader(to), false, &Fixed)) == at(to)
         };
         assert!(follows(&plain, "http://127.0.0.1:9"));
         assert!(follows(&plain, "https://10.0.0.9:9"));
@@ -338,14 +366,20 @@ mod tests {
     #[test]
     fn a_dead_leader_leads_back_to_the_configured_endpoints() {
         let mut route = Route::new(&[endpoint(1), endpoint(2)], ROUNDS_MAX);
-        route.refused(&endpoint(1), &not_leader("https://127.0.0.1:9"), false, &Fixed);
-        assert_eq!(asked(route.not_connected(&endpoint(9), refused(), &Fixed)), endpoint(1));
+        route.on_request_error(&endpoint(1), &not_leader("https://127.0.0.1:9"), false, &Fixed);
+        assert_eq!(
+            asked(route.on_connect_error(&endpoint(9), refused(), &Fixed)),
+            endpoint(1)
+        );
     }
 
     #[test]
     fn final_error_stops_the_call() {
         let mut route = Route::new(&[endpoint(1)], ROUNDS_MAX);
         let error = Error::local("etag_mismatch", Code::Aborted, "", "");
-        assert_eq!(route.refused(&endpoint(1), &error, false, &Fixed), Next::Stop);
+        assert_eq!(
+            route.on_request_error(&endpoint(1), &error, false, &Fixed),
+            NextStep::Stop
+        );
     }
 }

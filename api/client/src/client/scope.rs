@@ -6,7 +6,7 @@ use crate::{
     routing::Table,
 };
 
-/// Methods about the responding cluster or node. In another cluster they would mean other machines.
+/// Methods about the responding cluster or node. Sent to another cluster, they would act on different nodes.
 const CLUSTER_LOCAL: &[&str] = &[
     methods::ListMembers::PATH,
     methods::InviteMember::PATH,
@@ -51,7 +51,7 @@ pub(super) enum Scope {
 impl Scope {
     /// Returns the scope of a call that names no cluster. `default` is the client's consistency.
     pub(super) fn of(rpc: Rpc, options: &CallOptions, default: Consistency) -> Self {
-        let is_local_read = !rpc.leader && options.consistency.unwrap_or(default) == Consistency::Local;
+        let is_local_read = !rpc.needs_leader && options.consistency.unwrap_or(default) == Consistency::Local;
         if CLUSTER_LOCAL.contains(&rpc.path) {
             let is_change = rpc.mutation || rpc.path == methods::SetLogLevel::PATH;
             Self::Home { is_change }

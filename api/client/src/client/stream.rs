@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::{
     Client, Shared,
-    attempt::{self, Failed},
-    route::Next,
+    attempt::{self, AttemptError},
+    route::NextStep,
     target::{self, Target},
 };
 use crate::{
@@ -30,7 +30,7 @@ pub struct Stream<T> {
     pub meta: Meta,
     messages: tonic::Streaming<Bytes>,
     silence_max: Duration,
-    of: PhantomData<fn() -> T>,
+    message_type: PhantomData<fn() -> T>,
 }
 
 impl<T: Wire> Stream<T> {
@@ -51,10 +51,10 @@ impl<T: Wire> Stream<T> {
         };
         T::from_wire(bytes)
             .map(Some)
-            .map_err(|why| self.broke_off(&why.to_string()))
+            .map_err(|why| self.interrupted_error(&why.to_string()))
     }
 
-    fn broke_off(&self, why: &str) -> Error {
+    fn interrupted_error(&self, why: &str) -> Error {
         let detail = format!("the stream from {} broke off: {why}", self.meta.endpoint);
         Error::local("unavailable", tonic::Code::Unavailable, detail, "").into_retryable()
     }
@@ -67,7 +67,7 @@ impl<T: Wire> Stream<T> {
                 if error.is_remote() {
                     return Err(error);
                 }
-                Err(self.broke_off(error.detail()))
+                Err(self.interrupted_error(error.detail()))
             }
             Err(_) => {
                 let waited = crate::duration::format(self.silence_max);
@@ -109,13 +109,13 @@ impl Client {
     /// As [`Client::call`].
     pub async fn open<M: Method>(&self, request: M::Request, options: CallOptions) -> Result<Stream<M::Response>> {
         let (rpc, request) = (Rpc::of::<M>(), request.to_wire());
-        let begun: BoxFuture<'_, _> = Box::pin(open(&self.shared, rpc, request, options));
-        let (meta, messages) = begun.await?;
+        let stream: BoxFuture<'_, _> = Box::pin(open(&self.shared, rpc, request, options));
+        let (meta, messages) = stream.await?;
         Ok(Stream {
             meta,
             messages,
             silence_max: SILENCE_MAX,
-            of: PhantomData,
+            message_type: PhantomData,
         })
     }
 }
@@ -128,27 +128,29 @@ async fn open(
 ) -> Result<(Meta, tonic::Streaming<Bytes>)> {
     let deadline = Instant::now() + options.timeout.unwrap_or(shared.timeout);
     let mut target = Target::new(shared, rpc, &options, None, deadline).await?;
-    let mut endpoint = target.start()?;
+    let mut endpoint = target.first_endpoint()?;
     loop {
         let opening = Box::pin(attempt::open(shared, &endpoint, rpc, &request, &options, deadline));
         let opened = target.attempt(&endpoint, deadline, opening).await;
-        let (error, next) = match opened.and_then(|begun| target.accept(&endpoint, &begun.0).map(|()| begun)) {
-            Ok(begun) => return Ok(begun),
-            Err(Failed::NotConnected(error)) => {
-                let next = target.not_connected(&endpoint, error);
+        let (error, next) = match opened.and_then(|stream| target.accept(&endpoint, &stream.0).map(|()| stream)) {
+            Ok(stream) => return Ok(stream),
+            Err(AttemptError::NotConnected(error)) => {
+                let next = target.on_connect_error(&endpoint, error);
                 (shared.cannot_connect(target.route.attempts()), next)
             }
-            Err(Failed::Refused { error, broke }) => {
-                let next = target.refused(&endpoint, &error, broke);
+            Err(AttemptError::RequestFailed { error, broke }) => {
+                let next = target.on_request_error(&endpoint, &error, broke);
                 (error, next)
             }
         };
         match next {
-            Next::Ask { endpoint: to, delay } if !options.once && Instant::now() + delay < deadline => {
+            NextStep::Retry { endpoint: to, delay } if !options.once && Instant::now() + delay < deadline => {
                 tokio::time::sleep(delay).await;
                 endpoint = options.only.clone().unwrap_or(to);
             }
-            Next::Ask { .. } | Next::Unreachable | Next::Stop => return Err(target.explain(error)),
+            NextStep::Retry { .. } | NextStep::Unreachable | NextStep::Stop => {
+                return Err(target.add_outage_hint(error));
+            }
         }
     }
 }

@@ -6,9 +6,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     Shared,
-    attempt::Failed,
+    attempt::AttemptError,
     probe,
-    route::{Next, ROUNDS_MAX, Route},
+    route::{NextStep, ROUNDS_MAX, Route},
     scope::Scope,
 };
 use crate::{
@@ -23,7 +23,7 @@ const PROBE_AFTER: Duration = Duration::from_millis(400);
 
 /// The endpoints that responded last, at which the next calls start.
 #[derive(Clone, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentEndpoints {
     leader: Option<Endpoint>,
     /// For reads of the active cluster, if the mesh has several.
     active: Option<Endpoint>,
@@ -49,7 +49,8 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// `named` is the cluster that the request asks for. If its endpoints are unknown, any node forwards or refuses it.
+    /// Selects the call's scope. `named` is the cluster that the request names. If that cluster's endpoints are
+    /// unknown, the call goes to any node, which forwards or rejects it.
     pub(super) async fn new(
         shared: &'a Arc<Shared>,
         rpc: Rpc,
@@ -60,7 +61,7 @@ impl<'a> Target<'a> {
         let scope = match (&options.only, shared.pinned.as_deref().or(named)) {
             (Some(endpoint), _) => Scope::Endpoint(endpoint.clone()),
             (None, None) => Scope::of(rpc, options, shared.consistency),
-            (None, Some(id)) => match timeout_at(deadline, probe::locate(shared, id)).await {
+            (None, Some(id)) => match timeout_at(deadline, probe::locate_cluster(shared, id)).await {
                 Ok(Ok(())) => Scope::Cluster(id.to_owned()),
                 Ok(Err(_)) if shared.pinned.is_none() => Scope::Any,
                 Ok(Err(error)) => return Err(error),
@@ -97,13 +98,13 @@ impl<'a> Target<'a> {
     }
 
     /// Returns the endpoint of the first attempt.
-    pub(super) fn start(&self) -> Result<Endpoint> {
+    pub(super) fn first_endpoint(&self) -> Result<Endpoint> {
         let endpoints = self.route.endpoints();
         // Without a table the leader may be a node that is not configured.
-        let is_open = !self.shared.directory.table().is_known() && !matches!(self.scope, Scope::Endpoint(_));
+        let allows_unlisted = !self.shared.directory.table().is_known() && !matches!(self.scope, Scope::Endpoint(_));
         let recent = self.shared.recent.lock();
         let leader = recent.leader.as_ref();
-        let leader = leader.filter(|leader| self.rpc.leader && (is_open || endpoints.contains(leader)));
+        let leader = leader.filter(|leader| self.rpc.needs_leader && (allows_unlisted || endpoints.contains(leader)));
         let reader = if self.active.is_some() {
             &recent.active
         } else {
@@ -119,19 +120,19 @@ impl<'a> Target<'a> {
         &mut self,
         endpoint: &Endpoint,
         deadline: Instant,
-        request: impl Future<Output = std::result::Result<T, Failed>>,
-    ) -> std::result::Result<T, Failed> {
+        request: impl Future<Output = std::result::Result<T, AttemptError>>,
+    ) -> std::result::Result<T, AttemptError> {
         if self.scope == (Scope::Home { is_change: true }) && !self.is_redirected {
             self.check_home(endpoint, deadline)
                 .await
-                .map_err(Failed::NotConnected)?;
+                .map_err(AttemptError::NotConnected)?;
         }
         self.live = tokio::select! {
             biased;
             result = request => return result,
             live = self.find_better(endpoint) => live,
         };
-        Err(Failed::unconfirmed(format!("{endpoint} did not respond")))
+        Err(AttemptError::unconfirmed(format!("{endpoint} did not respond")))
     }
 
     /// Checks that a fallback endpoint is in the first endpoint's cluster: node ids repeat in every cluster.
@@ -140,8 +141,8 @@ impl<'a> Target<'a> {
             return Ok(());
         }
         let (stage, detail) = match timeout_at(deadline, Box::pin(probe::ping(self.shared, endpoint))).await {
-            Ok(Err(Failed::NotConnected(error))) => return Err(error),
-            Ok(Err(Failed::Refused { broke: true, .. })) | Err(_) => (Stage::Timeout, "no response"),
+            Ok(Err(AttemptError::NotConnected(error))) => return Err(error),
+            Ok(Err(AttemptError::RequestFailed { broke: true, .. })) | Err(_) => (Stage::Timeout, "no response"),
             Ok(_) if self.scope.endpoints(&self.shared.directory.table()).contains(endpoint) => return Ok(()),
             Ok(_) => (Stage::Network, "not known to be in the cluster of the first endpoint"),
         };
@@ -161,7 +162,7 @@ impl<'a> Target<'a> {
                 if directory.table().active() != Some(active) {
                     return None;
                 }
-                probe::search(self.shared, active);
+                probe::search_active(self.shared, active);
                 let _ = timeout(PROBE_AFTER, changed).await;
             }
         }
@@ -180,13 +181,13 @@ impl<'a> Target<'a> {
     }
 
     /// Records a response, or rejects it if a superseded cluster or another mesh gave it.
-    pub(super) fn accept(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), Failed> {
+    pub(super) fn accept(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), AttemptError> {
         if self.scope == Scope::Active {
             let directory = &self.shared.directory;
             directory.update(|table| table.forget_if_replaced(endpoint));
             let table = directory.table();
             if table.is_excluded(endpoint) {
-                return Err(Failed::unconfirmed(format!(
+                return Err(AttemptError::unconfirmed(format!(
                     "{endpoint} serves another mesh than the other configured endpoints"
                 )));
             }
@@ -194,7 +195,7 @@ impl<'a> Target<'a> {
                 && epoch < known
                 && table.cluster_of(endpoint) != table.active()
             {
-                return Err(Failed::unconfirmed(format!(
+                return Err(AttemptError::unconfirmed(format!(
                     "{endpoint} responded at epoch {epoch}, but the mesh is at epoch {known}"
                 )));
             }
@@ -203,7 +204,7 @@ impl<'a> Target<'a> {
             *self.shared.staleness.lock() = Some((meta.cluster.clone().unwrap_or_else(|| meta.endpoint.clone()), age));
         }
         let mut recent = self.shared.recent.lock();
-        if self.rpc.leader {
+        if self.rpc.needs_leader {
             recent.leader = Some(endpoint.clone());
         } else if self.active.is_some() {
             recent.active = Some(endpoint.clone());
@@ -219,42 +220,45 @@ impl<'a> Target<'a> {
     }
 
     /// Returns the next step after a failure to connect.
-    pub(super) fn not_connected(&mut self, endpoint: &Endpoint, error: ConnectError) -> Next {
+    pub(super) fn on_connect_error(&mut self, endpoint: &Endpoint, error: ConnectError) -> NextStep {
         self.is_redirected = false;
         self.forget_leader(endpoint);
         if let Some(next) = self.follow_failover(endpoint) {
             return next;
         }
-        self.search(endpoint);
+        self.probe_other_clusters(endpoint);
         // Another cluster may take over before the deadline.
         let has_standby = |active: &String| self.shared.directory.may_reach_other(active);
         if !self.once && self.active.as_ref().is_some_and(has_standby) {
             self.route.reset_rounds();
         }
-        self.route.not_connected(endpoint, error, self.shared.entropy.as_ref())
+        self.route
+            .on_connect_error(endpoint, error, self.shared.entropy.as_ref())
     }
 
     /// Returns the next step after a refusal, or after the connection `broke`.
-    pub(super) fn refused(&mut self, endpoint: &Endpoint, error: &Error, broke: bool) -> Next {
+    pub(super) fn on_request_error(&mut self, endpoint: &Endpoint, error: &Error, broke: bool) -> NextStep {
         self.forget_leader(endpoint);
         if error.is_from_other_mesh() && self.follow_replacement(endpoint) {
-            return at_once(endpoint.clone());
+            return retry_now(endpoint.clone());
         }
         let failover = self.follow_failover(endpoint);
-        let next = self.route.refused(endpoint, error, broke, self.shared.entropy.as_ref());
+        let next = self
+            .route
+            .on_request_error(endpoint, error, broke, self.shared.entropy.as_ref());
         self.is_redirected = error.code() == "not_leader" && error.leader().is_some();
         let is_not_active = error.code() == "not_active";
-        if next == Next::Stop || is_not_active && self.is_final_not_active(endpoint, error) {
-            return Next::Stop;
+        if next == NextStep::Stop || is_not_active && self.is_final_not_active(endpoint, error) {
+            return NextStep::Stop;
         }
         if broke || is_not_active || !self.is_redirected && matches!(error.code(), "unavailable" | "not_leader") {
-            self.search(endpoint);
+            self.probe_other_clusters(endpoint);
         }
         let is_redirect = self.is_redirected || is_not_active && failover.is_some();
         if self.once && !is_redirect {
-            return Next::Stop;
+            return NextStep::Stop;
         }
-        failover.or(self.live.take().map(at_once)).unwrap_or(next)
+        failover.or(self.live.take().map(retry_now)).unwrap_or(next)
     }
 
     /// Returns true, once per call, if the mesh at `endpoint` has replaced the known one in all configured clusters.
@@ -276,23 +280,26 @@ impl<'a> Target<'a> {
     }
 
     /// Returns the step to the new active cluster, if there is one and `endpoint` is not in it.
-    fn follow_failover(&mut self, endpoint: &Endpoint) -> Option<Next> {
+    fn follow_failover(&mut self, endpoint: &Endpoint) -> Option<NextStep> {
         let has_moved = self.refresh() && self.shared.directory.table().cluster_of(endpoint) != self.active.as_deref();
-        has_moved.then(|| self.start().ok().map(at_once))?
+        has_moved.then(|| self.first_endpoint().ok().map(retry_now))?
     }
 
     /// Probes the other clusters, and makes the next call start at another node than the one that failed.
-    fn search(&self, failed: &Endpoint) {
+    fn probe_other_clusters(&self, failed: &Endpoint) {
         if let Some(active) = &self.active {
-            self.shared.recent.lock().active = Some(self.route.other(failed));
-            probe::search(self.shared, active);
+            self.shared.recent.lock().active = Some(self.route.next_endpoint(failed));
+            probe::search_active(self.shared, active);
         }
     }
 
-    /// Adds the next command to an outage's error, if the mesh has other clusters.
-    pub(super) fn explain(&self, error: Error) -> Error {
+    /// Adds a hint to an outage's error, if the mesh has other clusters.
+    pub(super) fn add_outage_hint(&self, error: Error) -> Error {
         let is_outage = !error.is_remote() && matches!(error.code(), "unavailable" | "deadline_exceeded");
-        if !is_outage || validity::has_lapsed_server(&error) || self.shared.directory.table().cluster_ids().len() < 2 {
+        if !is_outage
+            || validity::is_server_validity_error(&error)
+            || self.shared.directory.table().cluster_ids().len() < 2
+        {
             return error;
         }
         match (&self.scope, &self.active) {
@@ -306,8 +313,8 @@ impl<'a> Target<'a> {
     }
 }
 
-fn at_once(endpoint: Endpoint) -> Next {
-    Next::Ask {
+fn retry_now(endpoint: Endpoint) -> NextStep {
+    NextStep::Retry {
         endpoint,
         delay: Duration::ZERO,
     }
@@ -317,8 +324,8 @@ fn at_once(endpoint: Endpoint) -> Next {
 pub(super) fn avoid(shared: &Shared, endpoint: &str) {
     let after = |scope: Scope| {
         let endpoints = scope.endpoints(&shared.directory.table());
-        let at = endpoints.iter().position(|known| known.to_string() == endpoint)?;
-        endpoints.get((at + 1) % endpoints.len()).cloned()
+        let index = endpoints.iter().position(|known| known.to_string() == endpoint)?;
+        endpoints.get((index + 1) % endpoints.len()).cloned()
     };
     let active = after(Scope::Active);
     let other = after(shared.pinned.clone().map_or(Scope::Any, Scope::Cluster));

@@ -40,22 +40,22 @@ fn parse(text: &str, path: &Path) -> Result<File> {
     let mut file = File::default();
     for (key, value) in table.get_ref() {
         let line = line_of(text, key.span().start);
-        let at = |what: &str| {
+        let invalid = |reason: &str| {
             Error::invalid(
-                format!("{}:{line}: {what}", path.display()),
+                format!("{}:{line}: {reason}", path.display()),
                 format!("a context has the keys {KEYS}"),
             )
         };
         let name: &str = key.get_ref();
         let string = || match value.get_ref() {
             DeValue::String(text) if !text.is_empty() => Ok(text.to_string()),
-            _ => Err(at(&format!("`{name}` must be a non-empty string"))),
+            _ => Err(invalid(&format!("`{name}` must be a non-empty string"))),
         };
         let file_path = || string().map(|text| (PathBuf::from(text), line));
         match name {
             "endpoints" => {
                 file.endpoints = Some((
-                    endpoints(value.get_ref()).ok_or_else(|| at("`endpoints` must be a list of strings"))?,
+                    endpoints(value.get_ref()).ok_or_else(|| invalid("`endpoints` must be a list of strings"))?,
                     line,
                 ))
             }
@@ -65,11 +65,11 @@ fn parse(text: &str, path: &Path) -> Result<File> {
             "cert" => file.cert = Some(file_path()?),
             "key" => file.key = Some(file_path()?),
             "timeout" if matches!(value.get_ref(), DeValue::Integer(_) | DeValue::Float(_)) => {
-                return Err(at("`timeout` has no unit; write it in quotes, such as \"20s\""));
+                return Err(invalid("`timeout` has no unit; write it in quotes, such as \"20s\""));
             }
             "timeout" => file.timeout = Some((string()?, line)),
             "transport" => file.transport = Some((string()?, line)),
-            _ => return Err(at(&unknown_key(name))),
+            _ => return Err(invalid(&unknown_key(name))),
         }
     }
     Ok(file)

@@ -74,7 +74,7 @@ struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    fn line(&self, line: usize) -> Origin {
+    fn file_origin(&self, line: usize) -> Origin {
         Origin::File {
             path: self.path.to_owned(),
             line,
@@ -87,7 +87,7 @@ impl Sources<'_> {
         } else if let Some(list) = self.environment.read("MESH_ENDPOINTS")? {
             (split(list), Origin::Env("MESH_ENDPOINTS"))
         } else if let Some((list, line)) = &self.file.endpoints {
-            (list.clone(), self.line(*line))
+            (list.clone(), self.file_origin(*line))
         } else {
             return Ok(Sourced::default(Vec::new()));
         };
@@ -119,7 +119,7 @@ impl Sources<'_> {
         Ok(match &self.file.ca {
             Some((path, line)) => Sourced {
                 value: Some(path.clone()),
-                origin: self.line(*line),
+                origin: self.file_origin(*line),
             },
             None => Sourced::default(None),
         })
@@ -135,7 +135,7 @@ impl Sources<'_> {
         let (text, origin) = if let Some(text) = self.environment.read("MESH_TIMEOUT")? {
             (text, Origin::Env("MESH_TIMEOUT"))
         } else if let Some((text, line)) = &self.file.timeout {
-            (text.as_str(), self.line(*line))
+            (text.as_str(), self.file_origin(*line))
         } else {
             return Ok(default_timeout());
         };
@@ -151,7 +151,7 @@ impl Sources<'_> {
         } else if let Some(text) = self.environment.read("MESH_TRANSPORT")? {
             (text, Origin::Env("MESH_TRANSPORT"))
         } else if let Some((text, line)) = &self.file.transport {
-            (text.as_str(), self.line(*line))
+            (text.as_str(), self.file_origin(*line))
         } else {
             return Ok(Sourced::default(Transport::Auto));
         };
@@ -173,7 +173,7 @@ impl Sources<'_> {
             cert: self.flags.cert.clone().map(|path| (path, Origin::Flag("--cert"))),
             key: self.flags.key.clone().map(|path| (path, Origin::Flag("--key"))),
         };
-        if let Some(credential) = flags.one(self.environment)? {
+        if let Some(credential) = flags.into_credential(self.environment)? {
             return Ok(credential);
         }
         let path = |name: &'static str| {
@@ -189,15 +189,19 @@ impl Sources<'_> {
             cert: path("MESH_CERT")?,
             key: path("MESH_KEY")?,
         };
-        let path = |named: &Option<(PathBuf, usize)>| named.clone().map(|(path, line)| (path, self.line(line)));
+        let path = |named: &Option<(PathBuf, usize)>| named.clone().map(|(path, line)| (path, self.file_origin(line)));
         let file = NamedCredentials {
-            token: self.file.token.clone().map(|(token, line)| (token, self.line(line))),
+            token: self
+                .file
+                .token
+                .clone()
+                .map(|(token, line)| (token, self.file_origin(line))),
             token_file: path(&self.file.token_file),
             cert: path(&self.file.cert),
             key: path(&self.file.key),
         };
         for named in [environment, file] {
-            if let Some(credential) = named.one(self.environment)? {
+            if let Some(credential) = named.into_credential(self.environment)? {
                 return Ok(credential);
             }
         }
@@ -214,7 +218,7 @@ struct NamedCredentials {
 }
 
 impl NamedCredentials {
-    fn one(mut self, environment: &Environment) -> Result<Option<Sourced<Credential>>> {
+    fn into_credential(mut self, environment: &Environment) -> Result<Option<Sourced<Credential>>> {
         for (path, origin) in [&mut self.token_file, &mut self.cert, &mut self.key]
             .into_iter()
             .flatten()

@@ -10,7 +10,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use super::{Duty, Owner, Serving, ShardKey, Why};
 use crate::shards::Token;
 
-/// A way to call a [`Duty`].
+/// Adapter through which the peer calls a [`Duty`].
 pub(super) trait Callbacks: Send + Sync {
     fn prepare(&self, shard: &ShardKey, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>>;
     fn abandon(&self, shard: &ShardKey);

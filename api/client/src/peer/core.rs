@@ -21,14 +21,14 @@ use crate::shards::{Known, Token};
 /// The delay before an unanswered request is retried.
 pub const RETRY: Duration = Duration::from_millis(500);
 /// The heartbeat interval until the mesh sends one.
-const NEXT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum heartbeat interval, regardless of what the mesh sends.
-const NEXT_MIN: Duration = Duration::from_millis(50);
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// A shard's state in the peer's view.
 #[derive(Debug, Clone)]
 struct ShardView {
-    mine: bool,
+    is_owner: bool,
     affinity: bool,
     /// The number of shards in its namespace; 0 if the node does not send it.
     shard_count: u32,
@@ -43,7 +43,7 @@ struct ShardView {
 struct Moving {
     begun: u64,
     step: Step,
-    to_me: bool,
+    is_incoming: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,14 +73,14 @@ struct Ack {
     begun: u64,
     step: Step,
     token: Token,
-    sent: AckState,
+    state: AckState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AckState {
     InFlight,
     /// It failed, and is retried at this time.
-    Again(Duration),
+    RetryAt(Duration),
     /// It was accepted, or is no longer needed.
     Done,
 }
@@ -90,7 +90,7 @@ enum AckState {
 struct Leaving {
     since: Duration,
     /// True once the mesh has acknowledged the departure or rejected the peer.
-    told: bool,
+    is_announced: bool,
 }
 
 /// The state of one peer.
@@ -102,16 +102,16 @@ pub struct Core {
     /// The time of the last change of mesh. Responses to earlier requests are from the previous mesh.
     known_since: Duration,
     /// The epoch of the current watch; `None` before it begins.
-    stream: Option<u64>,
+    watch_epoch: Option<u64>,
     view: BTreeMap<ShardKey, ShardView>,
     /// The position up to which the view is complete; `None` before the first snapshot.
-    seen: Option<Position>,
+    view_position: Option<Position>,
     /// The position that the view must reach before the peer may serve.
     floor: Position,
     lease: Option<Lease>,
-    /// True from a refusal until the next lease. An expired or zero lease is no refusal.
+    /// True from a refused heartbeat until the next lease. An expired or zero lease does not count as a refusal.
     denied: bool,
-    beat_due: Option<Duration>,
+    heartbeat_due: Option<Duration>,
     serving: BTreeMap<ShardKey, Token>,
     /// The shards in `serving` that were started under affinity ownership.
     affinity: BTreeSet<ShardKey>,
@@ -127,9 +127,9 @@ pub struct Core {
     leaving: Option<Leaving>,
     /// The gate at the last evaluation of all shards.
     gate: Gate,
-    /// Shards that changed since the last evaluation. A shard's actions depend only on itself and the gate, so an
-    /// event's cost is independent of the number of shards.
-    touched: Touched,
+    /// Shards that changed since the last evaluation. A shard's actions depend only on its own state and the gate, so
+    /// an event's cost is independent of the number of shards.
+    dirty: DirtyShards,
 }
 
 /// The conditions that apply to all shards.
@@ -140,7 +140,7 @@ struct Gate {
     leased: bool,
     denied: bool,
     /// True if the view is from the latest known epoch.
-    of_this_epoch: bool,
+    has_current_view: bool,
     /// True if the view has reached the floor.
     reached_floor: bool,
 }
@@ -148,17 +148,17 @@ struct Gate {
 impl Gate {
     /// Returns true if the peer may start shards, and serve exclusive ones.
     fn is_open(self) -> bool {
-        !self.leaving && self.leased && self.of_this_epoch && self.reached_floor
+        !self.leaving && self.leased && self.has_current_view && self.reached_floor
     }
 }
 
 #[derive(Debug)]
-enum Touched {
+enum DirtyShards {
     All,
     Some(BTreeSet<ShardKey>),
 }
 
-impl Touched {
+impl DirtyShards {
     fn add(&mut self, shard: &ShardKey) {
         if let Self::Some(shards) = self {
             shards.insert(shard.clone());
@@ -173,13 +173,13 @@ impl Core {
             id: id.to_owned(),
             known: Known::default(),
             known_since: Duration::ZERO,
-            stream: None,
+            watch_epoch: None,
             view: BTreeMap::new(),
-            seen: None,
+            view_position: None,
             floor: Position::default(),
             lease: None,
             denied: false,
-            beat_due: Some(Duration::ZERO),
+            heartbeat_due: Some(Duration::ZERO),
             serving: BTreeMap::new(),
             affinity: BTreeSet::new(),
             stopping: BTreeSet::new(),
@@ -190,14 +190,14 @@ impl Core {
             hand_over: None,
             leaving: None,
             gate: Gate::default(),
-            touched: Touched::All,
+            dirty: DirtyShards::All,
         }
     }
 
     /// Makes the next event evaluate every shard.
     #[cfg(test)]
-    pub(super) fn touch_all(&mut self) {
-        self.touched = Touched::All;
+    pub(super) fn mark_all_dirty(&mut self) {
+        self.dirty = DirtyShards::All;
     }
 
     /// Returns the end of the lease, if there is one for the current epoch.
@@ -228,8 +228,8 @@ impl Core {
 
     /// Returns true if a leaving peer has announced its departure and delivered all acknowledgements.
     pub fn has_said_all(&self) -> bool {
-        let told = self.leaving.is_none_or(|leaving| leaving.told);
-        told && self.acks.values().all(|ack| ack.sent == AckState::Done)
+        let is_announced = self.leaving.is_none_or(|leaving| leaving.is_announced);
+        is_announced && self.acks.values().all(|ack| ack.state == AckState::Done)
     }
 
     /// Returns the time at which the next [`Event::Tick`] is due.
@@ -237,11 +237,11 @@ impl Core {
         let lease = self
             .lease_until()
             .filter(|_| self.gate.leased && !self.serving.is_empty());
-        let acks = self.acks.values().filter_map(|ack| match ack.sent {
-            AckState::Again(at) => Some(at),
+        let acks = self.acks.values().filter_map(|ack| match ack.state {
+            AckState::RetryAt(at) => Some(at),
             AckState::InFlight | AckState::Done => None,
         });
-        self.beat_due.into_iter().chain(lease).chain(acks).min()
+        self.heartbeat_due.into_iter().chain(lease).chain(acks).min()
     }
 
     /// Handles an event and returns the resulting actions.
@@ -257,34 +257,34 @@ impl Core {
             } => {
                 let revision = view_revision;
                 if let Some(leaving) = self.leaving.as_mut().filter(|leaving| sent >= leaving.since) {
-                    leaving.told = true;
+                    leaving.is_announced = true;
                 }
-                self.answered(now, sent, lease, Position { epoch, revision }, next);
-                self.hand_over_answered(now, sent, Position { epoch, revision });
+                self.on_heartbeat_response(now, sent, lease, Position { epoch, revision }, next);
+                self.on_hand_over_response(now, sent, Position { epoch, revision });
             }
             Event::Unanswered => {
-                self.beat_due = Some(now + RETRY);
-                self.hand_over_unanswered(now);
+                self.heartbeat_due = Some(now + RETRY);
+                self.on_hand_over_failure(now);
             }
-            Event::Refused => self.refused(now),
-            Event::Begun { mesh, epoch } => self.begun(now, mesh, epoch),
+            Event::Refused => self.on_heartbeat_refused(now),
+            Event::Begun { mesh, epoch } => self.on_watch_started(now, mesh, epoch),
             Event::View(update) => {
-                self.take(update);
-                self.observe_epoch(now, self.stream.unwrap_or_default());
+                self.apply_update(update);
+                self.observe_epoch(now, self.watch_epoch.unwrap_or_default());
             }
             Event::Prepared { shard, begun, ready } => {
-                self.touched.add(&shard);
+                self.dirty.add(&shard);
                 self.busy.remove(&shard);
                 if let Some(preparation) = self.preparing.get_mut(&shard).filter(|(move_, _)| *move_ == begun) {
                     preparation.1 = if ready { Preparation::Ready } else { Preparation::Failed };
                 }
             }
             Event::Stopped { shard } => {
-                self.touched.add(&shard);
+                self.dirty.add(&shard);
                 self.stopping.remove(&shard);
             }
             Event::StopFailed { shard } => {
-                self.touched.add(&shard);
+                self.dirty.add(&shard);
                 if self.stopping.remove(&shard) {
                     self.stop_failed.insert(shard);
                 }
@@ -295,60 +295,67 @@ impl Core {
                 step,
                 done,
             } => {
-                self.touched.add(&shard);
+                self.dirty.add(&shard);
                 if let Some(ack) = self
                     .acks
                     .get_mut(&shard)
                     .filter(|ack| (ack.begun, ack.step) == (begun, step))
                 {
-                    ack.sent = if done {
+                    ack.state = if done {
                         AckState::Done
                     } else {
-                        AckState::Again(now + RETRY)
+                        AckState::RetryAt(now + RETRY)
                     };
                 }
             }
             Event::Leave => self.leave(now),
             Event::HandOver => self.begin_hand_over(now),
-            Event::HandOverUnsupported => self.hand_over_unsupported(now),
+            Event::HandOverUnsupported => self.on_hand_over_unsupported(now),
         }
         self.leave_if_handed_over(now);
-        self.settle(now)
+        self.reconcile(now)
     }
 
-    fn refused(&mut self, now: Duration) {
+    fn on_heartbeat_refused(&mut self, now: Duration) {
         self.lease = None;
         self.denied = true;
-        self.hand_over_unanswered(now);
-        self.beat_due = Some(now + NEXT);
+        self.on_hand_over_failure(now);
+        self.heartbeat_due = Some(now + HEARTBEAT_INTERVAL);
         if let Some(leaving) = &mut self.leaving {
-            leaving.told = true;
+            leaving.is_announced = true;
         }
     }
 
-    fn answered(&mut self, now: Duration, sent: Duration, lease: Duration, at: Position, next: Duration) {
+    fn on_heartbeat_response(
+        &mut self,
+        now: Duration,
+        sent: Duration,
+        lease: Duration,
+        position: Position,
+        next: Duration,
+    ) {
         if sent < self.known_since {
             return;
         }
-        self.beat_due = Some(sent.saturating_add(next.max(NEXT_MIN)).max(now));
-        if at.epoch < self.known.epoch {
+        self.heartbeat_due = Some(sent.saturating_add(next.max(HEARTBEAT_INTERVAL_MIN)).max(now));
+        if position.epoch < self.known.epoch {
             // The response is from a deposed leader, so its lease is invalid.
             return;
         }
-        self.known.epoch = at.epoch;
+        self.known.epoch = position.epoch;
         if lease.is_zero() {
             self.lease = None;
             return;
         }
         if !self.has_lease(now) {
             // While the peer had no lease, the mesh may have reassigned shards that the view still shows as its own.
-            self.floor = self.floor.max(at);
+            self.floor = self.floor.max(position);
         }
         self.denied = false;
         let until = sent.saturating_add(lease);
         self.lease = Some(Lease {
-            until: self.lease_until().map_or(until, |held| held.max(until)),
-            epoch: at.epoch,
+            until: self.lease_until().map_or(until, |current| current.max(until)),
+            epoch: position.epoch,
         });
     }
 
@@ -357,18 +364,18 @@ impl Core {
         self.lease_until().is_some_and(|until| now < until)
     }
 
-    fn begun(&mut self, now: Duration, mesh: String, epoch: u64) {
+    fn on_watch_started(&mut self, now: Duration, mesh: String, epoch: u64) {
         if !self.known.mesh.is_empty() && self.known.mesh != mesh {
             // No state carries over to another mesh, not even the epoch.
             self.known.epoch = 0;
             self.known_since = now;
             self.view.clear();
-            self.touched = Touched::All;
-            (self.seen, self.floor, self.lease) = (None, Position::default(), None);
-            self.beat_due = Some(now);
+            self.dirty = DirtyShards::All;
+            (self.view_position, self.floor, self.lease) = (None, Position::default(), None);
+            self.heartbeat_due = Some(now);
         }
         self.known.mesh = mesh;
-        self.stream = Some(epoch);
+        self.watch_epoch = Some(epoch);
         self.observe_epoch(now, epoch);
     }
 
@@ -377,22 +384,22 @@ impl Core {
         if epoch > self.known.epoch {
             self.known.epoch = epoch;
             if self.lease.is_some() {
-                self.beat_due = Some(now);
+                self.heartbeat_due = Some(now);
             }
         }
     }
 
     /// Returns a shard's token with the current mesh epoch, even if the shard has not changed in that epoch.
-    fn token(&self, seen: &ShardView) -> Token {
+    fn token(&self, shard: &ShardView) -> Token {
         Token {
-            mesh_epoch: seen.token.mesh_epoch.max(self.known.epoch),
-            ..seen.token
+            mesh_epoch: shard.token.mesh_epoch.max(self.known.epoch),
+            ..shard.token
         }
     }
 
     /// Returns true if the view is from the latest known epoch.
-    fn is_of_this_epoch(&self) -> bool {
-        self.seen.is_some_and(|seen| seen.epoch >= self.known.epoch)
+    fn has_current_view(&self) -> bool {
+        self.view_position.is_some_and(|seen| seen.epoch >= self.known.epoch)
     }
 
     /// Returns the current gate.
@@ -402,20 +409,20 @@ impl Core {
             leaving: self.leaving.is_some(),
             leased: self.has_lease(now),
             denied: self.denied,
-            of_this_epoch: self.is_of_this_epoch(),
-            reached_floor: self.seen.is_some_and(|seen| seen >= self.floor),
+            has_current_view: self.has_current_view(),
+            reached_floor: self.view_position.is_some_and(|seen| seen >= self.floor),
         }
     }
 
     /// Returns the token under which to serve a shard, or `None` if it must not be served.
-    fn may_serve(&self, gate: Gate, key: &ShardKey) -> Option<Token> {
+    fn serving_token(&self, gate: Gate, key: &ShardKey) -> Option<Token> {
         if !gate.is_open() {
             return None;
         }
         self.view
             .get(key)
-            .filter(|seen| seen.is_served_by_owner())
-            .map(|seen| self.token(seen))
+            .filter(|shard| shard.is_served_by_owner())
+            .map(|shard| self.token(shard))
     }
 
     fn stop_reason(&self, now: Duration, key: &ShardKey) -> Why {
@@ -423,10 +430,10 @@ impl Core {
         let needs_lease = !self.has_affinity(key) || self.denied;
         match self.view.get(key) {
             _ if self.leaving.is_some() => Why::Leaving,
-            _ if needs_lease && (is_lease_stale || !self.is_of_this_epoch()) => Why::Epoch,
+            _ if needs_lease && (is_lease_stale || !self.has_current_view()) => Why::Epoch,
             _ if needs_lease && !self.has_lease(now) => Why::Lease,
-            Some(seen) if seen.mine && seen.moving.is_some() => Why::Moving,
-            Some(seen) if seen.is_served_by_owner() => Why::Token,
+            Some(shard) if shard.is_owner && shard.moving.is_some() => Why::Moving,
+            Some(shard) if shard.is_served_by_owner() => Why::Token,
             Some(_) | None => Why::Lost,
         }
     }
@@ -440,6 +447,6 @@ impl ShardView {
             Status::Moving => self.moving.is_some_and(|moving| moving.step == Step::Preparing),
             Status::Unspecified | Status::Disabled => false,
         };
-        self.mine && served
+        self.is_owner && served
     }
 }

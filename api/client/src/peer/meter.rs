@@ -16,7 +16,8 @@ use super::ShardKey;
 
 /// The capacity of a peer that records costs and reports no capacity. Only the ratios between peers matter.
 const CAPACITY_DEFAULT: u64 = 1_000_000;
-/// The largest figure that the leader accepts. A larger one would cost the peer its lease.
+/// The largest figure that the leader accepts. It rejects a heartbeat with a larger one, so the peer would lose its
+/// lease.
 const FIGURE_MAX: u64 = (1 << 53) - 1;
 /// A rate covers the current period and the one before. A period ends with the first heartbeat after this time.
 const PERIOD: Duration = Duration::from_secs(3);
@@ -95,18 +96,18 @@ impl Meters {
             request.capacity = CAPACITY_DEFAULT;
         }
         if request.load == 0 {
-            request.load = figure(total.div_ceil(1_000));
+            request.load = clamp_figure(total.div_ceil(1_000));
         }
         rates.sort_by_key(|(_, rate)| Reverse(*rate));
         let hottest = rates.into_iter().take(HOTTEST_MAX).map(|(shard, rate)| HotShard {
             namespace: shard.namespace.to_string(),
             shard: shard.shard,
-            load: figure(rate * u128::from(request.load) / total),
+            load: clamp_figure(rate * u128::from(request.load) / total),
         });
         request.hottest = hottest.filter(|hot| hot.load > 0).collect();
     }
 }
 
-fn figure(value: u128) -> u64 {
+fn clamp_figure(value: u128) -> u64 {
     u64::try_from(value).unwrap_or(u64::MAX).min(FIGURE_MAX)
 }

@@ -193,7 +193,7 @@ impl Peer {
         self.serving.clone()
     }
 
-    /// Takes part until `stop` resolves, and then hands its shards over. Failed calls are retried.
+    /// Runs the peer until `stop` resolves, and then hands its shards over. Failed calls are retried.
     ///
     /// During the hand-over the peer keeps its lease and serves each shard until it moves, so keep accepting requests until this
     /// returns. It returns when the peer owns nothing, when no other peer can take its shards, or after [`Peer::stop_within`].

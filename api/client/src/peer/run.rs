@@ -33,7 +33,7 @@ const ACKS_MAX: usize = 16;
 /// Maximum number of concurrent preparations. Further ones wait.
 const PREPARING_MAX: usize = 64;
 /// The delay before an ended watch is restarted.
-const PAUSE: Duration = Duration::from_millis(500);
+const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum time for which an idle, leaving peer tries to notify an unresponsive mesh.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that `Duty::stop` gets after a hand-over of any length, unless `stop_within` is shorter.
@@ -51,7 +51,7 @@ pub(super) struct Contact {
 }
 
 impl Contact {
-    /// Starts over after another join. The last error stays, because the join may time out before the next one.
+    /// Resets the state after a rejoin. Keeps the last error, in case the join times out before another error occurs.
     pub(super) fn restart(&mut self) {
         (self.has_heartbeat, self.has_view) = (false, false);
     }
@@ -71,10 +71,10 @@ pub(super) async fn run(
     abort: impl Future<Output = ()> + Send,
     contact: Option<watch::Sender<Contact>>,
 ) -> bool {
-    let mut running = Running::new(peer, contact);
+    let mut running = PeerTask::new(peer, contact);
     let mut abort = std::pin::pin!(abort);
     let mut stop = std::pin::pin!(stop);
-    running.on(Event::Tick);
+    running.handle_event(Event::Tick);
     let within = running.peer.stop_within.min(PERIOD_MAX);
     let mut signalled: Option<Instant> = None;
     let mut leaving_since: Option<Instant> = None;
@@ -89,7 +89,7 @@ pub(super) async fn run(
             }
             idle_since = idle_since.or_else(|| Some(Instant::now()));
         }
-        let wake = running.core.wake().map(|at| running.began + at);
+        let wake = running.core.wake().map(|at| running.started + at);
         let end = signalled.map(|at| at + within);
         let exit = end
             .zip(leaving_since)
@@ -102,23 +102,23 @@ pub(super) async fn run(
             () = sleep_until(end.map(|end| end - within / 10)), if !leaving => {
                 let shards = running.core.serving().len();
                 tracing::warn!(peer = running.peer.id, shards, "hand-over timed out: stopping the remaining shards");
-                running.on(Event::Leave);
+                running.handle_event(Event::Leave);
             }
-            () = &mut abort, if !leaving => running.on(Event::Leave),
+            () = &mut abort, if !leaving => running.handle_event(Event::Leave),
             () = sleep_until(exit) => break,
-            next = running.heard.recv(), if running.again.is_none() => match next {
+            next = running.watch_events.recv(), if running.watch_retry_at.is_none() => match next {
                 Some(next) => running.on_watch_event(next),
                 // This should not happen while a node is reachable. Restart the watch, or no update would ever arrive.
-                None => running.again = Some(Instant::now() + PAUSE),
+                None => running.watch_retry_at = Some(Instant::now() + WATCH_RETRY_DELAY),
             },
-            () = sleep_until(running.again) => running.follow(running.core.known().clone()),
-            done = running.work.join_next(), if !running.work.is_empty() => running.done(done),
-            () = sleep_until(wake) => running.on(Event::Tick),
+            () = sleep_until(running.watch_retry_at) => running.restart_watch(running.core.known().clone()),
+            done = running.tasks.join_next(), if !running.tasks.is_empty() => running.on_task_finished(done),
+            () = sleep_until(wake) => running.handle_event(Event::Tick),
         }
     }
     if running.is_member {
         // The process may join again, and the next run does not know these preparations.
-        running.work.shutdown().await;
+        running.tasks.shutdown().await;
         for shard in running.preparing.keys() {
             running.peer.callbacks.abandon(shard);
         }
@@ -126,7 +126,8 @@ pub(super) async fn run(
     running.core.has_stopped_all()
 }
 
-/// Returns the time at which a leaving peer stops waiting. It is after `end` only if a `Duty::stop` still ran then.
+/// Returns the time at which a leaving peer stops waiting. It is after `end` only if a `Duty::stop` was still running
+/// at `end`.
 fn exit_deadline(end: Instant, grace_end: Instant, idle_since: Option<Instant>) -> Instant {
     match idle_since {
         None => end.max(grace_end),
@@ -135,16 +136,16 @@ fn exit_deadline(end: Instant, grace_end: Instant, idle_since: Option<Instant>) 
     }
 }
 
-struct Running {
+struct PeerTask {
     peer: Peer,
     core: Core,
     /// The events of the current watch.
-    heard: mpsc::Receiver<Heard>,
+    watch_events: mpsc::Receiver<Heard>,
     /// The time at which to restart the watch, if it has ended.
-    again: Option<Instant>,
-    began: Instant,
+    watch_retry_at: Option<Instant>,
+    started: Instant,
     /// Running tasks. Each returns its result as an event.
-    work: JoinSet<Event>,
+    tasks: JoinSet<Event>,
     acks: Arc<Semaphore>,
     preparations: Arc<Semaphore>,
     /// A flag per preparation, set if it is abandoned while it waits for a permit.
@@ -153,21 +154,21 @@ struct Running {
     contact: watch::Sender<Contact>,
 }
 
-impl Drop for Running {
+impl Drop for PeerTask {
     fn drop(&mut self) {
-        // After a panic or a cancellation, no view would ever take an affinity shard away.
+        // After a panic or a cancellation, no watch update would ever stop an affinity shard.
         self.peer.serving.end_affinity();
     }
 }
 
-impl Running {
+impl PeerTask {
     fn new(peer: Peer, contact: Option<watch::Sender<Contact>>) -> Self {
         Self {
-            heard: follow(&peer, Known::default()),
-            again: None,
+            watch_events: start_watch(&peer, Known::default()),
+            watch_retry_at: None,
             core: Core::new(&peer.id),
-            began: Instant::now(),
-            work: JoinSet::new(),
+            started: Instant::now(),
+            tasks: JoinSet::new(),
             acks: Arc::new(Semaphore::new(ACKS_MAX)),
             preparations: Arc::new(Semaphore::new(PREPARING_MAX)),
             preparing: HashMap::new(),
@@ -180,19 +181,19 @@ impl Running {
     fn begin_stop(&mut self) {
         // A program that reports `Leaving` has given up its lease, and must not be made to serve again.
         let hands_over = self.peer.hands_over && (self.peer.report)().condition != Condition::Leaving;
-        self.on(if hands_over { Event::HandOver } else { Event::Leave });
+        self.handle_event(if hands_over { Event::HandOver } else { Event::Leave });
     }
 
     /// Replaces the current watch with a new one.
-    fn follow(&mut self, known: Known) {
-        self.heard = follow(&self.peer, known);
-        self.again = None;
+    fn restart_watch(&mut self, known: Known) {
+        self.watch_events = start_watch(&self.peer, known);
+        self.watch_retry_at = None;
     }
 
-    fn on_watch_event(&mut self, heard: Heard) {
-        match heard {
-            Heard::Update { update, .. } => self.on(Event::View(update)),
-            Heard::Begun { mesh, epoch } => self.on(Event::Begun { mesh, epoch }),
+    fn on_watch_event(&mut self, event: Heard) {
+        match event {
+            Heard::Update { update, .. } => self.handle_event(Event::View(update)),
+            Heard::Begun { mesh, epoch } => self.handle_event(Event::Begun { mesh, epoch }),
             Heard::Older(why) => tracing::info!(
                 peer = self.peer.id,
                 why,
@@ -205,36 +206,36 @@ impl Running {
         }
     }
 
-    fn done(&mut self, done: Option<Result<Event, tokio::task::JoinError>>) {
-        match done {
-            Some(Ok(event)) => self.on(event),
+    fn on_task_finished(&mut self, result: Option<Result<Event, tokio::task::JoinError>>) {
+        match result {
+            Some(Ok(event)) => self.handle_event(event),
             // Panics in the program's callbacks do not get here, because their tasks catch them.
             Some(Err(error)) => tracing::error!(peer = self.peer.id, %error, "peer task failed"),
             None => {}
         }
     }
 
-    fn on(&mut self, event: Event) {
-        let ends = self.is_member && event == Event::Refused && !self.core.is_leaving();
+    fn handle_event(&mut self, event: Event) {
+        let must_leave = self.is_member && event == Event::Refused && !self.core.is_leaving();
         if let Event::Answered { .. } = event {
             self.contact.send_modify(|contact| contact.has_heartbeat = true);
         } else if let Event::View(Update::Whole { .. }) = event {
             self.contact.send_modify(|contact| contact.has_view = true);
         }
-        let actions = self.core.on(self.began.elapsed(), event);
+        let actions = self.core.on(self.started.elapsed(), event);
         // Requests must be refused before the program is asked to stop a shard.
-        self.peer.serving.update(&self.core, self.began, &actions);
-        actions.into_iter().for_each(|action| self.carry_out(action));
-        if ends {
-            self.on(Event::Leave);
+        self.peer.serving.update(&self.core, self.started, &actions);
+        actions.into_iter().for_each(|action| self.execute(action));
+        if must_leave {
+            self.handle_event(Event::Leave);
         }
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         let callbacks = Arc::clone(&self.peer.callbacks);
         match action {
-            Action::Beat { seen_revision, .. } => self.beat(seen_revision),
-            Action::Follow(known) => self.follow(known),
+            Action::Beat { seen_revision, .. } => self.send_heartbeat(seen_revision),
+            Action::Follow(known) => self.restart_watch(known),
             Action::Prepare { shard, begun } => self.prepare(shard, begun),
             Action::Abandon { shard } => {
                 if let Some(abandoned) = self.preparing.remove(&shard) {
@@ -248,7 +249,7 @@ impl Running {
             }
             Action::Stop { shard, token, why } => {
                 let stopped = callbacks.stop(&shard, token, why);
-                self.work.spawn(async move {
+                self.tasks.spawn(async move {
                     if stopped.await {
                         return Event::Stopped { shard };
                     }
@@ -265,7 +266,7 @@ impl Running {
         let owner = self.core.source(&shard).cloned();
         let abandoned = Arc::new(AtomicBool::new(false));
         self.preparing.insert(shard.clone(), Arc::clone(&abandoned));
-        self.work.spawn(async move {
+        self.tasks.spawn(async move {
             let _permit = permits.acquire_owned().await;
             if abandoned.load(Ordering::Acquire) {
                 // Abandoned while it waited for a permit. The program's `abandon` was already called.
@@ -284,7 +285,7 @@ impl Running {
         });
     }
 
-    fn beat(&mut self, seen_revision: u64) {
+    fn send_heartbeat(&mut self, seen_revision: u64) {
         let Report {
             condition,
             capacity,
@@ -311,18 +312,18 @@ impl Running {
         };
         self.peer.serving.fill_load(&mut request);
         // Read the clock before sending, so that retries count against the lease.
-        let sent = self.began.elapsed();
-        let answer = self.peer.wire.heartbeat(request);
+        let sent = self.started.elapsed();
+        let response = self.peer.wire.heartbeat(request);
         let (peer, contact) = (self.peer.id.clone(), self.contact.clone());
-        self.work.spawn(async move {
-            match answer.await {
-                Ok(answer) if handing_over && answer.hand_over_ended => Event::Leave,
-                Ok(answer) => Event::Answered {
+        self.tasks.spawn(async move {
+            match response.await {
+                Ok(response) if handing_over && response.hand_over_ended => Event::Leave,
+                Ok(response) => Event::Answered {
                     sent,
-                    lease: duration(answer.lease),
-                    view_revision: answer.view_revision,
-                    epoch: answer.epoch,
-                    next: duration(answer.next),
+                    lease: duration(response.lease),
+                    view_revision: response.view_revision,
+                    epoch: response.epoch,
+                    next: duration(response.next),
                 },
                 Err(error) if handing_over && error.code() == "invalid_argument" => {
                     tracing::warn!(peer, %error, "the leader refused the hand-over: stopping without one");
@@ -359,7 +360,7 @@ impl Running {
             ..AcknowledgeMoveRequest::default()
         };
         let (wire, permits): (Arc<dyn Wire>, _) = (Arc::clone(&self.peer.wire), Arc::clone(&self.acks));
-        self.work.spawn(async move {
+        self.tasks.spawn(async move {
             let _permit = permits.acquire_owned().await;
             let done = match wire.acknowledge(request).await {
                 Ok(()) => true,
@@ -381,7 +382,7 @@ impl Running {
 }
 
 /// Starts a watch on the peer's own shards.
-fn follow(peer: &Peer, known: Known) -> mpsc::Receiver<Heard> {
+fn start_watch(peer: &Peer, known: Known) -> mpsc::Receiver<Heard> {
     let request = WatchShardsRequest {
         peer: peer.id.clone(),
         ..WatchShardsRequest::default()

@@ -115,10 +115,10 @@ impl Serving {
         self.table.read().lease_until
     }
 
-    /// Takes over the core's lease and its latest actions. The core counts time from `began`.
-    pub(super) fn update(&self, core: &Core, began: Instant, actions: &[Action]) {
+    /// Applies the core's lease and its latest actions. The core counts time from `started`.
+    pub(super) fn update(&self, core: &Core, started: Instant, actions: &[Action]) {
         let mut table = self.table.write();
-        table.lease_until = core.lease_until().map(|until| began + until);
+        table.lease_until = core.lease_until().map(|until| started + until);
         table.is_confirmed = core.is_confirmed();
         for action in actions {
             match action {
@@ -154,7 +154,7 @@ impl Serving {
         }
     }
 
-    /// Makes all shards end with the lease.
+    /// Removes affinity from all shards, so that they are served only until the lease expires.
     pub(super) fn end_affinity(&self) {
         let mut table = self.table.write();
         table.shards.values_mut().for_each(|entry| entry.has_affinity = false);

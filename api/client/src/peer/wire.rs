@@ -12,9 +12,9 @@ use crate::{
 };
 
 /// Timeout of one heartbeat, including retries. A later response has already used up much of its lease.
-const BEAT_WITHIN: Duration = Duration::from_secs(2);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout per node, after which the heartbeat goes to another.
-const BEAT_ATTEMPT: Duration = Duration::from_secs(1);
+const HEARTBEAT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The calls that a peer makes to the mesh. [`ClientWire`] is the production implementation.
 pub trait Wire: Send + Sync + 'static {
@@ -43,8 +43,8 @@ impl Wire for ClientWire {
     fn heartbeat(&self, mut request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let client = self.client.clone();
         let options = CallOptions {
-            timeout: Some(BEAT_WITHIN),
-            attempt_timeout: Some(BEAT_ATTEMPT),
+            timeout: Some(HEARTBEAT_TIMEOUT),
+            attempt_timeout: Some(HEARTBEAT_ATTEMPT_TIMEOUT),
             ..CallOptions::default()
         };
         async move {

@@ -69,21 +69,21 @@ impl Connection {
             .await
             .map_err(|error| ConnectError::new(Stage::Http, &error))?;
         let ended = Arc::new(Mutex::new(None));
-        let note = Arc::clone(&ended);
+        let close_reason = Arc::clone(&ended);
         // The task ends when the last handle is dropped or the connection breaks.
         tokio::spawn(async move {
             let why = match driver.await {
                 Ok(()) => "the server closed the connection".to_owned(),
                 Err(error) => root_cause(&error),
             };
-            *note.lock() = Some(why);
+            *close_reason.lock() = Some(why);
         });
         Self::new(endpoint, Wire::H2 { send, ended }, downgrade)
     }
 
     /// Wraps a QUIC connection for HTTP/3.
-    pub(crate) fn h3(endpoint: &Endpoint, dialled: ClientConnection) -> Result<Self, ConnectError> {
-        Self::new(endpoint, Wire::H3(dialled), None)
+    pub(crate) fn h3(endpoint: &Endpoint, quic: ClientConnection) -> Result<Self, ConnectError> {
+        Self::new(endpoint, Wire::H3(quic), None)
     }
 
     fn new(endpoint: &Endpoint, wire: Wire, downgrade: Option<Downgrade>) -> Result<Self, ConnectError> {
@@ -105,7 +105,7 @@ impl Connection {
     pub(crate) fn is_alive(&self) -> bool {
         match &self.wire {
             Wire::H2 { send, .. } => !send.is_closed(),
-            Wire::H3(dialled) => dialled.ended().is_none(),
+            Wire::H3(quic) => quic.ended().is_none(),
         }
     }
 
@@ -118,29 +118,29 @@ impl Connection {
     }
 
     /// Returns the number of UDP datagrams received, or `None` for TCP, which the operating system monitors.
-    pub(crate) fn heard(&self) -> Option<u64> {
+    pub(crate) fn datagrams_received(&self) -> Option<u64> {
         match &self.wire {
             Wire::H2 { .. } => None,
-            Wire::H3(dialled) => Some(dialled.datagrams_received()),
+            Wire::H3(quic) => Some(quic.datagrams_received()),
         }
     }
 
     /// Returns true if a QUIC connection ended by idle timeout, in which case TCP may work.
-    pub(crate) fn fell_silent(&self) -> bool {
+    pub(crate) fn is_idle_timed_out(&self) -> bool {
         match &self.wire {
             Wire::H2 { .. } => false,
-            Wire::H3(dialled) => dialled.ended() == Some(CloseReason::Silent),
+            Wire::H3(quic) => quic.ended() == Some(CloseReason::Silent),
         }
     }
 
     /// Returns why the connection ended, if it did. Waits briefly, because the reason may arrive after the request's
     /// failure.
-    pub(crate) async fn why_ended(&self) -> Option<String> {
+    pub(crate) async fn close_reason(&self) -> Option<String> {
         for _ in 0..10 {
             let (why, alive) = match &self.wire {
                 Wire::H2 { send, ended } => (ended.lock().clone(), !send.is_closed()),
-                Wire::H3(dialled) => {
-                    let why = dialled.ended().map(|ended| ended.to_string());
+                Wire::H3(quic) => {
+                    let why = quic.ended().map(|ended| ended.to_string());
                     (why.clone(), why.is_none())
                 }
             };
@@ -179,10 +179,10 @@ impl tower::Service<http::Request<Body>> for Connection {
                     Err(_) if gate.withdraw() => Err(Unsent.into()),
                     Err(error) => Err(error.into()),
                 },
-                Wire::H3(dialled) => match dialled.client().send(request).await {
+                Wire::H3(quic) => match quic.client().send(request).await {
                     Ok(response) => Ok(response.map(|body| Incoming::H3(Box::new(body)))),
                     Err(api_quic::Error::Connection(_)) if gate.withdraw() => Err(Unsent.into()),
-                    Err(error) => Err(status(error).into()),
+                    Err(error) => Err(to_status(error).into()),
                 },
             }
         }
@@ -205,7 +205,7 @@ impl HttpBody for Incoming {
             Self::H2(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Self::H3(body) => Pin::new(body.as_mut())
                 .poll_frame(cx)
-                .map_err(|error| status(error).into()),
+                .map_err(|error| to_status(error).into()),
         }
     }
 
@@ -226,7 +226,7 @@ impl HttpBody for Incoming {
 
 /// Maps an HTTP/3 error to a gRPC status, following gRPC's mapping of `RST_STREAM` and `GOAWAY` in HTTP/2. Keeps the
 /// error as the source.
-fn status(error: api_quic::Error) -> Status {
+fn to_status(error: api_quic::Error) -> Status {
     use api_quic::{Error, h3::error::Code as H3};
     let code = match &error {
         _ if error.is_untouched() => Code::Unavailable,
@@ -242,16 +242,16 @@ fn status(error: api_quic::Error) -> Status {
 }
 
 /// Returns true if a request failed before the server did anything with it.
-pub(crate) fn is_untouched(status: &Status) -> bool {
+pub(crate) fn is_unprocessed(status: &Status) -> bool {
     let Some(source) = std::error::Error::source(status) else {
         return false;
     };
     let over_h3 = source.downcast_ref().is_some_and(api_quic::Error::is_untouched);
-    source.is::<Unsent>() || over_h3 || source.downcast_ref().is_some_and(was_not_taken)
+    source.is::<Unsent>() || over_h3 || source.downcast_ref().is_some_and(is_unprocessed_h2)
 }
 
 /// Returns true if a request over HTTP/2 was not sent, or the server refused to take it (RFC 9113 §6.8, §8.7).
-fn was_not_taken(error: &hyper::Error) -> bool {
+fn is_unprocessed_h2(error: &hyper::Error) -> bool {
     let by_server = std::error::Error::source(error).and_then(|source| source.downcast_ref::<h2::Error>());
     let by_server = by_server.filter(|error| error.is_remote());
     error.is_canceled()

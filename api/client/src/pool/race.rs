@@ -21,20 +21,20 @@ pub(super) struct RaceTimeouts {
 
 impl RaceTimeouts {
     /// The timeouts for a node of which nothing is known.
-    pub(super) const FIRST: Self = Self {
+    pub(super) const DEFAULT: Self = Self {
         head_start: Duration::from_millis(100),
         h3: Duration::from_millis(240),
     };
     /// The timeouts if UDP to another node was just found blocked, as it then probably is here too. Five nodes cost at
     /// most 300 ms in total.
-    pub(super) const AGAIN: Self = Self {
+    pub(super) const UDP_BLOCKED: Self = Self {
         head_start: Duration::ZERO,
         h3: Duration::from_millis(15),
     };
 }
 
 /// The timeout of HTTP/3 if TCP has failed.
-const H3_ALONE: Duration = Duration::from_secs(1);
+const H3_ONLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The connection that won the race.
 #[derive(Debug)]
@@ -52,16 +52,16 @@ pub(super) async fn race<A, B>(
     h2: impl Future<Output = Result<B, ConnectError>>,
     timeouts: RaceTimeouts,
 ) -> Result<Winner<A, B>, ConnectError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let (mut h3, mut h2) = (pin!(h3), pin!(h2));
-    let mut h2_begins = begun + timeouts.head_start;
-    let mut h3_until = begun + timeouts.h3;
+    let mut h2_begins = started + timeouts.head_start;
+    let mut h3_until = started + timeouts.h3;
     let mut h3_failed: Option<Downgrade> = None;
     let mut h2_ready: Option<Result<B, ConnectError>> = None;
     loop {
         // Decide as early as possible.
-        let over = h3_failed.or_else(|| (Instant::now() >= h3_until).then_some(Downgrade::Timeout));
-        if let Some(why) = over
+        let downgrade = h3_failed.or_else(|| (Instant::now() >= h3_until).then_some(Downgrade::Timeout));
+        if let Some(why) = downgrade
             && let Some(result) = h2_ready.take()
         {
             return result.map(|h2| Winner::H2(h2, why));
@@ -74,7 +74,7 @@ pub(super) async fn race<A, B>(
                 Err(error) => {
                     tracing::debug!(%error, "HTTP/3 connect failed");
                     h3_failed = Some(error.why);
-                    h2_begins = begun;
+                    h2_begins = started;
                 }
             },
             result = async {
@@ -82,7 +82,7 @@ pub(super) async fn race<A, B>(
                 (&mut h2).await
             }, if !waiting => {
                 if result.is_err() {
-                    h3_until = h3_until.max(begun + H3_ALONE);
+                    h3_until = h3_until.max(started + H3_ONLY_TIMEOUT);
                 }
                 h2_ready = Some(result);
             }
@@ -140,7 +140,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn http3_wins_if_it_connects_in_time() {
-        let first = RaceTimeouts::FIRST;
+        let first = RaceTimeouts::DEFAULT;
         assert_eq!(outcome(h3(5, None), h2(1, true), first).await, ("h3".into(), 5));
         // With a round trip of 120 ms, TCP and TLS need two round trips.
         assert_eq!(outcome(h3(120, None), h2(240, true), first).await, ("h3".into(), 120));
@@ -152,7 +152,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn blocked_udp_costs_only_the_http3_timeout() {
-        let (first, again) = (RaceTimeouts::FIRST, RaceTimeouts::AGAIN);
+        let (first, again) = (RaceTimeouts::DEFAULT, RaceTimeouts::UDP_BLOCKED);
         let timeout = "h2 timeout".to_owned();
         assert_eq!(
             outcome(h3(BLOCKED, None), h2(5, true), first).await,
@@ -168,7 +168,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_ends_the_head_start() {
-        let first = RaceTimeouts::FIRST;
+        let first = RaceTimeouts::DEFAULT;
         let refused = h3(1, Some(Downgrade::Refused));
         assert_eq!(outcome(refused, h2(3, true), first).await, ("h2 refused".into(), 4));
         // A failure also ends the race if TCP is already ready.
@@ -178,7 +178,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn tcp_failure_extends_the_http3_timeout() {
-        let first = RaceTimeouts::FIRST;
+        let first = RaceTimeouts::DEFAULT;
         assert_eq!(outcome(h3(400, None), h2(1, false), first).await, ("h3".into(), 400));
         let both = ("connection refused".to_owned(), 1_000);
         assert_eq!(outcome(h3(BLOCKED, None), h2(1, false), first).await, both);

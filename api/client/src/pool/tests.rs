@@ -83,7 +83,7 @@ async fn blocked_udp_is_paid_for_once() {
     let before = tried();
     tokio::time::advance(FALLBACK_DURATION + MS(1)).await;
     assert_eq!(get(&pool, 1).await, (MS(0), TIMEOUT));
-    tokio::time::sleep(IN_BACKGROUND_MAX + MS(1)).await;
+    tokio::time::sleep(H3_RETRY_TIMEOUT + MS(1)).await;
     assert_eq!((get(&pool, 1).await, tried()), ((MS(0), TIMEOUT), before + 1));
 }
 
@@ -102,7 +102,7 @@ async fn silent_quic_connection_is_replaced_by_tcp() {
     let (fake, pool) = pool(Transport::Auto, blocked);
     get(&pool, 1).await;
     tokio::time::advance(FALLBACK_DURATION).await;
-    pool.lost(&node(1));
+    pool.mark_quic_lost(&node(1));
     let before = fake.tried.load(Ordering::Relaxed);
     assert_eq!(get(&pool, 1).await, (MS(0), Some(Downgrade::Lost)));
     assert_eq!(fake.tried.load(Ordering::Relaxed), before);

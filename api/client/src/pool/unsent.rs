@@ -18,14 +18,14 @@ use tonic::{Status, body::Body};
 pub(super) struct Unsent;
 
 #[derive(PartialEq)]
-enum Fate {
+enum BodyState {
     Read,
     Withdrawn,
 }
 
 /// Decides once if a body is read by the transport or withdrawn by the caller.
 #[derive(Clone, Default)]
-pub(super) struct SendGate(Arc<OnceLock<Fate>>);
+pub(super) struct SendGate(Arc<OnceLock<BodyState>>);
 
 impl SendGate {
     pub(super) fn wrap(&self, body: Body) -> Body {
@@ -35,7 +35,7 @@ impl SendGate {
 
     /// Returns true if the transport has not read the body. It cannot read it afterwards.
     pub(super) fn withdraw(&self) -> bool {
-        *self.0.get_or_init(|| Fate::Withdrawn) == Fate::Withdrawn
+        *self.0.get_or_init(|| BodyState::Withdrawn) == BodyState::Withdrawn
     }
 }
 
@@ -49,9 +49,9 @@ impl HttpBody for GatedBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        match self.gate.0.get_or_init(|| Fate::Read) {
-            Fate::Read => Pin::new(&mut self.body).poll_frame(cx),
-            Fate::Withdrawn => Poll::Ready(Some(Err(Status::cancelled(Unsent.to_string())))),
+        match self.gate.0.get_or_init(|| BodyState::Read) {
+            BodyState::Read => Pin::new(&mut self.body).poll_frame(cx),
+            BodyState::Withdrawn => Poll::Ready(Some(Err(Status::cancelled(Unsent.to_string())))),
         }
     }
 

@@ -86,9 +86,9 @@ impl RouterBuilder {
         let mut outage = None;
         tokio::select! {
             biased;
-            loaded = map.wait_whole(&namespace) => loaded.map(|()| Router::from_map(map.clone(), &namespace)),
+            loaded = map.wait_complete(&namespace) => loaded.map(|()| Router::from_map(map.clone(), &namespace)),
             refusal = poll_until_refused(&client, &namespace, &mut outage) => Err(refusal),
-            () = tokio::time::sleep(self.timeout) => Err(timed_out(&map, &namespace, self.timeout, outage)),
+            () = tokio::time::sleep(self.timeout) => Err(timeout_error(&map, &namespace, self.timeout, outage)),
         }
     }
 }
@@ -102,8 +102,8 @@ impl IntoFuture for RouterBuilder {
     }
 }
 
-/// Reads the namespace until that fails for good, and keeps the latest temporary failure in `outage`.
-/// The watch alone would wait for a namespace that does not exist.
+/// Polls the namespace until a non-retryable error occurs, and keeps the latest retryable one in `outage`. The watch
+/// alone would wait forever for a namespace that does not exist.
 async fn poll_until_refused(client: &Client, namespace: &str, outage: &mut Option<Error>) -> Error {
     loop {
         let request = GetNamespaceRequest { id: namespace.into() };
@@ -117,7 +117,7 @@ async fn poll_until_refused(client: &Client, namespace: &str, outage: &mut Optio
     }
 }
 
-fn timed_out(map: &ShardMap, namespace: &str, limit: Duration, outage: Option<Error>) -> Error {
+fn timeout_error(map: &ShardMap, namespace: &str, limit: Duration, outage: Option<Error>) -> Error {
     let standing = map.standing();
     let failure = outage.map(|error| error.detail().to_owned()).or(standing.trouble);
     let reason = failure.as_deref().unwrap_or(match standing.confirmed {

@@ -26,7 +26,8 @@ pub(crate) struct RoutingFile {
     path: PathBuf,
     /// The CA bundle. It is part of the checksum, so that the file of a mesh with another CA is ignored.
     ca: Vec<u8>,
-    /// False if a flag or variable overrides the context's endpoints: one call elsewhere must not evict its table.
+    /// False if a flag or variable overrides the context's endpoints. A call to another mesh must not evict the saved
+    /// table.
     pub(super) replaces_other_mesh: bool,
 }
 
@@ -40,7 +41,7 @@ impl RoutingFile {
     }
 
     /// Returns `<context file>.routing`, or `None` if the context is not in a regular file.
-    pub(crate) fn beside(context: &Context, ca: &[u8]) -> Option<Self> {
+    pub(crate) fn for_context(context: &Context, ca: &[u8]) -> Option<Self> {
         let path = context.file().value.as_ref()?.canonicalize().ok();
         let mut path = path.filter(|path| path.is_file())?.into_os_string();
         path.push(".routing");

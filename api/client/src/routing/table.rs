@@ -28,10 +28,10 @@ pub(crate) struct Table {
     /// The usable endpoints of `routing`.
     advertised: BTreeMap<String, Vec<Endpoint>>,
     /// The cluster that last responded at a configured endpoint, which may be a load balancer.
-    placed: BTreeMap<Endpoint, String>,
+    configured_clusters: BTreeMap<Endpoint, String>,
     /// Endpoints that sent this mesh's table.
     confirmed: BTreeSet<Endpoint>,
-    /// Endpoints that sent no table or another mesh's. Their cluster is not seeded yet, or was founded anew.
+    /// Endpoints that sent no table or another mesh's. Their cluster is not seeded yet, or was bootstrapped again.
     foreign: BTreeSet<Endpoint>,
 }
 
@@ -58,7 +58,7 @@ impl Table {
         self.adopt(saved.routing, self.configured.iter().all(Endpoint::is_plain_loopback));
         for endpoint in &self.configured {
             if let Some(cluster) = saved.placed.get(&endpoint.to_string()) {
-                self.placed.insert(endpoint.clone(), cluster.clone());
+                self.configured_clusters.insert(endpoint.clone(), cluster.clone());
             }
         }
         let is_related = self.configured.iter().any(|known| self.cluster_of(known).is_some());
@@ -68,9 +68,9 @@ impl Table {
         is_related
     }
 
-    pub(super) fn saved(&self) -> Option<Saved> {
+    pub(super) fn to_saved(&self) -> Option<Saved> {
         let placed = self
-            .placed
+            .configured_clusters
             .iter()
             .map(|(endpoint, id)| (endpoint.to_string(), id.clone()));
         Some(Saved {
@@ -79,8 +79,8 @@ impl Table {
         })
     }
 
-    /// Takes the table that `from` sent, unless it is older than the known one. Returns true if anything changed.
-    pub(crate) fn learn(&mut self, from: &Endpoint, routing: Routing) -> bool {
+    /// Merges the table that `from` sent, unless it is older than the known one. Returns true if anything changed.
+    pub(crate) fn merge(&mut self, from: &Endpoint, routing: Routing) -> bool {
         let is_other_mesh = |known: &Routing| known.root != routing.root && !known.root.is_empty();
         if self.routing.as_ref().is_some_and(is_other_mesh) {
             if routing.root.is_empty() {
@@ -94,7 +94,7 @@ impl Table {
             self.forget();
         }
         self.foreign.remove(from);
-        let is_placed = self.place(from, &routing.answered_by);
+        let is_newly_mapped = self.set_cluster(from, &routing.answered_by);
         let is_newer = self
             .routing
             .as_ref()
@@ -105,11 +105,11 @@ impl Table {
         if self.cluster_of(from).is_some() {
             self.confirmed.insert(from.clone());
         }
-        is_newer || is_placed
+        is_newer || is_newly_mapped
     }
 
-    /// Takes the active cluster from a `not_active` refusal of a later epoch. Returns true if anything changed.
-    pub(crate) fn learn_from_refusal(&mut self, from: &Endpoint, problem: &Problem) -> bool {
+    /// Updates the active cluster from a `not_active` error of a later epoch. Returns true if anything changed.
+    pub(crate) fn merge_not_active(&mut self, from: &Endpoint, problem: &Problem) -> bool {
         let is_newer = self.routing.as_ref().is_none_or(|known| problem.epoch > known.epoch);
         if !is_newer || self.is_excluded(from) || problem.active_cluster.is_empty() || problem.endpoints.is_empty() {
             return false;
@@ -137,11 +137,11 @@ impl Table {
     }
 
     /// Records the cluster behind a configured endpoint. Returns true if that is new.
-    pub(crate) fn place(&mut self, endpoint: &Endpoint, cluster: &str) -> bool {
+    pub(crate) fn set_cluster(&mut self, endpoint: &Endpoint, cluster: &str) -> bool {
         let is_new =
             !cluster.is_empty() && self.configured.contains(endpoint) && self.cluster_of(endpoint) != Some(cluster);
         if is_new {
-            self.placed.insert(endpoint.clone(), cluster.to_owned());
+            self.configured_clusters.insert(endpoint.clone(), cluster.to_owned());
         }
         is_new
     }
@@ -164,7 +164,8 @@ impl Table {
         is_replaced
     }
 
-    /// Returns true if every cluster with a configured endpoint has responded as foreign. A silent one still belongs to the mesh.
+    /// Returns true if every cluster with a configured endpoint has responded as foreign. A cluster that has not
+    /// responded still counts as part of the mesh.
     fn is_replaced(&self) -> bool {
         let foreign = self
             .configured
@@ -175,7 +176,7 @@ impl Table {
         !lost.is_empty() && clusters.all(|id| lost.contains(&Some(id)))
     }
 
-    /// Returns true if `endpoint` is foreign and must not stand in for the active cluster.
+    /// Returns true if `endpoint` is foreign and must not receive calls for the active cluster.
     pub(crate) fn is_excluded(&self, endpoint: &Endpoint) -> bool {
         // A table that was built from a refusal does not identify its mesh.
         let has_root = self.routing.as_ref().is_some_and(|known| !known.root.is_empty());
@@ -194,7 +195,7 @@ impl Table {
                 .endpoints
                 .iter()
                 .filter_map(|text| text.parse::<Endpoint>().ok());
-            // A table must not move the token out of TLS.
+            // Drop plaintext endpoints, so that a table cannot make the client send its token without TLS.
             let usable = parsed.filter(|endpoint| endpoint.is_tls() || allows_plain);
             let endpoints: Vec<Endpoint> = usable.take(ENDPOINTS_MAX).collect();
             cluster.endpoints = endpoints.iter().map(Endpoint::to_string).collect();
@@ -216,7 +217,7 @@ impl Table {
         let known = self
             .routing
             .as_ref()
-            .filter(|_| self.confirmed.contains(endpoint) && !self.is_unplaced(endpoint));
+            .filter(|_| self.confirmed.contains(endpoint) && !self.has_unknown_cluster(endpoint));
         known.map_or(0, |routing| routing.version)
     }
 
@@ -235,16 +236,23 @@ impl Table {
     }
 
     pub(crate) fn cluster_ids(&self) -> Vec<String> {
-        let ids: BTreeSet<&String> = self.advertised.keys().chain(self.placed.values()).collect();
+        let ids: BTreeSet<&String> = self
+            .advertised
+            .keys()
+            .chain(self.configured_clusters.values())
+            .collect();
         ids.into_iter().cloned().collect()
     }
 
     pub(crate) fn cluster_of(&self, endpoint: &Endpoint) -> Option<&str> {
         let advertised = || Some(self.advertised.iter().find(|(_, all)| all.contains(endpoint))?.0);
-        self.placed.get(endpoint).or_else(advertised).map(String::as_str)
+        self.configured_clusters
+            .get(endpoint)
+            .or_else(advertised)
+            .map(String::as_str)
     }
 
-    fn is_unplaced(&self, endpoint: &Endpoint) -> bool {
+    fn has_unknown_cluster(&self, endpoint: &Endpoint) -> bool {
         self.cluster_of(endpoint).is_none() || self.foreign.contains(endpoint)
     }
 
@@ -267,16 +275,16 @@ impl Table {
         let unplaced = self
             .configured
             .iter()
-            .filter(|other| self.is_unplaced(other) && !self.is_excluded(other));
+            .filter(|other| self.has_unknown_cluster(other) && !self.is_excluded(other));
         distinct(known.iter().chain(unplaced))
     }
 
     /// Returns the configured endpoints, except those known to be in another cluster than the first.
     ///
-    /// If the first one's cluster is unknown, the next known cluster stands in for it, unless `is_strict`.
+    /// If the first endpoint's cluster is unknown, uses the next known cluster instead, unless `is_strict`.
     pub(crate) fn home_endpoints(&self, is_strict: bool) -> Vec<Endpoint> {
-        let mut deciding = self.configured.iter().take(if is_strict { 1 } else { usize::MAX });
-        let home = deciding.find_map(|endpoint| self.cluster_of(endpoint));
+        let mut candidates = self.configured.iter().take(if is_strict { 1 } else { usize::MAX });
+        let home = candidates.find_map(|endpoint| self.cluster_of(endpoint));
         let is_home = |endpoint: &&Endpoint| {
             self.advertised.len() < 2 || self.cluster_of(endpoint).is_none_or(|id| Some(id) == home)
         };
@@ -345,7 +353,7 @@ mod tests {
             // The configured endpoint itself now serves another mesh.
             ("a", routing("r2", 1, 0, "b"), "b"),
         ] {
-            table.learn(&endpoint(from), offered.clone());
+            table.merge(&endpoint(from), offered.clone());
             assert_eq!(table.active(), Some(active), "{offered:?}");
         }
     }
@@ -353,10 +361,10 @@ mod tests {
     #[test]
     fn another_mesh_is_adopted_only_once_all_configured_clusters_serve_it() {
         let mut table = Table::new(vec![endpoint("a"), endpoint("b")]);
-        table.learn(&endpoint("a"), routing("r1", 1025, 0, "a"));
-        table.learn(&endpoint("b"), routing("r2", 1, 0, "b"));
+        table.merge(&endpoint("a"), routing("r1", 1025, 0, "a"));
+        table.merge(&endpoint("b"), routing("r2", 1, 0, "b"));
         assert_eq!(table.active_endpoints(), [endpoint("a")]);
-        table.learn(&endpoint("a"), routing("r2", 1, 0, "b"));
+        table.merge(&endpoint("a"), routing("r2", 1, 0, "b"));
         assert_eq!(table.active_endpoints(), [endpoint("b")]);
     }
 
@@ -364,11 +372,11 @@ mod tests {
     fn load_balancer_is_preferred_and_plaintext_endpoints_are_dropped() {
         let balancer = endpoint("balancer");
         let mut table = Table::new(vec![balancer.clone()]);
-        table.learn(&balancer, routing("r1", 1, 0, "a"));
+        table.merge(&balancer, routing("r1", 1, 0, "a"));
         assert_eq!(table.active_endpoints(), [balancer.clone(), endpoint("a")]);
-        table.learn(&balancer, routing("r1", 1, 1, "b"));
+        table.merge(&balancer, routing("r1", 1, 1, "b"));
         assert_eq!(table.active_endpoints(), [endpoint("b")]);
-        assert!(Table::new(vec![balancer]).restore(table.saved().unwrap()));
-        assert!(!Table::new(vec![endpoint("other")]).restore(table.saved().unwrap()));
+        assert!(Table::new(vec![balancer]).restore(table.to_saved().unwrap()));
+        assert!(!Table::new(vec![endpoint("other")]).restore(table.to_saved().unwrap()));
     }
 }

@@ -16,12 +16,12 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::v1;
 
-use super::table::{Cell, Count, Located, View};
+use super::table::{Cell, Located, ShardCount, View};
 
 const MAGIC: &[u8; 8] = b"MKSHARDS";
 /// The version of the file. A test compares it with the table of formats in the state machine.
 pub(super) const VERSION: u32 = 1;
-const HEAD: usize = 8 + 4 + 8 + 32;
+const HEADER_BYTES: usize = 8 + 4 + 8 + 32;
 /// Maximum size of the file. It is more than 200,000 shards need, so a larger file is not a shard map.
 const BYTES_MAX: u64 = 256 << 20;
 
@@ -94,8 +94,8 @@ pub(super) struct SavedCount {
 
 impl Saved {
     /// Builds the payload from a view.
-    pub(super) fn of(view: &View, mesh: &str, namespace: &str, token: &str, heard_ms: u64) -> Self {
-        let count = |(namespace, count): (Arc<str>, Count)| SavedCount {
+    pub(super) fn from_view(view: &View, mesh: &str, namespace: &str, token: &str, heard_ms: u64) -> Self {
+        let count = |(namespace, count): (Arc<str>, ShardCount)| SavedCount {
             namespace: namespace.to_string(),
             shards: count.shards,
             created: count.created,
@@ -129,7 +129,7 @@ impl Saved {
     }
 
     /// Restores the view.
-    pub(super) fn view(&self) -> View {
+    pub(super) fn to_view(&self) -> View {
         let mut view = View::restored(self.epoch, self.revision);
         let mut peers = HashMap::new();
         let mut peer = |id| peers.entry(id).or_insert_with(|| self.peer(id)).clone();
@@ -158,7 +158,7 @@ impl Saved {
         } in &self.counts
         {
             let (shards, created) = (*shards, *created);
-            view.learn(namespace, Count { shards, created });
+            view.set_count(namespace, ShardCount { shards, created });
         }
         view
     }
@@ -172,7 +172,7 @@ impl Saved {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let payload = self.encode_to_vec();
-        let mut bytes = Vec::with_capacity(HEAD + payload.len());
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + payload.len());
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&VERSION.to_be_bytes());
         bytes.extend_from_slice(&(payload.len() as u64).to_be_bytes());
@@ -184,7 +184,7 @@ impl Saved {
     /// # Errors
     /// A description of the damage.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let (Some(head), Some(payload)) = (bytes.get(..HEAD), bytes.get(HEAD..)) else {
+        let (Some(head), Some(payload)) = (bytes.get(..HEADER_BYTES), bytes.get(HEADER_BYTES..)) else {
             return Err(format!("{} bytes are too few", bytes.len()));
         };
         if &head[..8] != MAGIC {
@@ -207,7 +207,7 @@ impl Saved {
                 payload.len()
             ));
         }
-        if digest(&SHA256, payload).as_ref() != &head[20..HEAD] {
+        if digest(&SHA256, payload).as_ref() != &head[20..HEADER_BYTES] {
             return Err("its checksum does not match: it is damaged".to_owned());
         }
         Self::decode_payload(payload).map_err(|error| format!("it cannot be read: {error}"))
@@ -244,18 +244,18 @@ pub(super) fn load(path: &Path) -> Result<Option<Saved>, String> {
 pub(super) fn store(path: &Path, saved: &Saved) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
-    let beside: PathBuf = path.with_file_name(name);
+    let temporary: PathBuf = path.with_file_name(name);
     let write = || {
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
-            .open(&beside)?;
+            .open(&temporary)?;
         file.write_all(&saved.encode())?;
         file.sync_all()?;
-        fs::rename(&beside, path)
+        fs::rename(&temporary, path)
     };
-    write().inspect_err(|_| drop(fs::remove_file(&beside)))?;
+    write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -67,7 +67,7 @@ pub(crate) struct Feed {
     known: Known,
     revision: u64,
     /// The received part of an incomplete snapshot.
-    pieces: Vec<v1::Shard>,
+    partial_snapshot: Vec<v1::Shard>,
 }
 
 impl Feed {
@@ -76,7 +76,7 @@ impl Feed {
         Self {
             known,
             revision,
-            pieces: Vec::new(),
+            partial_snapshot: Vec::new(),
         }
     }
 
@@ -86,12 +86,12 @@ impl Feed {
     }
 
     /// Discards an incomplete snapshot after the stream broke.
-    pub(crate) fn broke(&mut self) {
-        self.pieces.clear();
+    pub(crate) fn discard_partial(&mut self) {
+        self.partial_snapshot.clear();
     }
 
     /// Handles a message. Tokens in the returned update carry the current mesh epoch.
-    pub(crate) fn take(&mut self, message: v1::WatchMessage) -> Result<Option<Update>, Older> {
+    pub(crate) fn handle_message(&mut self, message: v1::WatchMessage) -> Result<Option<Update>, Older> {
         let revision = message.revision;
         match message.message {
             Some(watch_message::Message::Begun(begun)) => {
@@ -122,12 +122,13 @@ impl Feed {
                     );
                     return Err(Older(why));
                 }
-                self.pieces.extend(snapshot.items.into_iter().filter_map(shard_of));
+                self.partial_snapshot
+                    .extend(snapshot.items.into_iter().filter_map(shard_of));
                 if !snapshot.last {
                     return Ok(None);
                 }
-                let mut shards = std::mem::take(&mut self.pieces);
-                shards.iter_mut().for_each(|shard| self.put_epoch(shard));
+                let mut shards = std::mem::take(&mut self.partial_snapshot);
+                shards.iter_mut().for_each(|shard| self.raise_epoch(shard));
                 self.revision = revision;
                 Ok(Some(Update::Whole { revision, shards }))
             }
@@ -139,7 +140,7 @@ impl Feed {
                 let changes = unit
                     .changes
                     .into_iter()
-                    .filter_map(|change| self.change(change))
+                    .filter_map(|change| self.convert_change(change))
                     .chain(endpoints)
                     .collect();
                 self.revision = self.revision.max(revision);
@@ -154,7 +155,7 @@ impl Feed {
         }
     }
 
-    fn change(&mut self, change: watch_message::Change) -> Option<Change> {
+    fn convert_change(&mut self, change: watch_message::Change) -> Option<Change> {
         let gone = change.r#type() == watch_message::change::Type::Removed;
         if gone {
             let shard = shard_of(change.before?)?;
@@ -164,12 +165,12 @@ impl Feed {
             });
         }
         let mut shard = shard_of(change.after?)?;
-        self.put_epoch(&mut shard);
+        self.raise_epoch(&mut shard);
         Some(Change::Is(shard))
     }
 
     /// Raises a token's mesh epoch to the current one. A record carries the epoch of its last change.
-    fn put_epoch(&mut self, shard: &mut v1::Shard) {
+    fn raise_epoch(&mut self, shard: &mut v1::Shard) {
         if let Some(token) = &mut shard.token {
             self.known.epoch = self.known.epoch.max(token.mesh_epoch);
             token.mesh_epoch = self.known.epoch;

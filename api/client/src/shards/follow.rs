@@ -12,37 +12,37 @@ use crate::{
 };
 
 /// Capacity of the update channel. Further updates wait in the connection.
-const WAITING_MAX: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 /// The delay before a failed watch is reopened.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Watches the shards that `request` selects, until the receiver is dropped.
 pub(crate) fn follow(client: Client, request: WatchShardsRequest, start: Start) -> mpsc::Receiver<Heard> {
-    let (sender, heard) = mpsc::channel(WAITING_MAX);
+    let (sender, events) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(async move {
         let ended = sender.clone();
-        let watching = Following {
+        let task = WatchTask {
             client,
             request,
             cursor: Cursor::new(start),
             sender,
         };
         tokio::select! {
-            _ = watching.run() => {}
+            _ = task.run() => {}
             () = ended.closed() => {}
         }
     });
-    heard
+    events
 }
 
-struct Following {
+struct WatchTask {
     client: Client,
     request: WatchShardsRequest,
     cursor: Cursor,
     sender: mpsc::Sender<Heard>,
 }
 
-impl Following {
+impl WatchTask {
     /// Returns only if the receiver is gone.
     async fn run(mut self) -> Option<()> {
         loop {
@@ -75,7 +75,7 @@ impl Following {
             }
         };
         self.sender.send(failure).await.ok()?;
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         Some(())
     }
 }

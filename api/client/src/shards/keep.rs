@@ -26,7 +26,7 @@ use super::{
 use crate::{Client, Error, Result};
 
 /// Timeout of the final write of the cache file.
-const CLOSE_WITHIN: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shard map and its background task.
 pub(super) struct MapHandle {
@@ -39,11 +39,11 @@ pub(super) struct MapHandle {
 /// State that the task writes and all clones read.
 pub(super) struct Shared {
     pub(super) view: ArcSwap<View>,
-    pub(super) about: Mutex<MapStatus>,
+    pub(super) status: Mutex<MapStatus>,
     /// The revision that the mesh has confirmed; `None` before the first confirmation.
-    pub(super) reached: watch::Sender<Option<u64>>,
+    pub(super) confirmed_revision: watch::Sender<Option<u64>>,
     pub(super) freshness: Freshness,
-    /// Signalled if `view` or `about` may have changed.
+    /// Signalled if `view` or `status` may have changed.
     pub(super) changed: Notify,
 }
 
@@ -51,11 +51,11 @@ pub(super) struct Shared {
 #[derive(Default)]
 pub(super) struct MapStatus {
     /// The time at which a node last confirmed that the map is complete, on the monotonic and the wall clock.
-    pub(super) heard: Option<Instant>,
-    pub(super) heard_wall_ms: Option<u64>,
+    pub(super) confirmed_at: Option<Instant>,
+    pub(super) confirmed_wall_ms: Option<u64>,
     pub(super) confirmed: bool,
-    pub(super) older: u64,
-    pub(super) trouble: Option<String>,
+    pub(super) lagging_nodes: u64,
+    pub(super) last_error: Option<String>,
     /// Set while the mesh refuses the watch's credential.
     pub(super) refusal: Option<Error>,
     pub(super) cache_refused: Option<String>,
@@ -63,11 +63,11 @@ pub(super) struct MapStatus {
 }
 
 impl Shared {
-    pub(super) fn new(view: View, about: MapStatus) -> Arc<Self> {
+    pub(super) fn new(view: View, status: MapStatus) -> Arc<Self> {
         Arc::new(Self {
             view: ArcSwap::from_pointee(view),
-            about: Mutex::new(about),
-            reached: watch::Sender::new(None),
+            status: Mutex::new(status),
+            confirmed_revision: watch::Sender::new(None),
             freshness: Freshness::expired(),
             changed: Notify::new(),
         })
@@ -76,21 +76,21 @@ impl Shared {
 
 impl MapHandle {
     pub(super) async fn start(client: Client, options: Options) -> Arc<Self> {
-        let mut about = MapStatus::default();
+        let mut status = MapStatus::default();
         let saved = match &options.cache {
             None => None,
             Some(path) => {
-                read(
+                load_cache(
                     path.clone(),
                     options.namespace.as_deref().unwrap_or_default(),
-                    &mut about,
+                    &mut status,
                 )
                 .await
             }
         };
-        let view = saved.as_ref().map(Saved::view).unwrap_or_default();
-        about.heard_wall_ms = saved.as_ref().map(|saved| saved.heard_ms);
-        let shared = Shared::new(view, about);
+        let view = saved.as_ref().map(Saved::to_view).unwrap_or_default();
+        status.confirmed_wall_ms = saved.as_ref().map(|saved| saved.heard_ms);
+        let shared = Shared::new(view, status);
         let (stop, stopped) = watch::channel(false);
         let saved = saved.unwrap_or_default();
         let start = Start {
@@ -103,12 +103,13 @@ impl MapHandle {
         };
         let request = WatchShardsRequest {
             namespace: options.namespace.clone().unwrap_or_default(),
-            // A token from a watch without this is refused, so a map that lacks endpoints gets a new snapshot.
+            // The mesh rejects a resume token from a watch without this flag, so a cached map without endpoints gets a
+            // new snapshot.
             follow_endpoints: true,
             ..WatchShardsRequest::default()
         };
-        let heard = follow(client.clone(), request, start.clone());
-        let keeper = Keeper::new(Arc::new(client), options, start, heard, Arc::clone(&shared));
+        let events = follow(client.clone(), request, start.clone());
+        let keeper = Keeper::new(Arc::new(client), options, start, events, Arc::clone(&shared));
         let task = tokio::spawn(keeper.run(stopped));
         Arc::new(Self {
             shared,
@@ -121,12 +122,12 @@ impl MapHandle {
     pub(super) fn fixed(view: View) -> Arc<Self> {
         let revision = view.revision();
         let shared = Shared::new(view, MapStatus::default());
-        shared.reached.send_replace(Some(revision));
-        Self::reading(shared)
+        shared.confirmed_revision.send_replace(Some(revision));
+        Self::from_shared(shared)
     }
 
     /// Returns a map that reads `shared` and has no task of its own.
-    pub(super) fn reading(shared: Arc<Shared>) -> Arc<Self> {
+    pub(super) fn from_shared(shared: Arc<Shared>) -> Arc<Self> {
         Arc::new(Self {
             shared,
             task: Mutex::default(),
@@ -140,34 +141,36 @@ impl MapHandle {
 
     pub(super) fn standing(&self) -> Standing {
         let view = self.shared.view.load();
-        let about = self.shared.about.lock();
+        let status = self.shared.status.lock();
         let since_file = || {
-            about
-                .heard_wall_ms
+            status
+                .confirmed_wall_ms
                 .map_or(Duration::MAX, |ms| Duration::from_millis(wall_ms().saturating_sub(ms)))
         };
-        let age = about.heard.map_or_else(since_file, |heard| heard.elapsed());
-        let fresh = about.confirmed && age < FRESH_FOR;
+        let age = status
+            .confirmed_at
+            .map_or_else(since_file, |confirmed_at| confirmed_at.elapsed());
+        let fresh = status.confirmed && age < FRESH_FOR;
         Standing {
             revision: view.revision(),
             epoch: view.epoch(),
-            confirmed: about.confirmed,
-            stale_since_ms: (!fresh).then(|| about.heard_wall_ms.unwrap_or_default()),
+            confirmed: status.confirmed,
+            stale_since_ms: (!fresh).then(|| status.confirmed_wall_ms.unwrap_or_default()),
             age,
-            trouble: about.trouble.clone(),
-            cache_refused: about.cache_refused.clone(),
-            cache_unwritten: about.cache_unwritten.clone(),
-            refused_older: view.refused_older() + about.older,
+            trouble: status.last_error.clone(),
+            cache_refused: status.cache_refused.clone(),
+            cache_unwritten: status.cache_unwritten.clone(),
+            refused_older: view.refused_older() + status.lagging_nodes,
         }
     }
 
     pub(super) async fn wait(&self, revision: u64, deadline: Instant) -> Result<()> {
-        let mut reached = self.shared.reached.subscribe();
-        let there = reached.wait_for(|reached| reached.is_some_and(|reached| reached >= revision));
-        if let Ok(Ok(_)) = tokio::time::timeout_at(deadline, there).await {
+        let mut reached = self.shared.confirmed_revision.subscribe();
+        let caught_up = reached.wait_for(|reached| reached.is_some_and(|reached| reached >= revision));
+        if let Ok(Ok(_)) = tokio::time::timeout_at(deadline, caught_up).await {
             return Ok(());
         }
-        let trouble = self.shared.about.lock().trouble.clone();
+        let trouble = self.shared.status.lock().last_error.clone();
         let why = trouble.unwrap_or_else(|| "no node confirmed it".to_owned());
         let detail = format!("the shard map did not reach revision {revision} in time: {why}");
         Err(Error::deadline(detail, "the watch keeps retrying"))
@@ -178,22 +181,22 @@ impl MapHandle {
         let task = self.task.lock().take();
         if let Some(task) = task {
             // The task returns nothing.
-            let _ = tokio::time::timeout(CLOSE_WITHIN, task).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, task).await;
         }
     }
 }
 
 /// Reads the cache file of an earlier process, if it is intact and for the same namespace.
-async fn read(path: PathBuf, namespace: &str, about: &mut MapStatus) -> Option<Saved> {
+async fn load_cache(path: PathBuf, namespace: &str, status: &mut MapStatus) -> Option<Saved> {
     let read = tokio::task::spawn_blocking(move || cache::load(&path)).await;
     match read {
         Ok(Ok(Some(saved))) if saved.namespace == namespace => return Some(saved),
         Ok(Ok(Some(saved))) => {
-            about.cache_refused = Some(format!("it is for namespace {:?}, not {namespace:?}", saved.namespace));
+            status.cache_refused = Some(format!("it is for namespace {:?}, not {namespace:?}", saved.namespace));
         }
         Ok(Ok(None)) => {}
-        Ok(Err(why)) => about.cache_refused = Some(why),
-        Err(error) => about.cache_refused = Some(error.to_string()),
+        Ok(Err(why)) => status.cache_refused = Some(why),
+        Err(error) => status.cache_refused = Some(error.to_string()),
     }
     None
 }

@@ -17,7 +17,7 @@ use super::{
     Heard, Known, Options, Start, Update,
     cache::{self, Saved},
     keep::{Shared, wall_ms},
-    table::{Count, View},
+    table::{ShardCount, View},
 };
 use crate::{Client, Error, Result};
 
@@ -26,22 +26,22 @@ pub(super) const WRITE_EVERY: Duration = Duration::from_secs(1);
 /// The interval between writes while only the confirmed revision advances.
 pub(super) const WRITE_IDLE_EVERY: Duration = Duration::from_secs(60);
 /// The delay before failed shard count requests are retried.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const COUNT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The keeper's IO other than the watch. Every call may be slow.
 pub(super) trait KeeperIo: Send + Sync + 'static {
     /// Fetches a namespace's shard count.
-    fn count(&self, namespace: &str) -> BoxFuture<'static, Result<Count>>;
+    fn count(&self, namespace: &str) -> BoxFuture<'static, Result<ShardCount>>;
     /// Writes the file; blocks.
     fn write(&self, path: &Path, saved: &Saved) -> io::Result<()>;
 }
 
 impl KeeperIo for Client {
-    fn count(&self, namespace: &str) -> BoxFuture<'static, Result<Count>> {
+    fn count(&self, namespace: &str) -> BoxFuture<'static, Result<ShardCount>> {
         let (client, id) = (self.clone(), namespace.to_owned());
         async move {
             let namespace = client.get_namespace(GetNamespaceRequest { id }).await?.message;
-            Ok(Count {
+            Ok(ShardCount {
                 shards: namespace.shards,
                 created: namespace.created_revision,
             })
@@ -55,10 +55,10 @@ impl KeeperIo for Client {
 }
 
 pub(super) struct Keeper {
-    outside: Arc<dyn KeeperIo>,
+    keeper_io: Arc<dyn KeeperIo>,
     options: Options,
     shared: Arc<Shared>,
-    heard: mpsc::Receiver<Heard>,
+    events: mpsc::Receiver<Heard>,
     /// The mesh according to the watched node, or to the cache file before that.
     known: Known,
     token: String,
@@ -68,37 +68,37 @@ pub(super) struct Keeper {
     write_at: Option<Instant>,
     writing: Option<JoinHandle<io::Result<()>>>,
     /// The time of the next shard count request, if a count is missing.
-    ask_at: Option<Instant>,
-    counting: Option<JoinHandle<Result<Count>>>,
+    count_at: Option<Instant>,
+    counting: Option<JoinHandle<Result<ShardCount>>>,
     /// The last namespace requested in this round. The next request is for the one after it.
-    asked: Option<Arc<str>>,
+    requested: Option<Arc<str>>,
     /// That namespace's creation revision at the time of the request.
-    asked_of: Option<u64>,
+    requested_created: Option<u64>,
 }
 
 impl Keeper {
     pub(super) fn new(
-        outside: Arc<dyn KeeperIo>,
+        keeper_io: Arc<dyn KeeperIo>,
         options: Options,
         start: Start,
-        heard: mpsc::Receiver<Heard>,
+        events: mpsc::Receiver<Heard>,
         shared: Arc<Shared>,
     ) -> Self {
         let ask_at = shared.view.load().uncounted().first().map(|_| Instant::now());
         Self {
-            outside,
+            keeper_io,
             options,
             shared,
-            heard,
+            events,
             known: start.known,
             token: start.token,
             caught_up: false,
             write_at: None,
             writing: None,
-            ask_at,
+            count_at: ask_at,
             counting: None,
-            asked: None,
-            asked_of: None,
+            requested: None,
+            requested_created: None,
         }
     }
 
@@ -106,62 +106,62 @@ impl Keeper {
         loop {
             // At most one write and one count request run at a time.
             let write_at = self.write_at.filter(|_| self.writing.is_none());
-            let ask_at = self.ask_at.filter(|_| self.counting.is_none());
+            let ask_at = self.count_at.filter(|_| self.counting.is_none());
             tokio::select! {
                 // The map was closed or dropped.
                 () = stop_requested(&mut stopped) => break,
-                heard = self.heard.recv() => match heard {
-                    Some(heard) => self.hear(heard),
+                event = self.events.recv() => match event {
+                    Some(event) => self.handle_event(event),
                     None => break,
                 },
-                ended = end_of(&mut self.writing) => self.written(ended),
-                ended = end_of(&mut self.counting) => self.counted(ended),
+                result = join_task(&mut self.writing) => self.on_write_finished(result),
+                result = join_task(&mut self.counting) => self.on_count_finished(result),
                 () = sleep_until(write_at) => self.write(),
-                () = sleep_until(ask_at) => self.count(),
+                () = sleep_until(ask_at) => self.request_count(),
             }
             self.shared.changed.notify_waiters();
         }
         self.shared.freshness.expire();
         self.end_counting();
         if self.writing.is_some() {
-            let ended = end_of(&mut self.writing).await;
-            self.written(ended);
+            let result = join_task(&mut self.writing).await;
+            self.on_write_finished(result);
         }
         if self.write_at.is_some() {
             self.write();
         }
         if self.writing.is_some() {
-            let ended = end_of(&mut self.writing).await;
-            self.written(ended);
+            let result = join_task(&mut self.writing).await;
+            self.on_write_finished(result);
         }
     }
 
-    fn hear(&mut self, heard: Heard) {
-        match heard {
-            Heard::Begun { mesh, epoch } => self.begun(Known { mesh, epoch }),
-            Heard::Update { update, token } => self.take(update, token),
+    fn handle_event(&mut self, event: Heard) {
+        match event {
+            Heard::Begun { mesh, epoch } => self.on_watch_started(Known { mesh, epoch }),
+            Heard::Update { update, token } => self.apply_update(update, token),
             Heard::Older(why) => {
-                self.shared.about.lock().older += 1;
-                self.interrupted(why, None);
+                self.shared.status.lock().lagging_nodes += 1;
+                self.on_interrupted(why, None);
             }
             Heard::Broken(why) => {
                 let is_refusal = matches!(why.status(), Code::Unauthenticated | Code::PermissionDenied);
-                self.interrupted(why.to_string(), is_refusal.then_some(why));
+                self.on_interrupted(why.to_string(), is_refusal.then_some(why));
             }
         }
     }
 
-    fn interrupted(&mut self, reason: String, refusal: Option<Error>) {
+    fn on_interrupted(&mut self, reason: String, refusal: Option<Error>) {
         self.caught_up = false;
         self.shared.freshness.expire();
-        let mut about = self.shared.about.lock();
-        if about.trouble.is_none() || about.refusal.is_some() != refusal.is_some() {
+        let mut status = self.shared.status.lock();
+        if status.last_error.is_none() || status.refusal.is_some() != refusal.is_some() {
             tracing::warn!(reason, "shard map watch failed; retrying");
         }
-        (about.trouble, about.refusal) = (Some(reason), refusal);
+        (status.last_error, status.refusal) = (Some(reason), refusal);
     }
 
-    fn take(&mut self, update: Update, token: String) {
+    fn apply_update(&mut self, update: Update, token: String) {
         let unchanged = match &update {
             Update::Whole { .. } => false,
             Update::Revision { changes, .. } => changes.is_empty(),
@@ -169,12 +169,12 @@ impl Keeper {
         };
         self.caught_up |= !matches!(update, Update::Revision { .. });
         let mut view = View::clone(&self.shared.view.load());
-        view.take(update);
+        view.apply_update(update);
         // Raise the epoch only now: the previous state may be from a history that the mesh has abandoned.
-        view.reach_epoch(self.known.epoch);
+        view.raise_epoch(self.known.epoch);
         let revision = view.revision();
-        if self.ask_at.is_none() && self.counting.is_none() && !view.uncounted().is_empty() {
-            self.ask_at = Some(Instant::now());
+        if self.count_at.is_none() && self.counting.is_none() && !view.uncounted().is_empty() {
+            self.count_at = Some(Instant::now());
         }
         self.shared.view.store(Arc::new(view));
         if self.caught_up {
@@ -182,26 +182,26 @@ impl Keeper {
         }
         self.token = token;
         self.write_within(if unchanged { WRITE_IDLE_EVERY } else { WRITE_EVERY });
-        let mut about = self.shared.about.lock();
-        about.heard = Some(Instant::now());
-        about.heard_wall_ms = Some(wall_ms());
-        about.confirmed = true;
-        (about.trouble, about.refusal) = (None, None);
-        drop(about);
-        self.reach(revision);
+        let mut status = self.shared.status.lock();
+        status.confirmed_at = Some(Instant::now());
+        status.confirmed_wall_ms = Some(wall_ms());
+        status.confirmed = true;
+        (status.last_error, status.refusal) = (None, None);
+        drop(status);
+        self.publish_revision(revision);
     }
 
     /// Handles the start of a watch. If the mesh has changed, clears the map for the snapshot that follows.
-    fn begun(&mut self, known: Known) {
+    fn on_watch_started(&mut self, known: Known) {
         if !self.known.mesh.is_empty() && self.known.mesh != known.mesh {
             // Tokens of different meshes are not comparable.
-            let mut about = self.shared.about.lock();
-            about.cache_refused = Some(format!("it is for mesh {:?}, not {:?}", self.known.mesh, known.mesh));
-            about.confirmed = false;
-            (about.heard, about.heard_wall_ms) = (None, None);
-            drop(about);
+            let mut status = self.shared.status.lock();
+            status.cache_refused = Some(format!("it is for mesh {:?}, not {:?}", self.known.mesh, known.mesh));
+            status.confirmed = false;
+            (status.confirmed_at, status.confirmed_wall_ms) = (None, None);
+            drop(status);
             self.shared.view.store(Arc::default());
-            self.shared.reached.send_replace(None);
+            self.shared.confirmed_revision.send_replace(None);
             self.token.clear();
             self.write_at = None;
             self.end_counting();
@@ -209,14 +209,14 @@ impl Keeper {
         self.known = known;
     }
 
-    fn trouble(&self, why: String) {
-        self.shared.about.lock().trouble = Some(why);
+    fn record_error(&self, why: String) {
+        self.shared.status.lock().last_error = Some(why);
     }
 
     /// Wakes the waiters, once every namespace in the map has its shard count.
-    fn reach(&self, revision: u64) {
+    fn publish_revision(&self, revision: u64) {
         if self.shared.view.load().uncounted().is_empty() {
-            self.shared.reached.send_replace(Some(revision));
+            self.shared.confirmed_revision.send_replace(Some(revision));
         }
     }
 
@@ -224,53 +224,52 @@ impl Keeper {
         if let Some(counting) = self.counting.take() {
             counting.abort();
         }
-        (self.ask_at, self.asked) = (None, None);
+        (self.count_at, self.requested) = (None, None);
     }
 
-    /// Requests the shard count of the next uncounted namespace. They take turns, so that a failing one blocks no
-    /// other.
-    fn count(&mut self) {
-        self.ask_at = None;
+    /// Requests the next missing shard count. Namespaces are tried round-robin, so that a failing one blocks no other.
+    fn request_count(&mut self) {
+        self.count_at = None;
         let uncounted = self.shared.view.load().uncounted();
-        let is_next = |namespace: &&Arc<str>| self.asked.as_ref().is_none_or(|asked| *namespace > asked);
+        let is_next = |namespace: &&Arc<str>| self.requested.as_ref().is_none_or(|previous| *namespace > previous);
         let Some(namespace) = uncounted.iter().find(is_next).or(uncounted.first()) else {
             return;
         };
-        self.counting = Some(tokio::spawn(self.outside.count(namespace)));
-        self.asked_of = self.shared.view.load().made_at(namespace);
-        self.asked = Some(Arc::clone(namespace));
+        self.counting = Some(tokio::spawn(self.keeper_io.count(namespace)));
+        self.requested_created = self.shared.view.load().created_revision(namespace);
+        self.requested = Some(Arc::clone(namespace));
     }
 
-    fn counted(&mut self, ended: std::result::Result<Result<Count>, JoinError>) {
-        let Some(namespace) = self.asked.clone() else {
+    fn on_count_finished(&mut self, result: std::result::Result<Result<ShardCount>, JoinError>) {
+        let Some(namespace) = self.requested.clone() else {
             return;
         };
-        match ended {
+        match result {
             Ok(Ok(count)) => {
                 let mut view = View::clone(&self.shared.view.load());
                 // Ignore the response if the namespace was recreated meanwhile.
-                if view.made_at(&namespace) == self.asked_of {
-                    view.learn(&namespace, count);
+                if view.created_revision(&namespace) == self.requested_created {
+                    view.set_count(&namespace, count);
                     self.shared.view.store(Arc::new(view));
                     // A cached map cannot locate keys without the count.
                     self.write_within(WRITE_EVERY);
                 }
             }
-            Ok(Err(why)) => self.trouble(why.to_string()),
-            Err(error) => self.trouble(error.to_string()),
+            Ok(Err(why)) => self.record_error(why.to_string()),
+            Err(error) => self.record_error(error.to_string()),
         }
         let view = self.shared.view.load_full();
         match view.uncounted().last() {
             None => {
-                self.asked = None;
-                if self.shared.about.lock().confirmed {
-                    self.reach(view.revision());
+                self.requested = None;
+                if self.shared.status.lock().confirmed {
+                    self.publish_revision(view.revision());
                 }
             }
-            Some(last) if *last > namespace => self.ask_at = Some(Instant::now()),
+            Some(last) if *last > namespace => self.count_at = Some(Instant::now()),
             Some(_) => {
-                self.asked = None;
-                self.ask_at = Some(Instant::now() + ASK_EVERY);
+                self.requested = None;
+                self.count_at = Some(Instant::now() + COUNT_RETRY_DELAY);
             }
         }
     }
@@ -286,18 +285,18 @@ impl Keeper {
         let (Some(path), false) = (self.options.cache.clone(), self.token.is_empty()) else {
             return;
         };
-        let (outside, view) = (Arc::clone(&self.outside), self.shared.view.load_full());
+        let (keeper_io, view) = (Arc::clone(&self.keeper_io), self.shared.view.load_full());
         let (mesh, token) = (self.known.mesh.clone(), self.token.clone());
         let namespace = self.options.namespace.clone().unwrap_or_default();
-        let heard_ms = self.shared.about.lock().heard_wall_ms.unwrap_or_default();
+        let heard_ms = self.shared.status.lock().confirmed_wall_ms.unwrap_or_default();
         self.writing = Some(tokio::task::spawn_blocking(move || {
-            let saved = Saved::of(&view, &mesh, &namespace, &token, heard_ms);
-            outside.write(&path, &saved)
+            let saved = Saved::from_view(&view, &mesh, &namespace, &token, heard_ms);
+            keeper_io.write(&path, &saved)
         }));
     }
 
-    fn written(&mut self, ended: std::result::Result<io::Result<()>, JoinError>) {
-        let failed = match ended {
+    fn on_write_finished(&mut self, result: std::result::Result<io::Result<()>, JoinError>) {
+        let failed = match result {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
             Err(error) => Some(error.to_string()),
@@ -305,21 +304,21 @@ impl Keeper {
         if failed.is_some() {
             self.write_within(WRITE_EVERY);
         }
-        let mut about = self.shared.about.lock();
-        if let (None, Some(reason)) = (&about.cache_unwritten, &failed) {
+        let mut status = self.shared.status.lock();
+        if let (None, Some(reason)) = (&status.cache_unwritten, &failed) {
             tracing::warn!(reason, "cannot write the shard map file");
         }
-        about.cache_unwritten = failed;
+        status.cache_unwritten = failed;
     }
 }
 
 /// Waits for a task's result. Never resolves if there is no task.
-async fn end_of<T>(task: &mut Option<JoinHandle<T>>) -> std::result::Result<T, JoinError> {
+async fn join_task<T>(task: &mut Option<JoinHandle<T>>) -> std::result::Result<T, JoinError> {
     match task {
         Some(running) => {
-            let ended = running.await;
+            let result = running.await;
             *task = None;
-            ended
+            result
         }
         None => std::future::pending().await,
     }

@@ -85,7 +85,7 @@ pub struct Options {
 /// ```
 #[derive(Clone)]
 pub struct ShardMap {
-    kept: Arc<MapHandle>,
+    handle: Arc<MapHandle>,
 }
 
 impl ShardMap {
@@ -93,17 +93,17 @@ impl ShardMap {
     /// credential needs `mesh.observe`.
     pub async fn start(client: &Client, options: Options) -> Self {
         Self {
-            kept: MapHandle::start(client.clone(), options).await,
+            handle: MapHandle::start(client.clone(), options).await,
         }
     }
 
     /// Creates a static map, for simulations and tests. Each namespace has exactly the given shards.
     pub fn fixed(revision: u64, shards: Vec<v1::Shard>) -> Self {
         let mut view = View::default();
-        view.take(Update::Whole { revision, shards });
-        view.count_as_they_are();
+        view.apply_update(Update::Whole { revision, shards });
+        view.infer_counts();
         Self {
-            kept: MapHandle::fixed(view),
+            handle: MapHandle::fixed(view),
         }
     }
 
@@ -112,7 +112,7 @@ impl ShardMap {
     /// # Errors
     /// A [`Miss`] if the map lacks the namespace, its shard count or the shard.
     pub fn locate(&self, namespace: &str, key: &[u8]) -> std::result::Result<Located, Miss> {
-        self.kept.view().locate(namespace, key)
+        self.handle.view().locate(namespace, key)
     }
 
     /// Returns one shard by its number.
@@ -120,18 +120,18 @@ impl ShardMap {
     /// # Errors
     /// As [`ShardMap::locate`].
     pub fn shard(&self, namespace: &str, shard: u32) -> std::result::Result<Located, Miss> {
-        self.kept.view().shard(namespace, shard)
+        self.handle.view().shard(namespace, shard)
     }
 
     /// Returns the map's revision and all of its shards, in order of namespace and number.
     pub fn shards(&self) -> (u64, Vec<Arc<Cell>>) {
-        let view = self.kept.view();
+        let view = self.handle.view();
         (view.revision(), view.cells())
     }
 
     /// Returns the map's freshness and health.
     pub fn standing(&self) -> Standing {
-        self.kept.standing()
+        self.handle.standing()
     }
 
     /// Waits until the mesh has confirmed a complete map.
@@ -139,7 +139,7 @@ impl ShardMap {
     /// # Errors
     /// `deadline_exceeded` after `within`, with the latest error.
     pub async fn wait(&self, within: Duration) -> Result<()> {
-        self.kept.wait(0, Instant::now() + within).await
+        self.handle.wait(0, Instant::now() + within).await
     }
 
     /// Waits until the map is complete up to a revision.
@@ -147,18 +147,18 @@ impl ShardMap {
     /// # Errors
     /// As [`ShardMap::wait`].
     pub async fn reach(&self, revision: u64, within: Duration) -> Result<()> {
-        self.kept.wait(revision, Instant::now() + within).await
+        self.handle.wait(revision, Instant::now() + within).await
     }
 
     /// Returns true if a node has recently confirmed that the map is complete.
     pub(crate) fn is_current(&self) -> bool {
-        self.kept.shared.freshness.is_current()
+        self.handle.shared.freshness.is_current()
     }
 
     /// Calls `check` now and after every change, until it returns a value. The caller sets the deadline.
     pub(crate) async fn wait_for<T>(&self, check: impl Fn() -> Option<T>) -> T {
         loop {
-            let changed = self.kept.shared.changed.notified();
+            let changed = self.handle.shared.changed.notified();
             if let Some(value) = check() {
                 return value;
             }
@@ -167,17 +167,17 @@ impl ShardMap {
     }
 
     /// Waits until the map has every shard of a namespace, or the mesh refuses the credential.
-    pub(crate) async fn wait_whole(&self, namespace: &str) -> Result<()> {
-        self.wait_for(|| match self.kept.view().is_whole(namespace) {
+    pub(crate) async fn wait_complete(&self, namespace: &str) -> Result<()> {
+        self.wait_for(|| match self.handle.view().is_complete(namespace) {
             true => Some(Ok(())),
-            false => self.kept.shared.about.lock().refusal.clone().map(Err),
+            false => self.handle.shared.status.lock().refusal.clone().map(Err),
         })
         .await
     }
 
     /// Ends the watch, and writes the cache file a last time.
     pub async fn close(self) {
-        self.kept.close().await;
+        self.handle.close().await;
     }
 }
 

@@ -64,9 +64,9 @@ impl Cursor {
         &self.token
     }
 
-    /// Takes the error that ended a stream.
+    /// Handles the error that ended a stream.
     pub(super) fn fail(&mut self, error: Error) -> Heard {
-        self.feed.broke();
+        self.feed.discard_partial();
         // The token's history is gone, so only a snapshot helps.
         if matches!(error.code(), "compacted" | "diverged" | "token_mismatch") {
             self.token.clear();
@@ -74,13 +74,13 @@ impl Cursor {
         Heard::Broken(error)
     }
 
-    /// Takes a message, and returns the events to pass on.
+    /// Handles a message, and returns the events to forward.
     pub(super) fn advance(&mut self, mut message: WatchMessage) -> Result<Vec<Heard>, Reopen> {
         let is_begun = matches!(message.message, Some(Message::Begun(_)));
         let token = std::mem::take(&mut message.token);
         let before = self.feed.known().clone();
-        let update = self.feed.take(message).map_err(|older| {
-            self.feed.broke();
+        let update = self.feed.handle_message(message).map_err(|older| {
+            self.feed.discard_partial();
             Reopen::Older(older.0)
         })?;
         let Known { mesh, epoch } = self.feed.known().clone();

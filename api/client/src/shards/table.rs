@@ -97,7 +97,7 @@ impl std::error::Error for Miss {}
 
 /// A namespace's shard count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Count {
+pub(super) struct ShardCount {
     pub(super) shards: u32,
     /// The namespace's creation revision.
     pub(super) created: u64,
@@ -105,14 +105,14 @@ pub(super) struct Count {
 
 #[derive(Debug, Clone, Default)]
 struct Table {
-    count: Option<Count>,
+    count: Option<ShardCount>,
     /// The revision of the last shard removal. A namespace created before it is an earlier one with the same name.
     last_removal: u64,
     cells: Vector<Option<Located>>,
 }
 
 impl Table {
-    fn made_at(&self) -> Option<u64> {
+    fn created_revision(&self) -> Option<u64> {
         self.cells
             .iter()
             .flatten()
@@ -159,7 +159,7 @@ impl View {
     }
 
     /// Returns true if every key of a namespace can be located.
-    pub(super) fn is_whole(&self, namespace: &str) -> bool {
+    pub(super) fn is_complete(&self, namespace: &str) -> bool {
         self.tables.get(namespace).is_some_and(|Table { count, cells, .. }| {
             count.is_some_and(|count| count.shards as usize == cells.len()) && cells.iter().all(Option::is_some)
         })
@@ -183,15 +183,15 @@ impl View {
         if count.shards == 0 {
             return Err(Miss::Count);
         }
-        self.at(table, shard_of(key, count.shards))
+        self.lookup(table, shard_of(key, count.shards))
     }
 
     pub(super) fn shard(&self, namespace: &str, shard: u32) -> Result<Located, Miss> {
         let table = self.tables.get(namespace).ok_or(Miss::Namespace)?;
-        self.at(table, shard)
+        self.lookup(table, shard)
     }
 
-    fn at(&self, table: &Table, shard: u32) -> Result<Located, Miss> {
+    fn lookup(&self, table: &Table, shard: u32) -> Result<Located, Miss> {
         let entry = table.cells.get(shard as usize).and_then(Option::clone);
         let mut entry = entry.ok_or(Miss::Shard(shard))?;
         let token = self.token(&entry.cell);
@@ -231,7 +231,7 @@ impl View {
         uncounted.map(|(namespace, _)| Arc::clone(namespace)).collect()
     }
 
-    pub(super) fn counts(&self) -> Vec<(Arc<str>, Count)> {
+    pub(super) fn counts(&self) -> Vec<(Arc<str>, ShardCount)> {
         let counted = self
             .tables
             .iter()
@@ -240,19 +240,19 @@ impl View {
     }
 
     /// Raises the mesh epoch.
-    pub(super) fn reach_epoch(&mut self, epoch: u64) {
+    pub(super) fn raise_epoch(&mut self, epoch: u64) {
         self.epoch = self.epoch.max(epoch);
     }
 
     /// Returns the creation revision of a namespace's first shard, if any. It distinguishes namespaces that had the
     /// same name.
-    pub(super) fn made_at(&self, namespace: &str) -> Option<u64> {
-        self.tables.get(namespace)?.made_at()
+    pub(super) fn created_revision(&self, namespace: &str) -> Option<u64> {
+        self.tables.get(namespace)?.created_revision()
     }
 
     /// Records a namespace's shard count. Ignores the count of an earlier or later namespace with the same name; the
     /// keeper then requests it again.
-    pub(super) fn learn(&mut self, namespace: &str, count: Count) {
+    pub(super) fn set_count(&mut self, namespace: &str, count: ShardCount) {
         if let Some(table) = self.tables.get_mut(namespace) {
             let is_same_namespace = table
                 .cells
@@ -267,25 +267,25 @@ impl View {
     }
 
     /// Sets each namespace's shard count to the number of shards in the view.
-    pub(super) fn count_as_they_are(&mut self) {
+    pub(super) fn infer_counts(&mut self) {
         let namespaces: Vec<_> = self.tables.keys().cloned().collect();
         for namespace in namespaces {
             if let Some(table) = self.tables.get_mut(&namespace) {
                 let shards = u32::try_from(table.cells.len()).unwrap_or(u32::MAX);
-                table.count = Some(Count { shards, created: 0 });
+                table.count = Some(ShardCount { shards, created: 0 });
             }
         }
     }
 
     /// Applies an update. Ignores shards that are older than those in the view.
-    pub(super) fn take(&mut self, update: Update) {
+    pub(super) fn apply_update(&mut self, update: Update) {
         match update {
             Update::Reached { revision } => self.revision = self.revision.max(revision),
             Update::Revision { revision, changes } => {
                 for change in changes {
                     match change {
                         Change::Is(shard) => self.put(shard),
-                        Change::Gone { namespace, shard } => self.drop(&namespace, shard, revision),
+                        Change::Gone { namespace, shard } => self.remove_shard(&namespace, shard, revision),
                         Change::Endpoints { peer, endpoints } => self.set_endpoints(&peer, endpoints),
                     }
                 }
@@ -295,24 +295,24 @@ impl View {
                 let before = std::mem::take(&mut self.tables);
                 self.peers.clear();
                 self.endpoints.clear();
-                // The first shard may raise the epoch, but all held shards belong to the epoch before the snapshot.
-                let held_epoch = self.epoch;
+                // The first shard may raise the epoch, but all existing shards belong to the epoch before the snapshot.
+                let previous_epoch = self.epoch;
                 for shard in shards {
-                    let held = before.get(shard.namespace.as_str());
-                    let held = held.and_then(|table| table.cells.get(shard.shard as usize)?.clone());
-                    match held.filter(|held| is_older(&shard, &held.cell, held_epoch)) {
-                        Some(held) => {
+                    let current = before.get(shard.namespace.as_str());
+                    let current = current.and_then(|table| table.cells.get(shard.shard as usize)?.clone());
+                    match current.filter(|current| is_older(&shard, &current.cell, previous_epoch)) {
+                        Some(current) => {
                             self.refused_older += 1;
-                            self.put_cell(held);
+                            self.put_cell(current);
                         }
                         None => self.put(shard),
                     }
                 }
                 for (namespace, old) in before {
                     // The namespace may have been recreated since it was counted.
-                    let same = self.made_at(&namespace) == old.made_at();
+                    let same = self.created_revision(&namespace) == old.created_revision();
                     if let Some(count) = old.count.filter(|_| same) {
-                        self.learn(&namespace, count);
+                        self.set_count(&namespace, count);
                     }
                 }
                 // A snapshot sets the revision, which may be lower in a new epoch.
@@ -323,17 +323,17 @@ impl View {
 
     fn put(&mut self, shard: v1::Shard) {
         let table = self.tables.get(shard.namespace.as_str());
-        let held = table.and_then(|table| table.cells.get(shard.shard as usize)?.as_ref());
+        let current = table.and_then(|table| table.cells.get(shard.shard as usize)?.as_ref());
         let is_from_old_epoch = Token::from(shard.token).mesh_epoch < self.epoch;
-        if is_from_old_epoch || held.is_some_and(|held| is_older(&shard, &held.cell, self.epoch)) {
+        if is_from_old_epoch || current.is_some_and(|current| is_older(&shard, &current.cell, self.epoch)) {
             self.refused_older += 1;
             return;
         }
         let status = shard.status();
         let token = Token::from(shard.token);
         self.epoch = self.epoch.max(token.mesh_epoch);
-        let owner = (!shard.owner.is_empty()).then(|| self.name(&shard.owner));
-        let replicas = shard.replicas.iter().map(|peer| self.name(peer)).collect();
+        let owner = (!shard.owner.is_empty()).then(|| self.intern_name(&shard.owner));
+        let replicas = shard.replicas.iter().map(|peer| self.intern_name(peer)).collect();
         let namespace = match self.tables.get_key_value(shard.namespace.as_str()) {
             Some((namespace, _)) => Arc::clone(namespace),
             None => Arc::from(shard.namespace.as_str()),
@@ -385,12 +385,12 @@ impl View {
         if let Some(known) = self.endpoints.get(owner).filter(|known| known[..] == endpoints) {
             return Arc::clone(known);
         }
-        let (owner, endpoints) = (self.name(owner), Arc::from(endpoints));
+        let (owner, endpoints) = (self.intern_name(owner), Arc::from(endpoints));
         self.endpoints.insert(owner, Arc::clone(&endpoints));
         endpoints
     }
 
-    fn drop(&mut self, namespace: &str, shard: u32, revision: u64) {
+    fn remove_shard(&mut self, namespace: &str, shard: u32, revision: u64) {
         let Some(table) = self.tables.get_mut(namespace) else {
             return;
         };
@@ -410,7 +410,7 @@ impl View {
     }
 
     /// Returns the interned copy of a peer's name.
-    fn name(&mut self, peer: &str) -> Arc<str> {
+    fn intern_name(&mut self, peer: &str) -> Arc<str> {
         if let Some(known) = self.peers.get(peer) {
             return Arc::clone(known);
         }
@@ -425,19 +425,19 @@ impl View {
     }
 }
 
-/// Returns true if a record is older than the `held` one, given the mesh's `epoch`. A shard that was created later is a
+/// Returns true if a record is older than `current`, given the mesh's `epoch`. A shard that was created later is a
 /// different shard, regardless of its shard epoch.
-fn is_older(shard: &v1::Shard, held: &Cell, epoch: u64) -> bool {
+fn is_older(shard: &v1::Shard, current: &Cell, epoch: u64) -> bool {
     let token = Token::from(shard.token);
-    let held_token = Token {
-        mesh_epoch: held.token.mesh_epoch.max(epoch),
-        ..held.token
+    let current_token = Token {
+        mesh_epoch: current.token.mesh_epoch.max(epoch),
+        ..current.token
     };
-    match shard.created_revision.cmp(&held.created_revision) {
+    match shard.created_revision.cmp(&current.created_revision) {
         Ordering::Greater => token.mesh_epoch < epoch,
-        Ordering::Less => token.mesh_epoch <= held_token.mesh_epoch,
+        Ordering::Less => token.mesh_epoch <= current_token.mesh_epoch,
         Ordering::Equal => {
-            token < held_token || (token == held_token && shard.changed_revision < held.changed_revision)
+            token < current_token || (token == current_token && shard.changed_revision < current.changed_revision)
         }
     }
 }

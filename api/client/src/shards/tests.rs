@@ -12,7 +12,7 @@ use super::{
     Change, Known, Miss, ShardMap, Token, Update,
     cache::{self, Saved},
     feed::{Feed, Older},
-    table::{Count, View},
+    table::{ShardCount, View},
 };
 
 fn shard(namespace: &str, index: u32, owner: &str, epoch: u64, revision: u64) -> v1::Shard {
@@ -35,11 +35,11 @@ fn shard(namespace: &str, index: u32, owner: &str, epoch: u64, revision: u64) ->
 /// Returns a namespace with this many shards, all owned by peer `a` and created at revision 10.
 fn view(shards: u32) -> View {
     let mut view = View::default();
-    view.take(Update::Whole {
+    view.apply_update(Update::Whole {
         revision: 20,
         shards: (0..shards).map(|index| shard("orders", index, "a", 1, 10)).collect(),
     });
-    view.learn("orders", Count { shards, created: 9 });
+    view.set_count("orders", ShardCount { shards, created: 9 });
     view
 }
 
@@ -80,12 +80,12 @@ fn a_key_is_in_the_shard_that_the_mesh_says() {
 #[test]
 fn before_the_count_is_known_no_key_is_located() {
     let mut view = View::default();
-    view.take(is(shard("orders", 3, "a", 1, 11), 11));
+    view.apply_update(is(shard("orders", 3, "a", 1, 11), 11));
     assert_eq!(view.locate("orders", b"x").err(), Some(Miss::Count));
     // This count is from a namespace that was created after the shard, so it does not apply.
-    view.learn("orders", Count { shards: 8, created: 11 });
+    view.set_count("orders", ShardCount { shards: 8, created: 11 });
     assert_eq!(view.locate("orders", b"x").err(), Some(Miss::Count));
-    view.learn("orders", Count { shards: 4, created: 9 });
+    view.set_count("orders", ShardCount { shards: 4, created: 9 });
     for key in 0_u32..64 {
         match view.locate("orders", &key.to_be_bytes()) {
             Ok(located) => assert_eq!(located.shard(), 3),
@@ -97,13 +97,13 @@ fn before_the_count_is_known_no_key_is_located() {
 #[test]
 fn lower_token_and_older_record_are_ignored() {
     let mut view = view(4);
-    view.take(is(shard("orders", 1, "b", 5, 30), 30));
+    view.apply_update(is(shard("orders", 1, "b", 5, 30), 30));
     for older in [shard("orders", 1, "a", 4, 40), shard("orders", 1, "a", 5, 29)] {
-        view.take(is(older, 41));
+        view.apply_update(is(older, 41));
         assert_eq!(owner(&view, 1).as_deref(), Some("b"));
     }
     let older = (0..4).map(|index| shard("orders", index, "a", 1, 10)).collect();
-    view.take(Update::Whole {
+    view.apply_update(Update::Whole {
         revision: 50,
         shards: older,
     });
@@ -118,7 +118,7 @@ fn lower_token_and_older_record_are_ignored() {
         mesh_epoch: 2,
         shard_epoch: 1,
     });
-    view.take(is(promoted, 51));
+    view.apply_update(is(promoted, 51));
     assert_eq!(owner(&view, 1).as_deref(), Some("c"));
     assert_eq!(
         view.shard("orders", 0).unwrap().token().mesh_epoch,
@@ -130,12 +130,12 @@ fn lower_token_and_older_record_are_ignored() {
 #[test]
 fn recreated_namespace_starts_over() {
     let mut view = view(2);
-    view.take(is(shard("orders", 0, "b", 7, 30), 30));
+    view.apply_update(is(shard("orders", 0, "b", 7, 30), 30));
     let gone = |index| Change::Gone {
         namespace: "orders".to_owned(),
         shard: index,
     };
-    view.take(Update::Revision {
+    view.apply_update(Update::Revision {
         revision: 31,
         changes: vec![gone(0), gone(1)],
     });
@@ -144,7 +144,7 @@ fn recreated_namespace_starts_over() {
         created_revision: 40,
         ..shard("orders", index, "c", 1, 40)
     };
-    view.take(Update::Revision {
+    view.apply_update(Update::Revision {
         revision: 40,
         changes: (0..4).map(|index| Change::Is(again(index))).collect(),
     });
@@ -153,7 +153,7 @@ fn recreated_namespace_starts_over() {
         Some(Miss::Count),
         "the old count does not apply"
     );
-    view.learn("orders", Count { shards: 4, created: 39 });
+    view.set_count("orders", ShardCount { shards: 4, created: 39 });
     assert_eq!(view.locate("orders", b"x").unwrap().owner(), Some("c"));
 }
 
@@ -164,18 +164,18 @@ fn namespace_recreated_between_snapshots_is_counted_again() {
         created_revision: 40,
         ..shard("orders", index, "c", 1, 40)
     };
-    view.take(Update::Whole {
+    view.apply_update(Update::Whole {
         revision: 50,
         shards: (0..4).map(again).collect(),
     });
     assert_eq!(view.locate("orders", b"x").err(), Some(Miss::Count));
-    view.learn("orders", Count { shards: 8, created: 45 });
+    view.set_count("orders", ShardCount { shards: 8, created: 45 });
     assert_eq!(
         view.locate("orders", b"x").err(),
         Some(Miss::Count),
         "the count is from a later namespace"
     );
-    view.learn("orders", Count { shards: 4, created: 39 });
+    view.set_count("orders", ShardCount { shards: 4, created: 39 });
     assert_eq!(view.locate("orders", b"x").unwrap().owner(), Some("c"));
 }
 
@@ -184,7 +184,7 @@ fn disabled_shard_has_no_owner() {
     let mut view = view(1);
     let mut disabled = shard("orders", 0, "a", 2, 30);
     disabled.set_status(Status::Disabled);
-    view.take(is(disabled, 30));
+    view.apply_update(is(disabled, 30));
     assert_eq!(view.locate("orders", b"x").unwrap().owner(), None);
 }
 
@@ -226,11 +226,11 @@ fn known(mesh: &str, epoch: u64) -> Known {
 #[test]
 fn snapshot_is_applied_only_when_complete() {
     let mut feed = Feed::default();
-    assert_eq!(feed.take(begun(3)), Ok(None));
-    assert_eq!(feed.take(snapshot(20, 0, false)), Ok(None));
-    feed.broke();
-    assert_eq!(feed.take(snapshot(21, 1, false)), Ok(None));
-    let Ok(Some(Update::Whole { revision: 21, shards })) = feed.take(snapshot(21, 2, true)) else {
+    assert_eq!(feed.handle_message(begun(3)), Ok(None));
+    assert_eq!(feed.handle_message(snapshot(20, 0, false)), Ok(None));
+    feed.discard_partial();
+    assert_eq!(feed.handle_message(snapshot(21, 1, false)), Ok(None));
+    let Ok(Some(Update::Whole { revision: 21, shards })) = feed.handle_message(snapshot(21, 2, true)) else {
         panic!("it is whole");
     };
     assert_eq!(shards.iter().map(|shard| shard.shard).collect::<Vec<_>>(), [1, 2]);
@@ -243,27 +243,30 @@ fn snapshot_is_applied_only_when_complete() {
 #[test]
 fn a_node_that_lags_behind_is_refused() {
     let mut feed = Feed::from(known("mesh", 3), 100);
-    assert!(matches!(feed.take(begun(2)), Err(Older(_))));
-    assert_eq!(feed.take(begun(3)), Ok(None));
-    assert!(matches!(feed.take(snapshot(99, 0, true)), Err(Older(_))));
-    assert!(matches!(feed.take(snapshot(100, 0, true)), Ok(Some(_))));
+    assert!(matches!(feed.handle_message(begun(2)), Err(Older(_))));
+    assert_eq!(feed.handle_message(begun(3)), Ok(None));
+    assert!(matches!(feed.handle_message(snapshot(99, 0, true)), Err(Older(_))));
+    assert!(matches!(feed.handle_message(snapshot(100, 0, true)), Ok(Some(_))));
     // A restore resets the revisions, so lower ones in a later epoch are not older.
-    assert_eq!(feed.take(begun(4)), Ok(None));
-    assert!(matches!(feed.take(snapshot(50, 0, true)), Ok(Some(_))));
+    assert_eq!(feed.handle_message(begun(4)), Ok(None));
+    assert!(matches!(feed.handle_message(snapshot(50, 0, true)), Ok(Some(_))));
 }
 
 #[test]
 fn another_mesh_is_not_an_older_one() {
     let mut feed = Feed::from(known("mesh", 3), 100);
-    assert_eq!(feed.take(begun_of("another", 1)), Ok(None));
+    assert_eq!(feed.handle_message(begun_of("another", 1)), Ok(None));
     assert_eq!(feed.known(), &known("another", 1));
-    let Ok(Some(Update::Whole { revision: 5, shards })) = feed.take(snapshot(5, 0, true)) else {
+    let Ok(Some(Update::Whole { revision: 5, shards })) = feed.handle_message(snapshot(5, 0, true)) else {
         panic!("its revisions are its own");
     };
     assert_eq!(Token::from(shards[0].token).mesh_epoch, 1);
-    assert!(matches!(feed.take(begun_of("another", 0)), Err(Older(_))));
+    assert!(matches!(feed.handle_message(begun_of("another", 0)), Err(Older(_))));
     // If only the epoch is known, it alone decides.
-    assert!(matches!(Feed::from(known("", 3), 0).take(begun(2)), Err(Older(_))));
+    assert!(matches!(
+        Feed::from(known("", 3), 0).handle_message(begun(2)),
+        Err(Older(_))
+    ));
 }
 
 #[test]
@@ -281,12 +284,12 @@ fn cache_file_round_trips_and_rejects_damage() {
     let path = directory.path().join("shards");
     assert_eq!(cache::load(&path), Ok(None));
     let mut map = view(64);
-    map.take(is(shard("orders", 7, "b", 9, 30), 30));
-    let saved = Saved::of(&map, "mesh-1", "orders", "token", 1_234);
+    map.apply_update(is(shard("orders", 7, "b", 9, 30), 30));
+    let saved = Saved::from_view(&map, "mesh-1", "orders", "token", 1_234);
     cache::store(&path, &saved).unwrap();
     let read = cache::load(&path).unwrap().unwrap();
     assert_eq!(read, saved);
-    let back = read.view();
+    let back = read.to_view();
     assert_eq!(
         (back.revision(), back.epoch(), back.cells()),
         (map.revision(), map.epoch(), map.cells())
@@ -294,7 +297,7 @@ fn cache_file_round_trips_and_rejects_damage() {
     assert_eq!(back.locate("orders", b"k"), map.locate("orders", b"k"));
     // The restored map rejects older records, as the original did.
     let mut back = back;
-    back.take(is(shard("orders", 7, "a", 8, 31), 31));
+    back.apply_update(is(shard("orders", 7, "a", 8, 31), 31));
     assert_eq!(owner(&back, 7).as_deref(), Some("b"));
 
     let whole = saved.encode();
@@ -329,10 +332,10 @@ fn the_file_keeps_the_released_format() {
         shard("orders", 5, "b", 5, 13),
     ];
     let bytes = prost::Message::encode_to_vec(&Released { shards: shards.clone() });
-    let view = <Saved as prost::Message>::decode(&bytes[..]).unwrap().view();
+    let view = <Saved as prost::Message>::decode(&bytes[..]).unwrap().to_view();
     assert_eq!(view.shard("carts", 2).unwrap().owner(), None);
     assert_eq!(owner(&view, 5).as_deref(), Some("b"));
-    let bytes = prost::Message::encode_to_vec(&Saved::of(&view, "mesh", "", "token", 1));
+    let bytes = prost::Message::encode_to_vec(&Saved::from_view(&view, "mesh", "", "token", 1));
     assert_eq!(<Released as prost::Message>::decode(&bytes[..]).unwrap().shards, shards);
 }
 
@@ -349,7 +352,7 @@ proptest! {
             };
             let held = view.clone();
             let before = held.cells();
-            view.take(if whole {
+            view.apply_update(if whole {
                 Update::Whole { revision: at, shards: (0..4).map(record).collect() }
             } else {
                 is(record(index), at)

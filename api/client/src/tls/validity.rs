@@ -10,7 +10,7 @@ use crate::{ConnectError, Error};
 const SERVER_CERTIFICATE: &str = "the node's certificate";
 
 /// Returns `expired on …` or `is not valid before …`, if the present time is outside `period`.
-pub(super) fn describe_lapse(period: &RangeInclusive<u64>) -> Option<String> {
+pub(super) fn describe_invalid_period(period: &RangeInclusive<u64>) -> Option<String> {
     let now = UnixTime::now().as_secs();
     if now < *period.start() {
         return Some(not_yet_valid(*period.start(), now));
@@ -31,19 +31,19 @@ pub(super) fn with_date(mut error: ConnectError) -> ConnectError {
 }
 
 /// Returns true if a connection failed because of the dates of a server's certificate.
-pub(crate) fn has_lapsed_server(error: &Error) -> bool {
+pub(crate) fn is_server_validity_error(error: &Error) -> bool {
     let mut attempts = error.attempts().iter();
     attempts.any(|attempt| attempt.why.contains(SERVER_CERTIFICATE))
 }
 
-/// Adds a renewal hint to a connection error, if the server's certificate or the client's `own` is not valid now.
-pub(crate) fn explain(error: Error, own: Option<&RangeInclusive<u64>>) -> Error {
-    if let Some(lapse) = own.and_then(describe_lapse) {
+/// Adds a renewal hint to a connection error, if the server's or the client's certificate is not valid now.
+pub(crate) fn add_renewal_hint(error: Error, client_validity: Option<&RangeInclusive<u64>>) -> Error {
+    if let Some(lapse) = client_validity.and_then(describe_invalid_period) {
         let hint = "if this machine's clock is right, renew `cert` with `meshkit-node certs renew`";
         let detail = format!("; the client certificate {lapse}");
         return error.with_detail(&detail).with_hint(hint);
     }
-    if has_lapsed_server(&error) {
+    if is_server_validity_error(&error) {
         return error.with_hint(
             "if this machine's clock is right, renew the node's certificate with `meshkit-node certs renew`",
         );

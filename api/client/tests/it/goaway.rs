@@ -62,7 +62,7 @@ async fn stopping_h3_node(udp: std::net::UdpSocket, authority: &Authority, steps
     unanswered.recv_data().await.unwrap();
     steps.stream_in_use.notify_one();
     steps.send_goaway.notified().await;
-    requests.refuse_further().await.unwrap();
+    requests.reject_new_requests().await.unwrap();
     quic.close(Code::H3_NO_ERROR.value().try_into().unwrap(), b"");
     steps.retried.notified().await;
 }

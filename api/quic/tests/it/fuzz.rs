@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use chaos_fuzz::{Rng, Shown, changed};
+use chaos_fuzz::{PanicReporter, Rng, mutate_sample};
 use futures::{FutureExt as _, future::join_all};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -179,7 +179,7 @@ async fn connected(server: &Server, rng: &mut Rng) -> quinn::Connection {
     let connection = server.raw().await;
     let settings = vec![vec![0, 4, 2, 1, 0], vec![0, 4, 0], vec![2], vec![3]];
     let control = if rng.below(4) == 0 {
-        changed(rng, &settings)
+        mutate_sample(rng, &settings)
     } else {
         settings[0].clone()
     };
@@ -218,14 +218,14 @@ async fn decoders_survive_whatever_comes() {
     let seen = Arc::new(Outcomes::default());
     let handling = Arc::clone(&seen);
     let server = listen(move |connection| serve(connection, Arc::clone(&handling)));
-    let (asked, seed) = chaos_fuzz::asked(INPUTS * SHARE);
+    let (asked, seed) = chaos_fuzz::inputs_and_seed(INPUTS * SHARE);
     let (inputs, samples, mut rng) = (asked / SHARE, samples(), Rng::new(seed));
     let mut connection = connected(&server, &mut rng).await;
     let mut given = 0;
     while given < inputs {
-        let batch: Vec<Vec<u8>> = (0..AT_ONCE).map(|_| changed(&mut rng, &samples)).collect();
+        let batch: Vec<Vec<u8>> = (0..AT_ONCE).map(|_| mutate_sample(&mut rng, &samples)).collect();
         let shown = batch.concat();
-        let shown = Shown {
+        let shown = PanicReporter {
             seed,
             target: "HTTP/3",
             bytes: &shown,

@@ -91,8 +91,8 @@ async fn goaway_names_the_first_request_that_was_not_taken() {
                         });
                     }
                     Some(closing) = closes.recv() => match closing {
-                        Closing::Ask => requests.ask_to_leave().await.unwrap(),
-                        Closing::Refuse => requests.refuse_further().await.unwrap(),
+                        Closing::Ask => requests.announce_shutdown().await.unwrap(),
+                        Closing::Refuse => requests.reject_new_requests().await.unwrap(),
                     },
                 }
             }

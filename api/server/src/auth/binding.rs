@@ -26,7 +26,7 @@ impl Binding {
     /// # Errors
     /// A description of the problem.
     pub fn check_pattern(mesh: &str, matches: &str) -> Result<(), String> {
-        segments(mesh, matches).map(drop)
+        parse_segments(mesh, matches).map(drop)
     }
 }
 
@@ -65,24 +65,24 @@ impl Bindings {
     pub(super) fn new(mesh: &MeshId, bindings: &[Binding]) -> Result<Self, InvalidBinding> {
         let mut patterns: Vec<Pattern> = Vec::with_capacity(bindings.len());
         for binding in bindings {
-            let wrong = |why: String| InvalidBinding {
+            let invalid = |why: String| InvalidBinding {
                 matches: binding.matches.clone(),
                 why,
             };
             let pattern = Pattern {
-                segments: segments(mesh.as_str(), &binding.matches).map_err(wrong)?,
+                segments: parse_segments(mesh.as_str(), &binding.matches).map_err(invalid)?,
                 subject: binding.subject.clone(),
-                scopes: scopes(&binding.scopes).map_err(wrong)?,
+                scopes: parse_scopes(&binding.scopes).map_err(invalid)?,
             };
             if patterns.iter().any(|other| other.segments == pattern.segments) {
-                return Err(wrong("is configured twice".to_owned()));
+                return Err(invalid("is configured twice".to_owned()));
             }
             // Validates the scopes with a sample subject, since a `*` can match a valid id.
             let example = match binding.subject.as_str() {
                 "" => binding.matches.replace('*', "id"),
                 subject => subject.to_owned(),
             };
-            Grant::of(mesh, &example, pattern.scopes.iter().copied()).map_err(wrong)?;
+            Grant::resolve(mesh, &example, pattern.scopes.iter().copied()).map_err(invalid)?;
             patterns.push(pattern);
         }
         // If two patterns match a name, their segments decide, from the left.
@@ -104,16 +104,20 @@ impl Bindings {
         issued_s: Option<u64>,
         expires_s: Option<u64>,
     ) -> Result<Option<Arc<Principal>>, String> {
-        let Some(path) = uri.strip_prefix(&prefix(self.mesh.as_str())) else {
+        let Some(path) = uri.strip_prefix(&spiffe_prefix(self.mesh.as_str())) else {
             return Ok(None);
         };
         let path: Vec<&str> = path.split('/').collect();
         let matches = |pattern: &&Pattern| {
             pattern.segments.len() == path.len()
-                && pattern.segments.iter().zip(&path).all(|(wanted, found)| match wanted {
-                    Segment::Exactly(wanted) => wanted == found,
-                    Segment::Any => !found.is_empty(),
-                })
+                && pattern
+                    .segments
+                    .iter()
+                    .zip(&path)
+                    .all(|(expected, found)| match expected {
+                        Segment::Exactly(expected) => expected == found,
+                        Segment::Any => !found.is_empty(),
+                    })
         };
         let Some(found) = self.patterns.iter().find(matches) else {
             return Ok(None);
@@ -122,7 +126,7 @@ impl Bindings {
             "" => uri,
             subject => subject,
         };
-        let Grant { scope, peer, service } = Grant::of(&self.mesh, subject, found.scopes.iter().copied())?;
+        let Grant { scope, peer, service } = Grant::resolve(&self.mesh, subject, found.scopes.iter().copied())?;
         Ok(Some(Arc::new(Principal {
             subject: subject.to_owned(),
             scope,
@@ -137,13 +141,13 @@ impl Bindings {
     }
 }
 
-fn prefix(mesh: &str) -> String {
+fn spiffe_prefix(mesh: &str) -> String {
     format!("spiffe://{mesh}/")
 }
 
 /// Parses the segments of a pattern that follow the mesh.
-fn segments(mesh: &str, matches: &str) -> Result<Vec<Segment>, String> {
-    let prefix = prefix(mesh);
+fn parse_segments(mesh: &str, matches: &str) -> Result<Vec<Segment>, String> {
+    let prefix = spiffe_prefix(mesh);
     let path = matches
         .strip_prefix(&prefix)
         .ok_or_else(|| format!("must begin with `{prefix}`: certificates of other meshes are not accepted"))?;
@@ -159,7 +163,7 @@ fn segments(mesh: &str, matches: &str) -> Result<Vec<Segment>, String> {
         .collect()
 }
 
-fn scopes(names: &[String]) -> Result<Vec<Scope>, String> {
-    let named = |name: &String| Scope::parse(name).ok_or_else(|| format!("`{name}` is not a scope"));
-    names.iter().map(named).collect()
+fn parse_scopes(names: &[String]) -> Result<Vec<Scope>, String> {
+    let parse = |name: &String| Scope::parse(name).ok_or_else(|| format!("`{name}` is not a scope"));
+    names.iter().map(parse).collect()
 }

@@ -16,26 +16,26 @@ pub(crate) fn check(proof: Proof, head: &Head) -> Result<(), Error> {
         Proof::Jwt | Proof::PeerSecret => return Ok(()),
         Proof::Certificate | Proof::Loopback | Proof::Session => {}
     }
-    let foreign = |field: &str, what: &str| {
+    let reject = |field: &str, source: &str| {
         let detail =
-            format!("cannot accept a browser request without a token: `{field}` shows that it came from {what}");
+            format!("cannot accept a browser request without a token: `{field}` shows that it came from {source}");
         Err(Error::invalid(field, detail).hint("send the request from outside of a browser, or with a token"))
     };
     for site in head.headers.get_all("sec-fetch-site") {
         match site.as_bytes() {
             b"same-origin" | b"none" => {}
-            _ => return foreign("Sec-Fetch-Site", "another site"),
+            _ => return reject("Sec-Fetch-Site", "another site"),
         }
     }
     let own_origin = own_origin(&head.uri, &head.headers);
     for origin in head.headers.get_all(header::ORIGIN) {
         let origin = origin.to_str().ok().and_then(|origin| origin.parse::<Uri>().ok());
         let origin = origin.as_ref().and_then(|origin| {
-            let usual = if origin.scheme_str() == Some("http") { 80 } else { 443 };
-            host_and_port(origin.authority()?, usual)
+            let default_port = if origin.scheme_str() == Some("http") { 80 } else { 443 };
+            host_and_port(origin.authority()?, default_port)
         });
         if origin.is_none() || origin != own_origin {
-            return foreign("Origin", "another origin");
+            return reject("Origin", "another origin");
         }
     }
     Ok(())
@@ -47,9 +47,9 @@ fn own_origin(uri: &Uri, headers: &HeaderMap) -> Option<(String, u16)> {
     host_and_port(&uri.authority().cloned().or_else(host)?, 443)
 }
 
-fn host_and_port(authority: &Authority, usual_port: u16) -> Option<(String, u16)> {
+fn host_and_port(authority: &Authority, default_port: u16) -> Option<(String, u16)> {
     let host = authority.host().to_ascii_lowercase();
-    (!host.is_empty()).then(|| (host, authority.port_u16().unwrap_or(usual_port)))
+    (!host.is_empty()).then(|| (host, authority.port_u16().unwrap_or(default_port)))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub trait ClientCertificates: Send + Sync + 'static {
 ///
 /// A certificate chain is public, so it proves nothing unless the forwarding node is trusted. A cluster cannot check
 /// that a node of another cluster is still a member there. Tokens and sessions are secrets of the caller.
-pub(crate) fn crosses_clusters(proof: Proof) -> bool {
+pub(crate) fn can_cross_clusters(proof: Proof) -> bool {
     match proof {
         Proof::Jwt | Proof::Session | Proof::PeerSecret => true,
         Proof::Certificate | Proof::Loopback => false,
@@ -50,7 +50,7 @@ pub(crate) fn encode(identity: &PeerIdentity) -> Option<HeaderValue> {
     HeaderValue::try_from(format!("{}{}", identity.uri, chain.collect::<String>())).ok()
 }
 
-/// Returns the caller's credential for [`Authenticator::accepts_admin`]. Sessions are replicated and need no check.
+/// Returns the caller's credential for [`Authenticator::check_admin`]. Sessions are replicated and need no check.
 pub(crate) fn credential(proof: Proof, headers: &HeaderMap) -> Option<Vec<u8>> {
     match proof {
         Proof::Jwt => Some(headers.get(header::AUTHORIZATION)?.as_bytes().to_vec()),
@@ -73,8 +73,8 @@ impl Authenticator {
     /// forwarding member reported. Sessions are not handled here.
     ///
     /// # Errors
-    /// As [`Authenticator::principal`].
-    pub(crate) fn carried(
+    /// As [`Authenticator::authenticate`].
+    pub(crate) fn verify_forwarded(
         &self,
         claimed: &Principal,
         headers: &HeaderMap,
@@ -85,11 +85,11 @@ impl Authenticator {
         match claimed.proof {
             Proof::Jwt => {
                 let token = headers.get(header::AUTHORIZATION).ok_or_else(missing)?;
-                rules.bearer(token.as_bytes(), now_s)
+                rules.verify_bearer(token.as_bytes(), now_s)
             }
             Proof::Certificate => {
                 let chain = headers.get(CERTIFICATE).ok_or_else(missing)?;
-                self.carried_certificate(chain.as_bytes(), claimed.expires_s, now_s)
+                self.verify_forwarded_chain(chain.as_bytes(), claimed.expires_s, now_s)
             }
             Proof::Loopback => rules.loopback.clone().ok_or_else(missing),
             Proof::Session | Proof::PeerSecret => Err(missing()),
@@ -100,16 +100,21 @@ impl Authenticator {
     ///
     /// # Errors
     /// The reason for the refusal, without the credential.
-    pub fn accepts_admin(&self, credential: &[u8], now_s: u64) -> Result<(), String> {
+    pub fn check_admin(&self, credential: &[u8], now_s: u64) -> Result<(), String> {
         let principal = match credential.strip_prefix(CERTIFICATE_SCHEME) {
-            Some(chain) => self.carried_certificate(chain, None, now_s),
-            None => self.rules.load().bearer(credential, now_s),
+            Some(chain) => self.verify_forwarded_chain(chain, None, now_s),
+            None => self.rules.load().verify_bearer(credential, now_s),
         };
         let accepted = principal.and_then(|principal| principal.require(Scope::Admin));
         accepted.map_err(|error| error.problem().detail.clone())
     }
 
-    fn carried_certificate(&self, value: &[u8], expires_s: Option<u64>, now_s: u64) -> Result<Arc<Principal>, Error> {
+    fn verify_forwarded_chain(
+        &self,
+        value: &[u8],
+        expires_s: Option<u64>,
+        now_s: u64,
+    ) -> Result<Arc<Principal>, Error> {
         let (uri, chain) = decode(value).ok_or_else(|| unauthenticated("cannot decode the caller's certificate"))?;
         // Simulated clients have no certificate chain.
         let trusted = self
@@ -122,9 +127,9 @@ impl Authenticator {
         let identity = PeerIdentity {
             issued_s: self.clients.get().and_then(|clients| clients.issued_s(chain.first()?)),
             not_after_s: expires_s.map(|end| end.saturating_sub(1)),
-            ..PeerIdentity::stated(uri)
+            ..PeerIdentity::without_certificate(uri)
         };
-        self.rules.load().certificate(&identity, now_s)
+        self.rules.load().verify_certificate(&identity, now_s)
     }
 }
 
@@ -139,7 +144,7 @@ mod tests {
         let identity = PeerIdentity {
             certificate: Bytes::from_static(b"leaf"),
             intermediates: vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")],
-            ..PeerIdentity::stated("spiffe://m/client/ci")
+            ..PeerIdentity::without_certificate("spiffe://m/client/ci")
         };
         let (uri, chain) = decode(encode(&identity).unwrap().as_bytes()).unwrap();
         assert_eq!(uri, identity.uri);

@@ -50,7 +50,7 @@ struct HeaderFields<'a> {
 impl Forwarded {
     /// Encodes the header's value. Base64 is always a valid value, so `None` does not occur in practice.
     pub(crate) fn encode(&self) -> Option<HeaderValue> {
-        let form = HeaderFields {
+        let fields = HeaderFields {
             subject: self.principal.subject.as_str().into(),
             scope: self.principal.scope.map(|scope| scope.as_str().into()),
             peer: self.principal.peer.as_ref().map(|peer| peer.as_str().into()),
@@ -60,7 +60,7 @@ impl Forwarded {
             transport: self.transport.into(),
             address: self.address,
         };
-        let json = serde_json::to_vec(&form).ok()?;
+        let json = serde_json::to_vec(&fields).ok()?;
         HeaderValue::try_from(BASE64_URL_SAFE_NO_PAD.encode(json)).ok()
     }
 
@@ -71,30 +71,30 @@ impl Forwarded {
             return None;
         }
         let json = BASE64_URL_SAFE_NO_PAD.decode(value.as_bytes()).ok()?;
-        let form: HeaderFields<'_> = critical::read(&json).ok()?;
-        let scope = match &form.scope {
+        let fields: HeaderFields<'_> = critical::read(&json).ok()?;
+        let scope = match &fields.scope {
             Some(name) => Some(Scope::parse(name)?),
             None => None,
         };
-        let peer = match &form.peer {
+        let peer = match &fields.peer {
             Some(id) => Some(PeerId::new(id).ok()?),
             None => None,
         };
         Some(Self {
             principal: Arc::new(Principal {
-                subject: form.subject.into_owned(),
+                subject: fields.subject.into_owned(),
                 scope,
                 peer,
-                proof: Proof::parse(&form.proof)?,
+                proof: Proof::parse(&fields.proof)?,
                 // The receiver reads these three from the forwarded credential.
                 service: None,
                 secret_hash: None,
                 issued_s: None,
-                expires_s: form.expires_s,
-                session: form.session.map(std::borrow::Cow::into_owned),
+                expires_s: fields.expires_s,
+                session: fields.session.map(std::borrow::Cow::into_owned),
             }),
-            transport: crate::wire::transport::label(&form.transport)?,
-            address: form.address,
+            transport: crate::wire::transport::label(&fields.transport)?,
+            address: fields.address,
         })
     }
 }

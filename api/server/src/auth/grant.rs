@@ -24,7 +24,7 @@ impl Principal {
     /// Returns true if the caller may call the method, at least for its own records.
     pub(crate) fn may_call(&self, method: &Method) -> bool {
         let action = method.action.as_str();
-        self.holds(method.scope)
+        self.has_scope(method.scope)
             || self.peer.is_some() && PEER_ACTIONS.contains(&action)
             || self.service.is_some() && JOIN_ACTIONS.contains(&action)
     }
@@ -35,7 +35,7 @@ impl Principal {
             Some(service) if namespace.service_name() == service.as_str() => Ok(()),
             Some(service) => self.require(scope).map_err(|error| {
                 error.hint(format!(
-                    "this credential is for service `{service}`: use that of the service of namespace `{}`",
+                    "this credential is for service `{service}`: use a credential of the service that owns namespace `{}`",
                     namespace.id
                 ))
             }),
@@ -48,7 +48,7 @@ impl<'a> From<&'a Principal> for PermitHolder<'a> {
     fn from(principal: &'a Principal) -> Self {
         Self {
             subject: &principal.subject,
-            is_admin: principal.holds(Scope::Admin),
+            is_admin: principal.has_scope(Scope::Admin),
         }
     }
 }
@@ -69,7 +69,7 @@ impl Grant {
     ///
     /// # Errors
     /// The scopes include `mesh.peer` or `mesh.join`, but the subject names no peer or service of this mesh.
-    pub(super) fn of(mesh: &MeshId, subject: &str, scopes: impl Iterator<Item = Scope>) -> Result<Self, String> {
+    pub(super) fn resolve(mesh: &MeshId, subject: &str, scopes: impl Iterator<Item = Scope>) -> Result<Self, String> {
         let unbound = |scope: Scope, kind: &str| {
             format!(
                 "`{scope}` is granted to `{}`, which names no {kind} of this mesh: the subject has to be \

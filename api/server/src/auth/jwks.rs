@@ -54,28 +54,31 @@ pub(super) fn read(file: &[u8]) -> Result<KeySet, String> {
         return Err("a single key instead of a set of keys: write it as `{\"keys\": [ … ]}`".to_owned());
     }
     let set = Set::deserialize(value).map_err(|error| format!("not a JWK set: {error}"))?;
-    let mut found = KeySet {
+    let mut key_set = KeySet {
         usable: Vec::new(),
         ignored: Vec::new(),
     };
-    for (at, value) in set.keys.into_iter().enumerate() {
+    for (index, value) in set.keys.into_iter().enumerate() {
         let name = match value.get("kid").and_then(Value::as_str) {
             Some(id) => format!("key {id:?}"),
-            None => format!("key number {} (without `kid`)", at + 1),
+            None => format!("key number {} (without `kid`)", index + 1),
         };
-        match key(value) {
-            Ok(key) => found.usable.push(key),
-            Err(why) => found.ignored.push(format!("{name}: {why}")),
+        match parse_key(value) {
+            Ok(key) => key_set.usable.push(key),
+            Err(why) => key_set.ignored.push(format!("{name}: {why}")),
         }
     }
-    if found.usable.is_empty() && !found.ignored.is_empty() {
-        return Err(format!("no key in it can verify tokens: {}", found.ignored.join("; ")));
+    if key_set.usable.is_empty() && !key_set.ignored.is_empty() {
+        return Err(format!(
+            "no key in it can verify tokens: {}",
+            key_set.ignored.join("; ")
+        ));
     }
-    Ok(found)
+    Ok(key_set)
 }
 
 /// Converts a JWK to a verification key, or returns the reason why it is unusable.
-fn key(value: Value) -> Result<Key, String> {
+fn parse_key(value: Value) -> Result<Key, String> {
     let jwk = Jwk::deserialize(value).map_err(|error| error.to_string())?;
     if let Some(purpose) = jwk.purpose.as_deref().filter(|purpose| *purpose != "sig") {
         return Err(format!("its `use` is {purpose:?}, not \"sig\""));

@@ -78,7 +78,7 @@ enum Names {
 }
 
 impl Names {
-    fn include(&self, wanted: &str) -> bool {
+    fn contains(&self, wanted: &str) -> bool {
         match self {
             Self::One(name) => name == wanted,
             Self::Several(names) => names.iter().any(|name| name == wanted),
@@ -114,7 +114,7 @@ pub(super) fn algorithm_of(name: &str) -> Option<Algorithm> {
     }
 }
 
-fn part<T: DeserializeOwned>(encoded: &str) -> Option<T> {
+fn decode_part<T: DeserializeOwned>(encoded: &str) -> Option<T> {
     let json = BASE64_URL_SAFE_NO_PAD.decode(encoded).ok()?;
     serde_json::from_slice(&json).ok()
 }
@@ -129,15 +129,15 @@ impl Verifier {
             })?);
         }
         if let Some((file, text)) = &config.jwks {
-            let found = jwks::read(text).map_err(|why| InvalidAuth::Key {
+            let key_set = jwks::read(text).map_err(|why| InvalidAuth::Key {
                 file: file.clone(),
                 why,
             })?;
-            if !found.ignored.is_empty() {
-                let ignored = found.ignored.join("; ");
+            if !key_set.ignored.is_empty() {
+                let ignored = key_set.ignored.join("; ");
                 tracing::info!(file, ignored, "ignored JWKS keys that cannot verify tokens");
             }
-            keys.extend(found.usable);
+            keys.extend(key_set.usable);
         }
         if keys.is_empty() || config.issuer.is_empty() {
             return Err(InvalidAuth::NoKeys);
@@ -159,7 +159,7 @@ impl Verifier {
         let token = std::str::from_utf8(token).map_err(|_| malformed())?;
         let (message, signature) = token.rsplit_once('.').ok_or_else(malformed)?;
         let (header, claims) = message.split_once('.').ok_or_else(malformed)?;
-        let header: Header = part(header).ok_or_else(malformed)?;
+        let header: Header = decode_part(header).ok_or_else(malformed)?;
         if !header.crit.is_null() {
             return Err(unauthenticated(
                 "the token needs an extension that is not supported here (`crit`)",
@@ -167,20 +167,20 @@ impl Verifier {
         }
         let algorithm = algorithm_of(&header.alg)
             .ok_or_else(|| unauthenticated("the token is not signed with EdDSA, ES256 or RS256"))?;
-        let fits = |key: &&Key| {
-            let named = match (&header.kid, &key.id) {
+        let is_candidate = |key: &&Key| {
+            let id_matches = match (&header.kid, &key.id) {
                 (Some(wanted), Some(id)) => wanted == id,
                 _ => true,
             };
-            key.algorithm == algorithm && named
+            key.algorithm == algorithm && id_matches
         };
-        let signed = |key: &Key| {
+        let verifies = |key: &Key| {
             jsonwebtoken::crypto::verify(signature, message.as_bytes(), &key.key, algorithm).unwrap_or(false)
         };
-        if !self.keys.iter().filter(fits).any(signed) {
+        if !self.keys.iter().filter(is_candidate).any(verifies) {
             return Err(unauthenticated("the token is not signed by a trusted key"));
         }
-        self.principal(part(claims).ok_or_else(malformed)?, now_s)
+        self.principal(decode_part(claims).ok_or_else(malformed)?, now_s)
     }
 
     fn principal(&self, claims: Claims, now_s: u64) -> Result<Principal, Error> {
@@ -188,21 +188,21 @@ impl Verifier {
         else {
             return Err(unauthenticated("the token lacks one of exp, sub, iss and aud"));
         };
-        if !issuer.include(&self.issuer) {
+        if !issuer.contains(&self.issuer) {
             return Err(unauthenticated("the token is from another issuer"));
         }
-        if !audience.include(self.mesh.as_str()) {
+        if !audience.contains(self.mesh.as_str()) {
             return Err(unauthenticated("the token is for another mesh"));
         }
         let expires_s = end.seconds();
         let end = expires_s.saturating_add(self.leeway_s);
         if end <= now_s {
-            return Err(expired(expires_s, now_s));
+            return Err(expired_error(expires_s, now_s));
         }
         if let Some(begin_s) = claims.nbf.map(Time::seconds)
             && begin_s > now_s.saturating_add(self.leeway_s)
         {
-            return Err(not_yet_valid(begin_s, now_s));
+            return Err(not_yet_valid_error(begin_s, now_s));
         }
         if subject.is_empty() || subject.len() > SUBJECT_BYTES_MAX || subject.chars().any(char::is_control) {
             return Err(unauthenticated(
@@ -215,7 +215,7 @@ impl Verifier {
             ));
         }
         let scopes = scopes(&claims.scope);
-        let Grant { scope, peer, service } = Grant::of(&self.mesh, &subject, scopes).map_err(unauthenticated)?;
+        let Grant { scope, peer, service } = Grant::resolve(&self.mesh, &subject, scopes).map_err(unauthenticated)?;
         // A time after the expiry, such as one in milliseconds, would escape every revocation.
         // The choice must not depend on the clock, or a revoked token could become valid again.
         let issued_s = [Time::deserialize(&claims.iat).ok(), claims.nbf]
@@ -237,7 +237,7 @@ impl Verifier {
     }
 }
 
-fn expired(expires_s: u64, now_s: u64) -> Error {
+fn expired_error(expires_s: u64, now_s: u64) -> Error {
     let when = validity::expired(expires_s, now_s);
     Error::new(
         Code::CredentialExpired,
@@ -249,7 +249,7 @@ fn expired(expires_s: u64, now_s: u64) -> Error {
     )
 }
 
-fn not_yet_valid(begin_s: u64, now_s: u64) -> Error {
+fn not_yet_valid_error(begin_s: u64, now_s: u64) -> Error {
     let when = validity::not_yet_valid(begin_s, now_s);
     Error::new(Code::Unauthenticated, format!("the token {when}, by this node's clock")).hint(
         "wait until then; if the token should be valid now, the clock of this node or of the issuer is off: ask another \
@@ -261,8 +261,8 @@ fn not_yet_valid(begin_s: u64, now_s: u64) -> Error {
 fn pem_keys(file: &[u8]) -> Result<Vec<Key>, String> {
     let blocks = api_input::pem::public_keys(file).map_err(|problem| problem.to_string())?;
     let keys = blocks.iter().map(|(line, pem)| {
-        let wrong = || format!("line {line}: not a public key of Ed25519, P-256 or RSA");
-        pem_key(pem.as_bytes()).ok_or_else(wrong)
+        let invalid = || format!("line {line}: not a public key of Ed25519, P-256 or RSA");
+        pem_key(pem.as_bytes()).ok_or_else(invalid)
     });
     keys.collect()
 }

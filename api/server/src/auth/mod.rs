@@ -106,11 +106,11 @@ pub struct Principal {
 impl Principal {
     /// Returns true if the caller holds the scope.
     #[must_use]
-    pub fn holds(&self, scope: Scope) -> bool {
+    pub fn has_scope(&self, scope: Scope) -> bool {
         match scope {
             // Outside the hierarchy: no other scope lets a caller act as a peer.
             Scope::Peer => self.peer.is_some(),
-            Scope::Join => self.service.is_some() || self.holds(Scope::Admin),
+            Scope::Join => self.service.is_some() || self.has_scope(Scope::Admin),
             Scope::Read | Scope::Observe | Scope::Operate | Scope::Admin => {
                 self.scope.is_some_and(|held| held >= scope)
             }
@@ -119,7 +119,7 @@ impl Principal {
 
     /// Refuses a caller that does not hold `scope`.
     pub(crate) fn require(&self, scope: Scope) -> Result<(), Error> {
-        if self.holds(scope) {
+        if self.has_scope(scope) {
             return Ok(());
         }
         let held = match (self.scope, self.bound_scope()) {
@@ -142,7 +142,7 @@ impl Principal {
         self.bound_scope()
             .into_iter()
             .chain(Scope::LADDER)
-            .filter(|scope| self.holds(*scope))
+            .filter(|scope| self.has_scope(*scope))
             .map(Scope::as_str)
             .collect()
     }
@@ -210,11 +210,11 @@ impl Authenticator {
 
     /// Returns the node of any cluster of this mesh that a connection comes from, if its certificate is valid.
     pub(crate) fn mesh_node(&self, conn: &ConnInfo, now_s: u64) -> Option<NodeIdentity> {
-        let shown = conn.identity.as_ref()?;
-        if shown.has_expired(now_s) || shown.standing.is_withdrawn() {
+        let certificate = conn.identity.as_ref()?;
+        if certificate.has_expired(now_s) || certificate.status.is_revoked() {
             return None;
         }
-        let identity = node_identity(&shown.uri)?;
+        let identity = node_identity(&certificate.uri)?;
         (identity.mesh == self.mesh).then_some(identity)
     }
 
@@ -230,16 +230,16 @@ impl Authenticator {
     ///
     /// # Errors
     /// `unauthenticated` or `credential_expired`. The error describes a bad token only in general terms.
-    pub fn principal(&self, conn: &ConnInfo, headers: &HeaderMap, now_s: u64) -> Result<Arc<Principal>, Error> {
+    pub fn authenticate(&self, conn: &ConnInfo, headers: &HeaderMap, now_s: u64) -> Result<Arc<Principal>, Error> {
         let rules = self.rules.load();
         if let Some(value) = headers.get(header::AUTHORIZATION) {
             if headers.get_all(header::AUTHORIZATION).iter().count() > 1 {
                 return Err(unauthenticated("more than one Authorization header"));
             }
-            return rules.bearer(value.as_bytes(), now_s);
+            return rules.verify_bearer(value.as_bytes(), now_s);
         }
         if let Some(identity) = &conn.identity {
-            return rules.certificate(identity, now_s);
+            return rules.verify_certificate(identity, now_s);
         }
         match &rules.loopback {
             Some(principal) if !conn.tls && is_loopback(conn.peer) => Ok(Arc::clone(principal)),
@@ -277,8 +277,8 @@ impl Rules {
 
     /// Returns the principal of a client certificate. It was valid at the handshake; expiry and trust are checked again
     /// for every request.
-    fn certificate(&self, identity: &PeerIdentity, now_s: u64) -> Result<Arc<Principal>, Error> {
-        if identity.standing.is_withdrawn() {
+    fn verify_certificate(&self, identity: &PeerIdentity, now_s: u64) -> Result<Arc<Principal>, Error> {
+        if identity.status.is_revoked() {
             return Err(Error::new(
                 Code::Unauthenticated,
                 "the certificate's authority is not trusted here any more",
@@ -294,11 +294,11 @@ impl Rules {
         }
         // `not_after_s` is inclusive, while a principal's expiry is exclusive.
         let end = identity.not_after_s.map(|last| last.saturating_add(1));
-        let found = self
+        let principal = self
             .bindings
             .principal(&identity.uri, identity.issued_s, end)
             .map_err(unauthenticated)?;
-        found.ok_or_else(|| {
+        principal.ok_or_else(|| {
             unauthenticated(format!(
                 "the certificate's name `{}` is not bound to a subject here",
                 identity.uri
@@ -306,7 +306,7 @@ impl Rules {
         })
     }
 
-    fn bearer(&self, value: &[u8], now_s: u64) -> Result<Arc<Principal>, Error> {
+    fn verify_bearer(&self, value: &[u8], now_s: u64) -> Result<Arc<Principal>, Error> {
         let token = bearer_token(value)
             .ok_or_else(|| unauthenticated("the Authorization header is not of the form `Bearer <token>`"))?;
         if token.len() > self.token_bytes_max {

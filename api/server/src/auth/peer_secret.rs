@@ -30,13 +30,14 @@ impl PeerSecret {
     ///
     /// # Errors
     /// `unauthenticated`, if the token has the prefix but is malformed.
-    pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Error> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Self>, Error> {
         let mut values = headers.get_all(header::AUTHORIZATION).iter();
         let (Some(value), None) = (values.next(), values.next()) else {
             return Ok(None);
         };
         let body = bearer_token(value.as_bytes()).and_then(|token| token.strip_prefix(PREFIX.as_bytes()));
-        body.map(|body| Self::parse(body).ok_or_else(invalid)).transpose()
+        body.map(|body| Self::parse(body).ok_or_else(invalid_secret_error))
+            .transpose()
     }
 
     fn parse(body: &[u8]) -> Option<Self> {
@@ -76,7 +77,7 @@ impl PeerSecret {
 pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {
     match principal.peer.as_ref().zip(principal.secret_hash) {
         Some((peer, hash)) if is_stored(mesh, peer, hash) && mesh.accepts_peer_secret(peer, hash) => Ok(()),
-        Some(_) | None => Err(invalid()),
+        Some(_) | None => Err(invalid_secret_error()),
     }
 }
 
@@ -87,7 +88,7 @@ fn is_stored(mesh: &MeshState, peer: &PeerId, hash: Hash) -> bool {
 }
 
 /// Returns one error for all causes, so that an unauthenticated caller cannot learn which peers exist.
-fn invalid() -> Error {
+fn invalid_secret_error() -> Error {
     let detail = "cannot accept the peer secret: it is wrong, or the peer has left or was replaced, removed or revoked";
     Error::new(Code::Unauthenticated, detail)
         .hint("stop serving all shards, then join again with the service's credential")

@@ -10,7 +10,7 @@ use crate::Error;
 /// Refuses a revoked credential or an ended session with `credential_expired`, and an ended peer secret with
 /// `unauthenticated`. It reads only memory.
 pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {
-    let (credential, cure) = match principal.proof {
+    let (credential, hint) = match principal.proof {
         Proof::Jwt => ("token", "get a new token whose `iat` is that time or later"),
         Proof::Certificate => (
             "client certificate",
@@ -34,7 +34,7 @@ pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error
         principal.subject,
         date(revocation.not_before_s)
     );
-    Err(Error::new(Code::CredentialExpired, detail).hint(cure))
+    Err(Error::new(Code::CredentialExpired, detail).hint(hint))
 }
 
 fn check_session(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {

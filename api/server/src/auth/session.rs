@@ -45,20 +45,20 @@ impl Secret {
     ///
     /// # Errors
     /// `unauthenticated`, if the cookie is duplicated or malformed.
-    pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Error> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Self>, Error> {
         let fields = headers.get_all(header::COOKIE).iter();
         let pairs = fields.flat_map(|field| field.as_bytes().split(|byte| *byte == b';'));
-        let mut found = pairs.filter_map(|pair| {
+        let mut values = pairs.filter_map(|pair| {
             let rest = pair.trim_ascii().strip_prefix(COOKIE.as_bytes())?;
             rest.strip_prefix(b"=")
         });
-        let Some(value) = found.next() else { return Ok(None) };
-        if found.next().is_some() {
+        let Some(value) = values.next() else { return Ok(None) };
+        if values.next().is_some() {
             return Err(unauthenticated("the request has more than one session cookie"));
         }
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(value).ok();
         let secret = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-        secret.map_or_else(|| Err(unknown()), |secret| Ok(Some(Self(secret))))
+        secret.map_or_else(|| Err(unknown_session_error()), |secret| Ok(Some(Self(secret))))
     }
 
     /// Returns the session id that the mesh stores.
@@ -86,7 +86,7 @@ impl Secret {
 }
 
 /// Returns a `Set-Cookie` value that deletes the cookie.
-pub(crate) fn no_cookie() -> String {
+pub(crate) fn expired_cookie() -> String {
     set_cookie("", 0)
 }
 
@@ -99,22 +99,22 @@ fn set_cookie(value: &str, seconds: u64) -> String {
 /// # Errors
 /// `invalid_argument`, naming the header.
 pub(crate) fn check_csrf(headers: &HeaderMap) -> Result<(), Error> {
-    let wrong = |detail: &str| {
+    let reject = |detail: &str| {
         Err(Error::invalid("Mesh-Csrf-Token", detail)
             .hint("send the `csrfToken` that `POST /meshkit/session` and `GET /meshkit/session` return"))
     };
     let Some(sent) = headers::text(headers, headers::CSRF_TOKEN)? else {
-        return wrong("a session needs this header for every request other than GET");
+        return reject("a session needs this header for every request other than GET");
     };
-    let expected = Secret::of(headers)?.map(|secret| secret.csrf_token());
+    let expected = Secret::from_headers(headers)?.map(|secret| secret.csrf_token());
     match expected {
         Some(expected) if verify_slices_are_equal(sent.as_bytes(), expected.as_bytes()).is_ok() => Ok(()),
-        Some(_) | None => wrong("the CSRF token does not belong to this session"),
+        Some(_) | None => reject("the CSRF token does not belong to this session"),
     }
 }
 
 /// Converts a scope to its form in a session record.
-pub(crate) fn held(scope: Option<Scope>) -> SessionScope {
+pub(crate) fn to_session_scope(scope: Option<Scope>) -> SessionScope {
     match scope {
         // A session holds only hierarchical scopes.
         None | Some(Scope::Peer | Scope::Join) => SessionScope::Nothing,
@@ -125,7 +125,7 @@ pub(crate) fn held(scope: Option<Scope>) -> SessionScope {
     }
 }
 
-fn scope(held: SessionScope) -> Option<Scope> {
+fn from_session_scope(held: SessionScope) -> Option<Scope> {
     match held {
         SessionScope::Nothing => None,
         SessionScope::Read => Some(Scope::Read),
@@ -145,7 +145,7 @@ pub(crate) fn principal(session: &Session, now_ms: u64) -> Result<Arc<Principal>
     }
     Ok(Arc::new(Principal {
         subject: session.subject.clone(),
-        scope: scope(session.held),
+        scope: from_session_scope(session.held),
         peer: None,
         service: None,
         secret_hash: None,
@@ -157,7 +157,7 @@ pub(crate) fn principal(session: &Session, now_ms: u64) -> Result<Arc<Principal>
 }
 
 /// Returns the error for a session that does not exist.
-pub(crate) fn unknown() -> Error {
+pub(crate) fn unknown_session_error() -> Error {
     Error::new(Code::Unauthenticated, "there is no such session, or it was ended")
         .hint("sign in again: `POST /meshkit/session` with a token")
 }
@@ -185,12 +185,16 @@ mod tests {
             vec!["x=y".to_owned(), pair.to_owned()],
         ] {
             let cookies: Vec<&str> = cookies.iter().map(String::as_str).collect();
-            let found = Secret::of(&headers(&cookies)).unwrap().unwrap();
+            let found = Secret::from_headers(&headers(&cookies)).unwrap().unwrap();
             assert_eq!(found.id(), secret.id());
             assert_eq!(found.csrf_token(), secret.csrf_token());
         }
         assert_ne!(secret.id().to_string(), secret.csrf_token());
-        assert!(Secret::of(&headers(&["other=1; meshkit-session=2"])).unwrap().is_none());
+        assert!(
+            Secret::from_headers(&headers(&["other=1; meshkit-session=2"]))
+                .unwrap()
+                .is_none()
+        );
         for bad in [
             format!("{pair}; {pair}"),
             format!("{COOKIE}="),
@@ -198,7 +202,7 @@ mod tests {
             format!("{pair}A"),
             format!("{COOKIE}=%%"),
         ] {
-            let refused = Secret::of(&headers(&[&bad])).err().unwrap();
+            let refused = Secret::from_headers(&headers(&[&bad])).err().unwrap();
             assert_eq!(refused.code(), Code::Unauthenticated, "{bad}");
         }
     }

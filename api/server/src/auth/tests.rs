@@ -66,7 +66,7 @@ fn authenticator(config: &AuthConfig) -> Authenticator {
 fn conn(uri: Option<&str>) -> ConnInfo {
     ConnInfo {
         peer: "127.0.0.1:5".parse().unwrap(),
-        identity: uri.map(PeerIdentity::stated),
+        identity: uri.map(PeerIdentity::without_certificate),
         transport: None,
         tls: true,
     }
@@ -84,16 +84,16 @@ fn a_good_token_names_its_subject() {
     let auth = authenticator(&config(pem));
     let token = bearer(&sign(&pair, &header(), &claims()));
     for _ in 0..2 {
-        let principal = auth.principal(&conn(None), &token, NOW_S).unwrap();
+        let principal = auth.authenticate(&conn(None), &token, NOW_S).unwrap();
         assert_eq!(
             (principal.subject.as_str(), principal.scope),
             ("alice", Some(Scope::Operate))
         );
         assert_eq!(principal.scopes(), ["mesh.read", "mesh.observe", "mesh.operate"]);
-        assert!(!principal.holds(Scope::Admin));
+        assert!(!principal.has_scope(Scope::Admin));
     }
     // A cached token still expires.
-    let error = auth.principal(&conn(None), &token, NOW_S + 61).unwrap_err();
+    let error = auth.authenticate(&conn(None), &token, NOW_S + 61).unwrap_err();
     assert_eq!(error.code(), Code::CredentialExpired);
 }
 
@@ -107,7 +107,11 @@ fn bad_tokens_are_refused() {
         claims[name] = value;
         claims
     };
-    let refused = |token: &str| auth.principal(&conn(None), &bearer(token), NOW_S).unwrap_err().code();
+    let refused = |token: &str| {
+        auth.authenticate(&conn(None), &bearer(token), NOW_S)
+            .unwrap_err()
+            .code()
+    };
     assert_eq!(refused(&sign(&other, &header(), &claims())), Code::Unauthenticated);
     assert_eq!(
         refused(&sign(&pair, &header(), &with("exp", json!(NOW_S)))),
@@ -150,13 +154,13 @@ fn bad_tokens_are_refused() {
     let mut basic = HeaderMap::new();
     basic.insert(header::AUTHORIZATION, "Basic YTpi".parse().unwrap());
     assert_eq!(
-        auth.principal(&conn(None), &basic, NOW_S).unwrap_err().code(),
+        auth.authenticate(&conn(None), &basic, NOW_S).unwrap_err().code(),
         Code::Unauthenticated
     );
     let mut twice = bearer(&good);
     twice.append(header::AUTHORIZATION, "Bearer x".parse().unwrap());
     assert_eq!(
-        auth.principal(&conn(None), &twice, NOW_S).unwrap_err().code(),
+        auth.authenticate(&conn(None), &twice, NOW_S).unwrap_err().code(),
         Code::Unauthenticated
     );
 }
@@ -175,7 +179,7 @@ fn cached_results_end_when_the_token_becomes_valid_or_expires() {
     ] {
         for is_first in [true, false] {
             assert_eq!(auth.needs_signature_check(&token, now_s), is_first);
-            let result = auth.principal(&conn(None), &token, now_s);
+            let result = auth.authenticate(&conn(None), &token, now_s);
             assert_eq!(result.err().map(|error| error.code()), expected);
         }
     }
@@ -187,7 +191,7 @@ fn unknown_token_members_are_ignored_unless_critical() {
     let (pair, pem) = key();
     let auth = authenticator(&config(pem));
     let taken = |header: serde_json::Value, claims: serde_json::Value| {
-        auth.principal(&conn(None), &bearer(&sign(&pair, &header, &claims)), NOW_S)
+        auth.authenticate(&conn(None), &bearer(&sign(&pair, &header, &claims)), NOW_S)
             .map(|principal| principal.subject.clone())
             .map_err(|error| error.code())
     };
@@ -228,7 +232,7 @@ fn unknown_token_members_are_ignored_unless_critical() {
         let mut claims = claims();
         claims["scope"] = scope.clone();
         let token = bearer(&sign(&pair, &header(), &claims));
-        let principal = auth.principal(&conn(None), &token, NOW_S).unwrap();
+        let principal = auth.authenticate(&conn(None), &token, NOW_S).unwrap();
         assert_eq!(principal.scope, granted, "{scope}");
     }
 }
@@ -251,19 +255,19 @@ fn jwks_rotation_ignores_unknown_key_types_and_rejects_unusable_files() {
     let auth = authenticator(&rules(&[&known]));
     let token = bearer(&sign(&pair, &json!({ "alg": "EdDSA", "kid": "k1" }), &claims()));
     auth.replace(&rules(&[&next, &known])).unwrap();
-    auth.principal(&conn(None), &token, NOW_S).unwrap();
+    auth.authenticate(&conn(None), &token, NOW_S).unwrap();
     let refused = auth.replace(&rules(&[&next])).unwrap_err().to_string();
     assert!(
         refused.contains("jwks.json") && refused.contains("\"k2\"") && refused.contains("AKP"),
         "{refused}"
     );
-    auth.principal(&conn(None), &token, NOW_S).unwrap();
+    auth.authenticate(&conn(None), &token, NOW_S).unwrap();
 }
 
 #[test]
 fn certificates_get_subject_and_scopes_from_their_binding() {
     let auth = authenticator(&config(key().1));
-    let found = |uri: &str| auth.principal(&conn(Some(uri)), &HeaderMap::new(), NOW_S);
+    let found = |uri: &str| auth.authenticate(&conn(Some(uri)), &HeaderMap::new(), NOW_S);
     let ci = found("spiffe://m/client/ci").unwrap();
     assert_eq!(
         (ci.subject.as_str(), ci.scope, ci.proof),
@@ -299,7 +303,7 @@ fn wildcard_matches_one_segment_and_literals_take_precedence() {
     let auth = authenticator(&config);
     let found = |path: &str| {
         let conn = conn(Some(&format!("spiffe://m/{path}")));
-        let principal = auth.principal(&conn, &HeaderMap::new(), NOW_S);
+        let principal = auth.authenticate(&conn, &HeaderMap::new(), NOW_S);
         principal.ok().map(|principal| principal.subject.clone())
     };
     assert_eq!(found("client/ci").as_deref(), Some("client/*"));
@@ -318,21 +322,21 @@ fn certificate_is_rejected_after_expiry_or_removal_of_its_ca() {
     let shown = |uri: &str| ConnInfo {
         identity: Some(PeerIdentity {
             not_after_s: Some(NOW_S),
-            standing: standing.clone(),
-            ..PeerIdentity::stated(uri)
+            status: standing.clone(),
+            ..PeerIdentity::without_certificate(uri)
         }),
         ..conn(None)
     };
     let (client, node) = (shown("spiffe://m/client/ci"), shown("spiffe://m/cluster/c/node/2"));
     let code = |now_s| {
-        auth.principal(&client, &HeaderMap::new(), now_s)
+        auth.authenticate(&client, &HeaderMap::new(), now_s)
             .map_err(|error| error.code())
     };
     let principal = code(NOW_S).unwrap();
     assert_eq!(principal.expires_s, Some(NOW_S + 1), "the expiry is exclusive");
     assert_eq!(code(NOW_S + 1).unwrap_err(), Code::CredentialExpired);
     assert!(auth.node(&node, NOW_S).is_some() && auth.node(&node, NOW_S + 1).is_none());
-    withdraw.withdraw();
+    withdraw.revoke();
     assert_eq!(code(NOW_S).unwrap_err(), Code::Unauthenticated);
     assert_eq!(auth.node(&node, NOW_S), None);
 }
@@ -345,7 +349,7 @@ fn a_key_file_may_hold_the_old_and_the_new_key() {
     let auth = authenticator(&config(both.clone()));
     for pair in [&old, &new] {
         let token = bearer(&sign(pair, &header(), &claims()));
-        auth.principal(&conn(None), &token, NOW_S).unwrap();
+        auth.authenticate(&conn(None), &token, NOW_S).unwrap();
     }
     // A truncated file is rejected as a whole.
     for cut in [both.len() - 2, both.len() - 30, both.len() - 60] {
@@ -362,21 +366,21 @@ fn missing_credential_is_rejected_unless_loopback_admin_is_enabled() {
         tls: false,
         ..conn(None)
     };
-    let anonymous = authenticator(&config).principal(&plain, &HeaderMap::new(), NOW_S);
+    let anonymous = authenticator(&config).authenticate(&plain, &HeaderMap::new(), NOW_S);
     assert_eq!(anonymous.unwrap_err().code(), Code::Unauthenticated);
     config.loopback_admin = true;
     let auth = authenticator(&config);
     assert!(
-        auth.principal(&plain, &HeaderMap::new(), NOW_S)
+        auth.authenticate(&plain, &HeaderMap::new(), NOW_S)
             .unwrap()
-            .holds(Scope::Admin)
+            .has_scope(Scope::Admin)
     );
     let far = ConnInfo {
         peer: "10.0.0.1:5".parse().unwrap(),
         ..plain
     };
-    assert!(auth.principal(&far, &HeaderMap::new(), NOW_S).is_err());
-    assert!(auth.principal(&conn(None), &HeaderMap::new(), NOW_S).is_err());
+    assert!(auth.authenticate(&far, &HeaderMap::new(), NOW_S).is_err());
+    assert!(auth.authenticate(&conn(None), &HeaderMap::new(), NOW_S).is_err());
 }
 
 #[test]
@@ -385,10 +389,10 @@ fn keys_are_replaced_while_running() {
     let (new, new_pem) = key();
     let auth = authenticator(&config(old_pem));
     let token = |pair| bearer(&sign(pair, &header(), &claims()));
-    auth.principal(&conn(None), &token(&old), NOW_S).unwrap();
+    auth.authenticate(&conn(None), &token(&old), NOW_S).unwrap();
     auth.replace(&config(new_pem)).unwrap();
-    auth.principal(&conn(None), &token(&old), NOW_S).unwrap_err();
-    auth.principal(&conn(None), &token(&new), NOW_S).unwrap();
+    auth.authenticate(&conn(None), &token(&old), NOW_S).unwrap_err();
+    auth.authenticate(&conn(None), &token(&new), NOW_S).unwrap();
     // An invalid configuration leaves the old one in force.
     let broken = JwtConfig {
         issuer: "tests".into(),
@@ -399,7 +403,7 @@ fn keys_are_replaced_while_running() {
         ..AuthConfig::default()
     })
     .unwrap_err();
-    auth.principal(&conn(None), &token(&new), NOW_S).unwrap();
+    auth.authenticate(&conn(None), &token(&new), NOW_S).unwrap();
 }
 
 #[test]
@@ -419,8 +423,8 @@ fn a_jwks_picks_the_key_by_its_id() {
         ..AuthConfig::default()
     });
     let named = |kid: &str| bearer(&sign(&pair, &json!({ "alg": "EdDSA", "kid": kid }), &claims()));
-    auth.principal(&conn(None), &named("k1"), NOW_S).unwrap();
-    auth.principal(&conn(None), &named("k2"), NOW_S).unwrap_err();
+    auth.authenticate(&conn(None), &named("k1"), NOW_S).unwrap();
+    auth.authenticate(&conn(None), &named("k2"), NOW_S).unwrap_err();
 }
 
 #[test]
@@ -466,17 +470,17 @@ fn peer_scope_requires_a_peer_subject_and_implies_no_other_scope() {
         let mut claims = claims();
         claims["sub"] = json!(sub);
         claims["scope"] = json!(scope);
-        auth.principal(&conn(None), &bearer(&sign(&pair, &header(), &claims)), NOW_S)
+        auth.authenticate(&conn(None), &bearer(&sign(&pair, &header(), &claims)), NOW_S)
     };
     let peer = asked("spiffe://m/peer/edge-1", "mesh.peer").unwrap();
     assert_eq!(peer.peer.as_ref().map(PeerId::as_str), Some("edge-1"));
-    assert!(peer.holds(Scope::Peer) && !peer.holds(Scope::Read));
+    assert!(peer.has_scope(Scope::Peer) && !peer.has_scope(Scope::Read));
     assert_eq!(peer.scopes(), ["mesh.peer"]);
     let watching = asked("spiffe://m/peer/edge-1", "mesh.peer mesh.observe").unwrap();
     assert_eq!(watching.scopes(), ["mesh.peer", "mesh.read", "mesh.observe"]);
     // A peer's name alone does not grant `mesh.peer`, and neither does any other scope.
     let admin = asked("spiffe://m/peer/edge-1", "mesh.admin").unwrap();
-    assert!(admin.holds(Scope::Admin) && !admin.holds(Scope::Peer));
+    assert!(admin.has_scope(Scope::Admin) && !admin.has_scope(Scope::Peer));
     for stranger in [
         "alice",
         "edge-1",
@@ -500,7 +504,7 @@ fn a_peers_certificate_is_bound_by_its_own_name() {
         scopes: vec!["mesh.peer".into(), "mesh.observe".into()],
     });
     let auth = authenticator(&config);
-    let found = |uri: &str| auth.principal(&conn(Some(uri)), &HeaderMap::new(), NOW_S);
+    let found = |uri: &str| auth.authenticate(&conn(Some(uri)), &HeaderMap::new(), NOW_S);
     let peer = found("spiffe://m/peer/edge-1").unwrap();
     assert_eq!(peer.peer.as_ref().map(PeerId::as_str), Some("edge-1"));
     assert_eq!(

@@ -22,8 +22,8 @@ use crate::{
 /// The first feature level at which a forwarded request carries its caller's credential.
 const CREDENTIALS_LEVEL: u32 = 3;
 
-/// Deadline for reading the current state if a session or a peer secret is unknown.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for the linearizable read that looks up an unknown session or peer secret.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for a standby cluster to receive a join. It is short because a heartbeat may be waiting.
 const JOIN_REPLICATED_WITHIN: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ impl Core {
         let view = self.handle.view();
         let cluster = &view.state().cluster;
         let key = conn.identity.as_ref().and_then(|identity| identity.key);
-        let is_current = !cluster.is_removed(identity.node) && cluster.admits_key(identity.node, key);
+        let is_current = !cluster.is_removed(identity.node) && cluster.accepts_key(identity.node, key);
         (member && is_current).then_some(identity)
     }
 
@@ -64,7 +64,7 @@ impl Core {
     }
 
     /// Returns true if every member forwards the caller's credential, so that the leader can check it.
-    pub(crate) fn checks_credentials(&self) -> bool {
+    pub(crate) fn forwards_credentials(&self) -> bool {
         self.handle.view().state().mesh.feature_level() >= CREDENTIALS_LEVEL
     }
 
@@ -72,32 +72,32 @@ impl Core {
     ///
     /// # Errors
     /// `unauthenticated` or `credential_expired`, or the read's error if there is no quorum.
-    pub(crate) async fn in_session(&self, secret: &Secret) -> Result<Arc<Principal>, Error> {
+    pub(crate) async fn authenticate_session(&self, secret: &Secret) -> Result<Arc<Principal>, Error> {
         let id = secret.id();
-        let here = self.handle.view();
+        let local_view = self.handle.view();
         // The promotion that fenced this cluster has ended every session that it knows.
-        if here.state().role() == Role::Fenced {
-            return Err(session::unknown());
+        if local_view.state().role() == Role::Fenced {
+            return Err(session::unknown_session_error());
         }
-        let session = match here.state().mesh.accepted_session(id) {
+        let session = match local_view.state().mesh.accepted_session(id) {
             Some(session) => session.clone(),
             None => {
                 // Forged secrets cost little: reads share one quorum round, and the permit limits their concurrency.
                 let _permit = self.permits.anonymous()?;
-                let until = Instant::now() + KNOWN_WITHIN;
+                let deadline = Instant::now() + LOOKUP_TIMEOUT;
                 let view = match self.is_standby() {
                     // A session that has just begun is still being replicated.
                     true => {
-                        self.wait_for(until, |state: &State| state.mesh.accepted_session(id).is_some())
+                        self.wait_for(deadline, |state: &State| state.mesh.accepted_session(id).is_some())
                             .await
                     }
-                    false => self.handle.read(Consistency::Linearizable, until).await?,
+                    false => self.handle.read(Consistency::Linearizable, deadline).await?,
                 };
                 view.state()
                     .mesh
                     .accepted_session(id)
                     .cloned()
-                    .ok_or_else(session::unknown)?
+                    .ok_or_else(session::unknown_session_error)?
             }
         };
         session::principal(&session, self.clock.wall_ms())
@@ -108,7 +108,7 @@ impl Core {
     /// # Errors
     /// `unauthenticated` makes a peer drop its shards, so it needs a linearizable read in the active cluster. If this node
     /// cannot make one, the error is retryable.
-    pub(crate) async fn joined_peer(&self, secret: &PeerSecret) -> Result<Arc<Principal>, Error> {
+    pub(crate) async fn authenticate_peer(&self, secret: &PeerSecret) -> Result<Arc<Principal>, Error> {
         let principal = Arc::new(secret.claimed_principal(self.mesh()));
         let is_valid = |state: &State| peer_secret::check(&state.mesh, &principal).is_ok();
         if is_valid(self.handle.view().state()) {
@@ -121,7 +121,7 @@ impl Core {
                 return Ok(principal);
             }
         }
-        let current = self.handle.read_active(Instant::now() + KNOWN_WITHIN).await?;
+        let current = self.handle.read_active(Instant::now() + LOOKUP_TIMEOUT).await?;
         let Some(view) = current.ok().filter(|view| view.state().role() == Role::Active) else {
             // The usual refusal lists the active cluster's addresses, which are only for authenticated callers.
             return Err(Error::new(
@@ -148,8 +148,9 @@ impl Core {
         Err(self.deny(call, format!("peer/{named}"), error))
     }
 
-    /// Checks that the caller is the process that holds its peer's name. For a joined peer, only the current secret counts.
-    pub(crate) fn check_holds_name(&self, call: &Call, mesh: &MeshState) -> Result<(), Error> {
+    /// Checks that the caller is the process that currently owns its peer id. A joined peer must send its current
+    /// secret.
+    pub(crate) fn check_owns_peer_id(&self, call: &Call, mesh: &MeshState) -> Result<(), Error> {
         if call.principal.secret_hash.is_some() {
             return peer_secret::check(mesh, &call.principal);
         }
@@ -173,14 +174,14 @@ impl Core {
     }
 
     /// Confines a caller with only `mesh.join` to the namespaces of its service. A refusal is audited.
-    pub(crate) fn may_read(&self, call: &Call, namespace: &Namespace) -> Result<(), Error> {
+    pub(crate) fn check_namespace_access(&self, call: &Call, namespace: &Namespace) -> Result<(), Error> {
         let allowed = call.principal.require_for(call.method.scope, namespace);
         allowed.map_err(|error| self.deny(call, format!("namespace/{}", namespace.id), error))
     }
 
     /// Audits the refusal of a call, and returns its error.
     pub(crate) fn deny(&self, call: &Call, target: String, error: Error) -> Error {
-        self.note_refusal(call.audit_source(), &call.method.action, target, &error);
+        self.audit_refusal(call.audit_source(), &call.method.action, target, &error);
         error
     }
 
@@ -190,13 +191,13 @@ impl Core {
     }
 
     /// Checks that the caller holds `mesh.admin`, which forcing an action requires. A refusal is audited.
-    pub(crate) fn may_force(&self, call: &Call, action: &str, target: String) -> Result<(), Error> {
+    pub(crate) fn check_may_force(&self, call: &Call, action: &str, target: String) -> Result<(), Error> {
         let allowed = call.principal.require(Scope::Admin);
-        allowed.inspect_err(|error| self.note_refusal(call.audit_source(), action, target, error))
+        allowed.inspect_err(|error| self.audit_refusal(call.audit_source(), action, target, error))
     }
 
     /// Queues an audit entry for a request that was refused before it became a command.
-    pub(crate) fn note_refusal(&self, source: AuditSource<'_>, action: &str, target: String, error: &Error) {
+    pub(crate) fn audit_refusal(&self, source: AuditSource<'_>, action: &str, target: String, error: &Error) {
         self.refusals.note(Refusal {
             actor: source.actor.to_owned(),
             action: action.to_owned(),

@@ -19,7 +19,7 @@ use crate::{
     limits::permits::PermitPools,
     ports::{NodeFacts, Pause, Presence, Rebalancer, Refusals, Replication},
     read::{history::History, operation_hub::OperationHub, paging::Pager},
-    telemetry::metrics::{Metrics, Shared},
+    telemetry::metrics::{Metrics, SharedRegistry},
     wire::headers,
 };
 
@@ -37,7 +37,7 @@ pub(crate) struct Core {
     pub(crate) replication: Arc<dyn Replication>,
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
-    pub(crate) registry: Shared,
+    pub(crate) registry: SharedRegistry,
     pub(crate) history: History,
     pub(crate) pager: Pager,
     pub(crate) operations: Arc<OperationHub>,
@@ -57,7 +57,7 @@ impl Core {
     }
 
     /// Returns true if this node believes that it is the leader.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.status.borrow().is_leader()
     }
 
@@ -92,15 +92,15 @@ impl Core {
 
     /// Returns the reason if this node is not ready: it is stopping, Raft is not ready, or its state is damaged. The
     /// text is public.
-    pub(crate) fn unready(&self) -> Option<String> {
+    pub(crate) fn unready_reason(&self) -> Option<String> {
         if self.stop.is_cancelled() {
             return Some("the node is stopping".to_owned());
         }
         // The cached status is not enough, because a partitioned leader notices the partition only as time passes.
-        let unready = self.handle.status().unready();
+        let unready = self.handle.status().unready_reason();
         unready.or_else(|| {
             let damaged = self.facts.serves().is_err();
-            damaged.then(|| "the state of this node cannot be relied on".to_owned())
+            damaged.then(|| "the state of this node is damaged".to_owned())
         })
     }
 
@@ -112,9 +112,9 @@ impl Core {
         match self.facts.accepts_mutations() {
             Ok(()) => Ok(()),
             // A follower redirects, and the leader may be able to accept the mutation.
-            Err(_) if !self.leads() => Ok(()),
+            Err(_) if !self.is_leader() => Ok(()),
             Err(Pause::NoSpace { measured, limit }) => {
-                let detail = format!("the leader's disk is nearly full: {measured}, the mark is {limit}");
+                let detail = format!("the leader's disk is nearly full: {measured}, the threshold is {limit}");
                 Err(Error::new(Code::NoSpace, detail)
                     .with(|problem| {
                         (problem.measured, problem.limit) = (measured, limit);
@@ -137,10 +137,10 @@ impl Core {
     ///
     /// # Errors
     /// `unavailable`; the client should use another node.
-    pub(crate) fn check_serves(&self) -> Result<(), Error> {
+    pub(crate) fn check_state_intact(&self) -> Result<(), Error> {
         self.facts.serves().map_err(|detail| {
             let detail = format!(
-                "node {} does not serve, its state is damaged: {detail}",
+                "node {} cannot serve requests because its state is damaged: {detail}",
                 self.handle.node()
             );
             Error::new(Code::Unavailable, detail)

@@ -52,7 +52,7 @@ impl Core {
 
     /// Runs [`Self::check_not_standby`] after a short wait, if this cluster may just be becoming active.
     pub(crate) async fn wait_until_active(&self, deadline: Instant) -> Result<(), Error> {
-        if !self.leads() {
+        if !self.is_leader() {
             let until = deadline.min(Instant::now() + CATCH_UP_WITHIN);
             // Without a quorum the node's own view decides.
             self.handle.read(Consistency::Linearizable, until).await.ok();
@@ -70,12 +70,12 @@ impl Core {
     }
 
     /// Returns this node's view once a condition holds, or at the deadline.
-    pub(super) async fn wait_for(&self, deadline: Instant, holds: impl Fn(&State) -> bool) -> View {
+    pub(super) async fn wait_for(&self, deadline: Instant, condition: impl Fn(&State) -> bool) -> View {
         let mut applied = self.handle.watch_applied();
         loop {
             applied.borrow_and_update();
             let view = self.handle.view();
-            if holds(view.state()) || !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
+            if condition(view.state()) || !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
                 return view;
             }
         }
@@ -92,7 +92,7 @@ impl Core {
             return self.read_active(deadline).await;
         }
         let view = self.handle.read(consistency, deadline).await?;
-        // A cluster without a copy must not report an empty mesh.
+        // A cluster that is not seeded yet must not report an empty mesh.
         if view.state().role() == Role::Empty {
             self.check_not_standby()?;
         }
@@ -108,7 +108,7 @@ impl Core {
     }
 
     /// Returns the time from `received` to the end of the mesh lease, or `None` if no lease is in force.
-    pub(crate) fn lease_since(&self, received: Instant) -> Option<Duration> {
+    pub(crate) fn lease_duration_from(&self, received: Instant) -> Option<Duration> {
         // Read first, so that a stall between the two readings shortens the result.
         let elapsed = received.elapsed();
         let view = self.handle.view();

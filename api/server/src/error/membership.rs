@@ -20,7 +20,7 @@ pub const RULES: &[&str] = &[
 ];
 
 /// Converts the rejection of a membership or leadership change.
-pub(super) fn refused(refusal: MembershipRefusal, detail: String, (measured, limit): (String, String)) -> Error {
+pub(super) fn refusal_error(refusal: MembershipRefusal, detail: String, (measured, limit): (String, String)) -> Error {
     let (name, hint) = match refusal {
         MembershipRefusal::NotAMember => {
             return Error::new(Code::NotFound, detail)
@@ -54,8 +54,8 @@ pub(super) fn refused(refusal: MembershipRefusal, detail: String, (measured, lim
 
 /// Returns the error for a node that was permanently removed.
 #[must_use]
-pub fn removed_for_good(node: statemachine::NodeId) -> Error {
+pub fn node_removed_error(node: statemachine::NodeId) -> Error {
     let detail = format!("node {node} was removed for good: a new node needs a new id");
     let measure = ("removed for good".to_owned(), "an id that was never used".to_owned());
-    refused(MembershipRefusal::NodeRemoved, detail, measure)
+    refusal_error(MembershipRefusal::NodeRemoved, detail, measure)
 }

@@ -74,7 +74,7 @@ impl Error {
                 replayed,
                 uncertain: false,
             },
-            None => Self::new(nearest(status.code()), status.message()),
+            None => Self::new(nearest_code(status.code()), status.message()),
         }
     }
 
@@ -186,7 +186,7 @@ impl Error {
 }
 
 /// Maps a gRPC code without a problem document to the nearest general code.
-fn nearest(code: tonic::Code) -> Code {
+fn nearest_code(code: tonic::Code) -> Code {
     match code {
         tonic::Code::InvalidArgument => Code::InvalidArgument,
         tonic::Code::Unauthenticated => Code::Unauthenticated,

@@ -55,7 +55,7 @@ fn tokens(samples: &Samples, rng: &mut Rng, bytes: &[u8]) {
     let text = match rng.below(3) {
         0 => String::from_utf8_lossy(bytes).into_owned(),
         1 => BASE64_URL_SAFE_NO_PAD.encode(bytes),
-        _ => BASE64_URL_SAFE_NO_PAD.encode(crate::read::cursor::sealed(bytes)),
+        _ => BASE64_URL_SAFE_NO_PAD.encode(crate::read::cursor::with_checksum(bytes)),
     };
     if let Ok(cursor) = Cursor::decode(&text, &samples.mesh, filter()) {
         assert_eq!(cursor.encode(&samples.mesh, filter()), text);
@@ -130,13 +130,13 @@ fn header_values(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     crate::wire::etags::is_cached(&map, "e626-4");
     headers::timeout(&map).ok();
     headers::consistency(&map).ok();
-    headers::forward(&map).ok();
+    headers::wants_forwarding(&map).ok();
     headers::request_id(&map);
     headers::downgrade(&map);
     headers::downgrade_label(&map);
     headers::dry_run(&map, rng.below(2) == 0).ok();
     headers::text(&map, "mesh-reason").ok();
-    drop(crate::telemetry::trace::request(&map, "1-2-3", "rest", "h2"));
+    drop(crate::telemetry::trace::request_span(&map, "1-2-3", "rest", "h2"));
 }
 
 /// Fuzzes the forwarding header, raw and base64-encoded.
@@ -206,7 +206,7 @@ fn backups(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     let cut = rng.below(bytes.len() + 1);
     for part in [&bytes[..cut], &bytes[cut..]] {
         decoder.push(part);
-        while let Ok(Some(_)) = decoder.part() {}
+        while let Ok(Some(_)) = decoder.next_part() {}
     }
 }
 
@@ -232,7 +232,7 @@ fn samples_are_valid() {
         let text = BASE64_URL_SAFE_NO_PAD.encode(token);
         assert!(Cursor::decode(&text, &samples.mesh, filter()).is_ok());
         let body = &token[..token.len() - 8];
-        assert_eq!(&crate::read::cursor::sealed(body), token);
+        assert_eq!(&crate::read::cursor::with_checksum(body), token);
     }
     for header in &samples.forwarded {
         let value = HeaderValue::try_from(BASE64_URL_SAFE_NO_PAD.encode(header)).unwrap();

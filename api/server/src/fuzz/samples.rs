@@ -167,7 +167,7 @@ fn backup(state: &State) -> Vec<u8> {
         head: state.head_row(),
     };
     let (mut encoder, mut bytes) = Encoder::begin(header);
-    bytes.extend(encoder.rows(Vec::new()));
-    bytes.extend(encoder.end().1);
+    bytes.extend(encoder.encode_rows(Vec::new()));
+    bytes.extend(encoder.finish().1);
     bytes
 }

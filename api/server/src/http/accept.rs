@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Backoff after a failed accept, which may be caused by a temporary lack of resources.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Connections beyond the limits that are kept free for nodes of other clusters.
 const RESERVED_CONNECTIONS: usize = 128;
@@ -152,7 +152,7 @@ impl Acceptor {
             self.spawn(&listener, socket, info, &connections);
         }
         drop(listener);
-        self.end(&connections).await;
+        self.wait_for_close(&connections).await;
     }
 
     /// Serves a connection in a task of its own, or refuses it if a limit is reached.
@@ -176,7 +176,7 @@ impl Acceptor {
         if let Err(error) = &accepted {
             tracing::debug!(%error, "cannot accept connection");
             tokio::select! {
-                () = tokio::time::sleep(ACCEPT_PAUSE) => {}
+                () = tokio::time::sleep(ACCEPT_BACKOFF) => {}
                 () = self.pipeline.core.stop.cancelled() => return None,
             }
         }
@@ -186,7 +186,7 @@ impl Acceptor {
     /// Applies the total and the per-address connection limit.
     fn admit(&self, info: ConnInfo) -> Result<(ConnectionGuard, Connection), LimitError> {
         let metrics = &self.pipeline.core.metrics;
-        let cut = |reason| {
+        let reject = |reason| {
             metrics.cut.get_or_create(&CutLabels { reason }).inc();
             LimitError
         };
@@ -194,9 +194,9 @@ impl Acceptor {
             Some(permit) => (permit, None),
             None => {
                 let permit = Arc::clone(&self.connections).try_acquire_owned();
-                let permit = permit.map_err(|_| cut("limit"))?;
+                let permit = permit.map_err(|_| reject("limit"))?;
                 let share = self.anonymous.take(permits::client_network(info.peer));
-                (permit, Some(share.ok_or_else(|| cut("address"))?))
+                (permit, Some(share.ok_or_else(|| reject("address"))?))
             }
         };
         let guard = ConnectionGuard {
@@ -214,16 +214,16 @@ impl Acceptor {
     }
 
     /// Waits for the connections to end, until shortly after the shutdown deadline.
-    async fn end(&self, connections: &TaskTracker) {
+    async fn wait_for_close(&self, connections: &TaskTracker) {
         connections.close();
         // Connections enforce their own deadlines. The extra time lets their tasks finish.
-        let late = async {
+        let grace_period = async {
             self.pipeline.core.aborted.cancelled().await;
             tokio::time::sleep(2 * FLUSH_WITHIN).await;
         };
         tokio::select! {
             () = connections.wait() => {}
-            () = late => tracing::warn!(
+            () = grace_period => tracing::warn!(
                 left = connections.len(),
                 "connections still open at shutdown"
             ),

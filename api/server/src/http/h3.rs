@@ -28,7 +28,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{CLOSE_WITHIN, FLUSH_WITHIN, date};
 use crate::{
     config::Config,
-    limits::connection::{Connection, Verdict},
+    limits::connection::{Connection, TimeoutStatus},
     pipeline::Pipeline,
     telemetry::metrics::CutLabels,
     wire::{
@@ -69,7 +69,7 @@ struct ConnectionDriver {
     /// The time of the next check.
     next_check: Instant,
     /// The time at which the connection is forcibly closed, once shutdown has begun.
-    close: Instant,
+    close_at: Instant,
     is_aborted: bool,
 }
 
@@ -102,15 +102,15 @@ pub(crate) async fn run(
     connection: Connection,
     stop: CancellationToken,
 ) {
-    let standing = connection.standing();
-    let Some(mut serving) = ConnectionDriver::begin(pipeline, &quic, connection).await else {
+    let trust = connection.certificate_trust();
+    let Some(mut driver) = ConnectionDriver::begin(pipeline, &quic, connection).await else {
         return close(&quic, Code::H3_CLOSED_CRITICAL_STREAM);
     };
     let code = loop {
-        match serving.step(&stop, &standing).await {
+        match driver.step(&stop, &trust).await {
             Step::Continue => {}
-            Step::GoAway(within) if serving.go_away(within).await => {}
-            Step::Refuse if serving.refuse().await => {}
+            Step::GoAway(within) if driver.go_away(within).await => {}
+            Step::Refuse if driver.refuse().await => {}
             Step::GoAway(_) | Step::Refuse => break Code::H3_NO_ERROR,
             Step::Drained => {
                 // Closing discards undelivered data, and QUIC does not report whether it was delivered.
@@ -125,10 +125,10 @@ pub(crate) async fn run(
 
 impl ConnectionDriver {
     async fn begin(pipeline: Arc<Pipeline>, quic: &quinn::Connection, connection: Connection) -> Option<Self> {
-        let most = header_block_max(&pipeline.core.config);
-        let adapted = api_quic::Connection::new(quic.clone(), Side::Server, most);
-        let beginning = Incoming::begin(adapted, most as u64);
-        let Ok(Ok(incoming)) = timeout(CLOSE_WITHIN, beginning).await else {
+        let max = header_block_max(&pipeline.core.config);
+        let adapted = api_quic::Connection::new(quic.clone(), Side::Server, max);
+        let handshake = Incoming::begin(adapted, max as u64);
+        let Ok(Ok(incoming)) = timeout(CLOSE_WITHIN, handshake).await else {
             let cut = &pipeline.core.metrics.cut;
             cut.get_or_create(&CutLabels { reason: "error" }).inc();
             return None;
@@ -146,23 +146,23 @@ impl ConnectionDriver {
             quic: quic.clone(),
             phase: Phase::Open,
             next_check: Instant::now(),
-            close: Instant::now(),
+            close_at: Instant::now(),
             is_aborted: false,
         })
     }
 
     /// Waits for the next event.
-    async fn step(&mut self, stop: &CancellationToken, standing: &IdentityStatus) -> Step {
+    async fn step(&mut self, stop: &CancellationToken, trust: &IdentityStatus) -> Step {
         let core = &self.requests.pipeline.core;
         let shutdown = Duration::from_millis(core.config.deadlines.shutdown_ms);
         tokio::select! {
             next = self.incoming.next() => match next {
-                Ok(Some(resolver)) => self.requests.take(resolver),
+                Ok(Some(resolver)) => self.requests.spawn_request(resolver),
                 // The client is closing, and every request has its response.
                 Ok(None) => Step::Drained,
                 Err(error) => {
-                    if ended_badly(&error) {
-                        self.requests.cut("error");
+                    if is_unclean_close(&error) {
+                        self.requests.count_close("error");
                         tracing::debug!(address = %self.requests.connection.info.peer, %error, "connection failed");
                     }
                     Step::Close(Code::H3_NO_ERROR)
@@ -172,12 +172,12 @@ impl ConnectionDriver {
             () = stop.cancelled(), if self.phase == Phase::Open => Step::GoAway(shutdown + FLUSH_WITHIN),
             () = core.aborted.cancelled(), if !self.is_aborted => {
                 self.is_aborted = true;
-                self.close = Instant::now() + FLUSH_WITHIN;
+                self.close_at = Instant::now() + FLUSH_WITHIN;
                 Step::Refuse
             }
-            () = standing.withdrawn(), if self.phase == Phase::Open => {
+            () = trust.revoked(), if self.phase == Phase::Open => {
                 // Requests in flight arrived while the certificate was trusted, so they are completed.
-                self.requests.cut("withdrawn");
+                self.requests.count_close("withdrawn");
                 Step::GoAway(shutdown)
             }
             () = sleep_until(self.next_check) => self.on_timer(),
@@ -196,16 +196,16 @@ impl ConnectionDriver {
             .connection
             .check_timeouts(&self.requests.pipeline.core.config.deadlines)
         {
-            Verdict::Fine(until) => {
+            TimeoutStatus::OpenUntil(until) => {
                 self.next_check = until;
                 Step::Continue
             }
-            Verdict::Idle => {
-                self.requests.cut("idle");
+            TimeoutStatus::Idle => {
+                self.requests.count_close("idle");
                 Step::GoAway(CLOSE_WITHIN)
             }
-            Verdict::Stalled => {
-                self.requests.cut("stalled");
+            TimeoutStatus::Stalled => {
+                self.requests.count_close("stalled");
                 let address = self.requests.connection.info.peer;
                 tracing::info!(%address, "closed stalled connection: client is not reading its response");
                 Step::Close(Code::H3_EXCESSIVE_LOAD)
@@ -216,10 +216,10 @@ impl ConnectionDriver {
     /// Asks the client to send no more requests. Returns false if GOAWAY cannot be sent.
     async fn go_away(&mut self, within: Duration) -> bool {
         self.phase = Phase::GoAwaySent;
-        self.close = Instant::now() + within;
-        self.next_check = self.close.min(Instant::now() + GOAWAY_GRACE + 2 * self.quic.rtt());
+        self.close_at = Instant::now() + within;
+        self.next_check = self.close_at.min(Instant::now() + GOAWAY_GRACE + 2 * self.quic.rtt());
         matches!(
-            timeout(CLOSE_WITHIN.min(within), self.incoming.ask_to_leave()).await,
+            timeout(CLOSE_WITHIN.min(within), self.incoming.announce_shutdown()).await,
             Ok(Ok(()))
         )
     }
@@ -227,9 +227,12 @@ impl ConnectionDriver {
     /// Refuses further requests, which the client may send elsewhere. Returns false if GOAWAY cannot be sent.
     async fn refuse(&mut self) -> bool {
         self.phase = Phase::Draining;
-        self.next_check = self.close;
+        self.next_check = self.close_at;
         self.requests.running.close();
-        matches!(timeout(FLUSH_WITHIN, self.incoming.refuse_further()).await, Ok(Ok(())))
+        matches!(
+            timeout(FLUSH_WITHIN, self.incoming.reject_new_requests()).await,
+            Ok(Ok(()))
+        )
     }
 }
 
@@ -248,7 +251,7 @@ fn header_block_max(config: &Config) -> usize {
 }
 
 /// Returns true unless the client closed the connection cleanly.
-fn ended_badly(error: &ConnectionError) -> bool {
+fn is_unclean_close(error: &ConnectionError) -> bool {
     let closed = matches!(
         error,
         ConnectionError::Remote {
@@ -260,24 +263,24 @@ fn ended_badly(error: &ConnectionError) -> bool {
 }
 
 impl Requests {
-    fn cut(&self, reason: &'static str) {
+    fn count_close(&self, reason: &'static str) {
         let cut = &self.pipeline.core.metrics.cut;
         cut.get_or_create(&CutLabels { reason }).inc();
     }
 
     /// Starts a request, unless the connection has had too many faulty ones.
-    fn take(self: &Arc<Self>, resolver: RequestResolver<api_quic::Connection, ResponseChunk>) -> Step {
+    fn spawn_request(self: &Arc<Self>, resolver: RequestResolver<api_quic::Connection, ResponseChunk>) -> Step {
         if self.faults.load(Ordering::Relaxed) > FAULTS_MAX {
-            self.cut("faults");
+            self.count_close("faults");
             let address = self.connection.info.peer;
             tracing::info!(%address, "closed connection: too many aborted or malformed requests");
             return Step::Close(Code::H3_EXCESSIVE_LOAD);
         }
-        self.running.spawn(Arc::clone(self).request(resolver));
+        self.running.spawn(Arc::clone(self).serve_request(resolver));
         Step::Continue
     }
 
-    async fn request(self: Arc<Self>, resolver: RequestResolver<api_quic::Connection, ResponseChunk>) {
+    async fn serve_request(self: Arc<Self>, resolver: RequestResolver<api_quic::Connection, ResponseChunk>) {
         let deadlines = &self.pipeline.core.config.deadlines;
         let within = Duration::from_millis(deadlines.idle_ms.min(deadlines.idle_anonymous_ms));
         let Ok(Ok((request, stream))) = timeout(within, resolver.resolve_request()).await else {
@@ -336,8 +339,8 @@ async fn write_response(
         let Some(frame) = frame else { break };
         let Ok(frame) = frame else { return Ok(false) };
         match frame.into_data() {
-            Ok(piece) if piece.is_empty() => {}
-            Ok(piece) => send.send_data(piece).await?,
+            Ok(chunk) if chunk.is_empty() => {}
+            Ok(chunk) => send.send_data(chunk).await?,
             Err(frame) => {
                 if let Ok(trailers) = frame.into_trailers() {
                     send.send_trailers(trailers).await?;

@@ -20,7 +20,7 @@ use crate::{
     Config,
     limits::{
         activity::MonitoredStream,
-        connection::{Connection, Verdict},
+        connection::{Connection, TimeoutStatus},
     },
     pipeline::Pipeline,
     telemetry::metrics::CutLabels,
@@ -58,7 +58,7 @@ impl Protocols {
         }
     }
 
-    fn of(&self, negotiated: Option<Transport>) -> &Builder<TokioExecutor> {
+    fn builder_for(&self, negotiated: Option<Transport>) -> &Builder<TokioExecutor> {
         match negotiated {
             Some(Transport::H2) => &self.h2,
             Some(Transport::H1 | Transport::H3 | Transport::Raft) | None => &self.any,
@@ -123,21 +123,21 @@ pub(crate) async fn run(
         })
     };
     let stream = MonitoredStream::new(stream, Arc::clone(&connection.activity));
-    let protocol = protocols.of(connection.info.transport);
+    let protocol = protocols.builder_for(connection.info.transport);
     let serving = protocol.serve_connection(TokioIo::new(CopySmallBodies::new(stream)), service);
     tokio::pin!(serving);
-    let cut = |reason| pipeline.core.metrics.cut.get_or_create(&CutLabels { reason }).inc();
+    let count_close = |reason| pipeline.core.metrics.cut.get_or_create(&CutLabels { reason }).inc();
     let aborted = &pipeline.core.aborted;
     let mut phase = Phase::Open;
     // The time of the next check, and the time of the forced close once shutdown has begun.
     let (mut next_check, mut close) = (Instant::now(), Instant::now());
     let mut is_aborted = false;
-    let standing = connection.standing();
+    let trust = connection.certificate_trust();
     loop {
         tokio::select! {
-            ended = coalesce::drive(serving.as_mut(), &connection.activity) => {
-                if let Err(error) = ended {
-                    cut("error");
+            result = coalesce::drive(serving.as_mut(), &connection.activity) => {
+                if let Err(error) = result {
+                    count_close("error");
                     tracing::debug!(address = %connection.info.peer, %error, "connection failed");
                 }
                 return;
@@ -156,9 +156,9 @@ pub(crate) async fn run(
                 (phase, next_check) = (Phase::Draining, Instant::now() + FLUSH_WITHIN);
                 (close, is_aborted) = (next_check, true);
             }
-            () = standing.withdrawn(), if phase == Phase::Open => {
+            () = trust.revoked(), if phase == Phase::Open => {
                 // Requests in flight arrived while the certificate was trusted, so they are completed.
-                cut("withdrawn");
+                count_close("withdrawn");
                 serving.as_mut().graceful_shutdown();
                 (phase, next_check) = (Phase::Draining, Instant::now() + SILENT_WITHIN);
                 close = Instant::now() + shutdown;
@@ -172,15 +172,15 @@ pub(crate) async fn run(
                     close = Instant::now() + shutdown + FLUSH_WITHIN;
                 }
                 Phase::Open => match connection.check_timeouts(deadlines) {
-                    Verdict::Fine(until) => next_check = until,
-                    Verdict::Idle => {
-                        cut("idle");
+                    TimeoutStatus::OpenUntil(until) => next_check = until,
+                    TimeoutStatus::Idle => {
+                        count_close("idle");
                         serving.as_mut().graceful_shutdown();
                         (phase, next_check) = (Phase::Draining, Instant::now() + SILENT_WITHIN);
                         close = Instant::now() + CLOSE_WITHIN;
                     }
-                    Verdict::Stalled => {
-                        cut("stalled");
+                    TimeoutStatus::Stalled => {
+                        count_close("stalled");
                         tracing::info!(address = %connection.info.peer, "closed stalled connection: client is not reading its response");
                         return;
                     }

@@ -22,9 +22,9 @@ use tokio::{
 pub(crate) struct Activity {
     requests: AtomicUsize,
     /// The time at which the last request ended.
-    last: Mutex<Instant>,
+    last_request_end: Mutex<Instant>,
     /// The time since which the stream has accepted no writes.
-    blocked: Mutex<Option<Instant>>,
+    blocked_since: Mutex<Option<Instant>>,
     unwritten: Mutex<WriteBacklog>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Activity {
 struct WriteBacklog {
     next: u64,
     /// The time of each chunk's last progress.
-    moved: BTreeMap<u64, Instant>,
+    last_progress: BTreeMap<u64, Instant>,
 }
 
 /// Marks a connection as busy until it is dropped.
@@ -42,15 +42,15 @@ pub(crate) struct ActivityGuard(Arc<Activity>);
 /// Tracks one unwritten response chunk until it is dropped.
 pub(crate) struct WriteGuard {
     activity: Arc<Activity>,
-    piece: u64,
+    chunk: u64,
 }
 
 impl Activity {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             requests: AtomicUsize::new(0),
-            last: Mutex::new(Instant::now()),
-            blocked: Mutex::new(None),
+            last_request_end: Mutex::new(Instant::now()),
+            blocked_since: Mutex::new(None),
             unwritten: Mutex::default(),
         })
     }
@@ -68,18 +68,18 @@ impl Activity {
 
     /// Returns the time since which no request has been in flight.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
-        (self.requests.load(Ordering::Relaxed) == 0).then(|| *self.last.lock())
+        (self.requests.load(Ordering::Relaxed) == 0).then(|| *self.last_request_end.lock())
     }
 
     /// Returns the time since which a pending write has made no progress.
     pub(crate) fn stalled_since(&self) -> Option<Instant> {
-        let blocked = *self.blocked.lock();
-        let piece = self.unwritten.lock().moved.values().min().copied();
-        blocked.into_iter().chain(piece).min()
+        let blocked = *self.blocked_since.lock();
+        let chunk = self.unwritten.lock().last_progress.values().min().copied();
+        blocked.into_iter().chain(chunk).min()
     }
 
-    fn wrote<T>(&self, outcome: Poll<T>) -> Poll<T> {
-        let mut blocked = self.blocked.lock();
+    fn record_write<T>(&self, outcome: Poll<T>) -> Poll<T> {
+        let mut blocked = self.blocked_since.lock();
         match &outcome {
             Poll::Ready(_) => *blocked = None,
             Poll::Pending => {
@@ -94,20 +94,20 @@ impl ActivityGuard {
     /// Starts tracking a response chunk.
     pub(crate) fn track_write(&self) -> WriteGuard {
         let mut unwritten = self.0.unwritten.lock();
-        let piece = unwritten.next;
+        let chunk = unwritten.next;
         unwritten.next += 1;
-        unwritten.moved.insert(piece, Instant::now());
+        unwritten.last_progress.insert(chunk, Instant::now());
         WriteGuard {
             activity: Arc::clone(&self.0),
-            piece,
+            chunk,
         }
     }
 }
 
 impl WriteGuard {
     /// Records that part of the chunk was written.
-    pub(crate) fn moved(&self) {
-        if let Some(moved) = self.activity.unwritten.lock().moved.get_mut(&self.piece) {
+    pub(crate) fn record_progress(&self) {
+        if let Some(moved) = self.activity.unwritten.lock().last_progress.get_mut(&self.chunk) {
             *moved = Instant::now();
         }
     }
@@ -115,13 +115,13 @@ impl WriteGuard {
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        self.activity.unwritten.lock().moved.remove(&self.piece);
+        self.activity.unwritten.lock().last_progress.remove(&self.chunk);
     }
 }
 
 impl Drop for ActivityGuard {
     fn drop(&mut self) {
-        *self.0.last.lock() = Instant::now();
+        *self.0.last_request_end.lock() = Instant::now();
         self.0.requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -147,7 +147,7 @@ impl AsyncRead for MonitoredStream {
 impl AsyncWrite for MonitoredStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.activity.wrote(outcome)
+        self.activity.record_write(outcome)
     }
 
     fn poll_write_vectored(
@@ -156,7 +156,7 @@ impl AsyncWrite for MonitoredStream {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.stream).poll_write_vectored(cx, bytes);
-        self.activity.wrote(outcome)
+        self.activity.record_write(outcome)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -165,12 +165,12 @@ impl AsyncWrite for MonitoredStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.stream).poll_flush(cx);
-        self.activity.wrote(outcome)
+        self.activity.record_write(outcome)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.activity.wrote(outcome)
+        self.activity.record_write(outcome)
     }
 }
 
@@ -189,7 +189,7 @@ mod tests {
         assert!(activity.idle_since().is_none() && activity.stalled_since().is_none());
         let (one, two) = (busy.track_write(), busy.track_write());
         tokio::time::advance(Duration::from_secs(5)).await;
-        one.moved();
+        one.record_progress();
         assert_eq!(activity.stalled_since(), Some(began));
         drop(two);
         assert_eq!(activity.stalled_since(), Some(began + Duration::from_secs(5)));

@@ -65,7 +65,7 @@ impl AuthThrottle {
         })
     }
 
-    /// Returns a check that did not fail to the address's budget.
+    /// Refunds a successful signature check to the address's budget.
     pub(crate) fn refund(&self, address: SocketAddr) {
         self.buckets.refund(&client_network(address).to_string());
     }

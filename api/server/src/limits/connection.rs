@@ -62,9 +62,9 @@ impl AnonymousWatchers {
 }
 
 /// Result of checking a connection against its idle and write deadlines.
-pub(crate) enum Verdict {
+pub(crate) enum TimeoutStatus {
     /// The connection stays open. The next check is due at this time.
-    Fine(Instant),
+    OpenUntil(Instant),
     /// No request has been in flight for too long.
     Idle,
     /// The client is not reading its response.
@@ -91,15 +91,15 @@ impl Connection {
     }
 
     /// Releases the connection from its address's quota of unauthenticated connections.
-    pub(crate) fn authenticated(&self) {
+    pub(crate) fn mark_authenticated(&self) {
         let share = self.anonymous.lock().take();
         drop(share);
     }
 
-    /// Returns the standing of the client's certificate, which can be withdrawn after the handshake.
-    pub(crate) fn standing(&self) -> IdentityStatus {
+    /// Returns the trust status of the client's certificate. Trust can be withdrawn after the handshake.
+    pub(crate) fn certificate_trust(&self) -> IdentityStatus {
         let identity = self.info.identity.as_ref();
-        identity.map_or_else(IdentityStatus::default, |identity| identity.standing.clone())
+        identity.map_or_else(IdentityStatus::default, |identity| identity.status.clone())
     }
 
     /// Returns true if no request has been in flight for this long, and no response is left to send.
@@ -109,22 +109,22 @@ impl Connection {
     }
 
     /// Checks whether the connection has been idle or stalled for too long.
-    pub(crate) fn check_timeouts(&self, deadlines: &Deadlines) -> Verdict {
+    pub(crate) fn check_timeouts(&self, deadlines: &Deadlines) -> TimeoutStatus {
         let now = Instant::now();
         let write = Duration::from_millis(deadlines.write_ms);
-        let written_by = self.activity.stalled_since().unwrap_or(now) + write;
-        if written_by <= now {
-            return Verdict::Stalled;
+        let write_deadline = self.activity.stalled_since().unwrap_or(now) + write;
+        if write_deadline <= now {
+            return TimeoutStatus::Stalled;
         }
         let idle = match *self.anonymous.lock() {
             Some(_) => deadlines.idle_ms.min(deadlines.idle_anonymous_ms),
             None => deadlines.idle_ms,
         };
-        let over = self.activity.idle_since().unwrap_or(now) + Duration::from_millis(idle);
-        if over <= now {
-            Verdict::Idle
+        let idle_deadline = self.activity.idle_since().unwrap_or(now) + Duration::from_millis(idle);
+        if idle_deadline <= now {
+            TimeoutStatus::Idle
         } else {
-            Verdict::Fine(over.min(written_by))
+            TimeoutStatus::OpenUntil(idle_deadline.min(write_deadline))
         }
     }
 }

@@ -19,37 +19,37 @@ const RESERVE_SHARES: usize = 8;
 
 /// Limits the number of permits per key. Stores only keys that hold a permit.
 pub(crate) struct Quota<K> {
-    most: usize,
+    max: usize,
     held: Mutex<HashMap<K, usize>>,
 }
 
 /// One unit of a key's quota, released on drop.
 pub(crate) struct QuotaPermit<K: Eq + Hash> {
-    of: Arc<Quota<K>>,
+    quota: Arc<Quota<K>>,
     key: K,
 }
 
 impl<K: Eq + Hash + Clone> Quota<K> {
-    pub(crate) fn new(most: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
-            most,
+            max,
             held: Mutex::new(HashMap::new()),
         })
     }
 
     /// Takes a permit for `key`. Returns `None` if its quota is exhausted.
     pub(crate) fn take(self: &Arc<Self>, key: K) -> Option<QuotaPermit<K>> {
-        if self.most == 0 {
+        if self.max == 0 {
             return None;
         }
         let mut all = self.held.lock();
         let held = all.entry(key.clone()).or_insert(0);
-        if *held >= self.most {
+        if *held >= self.max {
             return None;
         }
         *held += 1;
         Some(QuotaPermit {
-            of: Arc::clone(self),
+            quota: Arc::clone(self),
             key,
         })
     }
@@ -60,29 +60,29 @@ impl Quota<String> {
     ///
     /// # Errors
     /// `rate_limited`, if its quota is exhausted.
-    pub(crate) fn take_of(
+    pub(crate) fn take_for_principal(
         self: &Arc<Self>,
         principal: &str,
-        what: &str,
+        resource: &str,
         retry_after_ms: u32,
     ) -> Result<QuotaPermit<String>, Error> {
         self.take(principal.to_owned()).ok_or_else(|| {
             Error::new(
                 Code::RateLimited,
-                format!("`{principal}` has reached its limit of concurrent {what} at this node"),
+                format!("`{principal}` has reached its limit of concurrent {resource} at this node"),
             )
             .with(|problem| {
-                (problem.measured, problem.limit) = (self.most.to_string(), self.most.to_string());
+                (problem.measured, problem.limit) = (self.max.to_string(), self.max.to_string());
                 problem.retry_after_ms = retry_after_ms;
             })
-            .hint("wait for some of them to end, or spread them over nodes; others are served meanwhile")
+            .hint("wait for some of them to end, or spread them over several nodes; other principals are not affected")
         })
     }
 }
 
 impl<K: Eq + Hash> Drop for QuotaPermit<K> {
     fn drop(&mut self) {
-        let mut all = self.of.held.lock();
+        let mut all = self.quota.held.lock();
         if let Some(held) = all.get_mut(&self.key) {
             *held -= 1;
             if *held == 0 {
@@ -155,11 +155,11 @@ impl Reserve {
 }
 
 impl Pool {
-    fn new(all: usize, limits: &Limits) -> Self {
-        let share = all.saturating_mul(limits.principal_share_percent as usize) / 100;
-        let reserve = all.saturating_mul(limits.reserve_percent as usize).div_ceil(100);
+    fn new(size: usize, limits: &Limits) -> Self {
+        let share = size.saturating_mul(limits.principal_share_percent as usize) / 100;
+        let reserve = size.saturating_mul(limits.reserve_percent as usize).div_ceil(100);
         Self {
-            all: Arc::new(Semaphore::new(all)),
+            all: Arc::new(Semaphore::new(size)),
             shares: Quota::new(share.max(1)),
             admin_reserve: Reserve::new(reserve),
             general_reserve: Reserve::new(reserve),
@@ -167,8 +167,10 @@ impl Pool {
     }
 
     /// Returns a permit within the principal's share.
-    fn take(&self, holder: PermitHolder<'_>, what: &str, retry_after_ms: u32) -> Result<Permit, Error> {
-        let share = self.shares.take_of(holder.subject, what, retry_after_ms)?;
+    fn take(&self, holder: PermitHolder<'_>, resource: &str, retry_after_ms: u32) -> Result<Permit, Error> {
+        let share = self
+            .shares
+            .take_for_principal(holder.subject, resource, retry_after_ms)?;
         let (permit, reserve_share) = match Arc::clone(&self.all).try_acquire_owned() {
             Ok(permit) => (permit, None),
             Err(_) => {
@@ -176,7 +178,9 @@ impl Pool {
                 let mut reserves = admin_reserve.into_iter().chain([&self.general_reserve]);
                 let (permit, share) = reserves
                     .find_map(|reserve| reserve.take(holder.subject))
-                    .ok_or_else(|| full(&format!("too many concurrent {what} at this node"), retry_after_ms))?;
+                    .ok_or_else(|| {
+                        exhausted_error(&format!("too many concurrent {resource} at this node"), retry_after_ms)
+                    })?;
                 (permit, Some(share))
             }
         };
@@ -188,7 +192,7 @@ impl Pool {
     }
 }
 
-fn full(detail: &str, retry_after_ms: u32) -> Error {
+fn exhausted_error(detail: &str, retry_after_ms: u32) -> Error {
     Error::new(Code::ResourceExhausted, detail)
         .with(|problem| problem.retry_after_ms = retry_after_ms)
         .hint("try again in a moment, or another node")
@@ -234,7 +238,8 @@ impl PermitPools {
     /// `resource_exhausted`.
     pub(crate) fn anonymous(&self) -> Result<Permit, Error> {
         let permit = Arc::clone(&self.anonymous).try_acquire_owned();
-        let permit = permit.map_err(|_| full("too many concurrent requests without a credential at this node", 100))?;
+        let permit = permit
+            .map_err(|_| exhausted_error("too many concurrent requests without a credential at this node", 100))?;
         Ok(Permit {
             _share: None,
             _reserve_share: None,

@@ -14,7 +14,7 @@ const PRINCIPALS_MAX: usize = 65_536;
 /// A token bucket per principal.
 pub(crate) struct RateLimiter {
     /// The time to refill one token; zero if there is no limit.
-    each: Duration,
+    refill_interval: Duration,
     per_second: u64,
     burst: u32,
     buckets: Buckets,
@@ -28,33 +28,34 @@ pub(crate) struct Buckets {
 }
 
 impl Buckets {
-    /// Takes one token from a bucket that holds `burst` and gains one per `each`, or returns the time until it has one.
-    pub(crate) fn try_take(&self, key: &str, each: Duration, burst: u32, now: Instant) -> Result<(), Duration> {
-        if each.is_zero() {
+    /// Takes one token from a bucket that holds `burst` and gains one per `interval`. If the bucket is empty, returns
+    /// the time until the next token.
+    pub(crate) fn try_take(&self, key: &str, interval: Duration, burst: u32, now: Instant) -> Result<(), Duration> {
+        if interval.is_zero() {
             return Ok(());
         }
-        let size = each.saturating_mul(burst);
-        let mut all = self.full_at.lock();
-        let full_at = match all.get(key) {
+        let size = interval.saturating_mul(burst);
+        let mut buckets = self.full_at.lock();
+        let full_at = match buckets.get(key) {
             Some(full_at) => (*full_at).max(now),
             None => now,
         };
-        let taken = full_at + each;
-        let over = taken.saturating_duration_since(now + size);
-        if !over.is_zero() {
-            return Err(over);
+        let new_full_at = full_at + interval;
+        let wait = new_full_at.saturating_duration_since(now + size);
+        if !wait.is_zero() {
+            return Err(wait);
         }
-        if let Some(known) = all.get_mut(key) {
-            *known = taken;
+        if let Some(known) = buckets.get_mut(key) {
+            *known = new_full_at;
             return Ok(());
         }
-        if all.len() >= PRINCIPALS_MAX {
+        if buckets.len() >= PRINCIPALS_MAX {
             // A full bucket equals a new one, so it can be dropped.
-            all.retain(|_, full_at| *full_at > now);
+            buckets.retain(|_, full_at| *full_at > now);
         }
         // If the table is still full, the key goes uncounted. The concurrency limits still apply.
-        if all.len() < PRINCIPALS_MAX {
-            all.insert(key.to_owned(), taken);
+        if buckets.len() < PRINCIPALS_MAX {
+            buckets.insert(key.to_owned(), new_full_at);
         }
         Ok(())
     }
@@ -68,7 +69,7 @@ impl RateLimiter {
     /// Returns a limiter with this rate for each key. A rate of 0 means no limit.
     pub(super) fn with_rate(per_second: u64, burst: u32) -> Self {
         Self {
-            each: Duration::from_nanos(1_000_000_000_u64.checked_div(per_second).unwrap_or(0)),
+            refill_interval: Duration::from_nanos(1_000_000_000_u64.checked_div(per_second).unwrap_or(0)),
             per_second,
             burst: burst.max(1),
             buckets: Buckets::default(),
@@ -81,27 +82,27 @@ impl RateLimiter {
     /// `rate_limited`, with the time until the next token.
     pub(crate) fn take(&self, principal: &str, now: Instant) -> Result<(), Error> {
         self.try_take(principal, now)
-            .map_err(|wait| self.refusal(principal, wait))
+            .map_err(|wait| self.rate_limited_error(principal, wait))
     }
 
     /// Takes one token from a key's bucket, or returns the time until it has one.
     pub(super) fn try_take(&self, key: &str, now: Instant) -> Result<(), Duration> {
-        self.buckets.try_take(key, self.each, self.burst, now)
+        self.buckets.try_take(key, self.refill_interval, self.burst, now)
     }
 
-    /// Returns a token that [`Self::try_take`] took.
+    /// Puts back a token that [`Self::try_take`] took.
     pub(super) fn refund(&self, key: &str) {
         if let Some(full_at) = self.buckets.full_at.lock().get_mut(key) {
-            *full_at = full_at.checked_sub(self.each).unwrap_or(*full_at);
+            *full_at = full_at.checked_sub(self.refill_interval).unwrap_or(*full_at);
         }
     }
 
-    fn refusal(&self, principal: &str, over: Duration) -> Error {
+    fn rate_limited_error(&self, principal: &str, wait: Duration) -> Error {
         let (per_second, burst) = (self.per_second, self.burst);
-        let wait_ms = u32::try_from(over.as_micros().div_ceil(1000)).unwrap_or(u32::MAX);
+        let wait_ms = u32::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u32::MAX);
         Error::new(
             Code::RateLimited,
-            format!("`{principal}` sends this node more than {per_second} requests a second"),
+            format!("`{principal}` is over this node's limit of {per_second} requests a second"),
         )
         .with(|problem| {
             problem.limit = format!("{per_second} a second, {burst} at once");

@@ -130,7 +130,7 @@ impl MutationContext {
             ),
         ] {
             if text.len() > limit {
-                return Err(Error::invalid(field, format!("at most {limit} bytes are kept")));
+                return Err(Error::invalid(field, format!("must be at most {limit} bytes")));
             }
         }
         let Conditions {

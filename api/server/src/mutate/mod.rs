@@ -86,7 +86,7 @@ impl ResponseRecord {
     }
 
     /// Returns the record's kind and id, given the position of the applied unit.
-    fn at(&self, position: Position) -> (Kind, String) {
+    fn kind_and_id(&self, position: Position) -> (Kind, String) {
         match self {
             Self::Target(kind, id) => (*kind, id.clone()),
             Self::NewOperation => (Kind::Operation, OperationId::at(position).to_string()),
@@ -116,8 +116,8 @@ impl Core {
     ) -> Result<tonic::Response<A>, tonic::Status> {
         let call = Call::of(&request)?;
         let (metadata, _, message) = request.into_parts();
-        let answer = self.mutate_inner(&call, metadata.as_ref(), message, command).await;
-        answer.map_err(|error| {
+        let result = self.mutate_inner(&call, metadata.as_ref(), message, command).await;
+        result.map_err(|error| {
             if let Code::RateLimited | Code::ResourceExhausted | Code::Internal = error.code() {
                 tracing::warn!(request_id = %call.request_id, %error, "mutation rejected");
             }
@@ -136,7 +136,7 @@ impl Core {
         let command = command(message).inspect_err(|error| {
             // This rule was checked before apply, so apply cannot record it in the audit trail.
             if error.code() == Code::Rule && !context.is_dry_run() {
-                self.note_refusal(call.audit_source(), &call.method.action, String::new(), error);
+                self.audit_refusal(call.audit_source(), &call.method.action, String::new(), error);
             }
         })?;
         let mutation_result = self.execute(&context, command).await?;
@@ -156,8 +156,8 @@ impl Core {
             conditions,
             ..
         } = context;
-        let named = ResponseRecord::of(&command);
-        let confirms = match command.handler().target() {
+        let response_record = ResponseRecord::of(&command);
+        let confirmation = match command.handler().target() {
             Some((_, id)) => id,
             None => {
                 options.check_no_etag(conditions)?;
@@ -169,20 +169,20 @@ impl Core {
             }
         };
         let severe = SEVERE.contains(&command.handler().action());
-        options.check_confirmation(&confirms, severe)?;
-        let confirms = if severe { confirms } else { String::new() };
+        options.check_confirmation(&confirmation, severe)?;
+        let confirmation = if severe { confirmation } else { String::new() };
         if context.has_etag_list() {
             self.handle.read(Consistency::Linearizable, call.deadline).await?;
         }
         let request = context.request(command, &self.handle.view().state().mesh);
         let mutation_result = match options.dry_run {
-            true => self.preview(call, request, &named, &confirms).await,
-            false => self.commit(call, request, &named).await,
+            true => self.preview(call, request, &response_record, &confirmation).await,
+            false => self.commit(call, request, &response_record).await,
         };
         mutation_result.map_err(|error| match error.code() {
             Code::AlreadyExists if context.lacks_etag => error.if_match_required(),
             Code::EtagMismatch => context.explain_mismatch(error),
-            _ => error.of_change(context.is_repeatable()),
+            _ => error.with_retry_advice(context.is_repeatable()),
         })
     }
 
@@ -193,7 +193,7 @@ impl Core {
         let mut extensions = http::Extensions::new();
         if let Some(preview) = mutation_result.preview {
             preview::attach(&mut metadata, &mut extensions, preview);
-        } else if let Some(lease) = self.lease_since(call.received) {
+        } else if let Some(lease) = self.lease_duration_from(call.received_at) {
             metadata.insert(names::LEASE_MS, headers::milliseconds(lease));
         }
         if mutation_result.approvers != Approvers::None {
@@ -222,7 +222,12 @@ impl Core {
     }
 
     /// Commits a request and builds its result.
-    async fn commit(&self, call: &Call, request: Request, named: &ResponseRecord) -> Result<MutationResult, Error> {
+    async fn commit(
+        &self,
+        call: &Call,
+        request: Request,
+        response_record: &ResponseRecord,
+    ) -> Result<MutationResult, Error> {
         let committed = self.propose(request, call.deadline).await?;
         let recorded = match committed.outcome {
             ApplyOutcome::Recorded(recorded) => recorded,
@@ -238,29 +243,29 @@ impl Core {
         let revision = recorded.unit.position.revision;
         match &recorded.unit.outcome {
             Outcome::Applied { .. } => {
-                let result = self.result_of(call, &recorded, named).await;
+                let result = self.build_result(call, &recorded, response_record).await;
                 result.map_err(|error| committed_without_response(revision, &error))
             }
             Outcome::Rejected(rejection) => Err(rejection.clone().into()),
             Outcome::Staged { approval, .. } => Err(self.staged_error(call, &recorded, approval).await),
-            Outcome::Replayed { of } => self.replay(call, *of, named).await,
+            Outcome::Replayed { of } => self.replay(call, *of, response_record).await,
         }
     }
 
     /// Builds the result of an applied unit.
-    async fn result_of(
+    async fn build_result(
         &self,
         call: &Call,
         recorded: &Arc<Recorded>,
-        named: &ResponseRecord,
+        response_record: &ResponseRecord,
     ) -> Result<MutationResult, Error> {
-        let (kind, id) = named.at(recorded.unit.position);
+        let (kind, id) = response_record.kind_and_id(recorded.unit.position);
         let plan_body = match kind == Kind::Plan {
-            true => Some(self.record_of(call, recorded, Kind::PlanBody, &id).await?),
+            true => Some(self.read_record(call, recorded, Kind::PlanBody, &id).await?),
             false => None,
         };
         Ok(MutationResult {
-            record: self.record_of(call, recorded, kind, &id).await?,
+            record: self.read_record(call, recorded, kind, &id).await?,
             recorded: Arc::clone(recorded),
             plan_body,
             revision: recorded.unit.position.revision,
@@ -271,15 +276,20 @@ impl Core {
     }
 
     /// Rebuilds the result of the first attempt from its revision.
-    async fn replay(&self, call: &Call, of: Revision, named: &ResponseRecord) -> Result<MutationResult, Error> {
+    async fn replay(
+        &self,
+        call: &Call,
+        revision: Revision,
+        response_record: &ResponseRecord,
+    ) -> Result<MutationResult, Error> {
         let view = self.handle.view();
         let read = {
             let view = view.clone();
-            move |_: &ReadCancellation| Ok(view.unit(of)?)
+            move |_: &ReadCancellation| Ok(view.unit(revision)?)
         };
         let first = self.history.read(&call.request_id, call.deadline, read).await?;
         let Some(first) = first else {
-            let detail = format!("cannot replay the first attempt: its revision {of} was compacted");
+            let detail = format!("cannot replay the first attempt: its revision {revision} was compacted");
             return Err(Error::new(Code::Compacted, detail)
                 .with(|problem| problem.revision = view.oldest().0)
                 .hint("read the record to see its current state"));
@@ -287,7 +297,7 @@ impl Core {
         match &first.unit.outcome {
             Outcome::Applied { .. } => Ok(MutationResult {
                 replayed: true,
-                ..self.result_of(call, &first, named).await?
+                ..self.build_result(call, &first, response_record).await?
             }),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone()).replayed()),
             Outcome::Staged { approval, .. } => Err(self.staged_error(call, &first, approval).await.replayed()),
@@ -296,8 +306,8 @@ impl Core {
     }
 
     /// Returns `pending_approval` if the request, or its first attempt with the same idempotency key, was staged.
-    pub(crate) async fn pending_approval_error(&self, call: &Call, answer: &ApplyOutcome) -> Option<Error> {
-        let ApplyOutcome::Recorded(recorded) = answer else {
+    pub(crate) async fn pending_approval_error(&self, call: &Call, outcome: &ApplyOutcome) -> Option<Error> {
+        let ApplyOutcome::Recorded(recorded) = outcome else {
             return None;
         };
         match &recorded.unit.outcome {
@@ -317,7 +327,7 @@ impl Core {
 
     /// Returns the `pending_approval` error for a staged request.
     async fn staged_error(&self, call: &Call, recorded: &Recorded, id: &ApprovalId) -> Error {
-        match self.record_of(call, recorded, Kind::Approval, id.as_str()).await {
+        match self.read_record(call, recorded, Kind::Approval, id.as_str()).await {
             Ok(record) => v1::Approval::from_record(&record).map_or_else(
                 || Error::internal("the staged record is not an approval request"),
                 Error::pending_approval,
@@ -327,8 +337,8 @@ impl Core {
     }
 
     /// Returns a record as of an applied unit, even if the unit did not change it.
-    async fn record_of(&self, call: &Call, recorded: &Recorded, kind: Kind, id: &str) -> Result<Record, Error> {
-        if let Some(record) = history::changed(recorded, kind, id) {
+    async fn read_record(&self, call: &Call, recorded: &Recorded, kind: Kind, id: &str) -> Result<Record, Error> {
+        if let Some(record) = history::changed_record(recorded, kind, id) {
             return Ok(record);
         }
         let (view, revision) = (self.handle.view(), recorded.unit.position.revision);
@@ -355,8 +365,8 @@ impl Core {
         &self,
         call: &Call,
         request: Request,
-        named: &ResponseRecord,
-        confirms: &str,
+        response_record: &ResponseRecord,
+        confirmation: &str,
     ) -> Result<MutationResult, Error> {
         let view = self.read_active(call.deadline).await?;
         let state = view.state();
@@ -373,29 +383,33 @@ impl Core {
                 return Err(Error::internal("unexpected result type for a preview"));
             }
         };
-        let needs = if preview.approvers == Approvers::None {
+        let approvers = if preview.approvers == Approvers::None {
             ""
         } else {
             preview.approvers.word()
         };
-        let shown = preview::of(&preview, &recorded.unit.outcome, revision, confirms, needs);
+        let message = preview::to_message(&preview, &recorded.unit.outcome, revision, confirmation, approvers);
         if let Outcome::Rejected(rejection) = &recorded.unit.outcome {
-            let shown = preview::bounded(&shown);
-            return Err(Error::from(rejection.clone()).with(|problem| problem.preview = Some(shown)));
+            let message = preview::truncate(&message);
+            return Err(Error::from(rejection.clone()).with(|problem| problem.preview = Some(message)));
         }
-        let (kind, id) = named.at(recorded.unit.position);
-        let find = |kind| history::changed(recorded, kind, &id).or_else(|| state.mesh.record(kind, &id));
+        let (kind, id) = response_record.kind_and_id(recorded.unit.position);
+        let find = |kind| history::changed_record(recorded, kind, &id).or_else(|| state.mesh.record(kind, &id));
         let record = find(kind).ok_or_else(|| Error::not_found(kind.word(), &id))?;
         // A request that changes nothing needs no approval.
-        let changes = !recorded.unit.changes().is_empty();
+        let has_changes = !recorded.unit.changes().is_empty();
         Ok(MutationResult {
             record,
             recorded: Arc::clone(recorded),
             plan_body: (kind == Kind::Plan).then_some(Kind::PlanBody).and_then(find),
             revision,
             replayed: false,
-            approvers: if changes { preview.approvers } else { Approvers::None },
-            preview: Some(shown),
+            approvers: if has_changes {
+                preview.approvers
+            } else {
+                Approvers::None
+            },
+            preview: Some(message),
         })
     }
 }

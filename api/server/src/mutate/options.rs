@@ -116,14 +116,20 @@ impl Options {
             dry_run: headers::dry_run(headers, self.dry_run)?,
             if_match: if given.is_empty() { body } else { given },
             if_none_match: EtagList::from_header(headers, &header::IF_NONE_MATCH)?,
-            idempotency_key: headers::agree(headers, IDEMPOTENCY_KEY, "idempotencyKey", &self.idempotency_key)?
-                .into_owned(),
+            idempotency_key: headers::header_or_field(
+                headers,
+                IDEMPOTENCY_KEY,
+                "idempotencyKey",
+                &self.idempotency_key,
+            )?
+            .into_owned(),
             confirm: self.confirm,
             if_revision: self.if_revision,
         })
     }
 
-    /// Returns the conditions for apply. The text of a list or of a weak ETag equals no ETag, so it fails by default.
+    /// Returns the conditions for apply. A list of ETags or a weak ETag never equals a record's ETag, so such a
+    /// condition fails unless the caller narrows it.
     pub(super) fn conditions(&self) -> Conditions {
         Conditions {
             if_match: (!self.if_match.is_empty()).then(|| self.if_match.to_string()),

@@ -18,21 +18,27 @@ const METADATA_BYTES_MAX: usize = 4 * 1024;
 #[derive(Debug, Clone)]
 pub(crate) struct FullPreview(pub(crate) v1::Preview);
 
-/// Converts a preview. `confirm` is the required confirmation, and `needs` names the required approvers.
-pub(crate) fn of(preview: &Preview, outcome: &Outcome, revision: Revision, confirm: &str, needs: &str) -> v1::Preview {
+/// Converts a preview. `confirm` is the required confirmation, and `approvers` names the required approvers.
+pub(crate) fn to_message(
+    preview: &Preview,
+    outcome: &Outcome,
+    revision: Revision,
+    confirm: &str,
+    approvers: &str,
+) -> v1::Preview {
     let accepted = !matches!(outcome, Outcome::Rejected(_));
     let why = if accepted {
         "it was not asked for, or nothing would change"
     } else {
         "a check before it failed"
     };
-    let made = preview.checks.iter().map(made);
-    let not_made = preview.not_made.iter().map(|rule| not_made(rule, why));
+    let made = preview.checks.iter().map(evaluated_check);
+    let not_made = preview.skipped.iter().map(|rule| skipped_check(rule, why));
     let changes = match outcome {
         Outcome::Applied { changes, .. } => changes.as_slice(),
         _ => &[],
     };
-    let begun = changes.iter().find_map(|change| match (&change.before, &change.after) {
+    let new_operation = changes.iter().find_map(|change| match (&change.before, &change.after) {
         (None, Some(Record::Operation(operation))) if operation.state == OperationState::Running => Some(operation),
         _ => None,
     });
@@ -41,14 +47,14 @@ pub(crate) fn of(preview: &Preview, outcome: &Outcome, revision: Revision, confi
         accepted,
         checks: made.chain(not_made).collect(),
         changes: changes.iter().filter_map(convert::change).collect(),
-        steps: begun.map_or_else(Vec::new, |operation| convert::operation(operation).steps),
+        steps: new_operation.map_or_else(Vec::new, |operation| convert::operation(operation).steps),
         confirm: confirm.to_owned(),
-        needs_approval: needs.to_owned(),
+        needs_approval: approvers.to_owned(),
         ..v1::Preview::default()
     }
 }
 
-fn made(check: &Check) -> v1::preview::Check {
+fn evaluated_check(check: &Check) -> v1::preview::Check {
     let verdict = if check.passed { Verdict::Passed } else { Verdict::Failed };
     v1::preview::Check {
         rule: check.rule.name.to_owned(),
@@ -60,7 +66,7 @@ fn made(check: &Check) -> v1::preview::Check {
     }
 }
 
-fn not_made(rule: &Rule, why: &str) -> v1::preview::Check {
+fn skipped_check(rule: &Rule, why: &str) -> v1::preview::Check {
     v1::preview::Check {
         rule: rule.name.to_owned(),
         code: rule.code.to_owned(),
@@ -79,14 +85,14 @@ pub(crate) fn attach(headers: &mut HeaderMap, extensions: &mut http::Extensions,
 
 /// Puts the preview into metadata, without the changed records if they are too large.
 fn put(headers: &mut HeaderMap, preview: &v1::Preview) {
-    let value = BinaryMetadataValue::from_bytes(&bounded(preview).encode_to_vec());
+    let value = BinaryMetadataValue::from_bytes(&truncate(preview).encode_to_vec());
     if let Ok(value) = HeaderValue::from_bytes(value.as_encoded_bytes()) {
         headers.insert(HeaderName::from_static(PREVIEW), value);
     }
 }
 
 /// Truncates a preview to fit into metadata or status details.
-pub(crate) fn bounded(preview: &v1::Preview) -> v1::Preview {
+pub(crate) fn truncate(preview: &v1::Preview) -> v1::Preview {
     let mut preview = preview.clone();
     if preview.encoded_len() <= METADATA_BYTES_MAX {
         return preview;
@@ -137,7 +143,7 @@ mod tests {
                 checks: vec![check.clone()],
                 ..v1::Preview::default()
             };
-            let sent = bounded(&preview);
+            let sent = truncate(&preview);
             assert!(sent.encoded_len() <= METADATA_BYTES_MAX, "{count}");
             assert_eq!(sent.truncated, sent != preview, "{count}");
             assert_eq!(sent.checks.len(), 1, "truncation must keep the checks");

@@ -44,7 +44,7 @@ pub(super) struct Exchange {
     pub(super) address: SocketAddr,
     pub(super) method: Option<&'static Method>,
     /// The action label of a request that reached no method: `livez`, `health`.
-    pub(super) other: &'static str,
+    pub(super) fallback_action: &'static str,
     pub(super) principal: Option<Arc<Principal>>,
     pub(super) forwarded: bool,
     /// True for a call between clusters, which is logged and counted only if it is refused.
@@ -63,13 +63,13 @@ impl Exchange {
     }
 
     /// Returns true if the response is an open watch.
-    pub(super) fn watches<B>(&self, response: &http::Response<B>) -> bool {
+    pub(super) fn is_open_watch<B>(&self, response: &http::Response<B>) -> bool {
         self.method.is_some_and(|method| method.form == Form::Events) && !response.headers().contains_key(CODE)
     }
 
     /// Logs and counts the response.
     pub(super) fn finish<B>(&self, response: &http::Response<B>, metrics: &Metrics) {
-        let took = self.started.elapsed();
+        let latency = self.started.elapsed();
         let name = response.headers().get(CODE).and_then(|code| code.to_str().ok());
         let code = match name {
             Some(name) => Code::of(name).as_str(),
@@ -79,14 +79,16 @@ impl Exchange {
         if self.is_link && code == "ok" {
             return;
         }
-        let action = self.method.map_or(self.other, |method| method.action.as_str());
+        let action = self
+            .method
+            .map_or(self.fallback_action, |method| method.action.as_str());
         let labels = RequestLabels {
             action,
             api: self.api.as_str(),
             transport: self.transport,
             code,
         };
-        metrics.request(labels, took);
+        metrics.record_request(labels, latency);
         trace::record_outcome(&self.span, action, code, response.status().is_server_error());
         // `tracing` needs the level at compile time.
         macro_rules! line {
@@ -105,7 +107,7 @@ impl Exchange {
                     forwarded = self.forwarded,
                     status = response.status().as_u16(),
                     code = name.unwrap_or("ok"),
-                    latency_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+                    latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
                 )
             };
         }

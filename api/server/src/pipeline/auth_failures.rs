@@ -62,7 +62,9 @@ impl Pipeline {
             node: self.core.handle.node(),
             address: exchange.address,
             source: client_network(exchange.address),
-            action: exchange.method.map_or(exchange.other, |method| method.action.as_str()),
+            action: exchange
+                .method
+                .map_or(exchange.fallback_action, |method| method.action.as_str()),
             code: error.code().as_str(),
             detail: error.problem().detail.chars().take(DETAIL_CHARS_MAX).collect(),
             request_id: exchange.request_id.clone(),

@@ -24,7 +24,7 @@ pub(super) struct Caller {
 /// The kind of node that forwarded a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Hop {
-    /// A member of this cluster. The request goes no further.
+    /// A member of this cluster. The request is not forwarded again.
     Member,
     /// A node of another cluster. The request may be forwarded again, to this cluster's leader.
     Cluster,
@@ -56,7 +56,7 @@ impl Pipeline {
             if let Some((via, hop)) = sender {
                 let forwarded = forwarded::Forwarded::decode(&value)
                     .ok_or_else(|| Error::invalid(forwarded::HEADER, "this node cannot decode the header"))?;
-                if hop == Hop::Cluster && !carried::crosses_clusters(forwarded.principal.proof) {
+                if hop == Hop::Cluster && !carried::can_cross_clusters(forwarded.principal.proof) {
                     self.core.metrics.forged.inc();
                     let why = "cannot accept a request forwarded by another cluster: it has no token or session";
                     return Err(Error::new(Code::Unauthenticated, why));
@@ -86,18 +86,18 @@ impl Pipeline {
         head.headers.remove(carried::CERTIFICATE);
         let secret = match head.headers.contains_key(header::AUTHORIZATION) {
             true => None,
-            false => Secret::of(&head.headers)?,
+            false => Secret::from_headers(&head.headers)?,
         };
-        let principal = match (secret, PeerSecret::of(&head.headers)?) {
-            (Some(secret), _) => self.core.in_session(&secret).await?,
+        let principal = match (secret, PeerSecret::from_headers(&head.headers)?) {
+            (Some(secret), _) => self.core.authenticate_session(&secret).await?,
             (None, Some(secret)) => {
                 // A region that was rebuilt as a new mesh must not declare the secrets of the original mesh invalid.
                 if let Some(method) = exchange.method {
                     self.check_root(method, &head.headers)?;
                 }
-                self.core.joined_peer(&secret).await?
+                self.core.authenticate_peer(&secret).await?
             }
-            (None, None) => self.core.auth.principal(conn, &head.headers, now_s)?,
+            (None, None) => self.core.auth.authenticate(conn, &head.headers, now_s)?,
         };
         self.core.check_not_revoked(&principal)?;
         Ok(Caller {
@@ -115,17 +115,17 @@ impl Pipeline {
         head: &Head,
         now_s: u64,
     ) -> Result<Arc<Principal>, Error> {
-        if !self.core.checks_credentials() {
+        if !self.core.forwards_credentials() {
             return Ok(Arc::clone(claimed));
         }
         if claimed.proof == Proof::Session
-            && let Some(secret) = Secret::of(&head.headers)?
+            && let Some(secret) = Secret::from_headers(&head.headers)?
         {
-            return self.core.in_session(&secret).await;
+            return self.core.authenticate_session(&secret).await;
         }
-        if let Some(secret) = PeerSecret::of(&head.headers)? {
-            return self.core.joined_peer(&secret).await;
+        if let Some(secret) = PeerSecret::from_headers(&head.headers)? {
+            return self.core.authenticate_peer(&secret).await;
         }
-        self.core.auth.carried(claimed, &head.headers, now_s)
+        self.core.auth.verify_forwarded(claimed, &head.headers, now_s)
     }
 }

@@ -28,11 +28,11 @@ impl Pipeline {
     /// `rate_limited`, which is audited, or `resource_exhausted`.
     pub(super) fn admit(&self, exchange: &Exchange, caller: &Caller, target: &RequestTarget) -> Result<Permit, Error> {
         let subject = &caller.principal.subject;
-        let counted = match caller.hop.is_some() {
+        let rate_check = match caller.hop.is_some() {
             true => Ok(()),
             false => self.rate_limiter.take(subject, Instant::now()),
         };
-        let permit = counted.and_then(|()| self.core.permits.request(caller.principal.as_ref().into()));
+        let permit = rate_check.and_then(|()| self.core.permits.request(caller.principal.as_ref().into()));
         permit.inspect_err(|error| {
             if let (RequestTarget::Rpc(method, form), Code::RateLimited) = (target, error.code()) {
                 let record = match form {
@@ -41,7 +41,7 @@ impl Pipeline {
                     RpcForm::Grpc(_) => String::new(),
                 };
                 self.core
-                    .note_refusal(exchange.audit_source(), &method.action, record, error);
+                    .audit_refusal(exchange.audit_source(), &method.action, record, error);
             }
         })
     }
@@ -60,17 +60,17 @@ impl Pipeline {
             RpcForm::Grpc(_) => self.record_in_body(method, resources).await,
         };
         self.core
-            .note_refusal(exchange.audit_source(), &method.action, record, error);
+            .audit_refusal(exchange.audit_source(), &method.action, record, error);
     }
 
     /// Returns the record that a gRPC request names, such as `peer/p1`, or an empty string.
     async fn record_in_body(&self, method: &'static Method, resources: &mut RequestResources) -> String {
         let body = resources.take_body(self.core.config.limits.body_bytes_max);
-        if rest::kind_of(method).is_none() {
+        if rest::record_kind(method).is_none() {
             return String::new();
         }
         let id = match tokio::time::timeout(self.drain_within(), body::collect(body)).await {
-            Ok(Ok(framed)) => framing::unframe(framed).and_then(|message| rest::id_in(method, message)),
+            Ok(Ok(framed)) => framing::unframe(framed).and_then(|message| rest::record_id(method, message)),
             _ => None,
         };
         id.map(|id| record_name(method, &id)).unwrap_or_default()
@@ -107,8 +107,8 @@ fn has_effect(method: &Method) -> bool {
 
 /// Returns the record that a REST path names, such as `peer/p1`, or an empty string.
 fn record_in_path(method: &'static Method, variables: &[(&'static str, String)]) -> String {
-    let named = |wanted| variables.iter().find(|(name, _)| *name == wanted).map(|(_, text)| text);
-    match (named("id"), named("namespace"), named("shard")) {
+    let variable = |wanted| variables.iter().find(|(name, _)| *name == wanted).map(|(_, text)| text);
+    match (variable("id"), variable("namespace"), variable("shard")) {
         (Some(id), _, _) => record_name(method, id),
         (None, Some(namespace), Some(shard)) => record_name(method, &format!("{namespace}/{shard}")),
         (None, _, _) => String::new(),
@@ -117,12 +117,16 @@ fn record_in_path(method: &'static Method, variables: &[(&'static str, String)])
 
 /// Returns `kind/id`, or an empty string if the id is invalid. This keeps arbitrary text out of the audit trail.
 fn record_name(method: &'static Method, id: &str) -> String {
-    let Some(kind) = rest::kind_of(method) else {
+    let Some(kind) = rest::record_kind(method) else {
         return String::new();
     };
-    let is_one = match kind {
+    let is_valid = match kind {
         "shard" => id.parse::<statemachine::record::ShardId>().is_ok(),
         _ => statemachine::PeerId::new(id).is_ok(),
     };
-    if is_one { format!("{kind}/{id}") } else { String::new() }
+    if is_valid {
+        format!("{kind}/{id}")
+    } else {
+        String::new()
+    }
 }

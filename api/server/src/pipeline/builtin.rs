@@ -57,7 +57,8 @@ impl Pipeline {
             Builtin::Page(page) => render(page, &self.core, &self.openapi, &head).await,
             Builtin::Grpc(service) => {
                 let request = Request::from_parts(head, resources.take_body(ANONYMOUS_BYTES_MAX));
-                self.stream(service, request, Instant::now() + ANONYMOUS_WITHIN).await
+                self.call_builtin(service, request, Instant::now() + ANONYMOUS_WITHIN)
+                    .await
             }
         }
     }
@@ -77,15 +78,16 @@ impl Pipeline {
             }
             Builtin::Grpc(service) => {
                 principal.require(Scope::Read)?;
-                let deadline = deadlines::of_request(&self.core.config.deadlines, &head, None)?;
+                let deadline = deadlines::for_request(&self.core.config.deadlines, &head, None)?;
                 let body = resources.take_body(self.core.config.limits.body_bytes_max);
-                self.stream(service, Request::from_parts(head, body), deadline).await
+                self.call_builtin(service, Request::from_parts(head, body), deadline)
+                    .await
             }
         }
     }
 
     /// Calls health or reflection. The response ends at the deadline or when the server stops.
-    async fn stream(
+    async fn call_builtin(
         &self,
         service: ServiceId,
         request: Request<RequestBody>,
@@ -119,7 +121,7 @@ impl SystemPage {
             "/readyz" => Some(Self::Ready),
             "/metrics" => Some(Self::Metrics),
             "/openapi.json" => Some(Self::OpenApi),
-            _ => console::serves(head).then_some(Self::Console),
+            _ => console::is_console_request(head).then_some(Self::Console),
         }
     }
 
@@ -135,10 +137,10 @@ impl SystemPage {
 }
 
 /// Returns the reason why the node is not ready, or not in the role that `?role=` asks for. It names no cluster.
-async fn unready(core: &Core, head: &Head) -> Result<Option<String>, Error> {
+async fn unready_reason(core: &Core, head: &Head) -> Result<Option<String>, Error> {
     let mut parameters = head.uri.query().unwrap_or_default().split('&');
     let Some(role) = parameters.find_map(|parameter| parameter.strip_prefix("role=")) else {
-        return Ok(core.unready());
+        return Ok(core.unready_reason());
     };
     let has_role = match role {
         // Only the leader knows if the cluster holds its lease.
@@ -147,7 +149,7 @@ async fn unready(core: &Core, head: &Head) -> Result<Option<String>, Error> {
         _ => return Err(Error::invalid("role", "expected active or passive")),
     };
     let other_role = || (!has_role).then(|| format!("this cluster is not {role}"));
-    Ok(core.unready().or_else(other_role))
+    Ok(core.unready_reason().or_else(other_role))
 }
 
 /// Renders a page. Makes no access check.
@@ -155,7 +157,7 @@ async fn render(page: SystemPage, core: &Core, openapi: &Bytes, head: &Head) -> 
     let plain = "text/plain; charset=utf-8";
     let (status, kind, body) = match page {
         SystemPage::Live => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
-        SystemPage::Ready => match unready(core, head).await? {
+        SystemPage::Ready => match unready_reason(core, head).await? {
             None => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
             Some(why) => {
                 let text = format!("not ready: {why}\n");

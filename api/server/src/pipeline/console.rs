@@ -86,7 +86,7 @@ impl File {
 }
 
 /// Returns true for the console's paths, and for `/` if a browser asks for a page.
-pub(super) fn serves(head: &Head) -> bool {
+pub(super) fn is_console_request(head: &Head) -> bool {
     let path = head.uri.path();
     match path.strip_prefix(ROOT) {
         Some(rest) => rest.is_empty() || rest.starts_with('/'),

@@ -25,10 +25,10 @@ impl RequestContext<'_> {
         Arc::new(Call {
             request_id: self.exchange.request_id.clone(),
             principal: Arc::clone(&self.caller.principal),
-            standing: self.caller.identity.as_ref().map(|identity| identity.standing.clone()),
+            certificate_trust: self.caller.identity.as_ref().map(|identity| identity.status.clone()),
             transport: self.exchange.transport,
             deadline: self.deadline,
-            received: self.exchange.started,
+            received_at: self.exchange.started,
             received_wall_ms,
             method: self.method,
             credential: is_failover(self.method).then(|| self.credential()).flatten(),

@@ -39,9 +39,9 @@ impl Pipeline {
         let mut body = resources.take_body(self.core.config.limits.body_bytes_max);
         let mut named = None;
         if regions::may_name_cluster(method) {
-            let all = collect(body, deadline).await?;
-            named = framing::unframe(all.clone()).and_then(|message| regions::named_cluster(method, &message));
-            body = RequestBody::memory(all);
+            let bytes = collect(body, deadline).await?;
+            named = framing::unframe(bytes.clone()).and_then(|message| regions::named_cluster(method, &message));
+            body = RequestBody::memory(bytes);
         }
         match self.route(&context, named).await? {
             Route::Local => {}
@@ -52,30 +52,34 @@ impl Pipeline {
                 return response.map_err(|error| with_retry_advice(method, repeatable, error));
             }
             Route::ForwardDryRun => {
-                let all = collect(body, deadline).await?;
-                if rest::is_dry_run(method, &context.head.headers, framing::unframe(all.clone())) {
-                    return self.forward_dry_run(&context, all).await;
+                let bytes = collect(body, deadline).await?;
+                if rest::is_dry_run(method, &context.head.headers, framing::unframe(bytes.clone())) {
+                    return self.forward_dry_run(&context, bytes).await;
                 }
-                body = RequestBody::memory(all);
+                body = RequestBody::memory(bytes);
             }
             Route::PreferLeader => {
-                let all = collect(body, deadline).await?;
-                if let Some(response) = self.try_leader(&context, all.clone()).await {
+                let bytes = collect(body, deadline).await?;
+                if let Some(response) = self.try_leader(&context, bytes.clone()).await {
                     return Ok(response);
                 }
-                body = RequestBody::memory(all);
+                body = RequestBody::memory(bytes);
             }
         }
         let call = context.call(self.core.clock.wall_ms());
-        let ends = deadlines::of_stream(&context.head, method)?;
-        if let Some(ends) = ends.filter(|_| method.form == Form::Events) {
-            let message = framing::unframe(collect(body, deadline).await?).ok_or_else(grpc::no_message)?;
-            return self.open_watch(&context, call, &message, Wire::Grpc, ends).await;
+        let stream_deadline = deadlines::for_stream(&context.head, method)?;
+        if let Some(stream_deadline) = stream_deadline.filter(|_| method.form == Form::Events) {
+            let message = framing::unframe(collect(body, deadline).await?).ok_or_else(grpc::no_message_error)?;
+            return self
+                .open_watch(&context, call, &message, Wire::Grpc, stream_deadline)
+                .await;
         }
         let request = Request::from_parts(context.head, body);
         let response = self.call_service(service, call, request).await?;
-        Ok(match ends {
-            Some(ends) => response.map(|body| Body::new(DeadlineBody::new(body, ends, self.core.stop.clone()))),
+        Ok(match stream_deadline {
+            Some(stream_deadline) => {
+                response.map(|body| Body::new(DeadlineBody::new(body, stream_deadline, self.core.stop.clone())))
+            }
             None => response,
         })
     }
@@ -118,16 +122,18 @@ impl Pipeline {
         let message = rest::request_message(method, variables, head.uri.query(), &body)?;
         let options = rest::ResponseOptions::of(head);
         let call = context.call(self.core.clock.wall_ms());
-        let ends = deadlines::of_stream(head, method)?;
-        if let Some(ends) = ends.filter(|_| method.form == Form::Events) {
-            return self.open_watch(&context, call, &message, Wire::Sse, ends).await;
+        let stream_deadline = deadlines::for_stream(head, method)?;
+        if let Some(stream_deadline) = stream_deadline.filter(|_| method.form == Form::Events) {
+            return self
+                .open_watch(&context, call, &message, Wire::Sse, stream_deadline)
+                .await;
         }
         let request = rest::grpc_request(method, context.head, &message)?;
         let service = ServiceId::of(&method.path).ok_or_else(grpc::unimplemented)?;
         let response = self.call_service(service, call, request).await?;
-        match ends {
-            Some(ends) => rest::download(method, response, ends, self.core.stop.clone()),
-            None => rest::answer(method, response, &options).await,
+        match stream_deadline {
+            Some(stream_deadline) => rest::download(method, response, stream_deadline, self.core.stop.clone()),
+            None => rest::to_http_response(method, response, &options).await,
         }
     }
 
@@ -154,7 +160,7 @@ impl Pipeline {
         call: Arc<Call>,
         message: &[u8],
         wire: Wire,
-        ends: Instant,
+        stream_deadline: Instant,
     ) -> Result<Response<Body>, Error> {
         let request = WatchRequest {
             call,
@@ -162,7 +168,7 @@ impl Pipeline {
             headers: &context.head.headers,
             message,
             wire,
-            ends,
+            deadline: stream_deadline,
         };
         timeout_at(context.deadline, watch::open(&self.core, &self.watches, request))
             .await
@@ -176,10 +182,13 @@ impl Pipeline {
         mut request: Request<RequestBody>,
     ) -> Result<Response<Body>, Error> {
         request.extensions_mut().insert(Arc::clone(&call));
-        let keyed = request.headers().contains_key(IDEMPOTENCY_KEY);
+        let has_key = request.headers().contains_key(IDEMPOTENCY_KEY);
         let Ok(response) = timeout_at(call.deadline + GRACE, self.services.call(service, request)).await else {
-            let error = Error::uncertain(Code::DeadlineExceeded, "the request was not answered by its deadline");
-            return Err(with_retry_advice(call.method, || keyed, error));
+            let error = Error::uncertain(
+                Code::DeadlineExceeded,
+                "the request did not complete before its deadline",
+            );
+            return Err(with_retry_advice(call.method, || has_key, error));
         };
         Ok(grpc::normalise(response, &call.request_id))
     }
@@ -194,7 +203,7 @@ async fn collect(body: RequestBody, deadline: Instant) -> Result<Bytes, Error> {
 /// If a mutation may have been applied, adds to its error whether a retry is safe.
 fn with_retry_advice(method: &Method, repeatable: impl FnOnce() -> bool, error: Error) -> Error {
     match method.mutation && error.is_uncertain() {
-        true => error.of_change(repeatable()),
+        true => error.with_retry_advice(repeatable()),
         false => error,
     }
 }

@@ -115,14 +115,16 @@ struct CachedConnection {
     /// The destination's verified identity.
     identity: Option<PeerIdentity>,
     sender: SendRequest<Full<Bytes>>,
-    made: Instant,
+    opened_at: Instant,
 }
 
 impl CachedConnection {
     /// Returns true if the connection can be reused.
     fn is_reusable(&self, now_s: u64) -> bool {
-        let is_untrusted = |identity: &PeerIdentity| identity.standing.is_withdrawn() || identity.has_expired(now_s);
-        !self.sender.is_closed() && self.made.elapsed() < REUSE_FOR && !self.identity.as_ref().is_some_and(is_untrusted)
+        let is_untrusted = |identity: &PeerIdentity| identity.status.is_revoked() || identity.has_expired(now_s);
+        !self.sender.is_closed()
+            && self.opened_at.elapsed() < REUSE_FOR
+            && !self.identity.as_ref().is_some_and(is_untrusted)
     }
 }
 
@@ -160,29 +162,29 @@ impl Forwarder {
             let mut resends = 0;
             loop {
                 let mut sender = self.sender(to, deadline).await?;
-                let request = request(to, context, body.clone(), deadline)?;
-                let sent = Instant::now();
+                let request = build_request(to, context, body.clone(), deadline)?;
+                let sent_at = Instant::now();
                 match sender.send_request(request).await {
                     Ok(response) => return read_whole(response).await,
                     Err(error) if is_unprocessed(&error) && resends < RESENDS_MAX => {
-                        self.forget(to, sent);
+                        self.evict_connection(to, sent_at);
                         resends += 1;
                     }
                     Err(error) => {
-                        self.forget(to, sent);
-                        return Err(lost(&error));
+                        self.evict_connection(to, sent_at);
+                        return Err(response_lost_error(&error));
                     }
                 }
             }
         };
         tokio::select! {
             biased;
-            answer = exchange => answer,
+            result = exchange => result,
             () = sleep_until(deadline) => {
-                Err(Error::uncertain(Code::DeadlineExceeded, "the leader did not answer in time"))
+                Err(Error::uncertain(Code::DeadlineExceeded, "the leader did not respond in time"))
             }
             () = self.aborted.cancelled() => {
-                Err(Error::uncertain(Code::Unavailable, "this node stopped before the leader answered"))
+                Err(Error::uncertain(Code::Unavailable, "this node stopped before the leader responded"))
             }
         }
     }
@@ -197,15 +199,15 @@ impl Forwarder {
                 .with(|problem| problem.retry_after_ms = 200)
                 .hint("nothing was changed; try again, or send the request to the leader itself")
         };
-        let began = Instant::now();
-        let connecting = self.connecting(to);
+        let started = Instant::now();
+        let connecting = self.connect_lock(to);
         let connect = async {
             let mut failed = connecting.lock().await;
             if let Some(sender) = self.cached(to) {
                 return Ok(sender);
             }
             if let Some((at, why)) = &*failed
-                && *at > began
+                && *at > started
             {
                 return Err(why.clone());
             }
@@ -213,7 +215,7 @@ impl Forwarder {
             *failed = connected.as_ref().err().map(|why| (Instant::now(), why.clone()));
             connected
         };
-        tokio::time::timeout_at(deadline.min(began + self.connect_within), connect)
+        tokio::time::timeout_at(deadline.min(started + self.connect_within), connect)
             .await
             .map_err(|_| unreachable("the connection attempt timed out".to_owned()))?
             .map_err(unreachable)
@@ -222,11 +224,11 @@ impl Forwarder {
     fn cached(&self, to: &Destination) -> Option<SendRequest<Full<Bytes>>> {
         let current = self.current.lock();
         let cached = current.as_ref().filter(|cached| cached.to == *to);
-        let good = cached.filter(|cached| cached.is_reusable(self.clock.wall_ms() / 1000));
-        good.map(|cached| cached.sender.clone())
+        let reusable = cached.filter(|cached| cached.is_reusable(self.clock.wall_ms() / 1000));
+        reusable.map(|cached| cached.sender.clone())
     }
 
-    fn connecting(&self, to: &Destination) -> Arc<ConnectLock> {
+    fn connect_lock(&self, to: &Destination) -> Arc<ConnectLock> {
         let mut last = self.connecting.lock();
         if let Some((last, connecting)) = &*last
             && last == to
@@ -261,7 +263,7 @@ impl Forwarder {
             to: to.clone(),
             identity: info.identity,
             sender: sender.clone(),
-            made: Instant::now(),
+            opened_at: Instant::now(),
         });
         Ok(sender)
     }
@@ -271,7 +273,7 @@ impl Forwarder {
         let (is_expected, why) = match to {
             Destination::Leader(leader) => {
                 let key = identity.and_then(|identity| identity.key);
-                let is_current = self.handle.view().state().cluster.admits_key(leader.node, key);
+                let is_current = self.handle.view().state().cluster.accepts_key(leader.node, key);
                 (is_current, "it presented a key that was replaced")
             }
             Destination::Cluster { mesh, id, address: _ } => {
@@ -284,19 +286,19 @@ impl Forwarder {
     }
 
     /// Drops the cached connection after a failed request, unless it was opened after the request was sent.
-    fn forget(&self, to: &Destination, sent: Instant) {
+    fn evict_connection(&self, to: &Destination, sent_at: Instant) {
         let mut current = self.current.lock();
         if current
             .as_ref()
-            .is_some_and(|cached| cached.to == *to && cached.made <= sent)
+            .is_some_and(|cached| cached.to == *to && cached.opened_at <= sent_at)
         {
             *current = None;
         }
     }
 }
 
-fn lost(error: &dyn std::error::Error) -> Error {
-    Error::uncertain(Code::Unavailable, format!("the leader's answer was lost: {error}"))
+fn response_lost_error(error: &dyn std::error::Error) -> Error {
+    Error::uncertain(Code::Unavailable, format!("the leader's response was lost: {error}"))
 }
 
 /// Returns true if the leader did not process the request. It was never sent, or came after the connection's last
@@ -307,7 +309,7 @@ fn is_unprocessed(error: &hyper::Error) -> bool {
     error.is_canceled() || source.is_some_and(|error| error.is_remote() && refused(error))
 }
 
-fn request(
+fn build_request(
     to: &Destination,
     context: &RequestContext<'_>,
     body: Bytes,
@@ -326,7 +328,7 @@ fn request(
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = uri.map_err(|_| Error::internal("the leader's address is invalid"))?;
     *request.version_mut() = Version::HTTP_2;
-    let left_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
+    let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
     let headers: &mut HeaderMap = request.headers_mut();
     *headers = head.headers.clone();
     for name in HOP_BY_HOP {
@@ -342,7 +344,7 @@ fn request(
     headers.remove("keep-alive");
     let text = |value: String| HeaderValue::try_from(value).map_err(|_| Error::internal("invalid header value"));
     trace::propagate(headers);
-    headers.insert(HeaderName::from_static(TIMEOUT), text(format!("{left_ms}ms"))?);
+    headers.insert(HeaderName::from_static(TIMEOUT), text(format!("{remaining_ms}ms"))?);
     headers.insert(HeaderName::from_static(REQUEST_ID), text(exchange.request_id.clone())?);
     let on_behalf = Forwarded {
         principal: Arc::clone(&caller.principal),
@@ -369,7 +371,7 @@ async fn read_whole(response: Response<hyper::body::Incoming>) -> Result<Respons
         head.headers.remove(name);
     }
     let collected = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-    let collected = collected.map_err(|error| lost(&*error))?;
+    let collected = collected.map_err(|error| response_lost_error(&*error))?;
     let trailers = collected.trailers().cloned();
     let data = Full::new(collected.to_bytes());
     let body = match trailers {

@@ -42,7 +42,7 @@ impl Pipeline {
         match self.authenticate_or_audit(exchange, connection, head).await {
             Ok(caller) => {
                 exchange.principal = Some(Arc::clone(&caller.principal));
-                connection.authenticated();
+                connection.mark_authenticated();
                 Ok(true)
             }
             Err(_) if self.anonymous_watchers.admit(connection) => Ok(true),

@@ -38,7 +38,7 @@ impl Pipeline {
             );
             Error::new(Code::Unauthenticated, detail).hint("check the name and the expiry of the node's certificate")
         })?;
-        connection.authenticated();
+        connection.mark_authenticated();
         let _permit = self.link_calls.take(sender.cluster.clone()).ok_or_else(|| {
             let detail = format!(
                 "cluster `{}` has {CALLS_PER_CLUSTER_MAX} calls in flight",
@@ -47,11 +47,11 @@ impl Pipeline {
             Error::new(Code::ResourceExhausted, detail)
         })?;
         // Another cluster must not be seeded from a damaged state.
-        self.core.check_serves()?;
-        let deadline = deadlines::of_request(&self.core.config.deadlines, head, None)?;
+        self.core.check_state_intact()?;
+        let deadline = deadlines::for_request(&self.core.config.deadlines, head, None)?;
         let exchange = async {
             let body = body::collect(resources.take_body(link::BODY_BYTES_MAX)).await?;
-            let request = Envelope::from_body(&body).ok_or_else(grpc::no_message)?;
+            let request = Envelope::from_body(&body).ok_or_else(grpc::no_message_error)?;
             let response = self.core.replication.exchange(sender, request, deadline).await;
             response.map_err(|why| Error::new(Code::Unauthenticated, why))
         };

@@ -149,13 +149,13 @@ impl Pipeline {
         let mut exchange = self.begin_exchange(connection, &head);
         let path = head.uri.path_and_query().cloned();
         // A client that waits for `100 Continue` sends no body if it is refused.
-        let waits = head.headers.contains_key(header::EXPECT);
+        let expects_continue = head.headers.contains_key(header::EXPECT);
         let mut resources = RequestResources {
             body: Some(body),
             permit: None,
             is_health_watch: false,
         };
-        let bodiless = head.method == http::Method::HEAD;
+        let is_head = head.method == http::Method::HEAD;
         let is_session_read = is_session_read(&head);
         let request_id = exchange.request_id.clone();
         // The span has error level so that log lines of every level carry the request id.
@@ -163,43 +163,43 @@ impl Pipeline {
         let transport = exchange.transport;
         if !exchange.is_link {
             exchange.span =
-                span.in_scope(|| trace::request(&head.headers, &request_id, exchange.api.as_str(), transport));
+                span.in_scope(|| trace::request_span(&head.headers, &request_id, exchange.api.as_str(), transport));
         }
         let traced = exchange.span.clone();
-        let routing = headers::routing(&head.headers).ok().flatten();
-        let answer = AssertUnwindSafe(self.run_stages(&mut exchange, connection, head, &mut resources));
-        let answer = answer.catch_unwind().instrument(traced).instrument(span);
-        let answer = tokio::select! {
+        let routing = headers::routing_version(&head.headers).ok().flatten();
+        let result = AssertUnwindSafe(self.run_stages(&mut exchange, connection, head, &mut resources));
+        let result = result.catch_unwind().instrument(traced).instrument(span);
+        let result = tokio::select! {
             // Polled first: a stage that notices the shutdown itself returns a more precise error.
             biased;
-            answer = answer => Some(answer),
+            result = result => Some(result),
             () = self.core.aborted.cancelled() => None,
         };
-        let answer = answer.unwrap_or_else(|| Ok(Err(unfinished(exchange.method))));
-        let answer = answer.unwrap_or_else(|panic| Err(self.core.metrics.panics.caught(&exchange.request_id, &*panic)));
-        let mut response = match answer {
+        let result = result.unwrap_or_else(|| Ok(Err(aborted_error(exchange.method))));
+        let result = result.unwrap_or_else(|panic| Err(self.core.metrics.panics.record(&exchange.request_id, &*panic)));
+        let mut response = match result {
             Ok(response) => response,
             Err(error) => {
-                let drains = !waits && !self.core.aborted.is_cancelled();
-                if let Some(body) = resources.body.take().filter(|_| drains) {
+                let should_drain = !expects_continue && !self.core.aborted.is_cancelled();
+                if let Some(body) = resources.body.take().filter(|_| should_drain) {
                     self.drain(body, &mut resources.permit).await;
                 }
                 let path = path.as_ref().map_or("/", |path| path.as_str());
-                refusal(error, &exchange, path, is_session_read)
+                error_response(error, &exchange, path, is_session_read)
             }
         };
-        if bodiless {
+        if is_head {
             response = outgoing::without_body(response);
         }
         self.put_headers(&exchange, routing, response.headers_mut());
         exchange.finish(&response, &self.core.metrics);
-        let held = RequestGuards {
+        let guards = RequestGuards {
             busy,
-            _counted: (!exchange.watches(&response) && !resources.is_health_watch).then_some(counted),
+            _counted: (!exchange.is_open_watch(&response) && !resources.is_health_watch).then_some(counted),
             _permit: resources.permit,
         };
         let panics = self.core.metrics.panics.clone();
-        response.map(|body| ResponseBody::new(body, held, panics, exchange.request_id))
+        response.map(|body| ResponseBody::new(body, guards, panics, exchange.request_id))
     }
 
     /// Adds the headers that any response may have. `routing` is the version of the client's routing table.
@@ -228,7 +228,7 @@ impl Pipeline {
             return Err(headers::too_large(limit));
         }
         if exchange.is_link {
-            exchange.other = "link";
+            exchange.fallback_action = "link";
             return self.serve_link(connection, exchange.transport, &head, resources).await;
         }
         let target = self.resolve(exchange, &head)?;
@@ -248,7 +248,7 @@ impl Pipeline {
 
         let caller = self.authenticate_or_audit(exchange, connection, &mut head).await?;
         exchange.principal = Some(Arc::clone(&caller.principal));
-        connection.authenticated();
+        connection.mark_authenticated();
 
         resources.permit = Some(self.admit(exchange, &caller, &target)?);
         let (method, form) = match target {
@@ -263,7 +263,7 @@ impl Pipeline {
         }
 
         control::check(&head.headers)?;
-        let deadline = deadlines::of_request(&self.core.config.deadlines, &head, Some(method))?;
+        let deadline = deadlines::for_request(&self.core.config.deadlines, &head, Some(method))?;
         let context = RequestContext {
             exchange,
             caller,
@@ -295,7 +295,7 @@ impl Pipeline {
             transport: transport::of(head.version),
             address: connection.info.peer,
             method: None,
-            other: "none",
+            fallback_action: "none",
             principal: None,
             forwarded: false,
             is_link: link::is_link(head),
@@ -347,24 +347,24 @@ impl Pipeline {
 fn is_session_read(head: &Head) -> bool {
     head.method == http::Method::GET
         && !head.headers.contains_key(header::AUTHORIZATION)
-        && matches!(Secret::of(&head.headers), Ok(Some(_)))
+        && matches!(Secret::from_headers(&head.headers), Ok(Some(_)))
 }
 
 /// Returns the response for a refused request, in the form that its client can act on.
-fn refusal(error: Error, exchange: &Exchange, path: &str, is_session_read: bool) -> Response<Body> {
+fn error_response(error: Error, exchange: &Exchange, path: &str, is_session_read: bool) -> Response<Body> {
     let is_event_source = is_session_read && exchange.method.is_some_and(|method| method.form == Form::Events);
     match exchange.api {
-        ApiKind::Grpc => grpc::refusal(error, &exchange.request_id),
+        ApiKind::Grpc => grpc::error_response(error, &exchange.request_id),
         ApiKind::Rest if is_event_source && error.is_retryable() => rest::retry_stream(&error, &exchange.request_id),
         ApiKind::Rest => error.into_response(&exchange.request_id, path),
     }
 }
 
 /// Returns the error for a request that was still running when the server stopped.
-fn unfinished(method: Option<&Method>) -> Error {
-    let detail = "this node stopped before the request was answered";
+fn aborted_error(method: Option<&Method>) -> Error {
+    let detail = "this node stopped before the request completed";
     match method.is_some_and(|method| method.mutation) {
-        true => Error::uncertain(Code::Unavailable, detail).of_change(false),
+        true => Error::uncertain(Code::Unavailable, detail).with_retry_advice(false),
         false => Error::new(Code::Unavailable, detail).hint("ask another node"),
     }
 }

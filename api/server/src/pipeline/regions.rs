@@ -51,7 +51,7 @@ pub(super) fn may_name_cluster(method: &Method) -> bool {
     matches!(method.action.as_str(), "clusters.promote" | "replication.reseed")
 }
 
-/// Returns the id in an emergency promotion or a reseed.
+/// Returns the cluster id that an emergency promotion or a reseed request names.
 pub(super) fn named_cluster(method: &Method, message: &[u8]) -> Option<String> {
     if method.action == "replication.reseed" {
         return Some(v1::ReseedRequest::decode(message).ok()?.id);
@@ -78,11 +78,11 @@ impl Pipeline {
             let view = self.core.handle.view();
             caller.hop.is_none() && *to != self.core.cluster && !routing::addresses(&view.state().mesh, to).is_empty()
         };
-        let may_cross = carried::crosses_clusters(caller.principal.proof);
+        let may_cross = carried::can_cross_clusters(caller.principal.proof);
         if let Some(named) = named {
             // The service refuses a cluster that is unknown here.
             return match ClusterId::new(&named).ok().filter(may_forward) {
-                Some(other) if !may_cross => Err(self.refer_to(&other)),
+                Some(other) if !may_cross => Err(self.wrong_cluster_error(&other)),
                 other => Ok(other),
             };
         }
@@ -94,13 +94,13 @@ impl Pipeline {
         };
         // A browser's cookie is valid for this node's address only.
         let is_browser = caller.principal.proof == Proof::Session || method.action == "sessions.begin";
-        let forwards = (is_browser || headers::forward(&head.headers)?) && may_cross;
+        let forwards = (is_browser || headers::wants_forwarding(&head.headers)?) && may_cross;
         let active = ClusterId::new(&refusal.problem().active_cluster).ok();
         active.filter(|to| forwards && may_forward(to)).map(Some).ok_or(refusal)
     }
 
-    /// Refuses a request for the active cluster of another mesh. A region rebuilt as a new mesh has the same name and
-    /// keys.
+    /// Refuses a request that is meant for the active cluster of another mesh. The root timeline tells them apart,
+    /// because a region rebuilt as a new mesh keeps its name and keys.
     pub(super) fn check_root(&self, method: &Method, headers: &HeaderMap) -> Result<(), Error> {
         let Some(expected) = headers::text(headers, names::ROOT_TIMELINE)? else {
             return Ok(());
@@ -122,7 +122,7 @@ impl Pipeline {
     }
 
     /// Builds the refusal of a request that names another cluster and cannot be forwarded there.
-    fn refer_to(&self, id: &ClusterId) -> Error {
+    fn wrong_cluster_error(&self, id: &ClusterId) -> Error {
         let endpoints = routing::endpoints(&self.core.handle.view().state().mesh, id);
         let detail = format!("cannot forward the request to cluster `{id}`: it has no token or session");
         Error::new(Code::NotActive, detail)

@@ -54,20 +54,20 @@ impl Pipeline {
         let RequestContext {
             method, caller, head, ..
         } = context;
-        let forward = headers::forward(&head.headers)? || caller.hop == Some(Hop::Cluster);
+        let forward = headers::wants_forwarding(&head.headers)? || caller.hop == Some(Hop::Cluster);
         // Status requests are served even by a node whose state is damaged.
-        let about_nodes = matches!(
+        let is_status = matches!(
             method.action.as_str(),
             "status.get" | "alarms.list" | "members.list" | "replication.status"
         );
-        if !about_nodes && (self.core.leads() || !method.mutation) {
-            self.core.check_serves()?;
+        if !is_status && (self.core.is_leader() || !method.mutation) {
+            self.core.check_state_intact()?;
         }
         if method.mutation {
             self.core.check_accepts_mutations()?;
         }
         // A request that a member forwarded is not forwarded again.
-        if caller.hop == Some(Hop::Member) || self.core.leads() {
+        if caller.hop == Some(Hop::Member) || self.core.is_leader() {
             return Ok(Route::Local);
         }
         // Below this level the leader may not know the RPC, so the local service refuses it with the reason.
@@ -99,8 +99,8 @@ impl Pipeline {
         if (is_failover(method) || method.action == "upgrade.finalize") && self.core.has_topology() {
             return Ok(Route::ForwardDryRun);
         }
-        // A session acts for its owner, so the leader itself verifies the token that is exchanged for it.
-        if method.action == "sessions.begin" && self.core.checks_credentials() {
+        // A session has its owner's permissions, so the leader itself verifies the token that is exchanged for it.
+        if method.action == "sessions.begin" && self.core.forwards_credentials() {
             return Ok(Route::Forward);
         }
         let is_linearizable = headers::consistency(&head.headers)? == raft::Consistency::Linearizable;
@@ -124,24 +124,24 @@ impl Pipeline {
         let mut status = self.core.status.clone();
         loop {
             let leader = status.borrow_and_update().leader.clone();
-            let answer = match &leader {
+            let result = match &leader {
                 None => Err(Error::not_leader(None)),
                 Some(leader) => self.send_to(leader, context, body.clone(), context.deadline).await,
             };
-            let untouched = match &answer {
-                Ok(answer) => answer
+            let is_unprocessed = match &result {
+                Ok(result) => result
                     .headers()
                     .get(CODE)
                     .is_some_and(|code| code == Code::NotLeader.as_str()),
                 Err(error) => error.code() == Code::Unavailable && !error.is_uncertain(),
             };
-            if !untouched {
-                return answer;
+            if !is_unprocessed {
+                return result;
             }
             let successor = status.wait_for(|now| now.leader.is_some() && now.leader != leader);
             let until = context.deadline.min(Instant::now() + SUCCESSOR_WITHIN);
             if !matches!(timeout_at(until, successor).await, Ok(Ok(_))) {
-                return answer;
+                return result;
             }
         }
     }
@@ -163,8 +163,8 @@ impl Pipeline {
     pub(super) async fn try_leader(&self, context: &RequestContext<'_>, body: Bytes) -> Option<Response<Body>> {
         let leader = self.core.leader()?;
         let until = context.deadline.min(Instant::now() + LEADER_WITHIN);
-        let answer = self.send_to(&leader, context, body, until).await.ok()?;
-        let good = answer.status().is_success() && !answer.headers().contains_key(CODE);
-        good.then_some(answer)
+        let response = self.send_to(&leader, context, body, until).await.ok()?;
+        let is_success = response.status().is_success() && !response.headers().contains_key(CODE);
+        is_success.then_some(response)
     }
 }

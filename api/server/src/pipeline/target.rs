@@ -38,7 +38,7 @@ impl Pipeline {
         if exchange.api == ApiKind::Grpc {
             let service = ServiceId::of(path).ok_or_else(grpc::unimplemented)?;
             if let ServiceId::Health | ServiceId::Reflection | ServiceId::AlphaReflection = service {
-                exchange.other = if service == ServiceId::Health {
+                exchange.fallback_action = if service == ServiceId::Health {
                     "health"
                 } else {
                     "reflection"
@@ -50,9 +50,9 @@ impl Pipeline {
             return Ok(RequestTarget::Rpc(method, RpcForm::Grpc(service)));
         }
         if let Some(page) = SystemPage::of(head) {
-            exchange.other = page.as_str();
+            exchange.fallback_action = page.as_str();
             if head.method != http::Method::GET && head.method != http::Method::HEAD {
-                return Err(rest::other_verb(&["GET", "HEAD"]));
+                return Err(rest::method_not_allowed(&["GET", "HEAD"]));
             }
             return Ok(RequestTarget::Builtin(Builtin::Page(page)));
         }
@@ -65,7 +65,7 @@ impl Pipeline {
                     .collect();
                 Ok(RequestTarget::Rpc(method, RpcForm::Rest(variables)))
             }
-            RouteMatch::OtherVerb(allowed) => Err(rest::other_verb(&allowed)),
+            RouteMatch::OtherVerb(allowed) => Err(rest::method_not_allowed(&allowed)),
             RouteMatch::Nothing => {
                 Err(Error::new(Code::NotFound, "there is no such path").hint("`/openapi.json` lists all paths"))
             }

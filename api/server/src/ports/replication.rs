@@ -35,7 +35,7 @@ pub trait Replication: Send + Sync + 'static {
 
     /// Checks a planned failover on the active cluster's leader. Changes nothing.
     ///
-    /// The target passes `credential` to [`crate::Authenticator::accepts_admin`]. It is secret, and `None` if the caller has
+    /// The target passes `credential` to [`crate::Authenticator::check_admin`]. It is secret, and `None` if the caller has
     /// none that another cluster could check.
     fn preflight(
         &self,

@@ -26,21 +26,22 @@ impl Filter {
     /// Hashes a method and its parameters. The page size is not one of them.
     ///
     /// Tokens contain this hash, and nodes of different releases must accept each other's tokens. So a method's
-    /// released parameters must keep their order, including empty values. Append new parameters with [`later`].
+    /// released parameters must keep their order, including empty values. Append new parameters with
+    /// [`added_parameter`].
     #[must_use]
-    pub fn new(method: &str, settings: &[&str]) -> Self {
+    pub fn new(method: &str, parameters: &[&str]) -> Self {
         let parts: Vec<&[u8]> = std::iter::once(method)
-            .chain(settings.iter().copied())
+            .chain(parameters.iter().copied())
             .map(str::as_bytes)
             .collect();
-        Self(short(&parts))
+        Self(short_hash(&parts))
     }
 }
 
 /// Formats a parameter that was added after the method's release, for the end of a filter. Returns `None` if the value
 /// is empty, so that older tokens stay valid.
 #[must_use]
-pub fn later(name: &str, value: &str) -> Option<String> {
+pub fn added_parameter(name: &str, value: &str) -> Option<String> {
     (!value.is_empty()).then(|| format!("{name}={value}"))
 }
 
@@ -59,28 +60,29 @@ impl Cursor {
     pub fn encode(&self, mesh: &MeshId, filter: Filter) -> String {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + self.last.len() + CHECKSUM_BYTES);
         bytes.push(Format::Token.version(1));
-        bytes.extend_from_slice(&short(&[mesh.as_str().as_bytes()]));
+        bytes.extend_from_slice(&short_hash(&[mesh.as_str().as_bytes()]));
         bytes.extend_from_slice(&self.position.timeline.0.to_be_bytes());
         bytes.extend_from_slice(&self.position.revision.0.to_be_bytes());
         bytes.extend_from_slice(&filter.0);
         bytes.extend_from_slice(self.last.as_bytes());
-        let checksum = short(&[DOMAIN, &bytes]);
+        let checksum = short_hash(&[DOMAIN, &bytes]);
         bytes.extend_from_slice(&checksum);
         BASE64_URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Returns the ETag of the page of at most `limit` items that starts here. `begun` is false for the first page.
-    pub(crate) fn etag(&self, filter: Filter, limit: usize, begun: bool) -> String {
+    /// Returns the ETag of the page of at most `limit` items that starts here. `has_cursor` is false for the first
+    /// page.
+    pub(crate) fn etag(&self, filter: Filter, limit: usize, has_cursor: bool) -> String {
         let Position { timeline, revision } = self.position;
         let parts: [&[u8]; 6] = [
             &timeline.0.to_be_bytes(),
             &revision.0.to_be_bytes(),
             &filter.0,
             &limit.to_be_bytes(),
-            &[u8::from(begun)],
+            &[u8::from(has_cursor)],
             self.last.as_bytes(),
         ];
-        format!("l-{revision}-{:016x}", u64::from_be_bytes(short(&parts)))
+        format!("l-{revision}-{:016x}", u64::from_be_bytes(short_hash(&parts)))
     }
 
     /// Decodes a token, which must be for this mesh and filter.
@@ -107,7 +109,7 @@ impl Cursor {
         }
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| damaged())?;
         let (body, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or_else(damaged)?;
-        if short(&[DOMAIN, body]) != *checksum {
+        if short_hash(&[DOMAIN, body]) != *checksum {
             return Err(damaged());
         }
         let (&[version], rest) = body.split_first_chunk::<1>().ok_or_else(damaged)?;
@@ -118,7 +120,7 @@ impl Cursor {
         let (timeline, rest) = rest.split_first_chunk::<16>().ok_or_else(damaged)?;
         let (revision, rest) = rest.split_first_chunk::<8>().ok_or_else(damaged)?;
         let (filter_hash, last) = rest.split_first_chunk::<8>().ok_or_else(damaged)?;
-        if *mesh_hash != short(&[mesh.as_str().as_bytes()]) {
+        if *mesh_hash != short_hash(&[mesh.as_str().as_bytes()]) {
             return Err(mismatch("belongs to another mesh"));
         }
         if *filter_hash != filter.0 {
@@ -140,7 +142,7 @@ impl Cursor {
 pub fn check(position: Position, mesh: &MeshState) -> Result<(), Error> {
     check_on_history(position, mesh)?;
     if position.revision < mesh.floor() {
-        return Err(compacted(position.revision, mesh.floor()));
+        return Err(compacted_error(position.revision, mesh.floor()));
     }
     Ok(())
 }
@@ -153,19 +155,19 @@ pub(crate) fn check_on_history(position: Position, mesh: &MeshState) -> Result<(
     let Position { timeline, revision } = position;
     let head = mesh.position();
     let Some(record) = mesh.mesh() else {
-        return Err(future(revision, head.revision));
+        return Err(future_error(revision, head.revision));
     };
-    let Some(at) = record.timelines.iter().position(|known| known.id == timeline) else {
-        return Err(diverged(timeline, None));
+    let Some(index) = record.timelines.iter().position(|known| known.id == timeline) else {
+        return Err(diverged_error(timeline, None));
     };
     // The next timeline inherits this one only up to its fork.
-    if let Some(next) = record.timelines.get(at + 1)
+    if let Some(next) = record.timelines.get(index + 1)
         && revision > next.fork
     {
-        return Err(diverged(timeline, Some(next.fork)));
+        return Err(diverged_error(timeline, Some(next.fork)));
     }
     if revision > head.revision {
-        return Err(future(revision, head.revision));
+        return Err(future_error(revision, head.revision));
     }
     Ok(())
 }
@@ -185,11 +187,11 @@ pub(crate) fn check_replicated(position: Position, state: &State) -> Result<(), 
         "timeline {} has not been replicated to this node yet",
         position.timeline
     );
-    Err(future(position.revision, head).with(|problem| problem.detail = detail))
+    Err(future_error(position.revision, head).with(|problem| problem.detail = detail))
 }
 
 /// Returns the error for a compacted revision.
-pub(crate) fn compacted(revision: Revision, oldest: Revision) -> Error {
+pub(crate) fn compacted_error(revision: Revision, oldest: Revision) -> Error {
     let detail = format!("revision {revision} is older than the retained history, which begins at {oldest}");
     Error::new(Code::Compacted, detail)
         .with(|problem| problem.revision = oldest.0)
@@ -197,7 +199,7 @@ pub(crate) fn compacted(revision: Revision, oldest: Revision) -> Error {
 }
 
 /// Returns the error for a revision that this node has not reached.
-pub(crate) fn future(revision: Revision, head: Revision) -> Error {
+pub(crate) fn future_error(revision: Revision, head: Revision) -> Error {
     Error::new(
         Code::Future,
         format!("revision {revision} has not happened yet; the head is {head}"),
@@ -206,7 +208,7 @@ pub(crate) fn future(revision: Revision, head: Revision) -> Error {
     .hint("this node is behind: try again, or ask another node")
 }
 
-fn diverged(timeline: TimelineId, fork: Option<Revision>) -> Error {
+fn diverged_error(timeline: TimelineId, fork: Option<Revision>) -> Error {
     let detail = match fork {
         Some(fork) => format!("timeline {timeline} was cut off at revision {fork}"),
         None => format!("timeline {timeline} is not part of this mesh's history"),
@@ -217,7 +219,7 @@ fn diverged(timeline: TimelineId, fork: Option<Revision>) -> Error {
 }
 
 /// Returns the first eight bytes of a hash over the parts.
-fn short(parts: &[&[u8]]) -> [u8; 8] {
+fn short_hash(parts: &[&[u8]]) -> [u8; 8] {
     let hash = request_hash(parts).0;
     let mut short = [0; 8];
     short.copy_from_slice(&hash[..8]);
@@ -226,9 +228,9 @@ fn short(parts: &[&[u8]]) -> [u8; 8] {
 
 /// Appends the checksum that makes the bytes a valid token.
 #[cfg(test)]
-pub(crate) fn sealed(body: &[u8]) -> Vec<u8> {
+pub(crate) fn with_checksum(body: &[u8]) -> Vec<u8> {
     let mut bytes = body.to_vec();
-    bytes.extend_from_slice(&short(&[DOMAIN, body]));
+    bytes.extend_from_slice(&short_hash(&[DOMAIN, body]));
     bytes
 }
 
@@ -297,7 +299,11 @@ mod tests {
     fn new_filter_parameter_changes_tokens_only_if_set() {
         let filter = |rack: &str, room: &str| {
             let mut settings = vec!["zone=a".to_owned()];
-            settings.extend(later("rack", rack).into_iter().chain(later("room", room)));
+            settings.extend(
+                added_parameter("rack", rack)
+                    .into_iter()
+                    .chain(added_parameter("room", room)),
+            );
             let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
             Filter::new("ListPeers", &settings)
         };
@@ -323,7 +329,7 @@ mod tests {
             .unwrap();
         let mut body = bytes[..bytes.len() - CHECKSUM_BYTES].to_vec();
         body[0] = 9;
-        let token = BASE64_URL_SAFE_NO_PAD.encode(sealed(&body));
+        let token = BASE64_URL_SAFE_NO_PAD.encode(with_checksum(&body));
         let refused = Cursor::decode(&token, &mesh("m"), filter).unwrap_err();
         assert_eq!(refused.code(), Code::TokenMismatch);
         let text = refused.to_string();

@@ -228,17 +228,18 @@ impl Trail {
             Outcome::Staged { .. } => v1::audit_record::Outcome::Staged,
         };
         // A decision on an approval request also matches that request's requester, target, action and ticket.
-        let asked = unit.approval();
-        let is = |matches: fn(&str, &str) -> bool, wanted: &str, found: &str, of_request: fn(&Approval) -> &str| {
-            wanted.is_empty()
-                || matches(wanted, found)
-                || asked.is_some_and(|approval| matches(wanted, of_request(approval)))
-        };
-        is(str::eq, &self.actor, &unit.origin.actor, Approval::requester)
-            && (is(matches_target, &self.target, &unit.target, |approval| &approval.target)
+        let staged = unit.approval();
+        let field_matches =
+            |matches: fn(&str, &str) -> bool, wanted: &str, found: &str, of_request: fn(&Approval) -> &str| {
+                wanted.is_empty()
+                    || matches(wanted, found)
+                    || staged.is_some_and(|approval| matches(wanted, of_request(approval)))
+            };
+        field_matches(str::eq, &self.actor, &unit.origin.actor, Approval::requester)
+            && (field_matches(matches_target, &self.target, &unit.target, |approval| &approval.target)
                 || creates_or_ends_plan(&unit.outcome, &self.target))
-            && is(matches_action, &self.action, &unit.action, |approval| &approval.action)
-            && is(
+            && field_matches(matches_action, &self.action, &unit.action, |approval| &approval.action)
+            && field_matches(
                 str::eq_ignore_ascii_case,
                 &self.ticket,
                 &unit.origin.ticket,

@@ -32,13 +32,13 @@ pub(crate) struct History {
 /// Signals a read of history to stop once its caller has left or its deadline has passed.
 pub(crate) struct ReadCancellation {
     deadline: Instant,
-    gone: CancellationToken,
+    caller_left: CancellationToken,
 }
 
 impl ReadCancellation {
     /// Returns true if the caller has left or the deadline has passed. Long reads check this between chunks.
-    pub(crate) fn is_over(&self) -> bool {
-        self.gone.is_cancelled() || Instant::now() >= self.deadline
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.caller_left.is_cancelled() || Instant::now() >= self.deadline
     }
 }
 
@@ -64,24 +64,24 @@ impl History {
         let gone = CancellationToken::new();
         let cancellation = ReadCancellation {
             deadline,
-            gone: gone.clone(),
+            caller_left: gone.clone(),
         };
         if self.threads == Threads::Inline {
             return read(&cancellation);
         }
-        let _leaves = gone.drop_guard();
+        let _cancel_on_drop = gone.drop_guard();
         let permit = tokio::time::timeout_at(deadline, Arc::clone(&self.permits).acquire_owned())
             .await
             .map_err(|_| deadline_error())?;
-        let reading = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             // Released when the read ends, even if the caller has stopped waiting.
             let _permit = permit;
             read(&cancellation)
         });
-        match tokio::time::timeout_at(deadline, reading).await {
+        match tokio::time::timeout_at(deadline, task).await {
             Ok(Ok(result)) => result,
-            Ok(Err(broken)) => Err(match broken.try_into_panic() {
-                Ok(panic) => self.panics.caught(request_id, &*panic),
+            Ok(Err(error)) => Err(match error.try_into_panic() {
+                Ok(panic) => self.panics.record(request_id, &*panic),
                 Err(_) => Error::internal("a history read was aborted"),
             }),
             Err(_) => Err(deadline_error()),
@@ -115,7 +115,7 @@ pub(crate) fn rewind(
     cancellation: &ReadCancellation,
 ) -> Result<MeshState, Error> {
     while mesh.position().revision > revision {
-        if cancellation.is_over() {
+        if cancellation.is_cancelled() {
             return Err(deadline_error());
         }
         let last = mesh.position().revision;
@@ -136,14 +136,14 @@ pub(crate) fn rewind(
 ///
 /// # Errors
 /// `compacted`, or history cannot be read.
-pub(crate) fn chained(view: &View, first: Revision, last: Revision) -> Result<ChainedUnits, Error> {
+pub(crate) fn read_chained(view: &View, first: Revision, last: Revision) -> Result<ChainedUnits, Error> {
     // Also reads the preceding revision, for its hash. Below the oldest retained record, a checkpoint has that hash.
-    let anchor = anchor(view, first);
-    let front = match anchor {
+    let anchor = anchor_hash(view, first);
+    let start = match anchor {
         Some(_) => first,
         None => Revision(first.0.saturating_sub(1)).max(Revision(1)),
     };
-    let units = view.units(front..=last, CHAINED_MAX + 1)?;
+    let units = view.units(start..=last, CHAINED_MAX + 1)?;
     let mut previous = anchor.unwrap_or_default();
     let mut pairs = Vec::with_capacity(units.len());
     for recorded in units {
@@ -157,7 +157,7 @@ pub(crate) fn chained(view: &View, first: Revision, last: Revision) -> Result<Ch
 }
 
 /// Returns the hash before the oldest retained record, from a signed checkpoint.
-fn anchor(view: &View, from: Revision) -> Option<Hash> {
+fn anchor_hash(view: &View, from: Revision) -> Option<Hash> {
     let mesh = &view.state().mesh;
     if from > mesh.floor() {
         return None;
@@ -167,11 +167,11 @@ fn anchor(view: &View, from: Revision) -> Option<Hash> {
 }
 
 /// Returns a record as a unit left it, or its last version if the unit deleted it.
-pub(crate) fn changed(recorded: &Recorded, kind: Kind, id: &str) -> Option<Record> {
-    let fits = |record: &Record| record.kind() == kind && record.id() == id;
+pub(crate) fn changed_record(recorded: &Recorded, kind: Kind, id: &str) -> Option<Record> {
+    let is_match = |record: &Record| record.kind() == kind && record.id() == id;
     recorded.unit.changes().iter().find_map(|change| {
         let record = change.after.as_ref().or(change.before.as_ref())?;
-        fits(record).then(|| record.clone())
+        is_match(record).then(|| record.clone())
     })
 }
 
@@ -185,7 +185,7 @@ mod tests {
 
     /// A read that runs until it is cancelled.
     fn endless(cancellation: &ReadCancellation) -> Result<(), Error> {
-        while !cancellation.is_over() {
+        while !cancellation.is_cancelled() {
             std::thread::sleep(Duration::from_millis(1));
         }
         Err(deadline_error())
@@ -193,7 +193,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_whose_caller_has_left_stops() {
-        let history = Arc::new(History::new(Threads::Own, Panics::new(Counter::default())));
+        let history = Arc::new(History::new(Threads::Dedicated, Panics::new(Counter::default())));
         let deadline = Instant::now() + Duration::from_secs(120);
         let reading = |_| {
             let history = Arc::clone(&history);
@@ -218,7 +218,7 @@ mod tests {
     #[tokio::test]
     async fn panic_in_a_read_is_counted_and_releases_its_permit() {
         let panics = Counter::default();
-        let history = History::new(Threads::Own, Panics::new(panics.clone()));
+        let history = History::new(Threads::Dedicated, Panics::new(panics.clone()));
         let deadline = Instant::now() + Duration::from_secs(20);
         for _ in 0..=READS_MAX {
             let broken = history

@@ -25,7 +25,7 @@ pub(crate) struct Waiter {
 
 impl OperationHub {
     /// Registers a waiter for an operation. It misses no change from now on.
-    pub(crate) fn wait(self: &Arc<Self>, id: &OperationId) -> Waiter {
+    pub(crate) fn register(self: &Arc<Self>, id: &OperationId) -> Waiter {
         let mut waiters = self.waiters.lock();
         let (count, notify) = waiters.entry(id.clone()).or_default();
         *count += 1;
@@ -99,7 +99,7 @@ mod tests {
     async fn dropped_waiters_are_removed() {
         let hub = Arc::new(OperationHub::default());
         let id: OperationId = "op-1".parse().unwrap();
-        let (a, b) = (hub.wait(&id), hub.wait(&id));
+        let (a, b) = (hub.register(&id), hub.register(&id));
         hub.wake_all();
         drop(a);
         assert_eq!(hub.waiters.lock().len(), 1);

@@ -44,9 +44,9 @@ impl Pager {
 
 /// The pinned states of lists in progress, oldest first.
 struct PinnedStates {
-    kept: Mutex<VecDeque<Pin>>,
+    entries: Mutex<VecDeque<Pin>>,
     max: usize,
-    keep: Duration,
+    ttl: Duration,
 }
 
 /// A position with [`View::seeded_at`]. A reseed may replace a damaged state at an unchanged position.
@@ -61,24 +61,24 @@ struct Pin {
 impl PinnedStates {
     fn new(max: usize, keep: Duration) -> Self {
         Self {
-            kept: Mutex::default(),
+            entries: Mutex::default(),
             max,
-            keep,
+            ttl: keep,
         }
     }
 
     fn get(&self, key: PinKey) -> Option<MeshState> {
         let now = Instant::now();
-        let mut kept = self.kept.lock();
+        let mut kept = self.entries.lock();
         kept.retain(|pin| pin.until > now);
         let pin = kept.iter_mut().find(|pin| pin.key == key)?;
-        pin.until = now + self.keep;
+        pin.until = now + self.ttl;
         Some(pin.mesh.clone())
     }
 
     fn put(&self, key: PinKey, mesh: &MeshState) {
         let now = Instant::now();
-        let mut kept = self.kept.lock();
+        let mut kept = self.entries.lock();
         kept.retain(|pin| pin.until > now && pin.key != key);
         if kept.len() >= self.max {
             kept.pop_front();
@@ -87,7 +87,7 @@ impl PinnedStates {
             kept.push_back(Pin {
                 key,
                 mesh: mesh.clone(),
-                until: now + self.keep,
+                until: now + self.ttl,
             });
         }
     }
@@ -185,21 +185,24 @@ impl Page {
         &self,
         pager: &Pager,
         mesh: Option<&MeshState>,
-        left: impl Iterator<Item = M>,
+        remaining: impl Iterator<Item = M>,
         name: impl Fn(&M) -> String,
     ) -> (Vec<M>, String) {
-        let (items, last) = self.fit(left, name);
-        (items, last.map(|last| self.next(pager, mesh, last)).unwrap_or_default())
+        let (items, last) = self.take_items(remaining, name);
+        (
+            items,
+            last.map(|last| self.next_cursor(pager, mesh, last)).unwrap_or_default(),
+        )
     }
 
     /// Takes as many of the remaining items as fit the limit and one message, and at least one. If more remain, also
     /// returns the last item's name.
-    pub(crate) fn fit<M: prost::Message>(
+    pub(crate) fn take_items<M: prost::Message>(
         &self,
-        left: impl Iterator<Item = M>,
+        remaining: impl Iterator<Item = M>,
         name: impl Fn(&M) -> String,
     ) -> (Vec<M>, Option<String>) {
-        let mut items: Vec<M> = left.take(self.limit.saturating_add(1)).collect();
+        let mut items: Vec<M> = remaining.take(self.limit.saturating_add(1)).collect();
         let mut bytes = 0;
         let fits = items.iter().take(self.limit).take_while(|item| {
             bytes += item.encoded_len();
@@ -213,7 +216,7 @@ impl Page {
     }
 
     /// Returns the cursor of the page after item `last`, and pins the state for it.
-    pub(crate) fn next(&self, pager: &Pager, mesh: Option<&MeshState>, last: String) -> String {
+    pub(crate) fn next_cursor(&self, pager: &Pager, mesh: Option<&MeshState>, last: String) -> String {
         if let Some(mesh) = mesh {
             pager.pins.put(self.pin_key(), mesh);
         }
@@ -236,11 +239,11 @@ impl Page {
 
     /// Returns the page's ETag, which covers the query, the place in the list and the position in history.
     pub(crate) fn etag(&self) -> String {
-        let place = Cursor {
+        let cursor = Cursor {
             position: self.position,
             last: self.after.clone().unwrap_or_default(),
         };
-        place.etag(self.filter, self.limit, self.after.is_some())
+        cursor.etag(self.filter, self.limit, self.after.is_some())
     }
 
     /// The revision that all pages show.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, body::Body};
 
-use super::response::{check, is_contract_header};
+use super::response::{check_status, is_contract_header};
 use crate::{
     Error,
     wire::{body::DeadlineBody, framing},
@@ -32,11 +32,11 @@ pub(crate) fn download(
     stop: CancellationToken,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = response.into_parts();
-    check(&head.headers)?;
+    check_status(&head.headers)?;
     let chunks = Chunks {
         body: Box::pin(DeadlineBody::new(body, ends, stop)),
-        arrived: BytesMut::new(),
-        of: method.output.clone(),
+        buffer: BytesMut::new(),
+        descriptor: method.output.clone(),
     };
     let file = futures::stream::try_unfold(chunks, |mut chunks| async move {
         let chunk = chunks.next().await?;
@@ -62,14 +62,14 @@ pub(crate) fn download(
 struct Chunks {
     body: Pin<Box<DeadlineBody<Body>>>,
     /// Bytes of an incomplete message.
-    arrived: BytesMut,
-    of: MessageDescriptor,
+    buffer: BytesMut,
+    descriptor: MessageDescriptor,
 }
 
 impl Chunks {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(message) = framing::take_message(&mut self.arrived)? {
+            if let Some(message) = framing::take_message(&mut self.buffer)? {
                 let chunk = self.data(message)?;
                 if !chunk.is_empty() {
                     return Ok(Some(chunk));
@@ -77,16 +77,16 @@ impl Chunks {
                 continue;
             }
             let Some(frame) = self.body.frame().await else {
-                return Err(broken("it ended without a status"));
+                return Err(malformed_error("it ended without a status"));
             };
             match frame?.into_data() {
-                Ok(data) => self.arrived.extend_from_slice(&data),
+                Ok(data) => self.buffer.extend_from_slice(&data),
                 Err(frame) => {
                     if let Ok(trailers) = frame.into_trailers() {
-                        check(&trailers).map_err(|error| error.into_status(""))?;
+                        check_status(&trailers).map_err(|error| error.into_status(""))?;
                     }
-                    if !self.arrived.is_empty() {
-                        return Err(broken("it ended within a message"));
+                    if !self.buffer.is_empty() {
+                        return Err(malformed_error("it ended within a message"));
                     }
                     return Ok(None);
                 }
@@ -95,14 +95,15 @@ impl Chunks {
     }
 
     fn data(&self, message: Bytes) -> Result<Bytes, Status> {
-        let message = DynamicMessage::decode(self.of.clone(), message).map_err(|error| broken(&error.to_string()))?;
+        let message = DynamicMessage::decode(self.descriptor.clone(), message)
+            .map_err(|error| malformed_error(&error.to_string()))?;
         match message.get_field_by_name("data").as_deref() {
             Some(Value::Bytes(data)) => Ok(data.clone()),
-            _ => Err(broken("a chunk has no data")),
+            _ => Err(malformed_error("a chunk has no data")),
         }
     }
 }
 
-fn broken(why: &str) -> Status {
+fn malformed_error(why: &str) -> Status {
     Error::internal(format!("malformed download stream: {why}")).into_status("")
 }

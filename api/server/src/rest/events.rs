@@ -17,8 +17,8 @@ pub(crate) const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/even
 pub(crate) const RETRY: &str = "retry: 1000\n";
 
 /// Encodes a message as an event. The event's name is the oneof member that is set, and its id is the `token`.
-pub(crate) fn event(of: &MessageDescriptor, message: Bytes) -> Bytes {
-    match write(of, message) {
+pub(crate) fn event(descriptor: &MessageDescriptor, message: Bytes) -> Bytes {
+    match write(descriptor, message) {
         Ok(event) => event,
         // Unreachable for messages that this program encodes. The error event shows the client that one is missing.
         Err(detail) => error(&Error::internal(detail), ""),
@@ -32,45 +32,47 @@ struct EventHead {
     token: String,
 }
 
-fn write(of: &MessageDescriptor, wire: Bytes) -> Result<Bytes, String> {
+fn write(descriptor: &MessageDescriptor, wire: Bytes) -> Result<Bytes, String> {
     // The text is about twice as long as the bytes.
     let mut out = Vec::with_capacity(3 * wire.len() + 256);
-    let head = of.get_field_by_name("token").filter(|token| token.number() == 10);
+    let head = descriptor
+        .get_field_by_name("token")
+        .filter(|token| token.number() == 10);
     if head.is_some()
         && let Ok(EventHead { token }) = EventHead::decode(wire.clone())
-        && let Some(member) = member(of, &wire)
+        && let Some(member) = member(descriptor, &wire)
     {
-        head_of(&member, &token, &mut out);
-        if wire_json::write(of, &wire, &mut out).is_some() {
+        write_head(&member, &token, &mut out);
+        if wire_json::write(descriptor, &wire, &mut out).is_some() {
             out.extend_from_slice(b"\n\n");
             return Ok(out.into());
         }
         out.clear();
     }
-    let message = DynamicMessage::decode(of.clone(), wire).map_err(|error| error.to_string())?;
-    let member = of
+    let message = DynamicMessage::decode(descriptor.clone(), wire).map_err(|error| error.to_string())?;
+    let member = descriptor
         .oneofs()
         .flat_map(|oneof| oneof.fields().collect::<Vec<_>>())
         .find(|field| message.has_field(field))
         .ok_or("the message has no content")?;
     let token = message.get_field_by_name("token");
     let token = token.as_ref().and_then(|token| token.as_str()).unwrap_or_default();
-    head_of(member.json_name(), token, &mut out);
+    write_head(member.json_name(), token, &mut out);
     json::write(&message, &mut out).map_err(|error| error.to_string())?;
     out.extend_from_slice(b"\n\n");
     Ok(out.into())
 }
 
 /// Returns the name of the oneof member at the start of a message. This program always encodes it first.
-fn member(of: &MessageDescriptor, mut wire: &[u8]) -> Option<String> {
+fn member(descriptor: &MessageDescriptor, mut wire: &[u8]) -> Option<String> {
     let (number, _) = prost::encoding::decode_key(&mut wire).ok()?;
-    let field = of.get_field(number)?;
+    let field = descriptor.get_field(number)?;
     field.containing_oneof()?;
     Some(field.json_name().to_owned())
 }
 
 /// Writes the event's name and id. The data is one line, since JSON escapes line breaks.
-fn head_of(member: &str, token: &str, out: &mut Vec<u8>) {
+fn write_head(member: &str, token: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"event: ");
     out.extend_from_slice(member.as_bytes());
     if !token.is_empty() {
@@ -115,7 +117,7 @@ pub(crate) fn check_accepts_events(head: &Head) -> Result<(), Error> {
         .iter()
         .flat_map(|value| value.to_str().unwrap_or_default().split(','))
         .peekable();
-    if ranges.peek().is_none() || ranges.any(takes_events) {
+    if ranges.peek().is_none() || ranges.any(accepts_events) {
         return Ok(());
     }
     Err(Error::new(
@@ -125,10 +127,10 @@ pub(crate) fn check_accepts_events(head: &Head) -> Result<(), Error> {
     .hint("send `Accept: text/event-stream`, or omit the header"))
 }
 
-fn takes_events(range: &str) -> bool {
+fn accepts_events(range: &str) -> bool {
     let mut parts = range.split(';').map(str::trim);
     let kind = parts.next().unwrap_or_default();
-    let fits = ["text/event-stream", "text/*", "*/*"]
+    let is_match = ["text/event-stream", "text/*", "*/*"]
         .iter()
         .any(|fit| kind.eq_ignore_ascii_case(fit));
     let refused = parts.any(|parameter| {
@@ -141,7 +143,7 @@ fn takes_events(range: &str) -> bool {
                 .is_empty()
         })
     });
-    fits && !refused
+    is_match && !refused
 }
 
 #[cfg(test)]

@@ -63,26 +63,26 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
         {
             in_path.push(field.number());
             parameters.push(
-                json!({ "name": field.json_name(), "in": "path", "required": true, "schema": schemas.of(&field) }),
+                json!({ "name": field.json_name(), "in": "path", "required": true, "schema": schemas.field_schema(&field) }),
             );
         }
     }
-    let rest: Vec<FieldDescriptor> = method
+    let other_fields: Vec<FieldDescriptor> = method
         .input
         .fields()
         .filter(|field| !in_path.contains(&field.number()))
         .collect();
     if !method.http.body {
-        for field in &rest {
+        for field in &other_fields {
             parameters.push(json!({
-                "name": field.json_name(), "in": "query", "schema": schemas.of(field),
+                "name": field.json_name(), "in": "query", "schema": schemas.field_schema(field),
                 "description": doc_of(field),
             }));
         }
     }
     let reference = |name: &str| json!({ "$ref": format!("#/components/parameters/{name}") });
     parameters.push(reference("Mesh-Timeout"));
-    let takes = |field: &str| method.input.get_field_by_name(field).is_some();
+    let has_field = |field: &str| method.input.get_field_by_name(field).is_some();
     if method.mutation {
         parameters.push(reference("Mesh-Route"));
         parameters.extend(["Mesh-Reason", "Mesh-Ticket"].map(reference));
@@ -94,7 +94,7 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
     if method.form == Form::Events {
         parameters.extend(["Last-Event-ID", "Mesh-Transport-Downgrade"].map(reference));
     }
-    if takes("dry_run") {
+    if has_field("dry_run") {
         parameters.extend(["Mesh-Dry-Run", "If-Match", "Idempotency-Key"].map(reference));
     } else if method.mutation {
         // Mutations without an ETag accept these two only as headers.
@@ -112,7 +112,7 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
         "x-meshkit-scope": method.scope.as_str(),
     });
     if method.http.body {
-        let schema = schemas.object(&rest, true);
+        let schema = schemas.object(&other_fields, true);
         let required = method.input.get_field_by_name("endpoints").is_some();
         operation["requestBody"] =
             json!({ "required": required, "content": { "application/json": { "schema": schema } } });
@@ -393,7 +393,7 @@ struct Schemas(BTreeMap<String, Value>);
 impl Schemas {
     /// Returns a reference to a message's schema.
     fn reference(&mut self, message: &MessageDescriptor) -> Value {
-        let name = name_of(message.full_name());
+        let name = schema_name(message.full_name());
         if !self.0.contains_key(&name) {
             // The placeholder stops the recursion if messages refer to one another.
             self.0.insert(name.clone(), Value::Null);
@@ -412,7 +412,7 @@ impl Schemas {
     fn object(&mut self, fields: &[FieldDescriptor], closed: bool) -> Value {
         let mut properties = Map::new();
         for field in fields {
-            let mut schema = self.of(field);
+            let mut schema = self.field_schema(field);
             let doc = doc_of(field);
             if !doc.is_empty() {
                 schema["description"] = doc.into();
@@ -426,7 +426,7 @@ impl Schemas {
         object
     }
 
-    fn of(&mut self, field: &FieldDescriptor) -> Value {
+    fn field_schema(&mut self, field: &FieldDescriptor) -> Value {
         let kind = field.kind();
         if let Kind::Message(entry) = &kind
             && entry.is_map_entry()
@@ -451,7 +451,7 @@ impl Schemas {
             Kind::Uint32 | Kind::Fixed32 => json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
             Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => json!({ "type": "integer", "format": "int64" }),
             Kind::Uint64 | Kind::Fixed64 => json!({ "type": "integer", "minimum": 0, "maximum": INTEGER_MAX }),
-            Kind::Enum(words) => words_of(words),
+            Kind::Enum(words) => enum_schema(words),
             Kind::Message(message) => match message.full_name() {
                 "google.protobuf.Timestamp" => json!({ "type": "string", "format": "date-time" }),
                 "google.protobuf.Duration" => json!({ "type": "string", "pattern": r"^[0-9]+(\.[0-9]{1,9})?s$" }),
@@ -467,7 +467,7 @@ impl Schemas {
     }
 }
 
-fn words_of(words: &EnumDescriptor) -> Value {
+fn enum_schema(words: &EnumDescriptor) -> Value {
     let words: Vec<_> = words
         .values()
         .filter(|value| value.number() != 0)
@@ -477,7 +477,7 @@ fn words_of(words: &EnumDescriptor) -> Value {
 }
 
 /// Strips the package: `meshkit.v1.AuditRecord.Change` becomes `AuditRecord.Change`.
-fn name_of(full_name: &str) -> String {
+fn schema_name(full_name: &str) -> String {
     full_name.strip_prefix("meshkit.v1.").unwrap_or(full_name).to_owned()
 }
 

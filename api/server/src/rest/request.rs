@@ -30,7 +30,7 @@ const PARAMETERS_MAX: usize = 64;
 const CHARSETS: [&str; 6] = ["utf-8", "utf8", "us-ascii", "utf-16", "utf-16le", "utf-16be"];
 
 /// Returns `method_not_allowed` with the allowed methods.
-pub(crate) fn other_verb(allowed: &[&str]) -> Error {
+pub(crate) fn method_not_allowed(allowed: &[&str]) -> Error {
     let allowed = allowed.join(", ");
     Error::new(Code::MethodNotAllowed, format!("this path takes {allowed}"))
         .with(|problem| problem.limit = allowed)
@@ -42,12 +42,12 @@ pub(crate) fn other_verb(allowed: &[&str]) -> Error {
 /// # Errors
 /// `unsupported_media_type`.
 pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Error> {
-    let wrong = |detail: String| {
+    let unsupported = |detail: String| {
         Err(Error::new(Code::UnsupportedMediaType, detail).hint("send `Content-Type: application/json`"))
     };
     let encoding = head.headers.get(header::CONTENT_ENCODING);
     if encoding.is_some_and(|encoding| !encoding.as_bytes().eq_ignore_ascii_case(b"identity")) {
-        return wrong("compressed bodies are not supported".to_owned());
+        return unsupported("compressed bodies are not supported".to_owned());
     }
     let Some(value) = head.headers.get(header::CONTENT_TYPE) else {
         let empty = head
@@ -59,7 +59,7 @@ pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Err
         return if empty || !method.http.body {
             Ok(())
         } else {
-            wrong("the body has no content type".to_owned())
+            unsupported("the body has no content type".to_owned())
         };
     };
     let text = value.to_str().unwrap_or_default();
@@ -70,14 +70,14 @@ pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Err
         let value = value.trim().trim_matches('"');
         name.trim().eq_ignore_ascii_case("charset") && !CHARSETS.iter().any(|known| value.eq_ignore_ascii_case(known))
     };
-    let shown = || -> String { text.chars().take(80).flat_map(char::escape_default).collect() };
+    let escaped = || -> String { text.chars().take(80).flat_map(char::escape_default).collect() };
     if !kind.trim().eq_ignore_ascii_case("application/json") {
-        return wrong(format!("the content type `{}` is not supported", shown()));
+        return unsupported(format!("the content type `{}` is not supported", escaped()));
     }
     if parameters.split(';').any(is_other_charset) {
-        return wrong(format!(
+        return unsupported(format!(
             "cannot read `{}`: the charset must be UTF-8 or UTF-16",
-            shown()
+            escaped()
         ));
     }
     Ok(())
@@ -174,10 +174,10 @@ fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, quer
         let field = descriptor
             .get_field_by_json_name(&name)
             .or_else(|| descriptor.get_field_by_name(&name));
-        let shown: String = name.chars().take(60).flat_map(char::escape_default).collect();
+        let escaped: String = name.chars().take(60).flat_map(char::escape_default).collect();
         let field = field.ok_or_else(|| {
-            let meant = json::meant(descriptor, &name);
-            Error::invalid(&shown, format!("there is no parameter `{shown}` here{meant}"))
+            let suggestion = json::suggestion_suffix(descriptor, &name);
+            Error::invalid(&escaped, format!("there is no parameter `{escaped}` here{suggestion}"))
         })?;
         let value = read_parameter(&field, &text).map_err(|error| {
             if pair.contains('+') {
@@ -237,7 +237,7 @@ pub(crate) fn grpc_request(method: &'static Method, head: Head, message: &[u8]) 
 }
 
 /// Returns the kind of record that a method works on, as in `peer/p1`.
-pub(crate) fn kind_of(method: &Method) -> Option<&'static str> {
+pub(crate) fn record_kind(method: &Method) -> Option<&'static str> {
     match method.service.as_str() {
         "PeerService" | "JoinService" => Some("peer"),
         "OperationService" => Some("operation"),
@@ -250,7 +250,7 @@ pub(crate) fn kind_of(method: &Method) -> Option<&'static str> {
 }
 
 /// Returns the `id` of an encoded request, or `namespace/number` for a shard.
-pub(crate) fn id_in(method: &Method, message: Bytes) -> Option<String> {
+pub(crate) fn record_id(method: &Method, message: Bytes) -> Option<String> {
     let message = DynamicMessage::decode(method.input.clone(), message).ok()?;
     if let (Some(namespace), Some(shard)) = (
         message.get_field_by_name("namespace"),
@@ -265,8 +265,8 @@ pub(crate) fn id_in(method: &Method, message: Bytes) -> Option<String> {
 /// header or in the message.
 pub(crate) fn is_repeatable(method: &Method, headers: &HeaderMap, message: Option<Bytes>) -> bool {
     let key = field_of(method, message.clone(), "idempotency_key");
-    let keyed = key.is_some_and(|key| key.as_str().is_some_and(|key| !key.is_empty()));
-    keyed || headers.contains_key(IDEMPOTENCY_KEY) || is_dry_run(method, headers, message)
+    let has_key = key.is_some_and(|key| key.as_str().is_some_and(|key| !key.is_empty()));
+    has_key || headers.contains_key(IDEMPOTENCY_KEY) || is_dry_run(method, headers, message)
 }
 
 /// Returns true if a header or the message asks for a dry run.

@@ -38,16 +38,16 @@ impl ResponseOptions {
 ///
 /// # Errors
 /// The error that the RPC returned.
-pub(crate) async fn answer(
+pub(crate) async fn to_http_response(
     method: &Method,
     response: Response<Body>,
-    asked: &ResponseOptions,
+    options: &ResponseOptions,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = response.into_parts();
-    check(&head.headers)?;
+    check_status(&head.headers)?;
     let collected = body.collect().await.map_err(|status| Error::from_status(&status))?;
     if let Some(trailers) = collected.trailers() {
-        check(trailers)?;
+        check_status(trailers)?;
     }
     let message =
         framing::unframe(collected.to_bytes()).ok_or_else(|| Error::internal("the response has no message"))?;
@@ -56,7 +56,7 @@ pub(crate) async fn answer(
         && head.extensions.get::<SkipNotModified>().is_none()
         && etag
             .as_ref()
-            .is_some_and(|etag| etags::is_cached(&asked.if_none_match, etag));
+            .is_some_and(|etag| etags::is_cached(&options.if_none_match, etag));
     let mut response = if unchanged {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -87,9 +87,9 @@ pub(crate) async fn answer(
     }
     out.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     for (name, value) in &head.headers {
-        let sessions = name == header::SET_COOKIE || name == header::CACHE_CONTROL;
+        let is_session_header = name == header::SET_COOKIE || name == header::CACHE_CONTROL;
         // The preview is in the body instead.
-        if (is_contract_header(name) || sessions) && name != preview::PREVIEW {
+        if (is_contract_header(name) || is_session_header) && name != preview::PREVIEW {
             out.insert(name.clone(), value.clone());
         }
     }
@@ -104,7 +104,7 @@ fn etag(method: &Method, headers: &HeaderMap, message: &Bytes) -> Result<Option<
     if method.output.get_field_by_name("etag").is_none() {
         return Ok(None);
     }
-    let message = dynamic(method, message)?;
+    let message = decode_dynamic(method, message)?;
     let etag = message.get_field_by_name("etag");
     let etag = etag.as_deref().and_then(|etag| etag.as_str());
     Ok(etag.filter(|etag| !etag.is_empty()).map(str::to_owned))
@@ -118,11 +118,11 @@ fn document(method: &Method, message: &Bytes) -> Result<Vec<u8>, Error> {
         return Ok(text);
     }
     text.clear();
-    json::write(&dynamic(method, message)?, &mut text).map_err(|error| Error::internal(error.to_string()))?;
+    json::write(&decode_dynamic(method, message)?, &mut text).map_err(|error| Error::internal(error.to_string()))?;
     Ok(text)
 }
 
-fn dynamic(method: &Method, message: &Bytes) -> Result<DynamicMessage, Error> {
+fn decode_dynamic(method: &Method, message: &Bytes) -> Result<DynamicMessage, Error> {
     DynamicMessage::decode(method.output.clone(), message.clone())
         .map_err(|error| Error::internal(format!("cannot decode the response: {error}")))
 }
@@ -144,7 +144,7 @@ pub(super) fn is_contract_header(name: &HeaderName) -> bool {
     name.as_str().starts_with("mesh-")
 }
 
-pub(super) fn check(headers: &HeaderMap) -> Result<(), Error> {
+pub(super) fn check_status(headers: &HeaderMap) -> Result<(), Error> {
     match Status::from_header_map(headers) {
         Some(status) if status.code() != tonic::Code::Ok => Err(Error::from_status(&status)),
         _ => Ok(()),

@@ -23,7 +23,7 @@ use proto::json;
 const TIMES: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
 /// The shapes of the contract's messages.
-static SHAPES: LazyLock<Shapes> = LazyLock::new(Shapes::of_the_contract);
+static SHAPES: LazyLock<Shapes> = LazyLock::new(Shapes::from_contract);
 
 struct Shapes {
     all: Vec<Shape>,
@@ -44,7 +44,7 @@ struct Field {
     /// The quoted name, with the colon.
     name: Vec<u8>,
     kind: Kind,
-    many: Cardinality,
+    cardinality: Cardinality,
     oneof: Option<usize>,
 }
 
@@ -68,7 +68,7 @@ enum Kind {
     Text,
     Bytes,
     /// An enum, with each value's quoted name.
-    Word(Vec<(i32, Vec<u8>)>),
+    Enum(Vec<(i32, Vec<u8>)>),
     Message(usize),
     /// A kind that only the slow path supports.
     Unsupported,
@@ -81,19 +81,18 @@ enum RawValue<'w> {
     Bytes(&'w [u8]),
 }
 
-/// Writes the message of type `of` that `wire` encodes. Returns `None` if it needs the slow path; discard `out` in that
-/// case.
-pub(crate) fn write(of: &MessageDescriptor, wire: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let shape = *SHAPES.by_name.get(of.full_name())?;
+/// Writes the encoded message `wire` as JSON. Returns `None` if it needs the slow path; discard `out` in that case.
+pub(crate) fn write(descriptor: &MessageDescriptor, wire: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let shape = *SHAPES.by_name.get(descriptor.full_name())?;
     let mut writer = Writer {
-        found: Vec::with_capacity(64),
+        stack: Vec::with_capacity(64),
         out,
     };
     writer.message(shape, wire)
 }
 
 impl Shapes {
-    fn of_the_contract() -> Self {
+    fn from_contract() -> Self {
         let messages: Vec<_> = proto::pool().all_messages().collect();
         let named = messages.iter().enumerate();
         let by_name: HashMap<String, usize> = named
@@ -119,9 +118,12 @@ impl Shape {
         let fields = message.fields().map(|field| {
             let (kind, many) = match (field.kind(), field.is_map()) {
                 (prost_reflect::Kind::Message(entry), true) => {
-                    let texts = entry.map_entry_key_field().kind() == prost_reflect::Kind::String;
+                    let has_string_keys = entry.map_entry_key_field().kind() == prost_reflect::Kind::String;
                     let value = Kind::of(entry.map_entry_value_field().kind(), by_name);
-                    (if texts { value } else { Kind::Unsupported }, Cardinality::Map)
+                    (
+                        if has_string_keys { value } else { Kind::Unsupported },
+                        Cardinality::Map,
+                    )
                 }
                 (kind, _) if field.is_list() => (Kind::of(kind, by_name), Cardinality::List),
                 (kind, _) if field.supports_presence() => (Kind::of(kind, by_name), Cardinality::Optional),
@@ -132,7 +134,7 @@ impl Shape {
                 number: field.number(),
                 name: format!("\"{}\":", field.json_name()).into_bytes(),
                 kind,
-                many,
+                cardinality: many,
                 oneof: oneof.and_then(|oneof| oneofs.iter().position(|one| *one == oneof)),
             }
         });
@@ -151,15 +153,15 @@ impl Kind {
             Of::Uint64 => Self::U64,
             Of::String => Self::Text,
             Of::Bytes => Self::Bytes,
-            Of::Enum(of) => {
-                let words = of.values().map(|value| {
+            Of::Enum(descriptor) => {
+                let words = descriptor.values().map(|value| {
                     let word = format!("\"{}\"", value.name()).into_bytes();
                     (value.number(), word)
                 });
-                Self::Word(words.collect())
+                Self::Enum(words.collect())
             }
-            Of::Message(of) => by_name
-                .get(of.full_name())
+            Of::Message(descriptor) => by_name
+                .get(descriptor.full_name())
                 .map_or(Self::Unsupported, |at| Self::Message(*at)),
             Of::Double
             | Of::Float
@@ -175,7 +177,7 @@ impl Kind {
 
 struct Writer<'w, 'o> {
     /// A stack of parsed fields: those of the enclosing messages, then those of the current one.
-    found: Vec<(u32, RawValue<'w>)>,
+    stack: Vec<(u32, RawValue<'w>)>,
     out: &'o mut Vec<u8>,
 }
 
@@ -183,18 +185,18 @@ impl<'w> Writer<'w, '_> {
     fn message(&mut self, shape: usize, wire: &'w [u8]) -> Option<()> {
         match SHAPES.all.get(shape)? {
             Shape::Fields(fields) => {
-                let base = self.found.len();
+                let base = self.stack.len();
                 self.read(wire)?;
                 let written = self.fields(fields, base);
-                self.found.truncate(base);
+                self.stack.truncate(base);
                 written
             }
             Shape::Time => {
                 let time = prost_types::Timestamp::decode(wire).ok()?;
                 self.time(time)
             }
-            Shape::WellKnown(of) => {
-                let message = DynamicMessage::decode(of.clone(), wire).ok()?;
+            Shape::WellKnown(descriptor) => {
+                let message = DynamicMessage::decode(descriptor.clone(), wire).ok()?;
                 json::write(&message, self.out).ok()
             }
         }
@@ -216,24 +218,24 @@ impl<'w> Writer<'w, '_> {
                     return None;
                 }
             };
-            self.found.push((number, raw));
+            self.stack.push((number, raw));
         }
         Some(())
     }
 
     fn fields(&mut self, fields: &[Field], base: usize) -> Option<()> {
-        let end = self.found.len();
+        let end = self.stack.len();
         // Encoders write fields in the order of their numbers, which is the order here.
         let (mut at, mut first, mut oneofs) = (base, true, 0_u64);
         self.out.push(b'{');
         for field in fields {
             let begin = at;
-            while at < end && self.found.get(at)?.0 == field.number {
+            while at < end && self.stack.get(at)?.0 == field.number {
                 at += 1;
             }
-            let value = self.found.get(begin..at)?.first().map(|(_, raw)| *raw);
+            let value = self.stack.get(begin..at)?.first().map(|(_, raw)| *raw);
             // Duplicate values must be merged, which the slow path does.
-            if at - begin > 1 && matches!(field.many, Cardinality::One | Cardinality::Optional) {
+            if at - begin > 1 && matches!(field.cardinality, Cardinality::One | Cardinality::Optional) {
                 return None;
             }
             if let (Some(oneof), Some(_)) = (field.oneof, value) {
@@ -243,8 +245,8 @@ impl<'w> Writer<'w, '_> {
                 }
                 oneofs |= bit;
             }
-            let unset = matches!(&field.kind, Kind::Word(_)) && matches!(value, None | Some(RawValue::Number(0)));
-            match field.many {
+            let unset = matches!(&field.kind, Kind::Enum(_)) && matches!(value, None | Some(RawValue::Number(0)));
+            match field.cardinality {
                 Cardinality::Optional if value.is_none() || unset => continue,
                 Cardinality::One if unset => continue,
                 Cardinality::Optional | Cardinality::One | Cardinality::List | Cardinality::Map => {}
@@ -253,7 +255,7 @@ impl<'w> Writer<'w, '_> {
                 self.out.push(b',');
             }
             self.out.extend_from_slice(&field.name);
-            match field.many {
+            match field.cardinality {
                 Cardinality::Optional | Cardinality::One => self.value(&field.kind, value)?,
                 Cardinality::List => self.list(&field.kind, begin..at)?,
                 Cardinality::Map => self.map(&field.kind, begin..at)?,
@@ -271,7 +273,7 @@ impl<'w> Writer<'w, '_> {
             if at > begin {
                 self.out.push(b',');
             }
-            let (_, raw) = *self.found.get(at)?;
+            let (_, raw) = *self.stack.get(at)?;
             self.value(kind, Some(raw))?;
         }
         self.out.push(b']');
@@ -281,12 +283,12 @@ impl<'w> Writer<'w, '_> {
     fn map(&mut self, kind: &Kind, found: Range<usize>) -> Option<()> {
         let mut entries: Vec<(&'w str, Option<RawValue<'w>>)> = Vec::with_capacity(found.len());
         for at in found {
-            let (_, raw) = *self.found.get(at)?;
+            let (_, raw) = *self.stack.get(at)?;
             let RawValue::Bytes(entry) = raw else { return None };
-            let inner = self.found.len();
+            let inner = self.stack.len();
             self.read(entry)?;
             let (mut key, mut value) = ("", None);
-            for (number, raw) in self.found.drain(inner..) {
+            for (number, raw) in self.stack.drain(inner..) {
                 match (number, raw) {
                     (1, RawValue::Bytes(bytes)) => key = std::str::from_utf8(bytes).ok()?,
                     (2, raw) => value = Some(raw),
@@ -337,9 +339,9 @@ impl<'w> Writer<'w, '_> {
             Kind::U64 => self.json(&number?),
             Kind::Text => self.json(std::str::from_utf8(bytes?).ok()?),
             Kind::Bytes => self.json(&BASE64_STANDARD.encode(bytes?)),
-            Kind::Word(words) => {
+            Kind::Enum(words) => {
                 let number = number? as i32;
-                match words.iter().find(|(of, _)| *of == number) {
+                match words.iter().find(|(value, _)| *value == number) {
                     Some((_, word)) => self.out.extend_from_slice(word),
                     None => self.json(&number)?,
                 }
@@ -406,19 +408,19 @@ impl<'w> Writer<'w, '_> {
 fn date(days: i64) -> Option<(u32, u32, u32)> {
     const ERA: i64 = 146_097;
     let days = days.checked_add(719_468)?;
-    let (era, of_era) = (days.div_euclid(ERA), days.rem_euclid(ERA));
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let (era, day_of_era) = (days.div_euclid(ERA), days.rem_euclid(ERA));
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     // Counted from March, month lengths repeat every five months.
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
+    let from_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * from_march + 2) / 5 + 1;
     let month = if from_march < 10 {
         from_march + 3
     } else {
         from_march - 9
     };
     let year = era * 400 + year_of_era + i64::from(month <= 2);
-    let number = |of: i64| u32::try_from(of).ok();
+    let number = |value: i64| u32::try_from(value).ok();
     Some((number(year)?, number(month)?, number(day)?))
 }
 

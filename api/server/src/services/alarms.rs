@@ -9,32 +9,32 @@ use statemachine::{
 };
 use tonic::Response;
 
-use super::{Api, ServiceRequest, changes::Change, presence::held_back};
+use super::{Api, ServiceRequest, changes::Change, presence::describe_mass_silence};
 use crate::{Error, wire::convert};
 
 impl Api {
-    pub(super) fn list_alarms_of(&self, view: &View) -> Response<v1::ListAlarmsResponse> {
+    pub(super) fn alarms_response(&self, view: &View) -> Response<v1::ListAlarmsResponse> {
         let items = self.alarms(view, &self.census(&view.state().mesh));
-        self.at(view.position().revision, v1::ListAlarmsResponse { items })
+        self.respond_at(view.position().revision, v1::ListAlarmsResponse { items })
     }
 
     /// Counts the peers by health, as far as this node knows.
     pub(super) fn census(&self, mesh: &MeshState) -> Census {
-        let leads = self.core.handle.status().is_leader() && !self.core.is_standby();
+        let is_active_leader = self.core.handle.status().is_leader() && !self.core.is_standby();
         let census = self.peer_counts.get(mesh).census;
-        census.heard(leads, self.core.presence.mass_silence())
+        census.with_leader_view(is_active_leader, self.core.presence.mass_silence())
     }
 
     /// Returns the replicated alarms, this node's alarms that are not replicated yet, and mesh-wide alarms.
     pub(super) fn alarms(&self, view: &View, census: &Census) -> Vec<v1::Alarm> {
         let own = self.core.handle.node();
-        let agreed = view.state().cluster.alarms().map(|(node, kind, alarm)| v1::Alarm {
+        let replicated = view.state().cluster.alarms().map(|(node, kind, alarm)| v1::Alarm {
             name: kind.word().to_owned(),
             node: node.0,
             detail: alarm.detail.clone(),
             since: Some(convert::time(alarm.since_wall_ms)),
         });
-        let mut alarms: Vec<v1::Alarm> = agreed.collect();
+        let mut alarms: Vec<v1::Alarm> = replicated.collect();
         for alarm in self.core.facts.alarms() {
             if !alarms
                 .iter()
@@ -53,7 +53,7 @@ impl Api {
             node: 0,
             detail: format!(
                 "{}: see `mesh presence list` and the runbook mass-silence",
-                held_back(silence)
+                describe_mass_silence(silence)
             ),
             since: None,
         }));
@@ -62,39 +62,39 @@ impl Api {
 
     pub(super) async fn disarm(
         &self,
-        received: ServiceRequest<v1::DisarmAlarmRequest>,
+        rpc: ServiceRequest<v1::DisarmAlarmRequest>,
     ) -> Result<Response<v1::ListAlarmsResponse>, Error> {
-        let (call, message) = (&received.call, &received.message);
+        let (call, message) = (&rpc.call, &rpc.message);
         let node = NodeId(message.node);
         if message.name.eq_ignore_ascii_case(MASS_SILENCE) {
             let why = "cannot disarm this alarm: it clears automatically once few enough peers are silent";
             return Err(Error::invalid("name", why).hint("see `mesh presence list` and the runbook mass-silence"));
         }
         let Some(kind) = AlarmKind::parse(&message.name) else {
-            let words = AlarmKind::ALL.map(AlarmKind::word).join(", ");
+            let audit_text = AlarmKind::ALL.map(AlarmKind::word).join(", ");
             return Err(Error::invalid(
                 "name",
-                format!("there is no such alarm; there are {words}"),
+                format!("there is no such alarm; there are {audit_text}"),
             ));
         };
         let alarm = format!("{node}/{}", kind.word());
-        let words = (message.reason.as_str(), message.ticket.as_str());
-        let change = Change::of(&received, NodeAction::Disarm, format!("alarm/{alarm}"), words)?;
+        let audit_text = (message.reason.as_str(), message.ticket.as_str());
+        let change = Change::of(&rpc, NodeAction::Disarm, format!("alarm/{alarm}"), audit_text)?;
         // A follower's state may be stale.
         self.leader_status()?;
-        let is_up = self.core.handle.view().state().cluster.has_alarm(node, kind);
-        let rules = is_up.then_some(()).ok_or_else(|| Error::not_found("alarm", &alarm));
-        let mode = self.decide(&received, &change, rules).await?;
+        let is_raised = self.core.handle.view().state().cluster.has_alarm(node, kind);
+        let checked = is_raised.then_some(()).ok_or_else(|| Error::not_found("alarm", &alarm));
+        let mode = self.admit_change(&rpc, &change, checked).await?;
         if mode.applies_change() {
             let command = Command::ClearAlarm {
                 stamp: Stamp::default(),
                 node,
                 kind,
                 actor: call.principal.subject.clone(),
-                reason: change.why(),
+                reason: change.reason_with_ticket(),
             };
             self.core.handle.propose_cluster(command, call.deadline).await?;
         }
-        Ok(mode.mark(self.list_alarms_of(&self.core.handle.view())))
+        Ok(mode.add_headers(self.alarms_response(&self.core.handle.view())))
     }
 }

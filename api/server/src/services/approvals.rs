@@ -22,7 +22,7 @@ fn approval_id(text: &str) -> Result<ApprovalId, Error> {
 /// Returns the scope with which the caller approves or rejects.
 pub(super) fn scope<T>(request: &Request<T>) -> Result<Scope, Status> {
     let call = Call::of(request)?;
-    Ok(match call.principal.holds(methods::Scope::Admin) {
+    Ok(match call.principal.has_scope(methods::Scope::Admin) {
         true => Scope::Admin,
         false => Scope::Operate,
     })
@@ -34,23 +34,22 @@ impl ApprovalService for Api {
         &self,
         request: Request<v1::ListApprovalsRequest>,
     ) -> Result<Response<v1::ListApprovalsResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_approvals_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.list_approvals_page(rpc)).await
     }
 
     async fn get_approval(&self, request: Request<v1::GetApprovalRequest>) -> Result<Response<v1::Approval>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetApprovalRequest>| {
-            let id = approval_id(&received.message.id)?;
-            let view = self.view(&received).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetApprovalRequest>| {
+            let id = approval_id(&rpc.message.id)?;
+            let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             let found = mesh
                 .approval(&id)
                 .ok_or_else(|| Error::not_found("approval", id.as_str()))?;
-            let (mut shown, kept) = effects::approval(mesh, found);
-            if let Some(kept) = kept {
-                shown.history_loss = self.history_loss(&received.call, view.clone(), kept).await;
+            let (mut message, retained) = effects::approval(mesh, found);
+            if let Some(retained) = retained {
+                message.history_loss = self.history_loss(&rpc.call, view.clone(), retained).await;
             }
-            Ok(self.record(mesh.position().revision, found.meta.etag(), shown))
+            Ok(self.respond_record(mesh.position().revision, found.meta.etag(), message))
         })
         .await
     }
@@ -89,7 +88,7 @@ impl ApprovalService for Api {
 impl Api {
     async fn list_approvals_page(
         &self,
-        received: ServiceRequest<v1::ListApprovalsRequest>,
+        rpc: ServiceRequest<v1::ListApprovalsRequest>,
     ) -> Result<Response<v1::ListApprovalsResponse>, Error> {
         let v1::ListApprovalsRequest {
             limit,
@@ -98,25 +97,25 @@ impl Api {
             target,
             requester,
             action,
-        } = &received.message;
+        } = &rpc.message;
         let wanted = Approvals::new(*status, target, requester, action)?;
         let filter = Filter::new("ListApprovals", &[&status.to_string(), target, requester, action]);
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let before = page.after.as_deref().map(approval_id).transpose()?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let matching = mesh
             .approvals_before(before.as_ref())
             .filter(|approval| wanted.selects(approval));
         let records = matching.map(|approval| convert::approval(approval));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
-        let answer = v1::ListApprovalsResponse {
+        let response = v1::ListApprovalsResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        Ok(self.at(page.revision(), answer))
+        Ok(self.respond_at(page.revision(), response))
     }
 }

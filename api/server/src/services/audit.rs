@@ -32,15 +32,14 @@ impl AuditService for Api {
         &self,
         request: Request<v1::ListAuditRecordsRequest>,
     ) -> Result<Response<v1::ListAuditRecordsResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_audit_page(received)).await
+        self.serve_rpc(request, |rpc| self.list_audit_page(rpc)).await
     }
 
     async fn list_audit_checkpoints(
         &self,
         request: Request<v1::ListAuditCheckpointsRequest>,
     ) -> Result<Response<v1::ListAuditCheckpointsResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_checkpoints_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.list_checkpoints_page(rpc)).await
     }
 }
 
@@ -69,21 +68,21 @@ struct ScanResult {
 impl Api {
     async fn list_audit_page(
         &self,
-        received: ServiceRequest<v1::ListAuditRecordsRequest>,
+        rpc: ServiceRequest<v1::ListAuditRecordsRequest>,
     ) -> Result<Response<v1::ListAuditRecordsResponse>, Error> {
-        let call = Arc::clone(&received.call);
-        let view = self.view(&received).await?;
-        let request = received.message;
+        let call = Arc::clone(&rpc.call);
+        let view = self.view(&rpc).await?;
+        let request = rpc.message;
         let filter = filter_of(&request)?;
         let page = Page::begin(&self.core.pager, view, request.limit, &request.cursor, filter)?;
         let mesh = &page.view.state().mesh;
         let (epoch, version_vector) = (mesh.epoch(), convert::version_vector(mesh));
         let floor = page.view.oldest().max(Revision(1));
-        let asked = Revision(request.after_revision).next();
-        if request.after_revision != 0 && asked < floor {
+        let requested = Revision(request.after_revision).next();
+        if request.after_revision != 0 && requested < floor {
             return Err(raft::Error::Compacted { oldest: floor }.into());
         }
-        let mut first = floor.max(asked);
+        let mut first = floor.max(requested);
         let mut last = page.revision();
         if let Some(after) = &page.after {
             let after = after
@@ -118,25 +117,25 @@ impl Api {
         let read = self.core.history.read(&call.request_id, call.deadline, read);
         let ScanResult { items, more_after } = read.await?;
         let next_cursor = more_after
-            .map(|last| page.next(&self.core.pager, None, last.to_string()))
+            .map(|last| page.next_cursor(&self.core.pager, None, last.to_string()))
             .unwrap_or_default();
         let revision = page.revision();
-        let answer = v1::ListAuditRecordsResponse {
+        let response = v1::ListAuditRecordsResponse {
             items,
             next_cursor,
             revision: revision.0,
             epoch: epoch.0,
             version_vector,
         };
-        Ok(self.at(revision, answer))
+        Ok(self.respond_at(revision, response))
     }
 
     async fn list_checkpoints_page(
         &self,
-        received: ServiceRequest<v1::ListAuditCheckpointsRequest>,
+        rpc: ServiceRequest<v1::ListAuditCheckpointsRequest>,
     ) -> Result<Response<v1::ListAuditCheckpointsResponse>, Error> {
-        let v1::ListAuditCheckpointsRequest { limit, cursor } = &received.message;
-        let view = self.view(&received).await?;
+        let v1::ListAuditCheckpointsRequest { limit, cursor } = &rpc.message;
+        let view = self.view(&rpc).await?;
         let page = Page::begin(
             &self.core.pager,
             view,
@@ -150,18 +149,18 @@ impl Api {
                 .parse()
                 .map_err(|_| Error::invalid("cursor", "not a checkpoint"))?,
         };
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
-        let left = mesh.checkpoints_after(after);
-        let records = left.map(|checkpoint| convert::checkpoint(&mesh, checkpoint));
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
+        let remaining = mesh.checkpoints_after(after);
+        let records = remaining.map(|checkpoint| convert::checkpoint(&mesh, checkpoint));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.revision.to_string());
-        let answer = v1::ListAuditCheckpointsResponse {
+        let response = v1::ListAuditCheckpointsResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        Ok(self.at(page.revision(), answer))
+        Ok(self.respond_at(page.revision(), response))
     }
 }
 
@@ -172,7 +171,7 @@ impl Scan {
         let (mut first, mut last) = self.range()?;
         let (mut scanned, mut bytes) = (0, 0);
         while first <= last {
-            if cancellation.is_over() || scanned >= SCANNED_MAX {
+            if cancellation.is_cancelled() || scanned >= SCANNED_MAX {
                 break;
             }
             let units = self.chunk(first, last)?;
@@ -237,7 +236,7 @@ impl Scan {
             true => (Revision(last.0.saturating_sub(CHUNK - 1)).max(first), last),
             false => (first, Revision(first.0.saturating_add(CHUNK - 1)).min(last)),
         };
-        let mut pairs = history::chained(&self.view, from, to)?;
+        let mut pairs = history::read_chained(&self.view, from, to)?;
         if self.request.descending {
             pairs.reverse();
         }

@@ -25,22 +25,23 @@ use crate::{
 #[tonic::async_trait]
 impl AuthService for Api {
     async fn can_i(&self, request: Request<v1::CanIRequest>) -> Result<Response<v1::CanIResponse>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::CanIRequest>| {
-            let what = &received.message.what.trim().to_ascii_lowercase();
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::CanIRequest>| {
+            let what = &rpc.message.what.trim().to_ascii_lowercase();
             let needed = Scope::parse(what).or_else(|| methods::by_action(what).map(|method| method.scope));
             let needed = needed.ok_or_else(|| {
                 let detail = "neither a scope such as `mesh.operate` nor an action such as `peers.drain`";
                 Error::invalid("what", detail)
             })?;
-            let principal = &received.call.principal;
-            let answer = v1::CanIResponse {
-                allowed: methods::by_action(what).map_or(principal.holds(needed), |method| principal.may_call(method)),
+            let principal = &rpc.call.principal;
+            let response = v1::CanIResponse {
+                allowed: methods::by_action(what)
+                    .map_or(principal.has_scope(needed), |method| principal.may_call(method)),
                 principal: principal.subject.clone(),
                 scopes: scopes(principal),
                 needed: needed.as_str().to_owned(),
                 method: principal.proof.as_str().to_owned(),
             };
-            Ok(self.at(self.core.handle.view().position().revision, answer))
+            Ok(self.respond_at(self.core.handle.view().position().revision, response))
         })
         .await
     }
@@ -49,8 +50,8 @@ impl AuthService for Api {
         &self,
         request: Request<v1::ListActionsRequest>,
     ) -> Result<Response<v1::ListActionsResponse>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::ListActionsRequest>| {
-            let principal = &received.call.principal;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::ListActionsRequest>| {
+            let principal = &rpc.call.principal;
             let action = |method: &methods::Method| v1::list_actions_response::Action {
                 action: method.action.clone(),
                 needed: method.scope.as_str().to_owned(),
@@ -58,32 +59,33 @@ impl AuthService for Api {
                 mutation: method.mutation,
                 rest: format!("{} {}", method.http.verb.as_str(), method.http.template.text),
             };
-            let answer = v1::ListActionsResponse {
+            let response = v1::ListActionsResponse {
                 principal: principal.subject.clone(),
                 scopes: scopes(principal),
                 method: principal.proof.as_str().to_owned(),
                 actions: methods::all().iter().map(action).collect(),
             };
-            Ok(self.at(self.core.handle.view().position().revision, answer))
+            Ok(self.respond_at(self.core.handle.view().position().revision, response))
         })
         .await
     }
 
     async fn begin_session(&self, request: Request<v1::BeginSessionRequest>) -> Result<Response<v1::Session>, Status> {
-        self.serve_rpc(request, |received| self.handle_begin_session(received))
-            .await
+        self.serve_rpc(request, |rpc| self.handle_begin_session(rpc)).await
     }
 
     async fn get_session(&self, request: Request<v1::GetSessionRequest>) -> Result<Response<v1::Session>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetSessionRequest>| {
-            let secret = Secret::of(&received.headers)?.ok_or_else(no_session)?;
-            let principal = &received.call.principal;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetSessionRequest>| {
+            let secret = Secret::from_headers(&rpc.headers)?.ok_or_else(no_session_error)?;
+            let principal = &rpc.call.principal;
             if principal.session.as_deref() != Some(secret.id().to_string().as_str()) {
-                return Err(no_session());
+                return Err(no_session_error());
             }
             let expires_ms = principal.expires_s.unwrap_or_default().saturating_mul(1000);
-            let answer = shown(principal, &secret, expires_ms);
-            Ok(private(self.at(self.core.handle.view().position().revision, answer)))
+            let response = session_message(principal, &secret, expires_ms);
+            Ok(forbid_caching(
+                self.respond_at(self.core.handle.view().position().revision, response),
+            ))
         })
         .await
     }
@@ -92,20 +94,18 @@ impl AuthService for Api {
         &self,
         request: Request<v1::EndSessionRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::EndSessionRequest>| {
-            let principal = &received.call.principal;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::EndSessionRequest>| {
+            let principal = &rpc.call.principal;
             let id = principal
                 .session
                 .as_deref()
                 .and_then(Hash::parse)
-                .ok_or_else(no_session)?;
+                .ok_or_else(no_session_error)?;
             let (subject, id) = (principal.subject.clone(), Some(id));
-            let ended = self
-                .propose_session(&received, EndSessions { subject, id }, "", "")
-                .await?;
-            let mut answer = private(ended);
-            set_cookie(&mut answer, &session::no_cookie())?;
-            Ok(answer)
+            let ended = self.end_sessions(&rpc, EndSessions { subject, id }, "", "").await?;
+            let mut response = forbid_caching(ended);
+            set_cookie(&mut response, &session::expired_cookie())?;
+            Ok(response)
         })
         .await
     }
@@ -114,15 +114,14 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RevokeSessionsRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Status> {
-        self.serve_rpc(request, |received| self.handle_revoke_sessions(received))
-            .await
+        self.serve_rpc(request, |rpc| self.handle_revoke_sessions(rpc)).await
     }
 
     async fn revoke_credentials(
         &self,
         request: Request<v1::RevokeCredentialsRequest>,
     ) -> Result<Response<v1::Revocation>, Status> {
-        self.answer_mutation(request, |context, message| self.revoke(context, message))
+        self.serve_mutation(request, |context, message| self.revoke(context, message))
             .await
     }
 
@@ -130,7 +129,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::ListRevocationsRequest>,
     ) -> Result<Response<v1::ListRevocationsResponse>, Status> {
-        self.serve_rpc(request, |received| self.revocations(received)).await
+        self.serve_rpc(request, |rpc| self.revocations(rpc)).await
     }
 
     async fn lift_revocation(
@@ -148,22 +147,22 @@ impl AuthService for Api {
 impl Api {
     async fn handle_begin_session(
         &self,
-        received: ServiceRequest<v1::BeginSessionRequest>,
+        rpc: ServiceRequest<v1::BeginSessionRequest>,
     ) -> Result<Response<v1::Session>, Error> {
-        let principal = &received.call.principal;
+        let principal = &rpc.call.principal;
         if principal.proof != Proof::Jwt {
             return Err(
                 Error::invalid("Authorization", "only a bearer token can be exchanged for a session")
                     .hint("send `Authorization: Bearer <token>`; other credentials need no session"),
             );
         }
-        let most = Duration::from_secs(self.core.config.session_max_s);
-        let lifetime = match received.message.lifetime {
-            None => most,
-            Some(asked) => convert::checked_duration(asked)
-                .filter(|_| asked.seconds >= 1)
+        let max = Duration::from_secs(self.core.config.session_max_s);
+        let lifetime = match rpc.message.lifetime {
+            None => max,
+            Some(requested) => convert::checked_duration(requested)
+                .filter(|_| requested.seconds >= 1)
                 .ok_or_else(|| Error::invalid("lifetime", "must be at least one second"))?
-                .min(most),
+                .min(max),
         };
         let now_ms = self.core.clock.wall_ms();
         let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
@@ -172,30 +171,30 @@ impl Api {
         let secret = Secret::random()?;
         let begin = BeginSession {
             id: secret.id(),
-            held: session::held(principal.scope),
+            held: session::to_session_scope(principal.scope),
             expires_ms,
         };
-        let revision = self.session_revision(&received, begin.into(), "", "").await?;
+        let revision = self.commit_session_command(&rpc, begin.into(), "", "").await?;
         // A revocation that committed just before the session could not end it.
         self.core.check_not_revoked(principal)?;
-        let mut answer = private(self.at(revision, shown(principal, &secret, expires_ms)));
+        let mut response = forbid_caching(self.respond_at(revision, session_message(principal, &secret, expires_ms)));
         set_cookie(
-            &mut answer,
+            &mut response,
             &secret.cookie(expires_ms.saturating_sub(now_ms).div_ceil(1000)),
         )?;
-        Ok(answer)
+        Ok(response)
     }
 
     async fn handle_revoke_sessions(
         &self,
-        received: ServiceRequest<v1::RevokeSessionsRequest>,
+        rpc: ServiceRequest<v1::RevokeSessionsRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Error> {
         let v1::RevokeSessionsRequest {
             principal,
             reason,
             ticket,
-        } = &received.message;
-        let call = &received.call;
+        } = &rpc.message;
+        let call = &rpc.call;
         let own = &call.principal.subject;
         let subject = if principal.is_empty() {
             own.clone()
@@ -204,40 +203,40 @@ impl Api {
         };
         if subject != *own {
             self.core
-                .may_force(call, "sessions.revoke", format!("sessions/{subject}"))?;
+                .check_may_force(call, "sessions.revoke", format!("sessions/{subject}"))?;
         }
-        let reason = headers::audit_text(&received.headers, headers::REASON, "reason", reason)?;
-        let ticket = headers::audit_text(&received.headers, headers::TICKET, "ticket", ticket)?;
+        let reason = headers::audit_text(&rpc.headers, headers::REASON, "reason", reason)?;
+        let ticket = headers::audit_text(&rpc.headers, headers::TICKET, "ticket", ticket)?;
         let end = EndSessions { subject, id: None };
-        self.propose_session(&received, end, &reason, &ticket).await
+        self.end_sessions(&rpc, end, &reason, &ticket).await
     }
 
     /// Ends sessions, and returns their number.
-    async fn propose_session<T>(
+    async fn end_sessions<T>(
         &self,
-        received: &ServiceRequest<T>,
+        rpc: &ServiceRequest<T>,
         end: EndSessions,
         reason: &str,
         ticket: &str,
     ) -> Result<Response<v1::EndSessionsResponse>, Error> {
-        let revision = self.session_revision(received, end.into(), reason, ticket).await?;
+        let revision = self.commit_session_command(rpc, end.into(), reason, ticket).await?;
         let unit = self.core.handle.view().unit(revision)?;
         let ended = unit.map_or(0, |unit| unit.unit.changes().len());
         let ended = u32::try_from(ended).unwrap_or(u32::MAX);
-        Ok(self.at(revision, v1::EndSessionsResponse { ended }))
+        Ok(self.respond_at(revision, v1::EndSessionsResponse { ended }))
     }
 
     /// Commits a session command from any node, because browsers cannot follow a redirect to the leader.
-    async fn session_revision<T>(
+    async fn commit_session_command<T>(
         &self,
-        received: &ServiceRequest<T>,
+        rpc: &ServiceRequest<T>,
         command: Command,
         reason: &str,
         ticket: &str,
     ) -> Result<Revision, Error> {
-        headers::no_dry_run(&received.headers)?;
-        headers::no_etag(&received.headers)?;
-        let (call, handle) = (&received.call, &self.core.handle);
+        headers::reject_dry_run(&rpc.headers)?;
+        headers::reject_etags(&rpc.headers)?;
+        let (call, handle) = (&rpc.call, &self.core.handle);
         let request = statemachine::Request {
             origin: self.core.origin(call, reason, ticket),
             conditions: Conditions::default(),
@@ -258,7 +257,7 @@ fn scopes(principal: &Principal) -> Vec<String> {
     principal.scopes().into_iter().map(str::to_owned).collect()
 }
 
-fn shown(principal: &Principal, secret: &Secret, expires_ms: u64) -> v1::Session {
+fn session_message(principal: &Principal, secret: &Secret, expires_ms: u64) -> v1::Session {
     v1::Session {
         principal: principal.subject.clone(),
         scopes: scopes(principal),
@@ -269,7 +268,7 @@ fn shown(principal: &Principal, secret: &Secret, expires_ms: u64) -> v1::Session
 }
 
 /// Forbids caching of a response.
-pub(super) fn private<A>(response: Response<A>) -> Response<A> {
+pub(super) fn forbid_caching<A>(response: Response<A>) -> Response<A> {
     let (metadata, message, extensions) = response.into_parts();
     let mut headers = metadata.into_headers();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -284,7 +283,7 @@ fn set_cookie<A>(response: &mut Response<A>, cookie: &str) -> Result<(), Error> 
     Ok(())
 }
 
-fn no_session() -> Error {
+fn no_session_error() -> Error {
     Error::invalid("Cookie", "the request was not authenticated by a session")
         .hint("begin one: `POST /meshkit/session` with a token")
 }

@@ -17,10 +17,10 @@ use super::{Api, ServiceRequest};
 use crate::{Error, call::Call, core::Core, telemetry::metrics::BackupLabels, wire::headers};
 
 /// Timeout for auditing a backup that may be taken without a quorum.
-const NOTE_WITHIN: Duration = Duration::from_secs(3);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for reading the next chunk from disk.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<v1::BackupChunk, Status>> + Send>>;
 
@@ -29,7 +29,7 @@ impl BackupService for Api {
     type SaveBackupStream = Chunks;
 
     async fn save_backup(&self, request: Request<v1::SaveBackupRequest>) -> Result<Response<Chunks>, Status> {
-        self.serve_rpc(request, |received| self.begin_backup(received)).await
+        self.serve_rpc(request, |rpc| self.begin_backup(rpc)).await
     }
 }
 
@@ -45,8 +45,8 @@ struct BackupTransfer {
 }
 
 impl Api {
-    async fn begin_backup(&self, received: ServiceRequest<v1::SaveBackupRequest>) -> Result<Response<Chunks>, Error> {
-        headers::no_dry_run(&received.headers)?;
+    async fn begin_backup(&self, rpc: ServiceRequest<v1::SaveBackupRequest>) -> Result<Response<Chunks>, Error> {
+        headers::reject_dry_run(&rpc.headers)?;
         let limit = self.core.config.limits.backups_max;
         let permit = self.core.backups.clone().try_acquire_owned().map_err(|_| {
             Error::new(Code::ResourceExhausted, "this node is busy with other backups")
@@ -56,13 +56,13 @@ impl Api {
                 })
                 .hint("ask another node, or wait for one to end")
         })?;
-        self.note_backup(&received).await?;
-        let call = &received.call;
+        self.audit_backup(&rpc).await?;
+        let call = &rpc.call;
         let backup = tokio::time::timeout_at(call.deadline, self.core.handle.backup())
             .await
             .map_err(|_| Error::new(Code::DeadlineExceeded, "cannot start the backup before the deadline"))??;
         let revision = backup.header().position.revision;
-        let sending = BackupTransfer {
+        let transfer = BackupTransfer {
             backup,
             call: Arc::clone(call),
             core: Arc::clone(&self.core),
@@ -70,24 +70,24 @@ impl Api {
             end: "left",
             _permit: permit,
         };
-        let chunks: Chunks = Box::pin(futures::stream::unfold(Some(sending), |sending| async {
-            let mut sending = sending?;
-            match sending.next().await {
-                Ok(Some(data)) => Some((Ok(v1::BackupChunk { data }), Some(sending))),
+        let chunks: Chunks = Box::pin(futures::stream::unfold(Some(transfer), |transfer| async {
+            let mut transfer = transfer?;
+            match transfer.next().await {
+                Ok(Some(data)) => Some((Ok(v1::BackupChunk { data }), Some(transfer))),
                 Ok(None) => None,
-                Err(error) => Some((Err(error.into_status(&sending.call.request_id)), None)),
+                Err(error) => Some((Err(error.into_status(&transfer.call.request_id)), None)),
             }
         }));
-        Ok(self.at(revision, chunks))
+        Ok(self.respond_at(revision, chunks))
     }
 
     /// Records the backup and its caller in the audit trail. Once this node has applied that record, it has applied
     /// every write acknowledged before the request.
     ///
     /// A local backup must work without a quorum. In that case only the node's log records it.
-    async fn note_backup(&self, received: &ServiceRequest<v1::SaveBackupRequest>) -> Result<(), Error> {
-        let (call, handle) = (&received.call, &self.core.handle);
-        let v1::SaveBackupRequest { reason, ticket } = &received.message;
+    async fn audit_backup(&self, rpc: &ServiceRequest<v1::SaveBackupRequest>) -> Result<(), Error> {
+        let (call, handle) = (&rpc.call, &self.core.handle);
+        let v1::SaveBackupRequest { reason, ticket } = &rpc.message;
         if handle.view().state().role() == Role::Empty {
             self.core.check_not_standby()?;
         }
@@ -100,10 +100,10 @@ impl Api {
             }
             .into(),
         };
-        let local = headers::consistency(&received.headers)? == Consistency::Local;
+        let local = headers::consistency(&rpc.headers)? == Consistency::Local;
         let deadline = if local {
             // A dead leader may never respond, and time must remain for the backup.
-            call.deadline.min(Instant::now() + NOTE_WITHIN)
+            call.deadline.min(Instant::now() + AUDIT_TIMEOUT)
         } else {
             call.deadline
         };
@@ -120,12 +120,12 @@ impl Api {
 
 impl BackupTransfer {
     async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
-        let piece = tokio::time::timeout(PIECE_WITHIN, self.backup.next()).await;
-        let piece = piece
+        let chunk = tokio::time::timeout(CHUNK_TIMEOUT, self.backup.next()).await;
+        let chunk = chunk
             .map_err(|_| Error::new(Code::Unavailable, "this node's disk does not respond").hint("ask another node"))
-            .and_then(|piece| Ok(piece?));
-        let piece = self.core.check_not_revoked(&self.call.principal).and(piece);
-        match &piece {
+            .and_then(|chunk| Ok(chunk?));
+        let chunk = self.core.check_not_revoked(&self.call.principal).and(chunk);
+        match &chunk {
             Ok(Some(data)) => {
                 self.bytes += data.len() as u64;
                 self.core.metrics.backup_bytes.inc_by(data.len() as u64);
@@ -133,7 +133,7 @@ impl BackupTransfer {
             Ok(None) => self.end = "whole",
             Err(_) => self.end = "failed",
         }
-        Ok(piece?.map(Into::into))
+        Ok(chunk?.map(Into::into))
     }
 }
 

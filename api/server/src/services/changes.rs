@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// Timeout for auditing a node-local action.
-const NOTE_WITHIN: Duration = Duration::from_secs(3);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first feature level at which these changes are audited.
-const LEVEL: u32 = 2;
+const AUDIT_LEVEL: u32 = 2;
 /// The first feature level at which these changes may need approval.
 const APPROVALS_LEVEL: u32 = 3;
 
@@ -45,35 +45,35 @@ pub(super) enum ChangeMode {
     DryRun(Approvers),
     /// Make the change.
     New,
-    /// A retry with the same idempotency key. Make the change unless it is already made.
-    Again,
+    /// A retry with the same idempotency key. Make the change unless the first attempt already did.
+    Retry,
 }
 
 impl Change {
     /// Reads a change's options from the request.
     pub(super) fn of<T: prost::Message>(
-        received: &ServiceRequest<T>,
+        rpc: &ServiceRequest<T>,
         action: NodeAction,
         subject: String,
         (reason, ticket): (&str, &str),
     ) -> Result<Self, Error> {
-        let given = &received.headers;
-        headers::no_etag(given)?;
-        let dry_run = headers::dry_run(given, false)?;
-        let reason = headers::audit_text(given, REASON, "reason", reason)?.into_owned();
-        let ticket = headers::audit_text(given, TICKET, "ticket", ticket)?.into_owned();
+        let metadata = &rpc.headers;
+        headers::reject_etags(metadata)?;
+        let dry_run = headers::dry_run(metadata, false)?;
+        let reason = headers::audit_text(metadata, REASON, "reason", reason)?.into_owned();
+        let ticket = headers::audit_text(metadata, TICKET, "ticket", ticket)?.into_owned();
         for (field, text, limit) in [
             ("reason", &reason, Origin::REASON_BYTES_MAX),
             ("ticket", &ticket, Origin::TICKET_BYTES_MAX),
         ] {
             if text.len() > limit {
-                return Err(Error::invalid(field, format!("at most {limit} bytes are kept")));
+                return Err(Error::invalid(field, format!("must be at most {limit} bytes")));
             }
         }
-        let key = headers::text(given, IDEMPOTENCY_KEY)?.unwrap_or_default();
+        let key = headers::text(metadata, IDEMPOTENCY_KEY)?.unwrap_or_default();
         let idempotency = (!key.is_empty() && !dry_run).then(|| {
-            let path = received.call.method.path.as_bytes();
-            let body = received.message.encode_to_vec();
+            let path = rpc.call.method.path.as_bytes();
+            let body = rpc.message.encode_to_vec();
             let parts = [path, &body, reason.as_bytes(), ticket.as_bytes()];
             Idempotency {
                 key: key.to_owned(),
@@ -102,7 +102,7 @@ impl Change {
     }
 
     /// Returns reason and ticket in one line.
-    pub(super) fn why(&self) -> String {
+    pub(super) fn reason_with_ticket(&self) -> String {
         match self.ticket.is_empty() {
             true => self.reason.clone(),
             false => format!("[{}] {}", self.ticket, self.reason),
@@ -115,13 +115,13 @@ impl ChangeMode {
     pub(super) fn applies_change(self) -> bool {
         match self {
             Self::DryRun(_) => false,
-            Self::New | Self::Again => true,
+            Self::New | Self::Retry => true,
         }
     }
 
     /// Adds the dry-run or replay headers to a response.
-    pub(super) fn mark<A>(self, mut answer: Response<A>) -> Response<A> {
-        let metadata = answer.metadata_mut();
+    pub(super) fn add_headers<A>(self, mut response: Response<A>) -> Response<A> {
+        let metadata = response.metadata_mut();
         let mut set_header = |name: &'static str, value| {
             metadata.insert(name, tonic::metadata::MetadataValue::from_static(value));
         };
@@ -133,54 +133,51 @@ impl ChangeMode {
                 }
             }
             Self::New => {}
-            Self::Again => set_header(REPLAYED, "true"),
+            Self::Retry => set_header(REPLAYED, "true"),
         }
-        answer
+        response
     }
 }
 
 impl Api {
     /// Decides how to handle a change, given the result of its rule checks. A change that is to be made is audited
     /// before this returns.
-    pub(super) async fn decide<T>(
+    pub(super) async fn admit_change<T>(
         &self,
-        received: &ServiceRequest<T>,
+        rpc: &ServiceRequest<T>,
         change: &Change,
-        rules: Result<(), Error>,
+        checked: Result<(), Error>,
     ) -> Result<ChangeMode, Error> {
         if change.dry_run {
             let view = self.core.handle.view();
-            return rules.map(|()| ChangeMode::DryRun(protection::approvers(&view.state().mesh, change.action.word())));
+            return checked
+                .map(|()| ChangeMode::DryRun(protection::approvers(&view.state().mesh, change.action.word())));
         }
-        if let Err(error) = rules
-            && !self.is_retry(received, change)?
+        if let Err(error) = checked
+            && !self.is_retry(rpc, change)?
         {
-            return Err(self.audit_rejection(received, change, error));
+            return Err(self.audit_rejection(rpc, change, error));
         }
         if self.core.is_standby() {
-            return self.decide_in_cluster(&received.call, change).await;
+            return self.admit_change_locally(&rpc.call, change).await;
         }
-        if self.core.handle.view().state().mesh.feature_level() < LEVEL {
+        if self.core.handle.view().state().mesh.feature_level() < AUDIT_LEVEL {
             return Ok(ChangeMode::New);
         }
-        let request = self.audit_request(received, change)?;
-        let committed = self.core.handle.propose(request, received.call.deadline).await?;
+        let request = self.audit_request(rpc, change)?;
+        let committed = self.core.handle.propose(request, rpc.call.deadline).await?;
         // An active cluster without its lease must also be able to replace a node.
         if let ApplyOutcome::Refused(Rejection::NotActive { .. }) = committed.outcome {
-            return self.decide_in_cluster(&received.call, change).await;
+            return self.admit_change_locally(&rpc.call, change).await;
         }
-        if let Some(pending) = self
-            .core
-            .pending_approval_error(&received.call, &committed.outcome)
-            .await
-        {
+        if let Some(pending) = self.core.pending_approval_error(&rpc.call, &committed.outcome).await {
             return Err(pending);
         }
         change_mode(&committed.outcome)
     }
 
     /// Approves and records a change through the cluster's own trail.
-    async fn decide_in_cluster(&self, call: &Call, change: &Change) -> Result<ChangeMode, Error> {
+    async fn admit_change_locally(&self, call: &Call, change: &Change) -> Result<ChangeMode, Error> {
         let origin = self.core.origin(call, &change.reason, &change.ticket);
         let terms = change.terms.iter().map(|(name, value)| format!(" {name}={value}"));
         let target: String = std::iter::once(change.subject.clone()).chain(terms).collect();
@@ -225,14 +222,14 @@ impl Api {
     }
 
     /// Returns true if the same change was already requested with the same idempotency key.
-    fn is_retry<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
+    fn is_retry<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
         let view = self.core.handle.view();
         let mesh = &view.state().mesh;
-        if change.idempotency.is_none() || mesh.feature_level() < LEVEL {
+        if change.idempotency.is_none() || mesh.feature_level() < AUDIT_LEVEL {
             return Ok(false);
         }
         let stamp = self.core.stamp(view.state());
-        let preview = statemachine::preview(view.state(), &self.audit_request(received, change)?.stamp(stamp));
+        let preview = statemachine::preview(view.state(), &self.audit_request(rpc, change)?.stamp(stamp));
         let ApplyOutcome::Recorded(recorded) = &preview.outcome else {
             return Ok(false);
         };
@@ -248,41 +245,37 @@ impl Api {
     }
 
     /// Audits a change that was rejected, or that failed after it was recorded.
-    pub(super) fn audit_rejection<T>(&self, received: &ServiceRequest<T>, change: &Change, error: Error) -> Error {
+    pub(super) fn audit_rejection<T>(&self, rpc: &ServiceRequest<T>, change: &Change, error: Error) -> Error {
         match error.code() {
             Code::Rule | Code::NotFound => {}
             _ => return error,
         }
-        let (call, action) = (&received.call, change.action.word());
+        let (call, action) = (&rpc.call, change.action.word());
         self.core
-            .note_refusal(call.audit_source(), action, change.subject.clone(), &error);
+            .audit_refusal(call.audit_source(), action, change.subject.clone(), &error);
         error
     }
 
     /// Audits a node-local action on a best-effort basis. It must not block for long, because operators use these
     /// actions during outages.
-    pub(super) async fn audit_best_effort<T>(
-        &self,
-        received: &ServiceRequest<T>,
-        change: &Change,
-    ) -> Result<(), Error> {
+    pub(super) async fn audit_best_effort<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<(), Error> {
         let handle = &self.core.handle;
-        let has_trail = self.core.is_standby() || handle.view().state().mesh.feature_level() >= LEVEL;
+        let has_trail = self.core.is_standby() || handle.view().state().mesh.feature_level() >= AUDIT_LEVEL;
         if !has_trail || !handle.status().quorum.ok {
             return Ok(());
         }
-        let deadline = received.call.deadline.min(Instant::now() + NOTE_WITHIN);
+        let deadline = rpc.call.deadline.min(Instant::now() + AUDIT_TIMEOUT);
         let recorded = self
-            .record_node_action(&received.call, self.audit_request(received, change)?, deadline)
+            .record_node_action(&rpc.call, self.audit_request(rpc, change)?, deadline)
             .await;
         if let Err(error) = recorded {
-            tracing::warn!(request_id = %received.call.request_id, %error, "cannot audit node change");
+            tracing::warn!(request_id = %rpc.call.request_id, %error, "cannot audit node change");
         }
         Ok(())
     }
 
-    fn audit_request<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<Request, Error> {
-        let call = &received.call;
+    fn audit_request<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<Request, Error> {
+        let call = &rpc.call;
         let (action, subject) = (change.action, change.subject.clone());
         let level = self.core.handle.view().state().mesh.feature_level();
         let command = match level >= APPROVALS_LEVEL {
@@ -304,11 +297,11 @@ impl Api {
 }
 
 /// Converts the result of the audit proposal to the mode of the change.
-fn change_mode(answer: &ApplyOutcome) -> Result<ChangeMode, Error> {
-    match answer {
+fn change_mode(outcome: &ApplyOutcome) -> Result<ChangeMode, Error> {
+    match outcome {
         ApplyOutcome::Recorded(recorded) => match &recorded.unit.outcome {
             Outcome::Applied { .. } => Ok(ChangeMode::New),
-            Outcome::Replayed { .. } => Ok(ChangeMode::Again),
+            Outcome::Replayed { .. } => Ok(ChangeMode::Retry),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone())),
             Outcome::Staged { .. } => Err(Error::internal("a staged change was treated as approved")),
         },

@@ -19,9 +19,9 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_millis(300);
 #[tonic::async_trait]
 impl ClusterService for Api {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Result<Response<v1::Status>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetStatusRequest>| {
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetStatusRequest>| {
             let mut response = self.status();
-            self.add_outage(response.get_mut(), received.call.deadline).await;
+            self.add_outage(response.get_mut(), rpc.call.deadline).await;
             Ok(response)
         })
         .await
@@ -31,8 +31,8 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::ListMembersRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::ListMembersRequest>| {
-            let view = self.view(&received).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::ListMembersRequest>| {
+            let view = self.view(&rpc).await?;
             Ok(self.members(&view))
         })
         .await
@@ -42,36 +42,36 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.serve_rpc(request, |received| self.remove(received)).await
+        self.serve_rpc(request, |rpc| self.remove(rpc)).await
     }
 
     async fn invite_member(
         &self,
         request: Request<v1::InviteMemberRequest>,
     ) -> Result<Response<v1::Invitation>, Status> {
-        self.serve_rpc(request, |received| self.invite(received)).await
+        self.serve_rpc(request, |rpc| self.invite(rpc)).await
     }
 
     async fn add_member(
         &self,
         request: Request<v1::AddMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.serve_rpc(request, |received| self.add(received)).await
+        self.serve_rpc(request, |rpc| self.add(rpc)).await
     }
 
     async fn promote_member(
         &self,
         request: Request<v1::PromoteMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.serve_rpc(request, |received| self.promote(received)).await
+        self.serve_rpc(request, |rpc| self.promote(rpc)).await
     }
 
     async fn list_alarms(
         &self,
         request: Request<v1::ListAlarmsRequest>,
     ) -> Result<Response<v1::ListAlarmsResponse>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::ListAlarmsRequest>| {
-            Ok(self.list_alarms_of(&self.view(&received).await?))
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::ListAlarmsRequest>| {
+            Ok(self.alarms_response(&self.view(&rpc).await?))
         })
         .await
     }
@@ -80,11 +80,11 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::DisarmAlarmRequest>,
     ) -> Result<Response<v1::ListAlarmsResponse>, Status> {
-        self.serve_rpc(request, |received| self.disarm(received)).await
+        self.serve_rpc(request, |rpc| self.disarm(rpc)).await
     }
 
     async fn get_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<Response<v1::History>, Status> {
-        self.serve_rpc(request, |received| self.history(received)).await
+        self.serve_rpc(request, |rpc| self.history(rpc)).await
     }
 
     async fn compact_history(
@@ -95,8 +95,8 @@ impl ClusterService for Api {
     }
 
     async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Result<Response<v1::Upgrade>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetUpgradeRequest>| {
-            Ok(self.upgrade(&self.view(&received).await?))
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetUpgradeRequest>| {
+            Ok(self.upgrade_response(&self.view(&rpc).await?))
         })
         .await
     }
@@ -112,14 +112,14 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::Status>, Status> {
-        self.serve_rpc(request, |received| self.transfer(received)).await
+        self.serve_rpc(request, |rpc| self.transfer(rpc)).await
     }
 }
 
 impl Api {
     pub(super) fn members(&self, view: &View) -> Response<v1::ListMembersResponse> {
         let status = self.core.handle.status();
-        let answer = v1::ListMembersResponse {
+        let response = v1::ListMembersResponse {
             items: nodes(&status, view),
             removed: view.state().cluster.removed().map(|node| node.0).collect(),
             change: status.change.map(|change| v1::VoterChange {
@@ -127,7 +127,7 @@ impl Api {
                 to: change.to.into_iter().collect(),
             }),
         };
-        self.at(view.position().revision, answer)
+        self.respond_at(view.position().revision, response)
     }
 
     /// Returns the cluster's status as this node sees it. Needs no quorum.
@@ -141,10 +141,10 @@ impl Api {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let (unhealthy_reason, unhealthy_hint) = match status.trouble.as_ref().or(status.stall.as_ref()) {
             Some(trouble) => (trouble.detail(), trouble.hint.clone()),
-            None if !status.initialized => no_data(&status),
+            None if !status.initialized => uninitialized_reason(&status),
             None => Default::default(),
         };
-        let answer = v1::Status {
+        let response = v1::Status {
             mesh: self.core.mesh().to_string(),
             cluster: self.core.cluster.to_string(),
             answered_by: status.node.0,
@@ -166,7 +166,7 @@ impl Api {
                 draining: peers.draining,
                 drained: peers.drained,
             }),
-            operations_running: u32::try_from(mesh.operations_running()).unwrap_or(u32::MAX),
+            operations_running: u32::try_from(mesh.running_operation_count()).unwrap_or(u32::MAX),
             digest: mesh.digest().to_string(),
             feature_level: mesh.mesh().map_or(0, |mesh| mesh.feature_level),
             node_version: self.core.facts.version(),
@@ -181,18 +181,18 @@ impl Api {
                 .chain(self.core.facts.warnings())
                 .collect(),
             peers_by_health: Some(v1::status::PeersByHealth {
-                unknown: number(census.unknown),
-                alive: number(census.alive),
-                suspect: number(census.suspect),
-                dead: number(census.dead),
+                unknown: saturating_u32(census.unknown),
+                alive: saturating_u32(census.alive),
+                suspect: saturating_u32(census.suspect),
+                dead: saturating_u32(census.dead),
             }),
-            shards: Some(shards(mesh, &census)),
+            shards: Some(count_shards(mesh, &census)),
             unhealthy_reason,
             unhealthy_hint,
             role: self.role_name(&view).to_owned(),
             active_cluster: self.core.routing().map(|table| table.active).unwrap_or_default(),
         };
-        self.at(mesh.position().revision, answer)
+        self.respond_at(mesh.position().revision, response)
     }
 
     /// Marks an otherwise healthy cluster as unhealthy if its replicated mesh accepts no writes.
@@ -217,19 +217,19 @@ impl Api {
 }
 
 /// Counts shards by status, and those that may be unserved.
-fn shards(mesh: &MeshState, census: &Census) -> v1::status::ShardsByStatus {
-    let of = |status| number(mesh.shards_of_status(status));
+fn count_shards(mesh: &MeshState, census: &Census) -> v1::status::ShardsByStatus {
+    let count = |status| saturating_u32(mesh.shard_count_by_status(status));
     v1::status::ShardsByStatus {
-        active: of(ShardStatus::Active),
-        moving: of(ShardStatus::Moving),
-        paused: of(ShardStatus::Paused),
-        disabled: of(ShardStatus::Disabled),
-        unowned: number(mesh.unowned_count()),
-        owned_by_silent: number(census.shards_of_silent),
+        active: count(ShardStatus::Active),
+        moving: count(ShardStatus::Moving),
+        paused: count(ShardStatus::Paused),
+        disabled: count(ShardStatus::Disabled),
+        unowned: saturating_u32(mesh.unowned_count()),
+        owned_by_silent: saturating_u32(census.shards_of_silent),
     }
 }
 
-fn number(count: u64) -> u32 {
+fn saturating_u32(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -238,20 +238,20 @@ const CERTIFICATE_WARNING_DAYS: [u64; 2] = [7, 30];
 
 /// Returns the problems known to this node that need an operator's attention.
 fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>, wall_ms: u64) -> Vec<String> {
-    let voteless = status.recovering.then(|| {
+    let recovering = status.recovering.then(|| {
         let node = status.node;
-        let arrived = status.arriving_bytes.map_or_else(String::new, |bytes| {
+        let arrived = status.snapshot_received_bytes.map_or_else(String::new, |bytes| {
             format!("; {} MiB of a snapshot have arrived", bytes >> 20)
         });
         format!(
             "node {node} has no vote yet: its log is new, and it must first receive all acknowledged entries{arrived}"
         )
     });
-    let unannounced = (!status.introduced).then(|| {
+    let unannounced = (!status.start_recorded).then(|| {
         let node = status.node;
-        format!("node {node} was only just started: its cluster does not know of this start yet")
+        format!("node {node} has just started: its cluster does not know of this start yet")
     });
-    voteless
+    recovering
         .into_iter()
         .chain(unannounced)
         .chain(expiry.and_then(|expiry| expiry_warning(expiry, wall_ms)))
@@ -259,12 +259,12 @@ fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>, wall_ms: u6
 }
 
 /// Returns the reason and hint for a node that has no membership, and so cannot report its cluster's status.
-fn no_data(status: &RaftStatus) -> (String, String) {
+fn uninitialized_reason(status: &RaftStatus) -> (String, String) {
     let node = status.node;
     match &status.leader {
         Some(leader) => (
             format!("node {node} holds no data yet: node {} is rebuilding it", leader.node),
-            format!("leave node {node} alone until it is done"),
+            format!("wait for the rebuild to finish, and do not restart node {node}"),
         ),
         None => (
             format!("node {node} holds no data, and no leader has reached it"),
@@ -278,14 +278,16 @@ fn expiry_warning(expiry: &CertificateExpiry, wall_ms: u64) -> Option<String> {
     let left_s = expiry.not_after_s.saturating_sub(wall_ms / 1_000);
     let days = left_s / 86_400;
     let [urgent, soon] = CERTIFICATE_WARNING_DAYS;
-    let (of, print) = (expiry.of, &expiry.fingerprint);
+    let (kind, fingerprint) = (expiry.kind, &expiry.fingerprint);
     match days {
-        _ if left_s == 0 => Some(format!("the {of} certificate {print} has run out: renew it now")),
+        _ if left_s == 0 => Some(format!(
+            "the {kind} certificate {fingerprint} has expired: renew it now"
+        )),
         days if days < urgent => Some(format!(
-            "the {of} certificate {print} runs out in {days} days: renew it now"
+            "the {kind} certificate {fingerprint} expires in {days} days: renew it now"
         )),
         days if days < soon => Some(format!(
-            "the {of} certificate {print} runs out in {days} days: plan to renew it"
+            "the {kind} certificate {fingerprint} expires in {days} days: plan to renew it"
         )),
         _ => None,
     }
@@ -305,13 +307,13 @@ fn nodes(status: &RaftStatus, view: &View) -> Vec<v1::Node> {
 
 fn node(status: &RaftStatus, member: &Member) -> v1::Node {
     use v1::node::Role as NodeRole;
-    let leads = status.leader.as_ref().is_some_and(|leader| leader.node == member.node);
+    let is_leader = status.leader.as_ref().is_some_and(|leader| leader.node == member.node);
     // Without a leader, each node reports which members it can reach.
-    let knows = status.is_leader() || !status.quorum.ok;
-    let silent = knows && !leads && member.last_contact.is_none_or(|ago| ago > UNREACHABLE_AFTER);
-    let role = if leads {
+    let knows_contact = status.is_leader() || !status.quorum.ok;
+    let is_unreachable = knows_contact && !is_leader && member.last_contact.is_none_or(|ago| ago > UNREACHABLE_AFTER);
+    let role = if is_leader {
         NodeRole::Leader
-    } else if silent {
+    } else if is_unreachable {
         NodeRole::Unreachable
     } else if member.node == status.node && status.role == Role::Candidate {
         NodeRole::Candidate

@@ -76,9 +76,9 @@ impl Api {
 
     pub(super) async fn cluster_trail_page(
         &self,
-        received: ServiceRequest<v1::ListClusterTrailRequest>,
+        rpc: ServiceRequest<v1::ListClusterTrailRequest>,
     ) -> Result<Response<v1::ListClusterTrailResponse>, Error> {
-        let (call, v1::ListClusterTrailRequest { limit, cursor }) = (&received.call, &received.message);
+        let (call, v1::ListClusterTrailRequest { limit, cursor }) = (&rpc.call, &rpc.message);
         let filter = Filter::new("ListClusterTrail", &[self.core.cluster.as_str()]);
         // The trail outlives a reseed, so its cursors name no position in the mesh's history.
         let after = match cursor.is_empty() {
@@ -86,11 +86,11 @@ impl Api {
             false => Cursor::decode(cursor, self.core.mesh(), filter)?.last.parse(),
         };
         let after = after.map_err(|_| Error::invalid("cursor", "not a cursor of this list"))?;
-        let page = Page::begin(&self.core.pager, self.view(&received).await?, *limit, "", filter)?;
-        let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
-        let read = move |_: &ReadCancellation| Ok(view.cluster_trail(after, most)?);
-        let found = self.core.history.read(&call.request_id, call.deadline, read).await?;
-        let (items, last) = page.fit(found.into_iter().map(entry), |last| last.sequence.to_string());
+        let page = Page::begin(&self.core.pager, self.view(&rpc).await?, *limit, "", filter)?;
+        let (view, max) = (page.view.clone(), page.limit.saturating_add(1));
+        let read = move |_: &ReadCancellation| Ok(view.cluster_trail(after, max)?);
+        let entries = self.core.history.read(&call.request_id, call.deadline, read).await?;
+        let (items, last) = page.take_items(entries.into_iter().map(entry), |last| last.sequence.to_string());
         let next = last.map(|last| Cursor {
             position: Position::default(),
             last,
@@ -106,12 +106,12 @@ impl Api {
             version_vector: convert::version_vector(mesh),
             cluster: self.core.cluster.to_string(),
         };
-        Ok(self.at(page.revision(), response))
+        Ok(self.respond_at(page.revision(), response))
     }
 }
 
 fn entry(stored: TrailEntry) -> v1::ClusterTrailEntry {
-    let show = |stamp: &Stamp, actor: &str, action: &str, target: String, reason: &str| v1::ClusterTrailEntry {
+    let build = |stamp: &Stamp, actor: &str, action: &str, target: String, reason: &str| v1::ClusterTrailEntry {
         sequence: stored.sequence,
         time: Some(convert::time(stamp.wall_ms)),
         actor: actor.to_owned(),
@@ -125,45 +125,45 @@ fn entry(stored: TrailEntry) -> v1::ClusterTrailEntry {
     let epoch = |epoch| format!("epoch/{epoch}");
     match &stored.command {
         Command::DescribeNode { stamp, node, facts, .. } => {
-            show(stamp, SYSTEM, "node.started", member(node), &facts.version)
+            build(stamp, SYSTEM, "node.started", member(node), &facts.version)
         }
         Command::RemoveNode {
             stamp,
             node,
             actor,
             reason,
-        } => show(stamp, actor, "node.removed", member(node), reason),
+        } => build(stamp, actor, "node.removed", member(node), reason),
         Command::InviteNode {
             stamp,
             node,
             actor,
             reason,
             ..
-        } => show(stamp, actor, "node.invited", member(node), reason),
-        Command::AdmitNode { stamp, node, .. } => show(stamp, SYSTEM, "node.admitted", member(node), ""),
-        Command::RecordKey { stamp, node, .. } => show(stamp, SYSTEM, "node.key_recorded", member(node), ""),
+        } => build(stamp, actor, "node.invited", member(node), reason),
+        Command::AdmitNode { stamp, node, .. } => build(stamp, SYSTEM, "node.admitted", member(node), ""),
+        Command::RecordKey { stamp, node, .. } => build(stamp, SYSTEM, "node.key_recorded", member(node), ""),
         Command::RaiseAlarm {
             stamp,
             node,
             kind,
             detail,
-        } => show(stamp, SYSTEM, "alarm.raised", alarm(node, kind.word()), detail),
+        } => build(stamp, SYSTEM, "alarm.raised", alarm(node, kind.word()), detail),
         Command::ClearAlarm {
             stamp,
             node,
             kind,
             actor,
             reason,
-        } => show(stamp, actor, "alarm.cleared", alarm(node, kind.word()), reason),
+        } => build(stamp, actor, "alarm.cleared", alarm(node, kind.word()), reason),
         Command::Fence { stamp, term, cause } => {
-            show(stamp, SYSTEM, "cluster.fenced", epoch(term.epoch), &why_fenced(cause))
+            build(stamp, SYSTEM, "cluster.fenced", epoch(term.epoch), &fence_reason(cause))
         }
-        Command::Unfence { stamp, term } => show(stamp, SYSTEM, "cluster.unfenced", epoch(term.epoch), ""),
+        Command::Unfence { stamp, term } => build(stamp, SYSTEM, "cluster.unfenced", epoch(term.epoch), ""),
         Command::Vote {
             stamp,
             epoch: voted,
             candidate,
-        } => show(
+        } => build(
             stamp,
             SYSTEM,
             "cluster.voted",
@@ -172,12 +172,12 @@ fn entry(stored: TrailEntry) -> v1::ClusterTrailEntry {
         ),
         Command::Note { stamp, note } => v1::ClusterTrailEntry {
             ticket: note.ticket.clone(),
-            ..show(stamp, &note.actor, &action_of(note), note.target.clone(), &note.reason)
+            ..build(stamp, &note.actor, &action_of(note), note.target.clone(), &note.reason)
         },
     }
 }
 
-fn why_fenced(cause: &FenceCause) -> String {
+fn fence_reason(cause: &FenceCause) -> String {
     match cause {
         FenceCause::Superseded { by } => format!("superseded by {by}"),
         FenceCause::Recovered => "recovered or restored".to_owned(),

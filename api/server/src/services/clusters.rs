@@ -22,22 +22,19 @@ impl ClusterDescriptorService for Api {
         &self,
         request: Request<v1::ListClustersRequest>,
     ) -> Result<Response<v1::ListClustersResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_clusters_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.list_clusters_page(rpc)).await
     }
 
     async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Result<Response<v1::Cluster>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetClusterRequest>| {
-            let id = cluster_id(&received.message.id)?;
-            let view = self.view(&received).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetClusterRequest>| {
+            let id = cluster_id(&rpc.message.id)?;
+            let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             let cluster = mesh
                 .cluster(&id)
                 .ok_or_else(|| Error::not_found("cluster", id.as_str()))?;
-            let response = self.record(mesh.position().revision, cluster.meta.etag(), describe(mesh, cluster));
-            Ok(self
-                .with_readiness(&received.call, response, std::slice::from_mut)
-                .await)
+            let response = self.respond_record(mesh.position().revision, cluster.meta.etag(), describe(mesh, cluster));
+            Ok(self.with_readiness(&rpc.call, response, std::slice::from_mut).await)
         })
         .await
     }
@@ -72,7 +69,7 @@ impl ClusterDescriptorService for Api {
         &self,
         request: Request<v1::PromoteClusterRequest>,
     ) -> Result<Response<v1::Cluster>, Status> {
-        self.answer_mutation(request, |context, message| {
+        self.serve_mutation(request, |context, message| {
             self.promote_cluster_to_active(context, message)
         })
         .await
@@ -82,7 +79,7 @@ impl ClusterDescriptorService for Api {
         &self,
         request: Request<v1::DemoteClusterRequest>,
     ) -> Result<Response<v1::Cluster>, Status> {
-        self.answer_mutation(request, |context, message| {
+        self.serve_mutation(request, |context, message| {
             self.fail_over(context, FailoverCause::Demote, message.id)
         })
         .await
@@ -92,7 +89,7 @@ impl ClusterDescriptorService for Api {
         &self,
         request: Request<v1::FailbackClusterRequest>,
     ) -> Result<Response<v1::Cluster>, Status> {
-        self.answer_mutation(request, |context, message| {
+        self.serve_mutation(request, |context, message| {
             self.fail_over(context, FailoverCause::Failback, message.id)
         })
         .await
@@ -144,30 +141,28 @@ impl Api {
 
     async fn list_clusters_page(
         &self,
-        received: ServiceRequest<v1::ListClustersRequest>,
+        rpc: ServiceRequest<v1::ListClustersRequest>,
     ) -> Result<Response<v1::ListClustersResponse>, Error> {
-        let v1::ListClustersRequest { limit, cursor, state } = &received.message;
+        let v1::ListClustersRequest { limit, cursor, state } = &rpc.message;
         let wanted = filter::Clusters::new(*state)?;
         let filter = Filter::new("ListClusters", &[&state.to_string()]);
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(cluster_id).transpose()?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let matching = mesh
             .clusters_after(after.as_ref())
             .filter(|cluster| wanted.selects(cluster));
         let records = matching.map(|cluster| describe(&mesh, cluster));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
-        let answer = v1::ListClustersResponse {
+        let message = v1::ListClustersResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        let response = self.page(&page, answer);
-        Ok(self
-            .with_readiness(&received.call, response, |page| &mut page.items)
-            .await)
+        let response = self.respond_page(&page, message);
+        Ok(self.with_readiness(&rpc.call, response, |page| &mut page.items).await)
     }
 }

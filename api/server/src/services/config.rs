@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, ServiceRequest,
     history_loss::RetainedHistory,
-    settings::{NO_ADDRESS, address, check_scorer, definition_or_weight, is_null, number},
+    settings::{NO_ADDRESS, check_scorer, definition_or_weight, is_null, parse_address, parse_value},
 };
 use crate::{
     Error,
@@ -26,11 +26,11 @@ use crate::{
 #[tonic::async_trait]
 impl ConfigService for Api {
     async fn get_config(&self, request: Request<v1::GetConfigRequest>) -> Result<Response<v1::Config>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetConfigRequest>| {
-            let view = self.view(&received).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetConfigRequest>| {
+            let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             let config = mesh.config().ok_or_else(|| Error::not_found("config", Config::ID))?;
-            Ok(self.record(mesh.position().revision, config.meta.etag(), convert::config(config)))
+            Ok(self.respond_record(mesh.position().revision, config.meta.etag(), convert::config(config)))
         })
         .await
     }
@@ -49,7 +49,11 @@ impl ConfigService for Api {
                 set: Overrides::new(),
                 reset: Vec::new(),
             };
-            let witness = message.settings.remove(Config::WITNESS).map(address).transpose()?;
+            let witness = message
+                .settings
+                .remove(Config::WITNESS)
+                .map(parse_address)
+                .transpose()?;
             for (name, value) in message.settings {
                 if settings.unknown.contains_key(&name) && is_null(&value) {
                     command.reset.push(name);
@@ -62,12 +66,12 @@ impl ConfigService for Api {
                 {
                     return Err(Rejection::FeatureLevelTooLow { needed, current }.into());
                 }
-                let value = number(&name, value)?;
+                let value = parse_value(&name, value)?;
                 // A weight can be removed after its scorer is gone.
                 if value.is_some_and(|weight| weight > 0) {
                     check_scorer(&name, &scorers)?;
                 }
-                let stored = definition(&name).map_or(name, |found| found.stored().to_owned());
+                let stored = definition(&name).map_or(name, |found| found.stored_name().to_owned());
                 match value {
                     Some(value) => drop(command.set.insert(stored, value)),
                     None => command.reset.push(stored),
@@ -85,16 +89,15 @@ impl ConfigService for Api {
             }
             Ok(command.into())
         };
-        let answer = self.core.mutate(request, command).await?;
-        Ok(self.with_loss(&call, before, answer).await)
+        let response = self.core.mutate(request, command).await?;
+        Ok(self.with_history_loss(&call, before, response).await)
     }
 
     async fn list_config_versions(
         &self,
         request: Request<v1::ListConfigVersionsRequest>,
     ) -> Result<Response<v1::ListConfigVersionsResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_config_versions_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.list_config_versions_page(rpc)).await
     }
 
     async fn rollback_config(
@@ -114,21 +117,28 @@ impl ConfigService for Api {
             }
             Ok(RollbackConfig { to, overrides }.into())
         };
-        let answer = self.core.mutate(request, command).await?;
-        Ok(self.with_loss(&call, before, answer).await)
+        let response = self.core.mutate(request, command).await?;
+        Ok(self.with_history_loss(&call, before, response).await)
     }
 }
 
 impl Api {
     /// Adds the history that a settings change deletes to its response. A replayed request deletes nothing more.
-    async fn with_loss(&self, call: &Call, before: View, mut answer: Response<v1::Config>) -> Response<v1::Config> {
-        if answer.metadata().contains_key(REPLAYED) {
-            return answer;
+    async fn with_history_loss(
+        &self,
+        call: &Call,
+        before: View,
+        mut response: Response<v1::Config>,
+    ) -> Response<v1::Config> {
+        if response.metadata().contains_key(REPLAYED) {
+            return response;
         }
-        let items = answer.get_ref().items.iter();
-        let after = Settings::of(&items.map(|item| (item.name.clone(), item.value)).collect());
-        answer.get_mut().history_loss = self.history_loss(call, before, RetainedHistory::By(after.into())).await;
-        answer
+        let items = response.get_ref().items.iter();
+        let after = Settings::from_overrides(&items.map(|item| (item.name.clone(), item.value)).collect());
+        response.get_mut().history_loss = self
+            .history_loss(call, before, RetainedHistory::BySettings(after.into()))
+            .await;
+        response
     }
 
     /// Returns the overrides at a revision.
@@ -148,11 +158,11 @@ impl Api {
 
     async fn list_config_versions_page(
         &self,
-        received: ServiceRequest<v1::ListConfigVersionsRequest>,
+        rpc: ServiceRequest<v1::ListConfigVersionsRequest>,
     ) -> Result<Response<v1::ListConfigVersionsResponse>, Error> {
-        let v1::ListConfigVersionsRequest { limit, cursor } = &received.message;
+        let v1::ListConfigVersionsRequest { limit, cursor } = &rpc.message;
         let filter = Filter::new("ListConfigVersions", &[]);
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let below = match page.after.as_deref() {
             None => page.revision().next(),
@@ -161,31 +171,31 @@ impl Api {
                     .map_err(|_| Error::invalid("cursor", "not a cursor of this list"))?,
             ),
         };
-        let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
+        let (view, max) = (page.view.clone(), page.limit.saturating_add(1));
         let read = move |cancellation: &ReadCancellation| {
             let mut versions = Vec::new();
-            for revision in view.changes_before(Kind::Config, Config::ID, below, most)? {
-                if cancellation.is_over() {
+            for revision in view.changes_before(Kind::Config, Config::ID, below, max)? {
+                if cancellation.is_cancelled() {
                     break;
                 }
                 versions.extend(view.unit(revision)?.as_deref().and_then(version));
             }
             Ok(versions)
         };
-        let call = &received.call;
+        let call = &rpc.call;
         let found: Vec<v1::ConfigVersion> = self.core.history.read(&call.request_id, call.deadline, read).await?;
         let (items, next_cursor) = page.fill(&self.core.pager, None, found.into_iter(), |last| {
             last.revision.to_string()
         });
         let mesh = &page.view.state().mesh;
-        let answer = v1::ListConfigVersionsResponse {
+        let response = v1::ListConfigVersionsResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(mesh),
         };
-        Ok(self.page(&page, answer))
+        Ok(self.respond_page(&page, response))
     }
 }
 
@@ -196,12 +206,14 @@ fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
         .changes()
         .iter()
         .find(|change| change.key().is_some_and(|(kind, _)| kind == Kind::Config))?;
-    let of = |record: &Option<Record>| match record {
+    let config_in = |record: &Option<Record>| match record {
         Some(Record::Config(config)) => Some(config.clone()),
         _ => None,
     };
-    let after = of(&change.after)?;
-    let before = of(&change.before).map(|before| before.settings()).unwrap_or_default();
+    let after = config_in(&change.after)?;
+    let before = config_in(&change.before)
+        .map(|before| before.settings())
+        .unwrap_or_default();
     let settings = after.settings();
     let changes = statemachine::record::DEFINITIONS.iter().filter_map(|definition| {
         let (before, after) = (before.get(definition.name)?, settings.get(definition.name)?);
@@ -228,10 +240,10 @@ fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
         unit: api_records::UNKNOWN_UNIT.to_owned(),
         ..v1::config_version::Change::default()
     });
-    let earlier = of(&change.before).and_then(|before| before.witness.clone());
-    let witness = (earlier != after.witness).then(|| v1::config_version::Change {
+    let old_witness = config_in(&change.before).and_then(|before| before.witness.clone());
+    let witness = (old_witness != after.witness).then(|| v1::config_version::Change {
         name: Config::WITNESS.to_owned(),
-        before_text: earlier.as_deref().unwrap_or(NO_ADDRESS).to_owned(),
+        before_text: old_witness.as_deref().unwrap_or(NO_ADDRESS).to_owned(),
         after_text: after.witness.as_deref().unwrap_or(NO_ADDRESS).to_owned(),
         unit: api_records::ADDRESS_UNIT.to_owned(),
         ..v1::config_version::Change::default()

@@ -28,29 +28,31 @@ const BOOKKEEPING: [&str; 6] = [
 /// Converts an approval request, with its current effects or the reason why it is stale. Also returns the retained
 /// history, if the request changes it.
 pub(crate) fn approval(mesh: &MeshState, approval: &Approval) -> (v1::Approval, Option<RetainedHistory>) {
-    let (mut shown, mut kept) = (convert::approval(approval), None);
+    let (mut message, mut retained) = (convert::approval(approval), None);
     if !approval.is_pending() {
-        return (shown, kept);
+        return (message, retained);
     }
     match staging::replan(mesh, approval) {
         Ok(effects) => {
-            shown.effects = of(mesh, approval, &effects);
-            kept = effects.puts.iter().find_map(|put| match put {
-                Record::Config(config) => Some(RetainedHistory::By(Settings::of(&config.overrides).into())),
+            message.effects = describe_effects(mesh, approval, &effects);
+            retained = effects.puts.iter().find_map(|put| match put {
+                Record::Config(config) => Some(RetainedHistory::BySettings(
+                    Settings::from_overrides(&config.overrides).into(),
+                )),
                 Record::Mesh(mesh) => Some(RetainedHistory::From(mesh.floor)),
                 _ => None,
             });
         }
-        Err(statemachine::Rejection::ApprovalStale { why, .. }) => shown.stale_because = why,
-        Err(other) => shown.stale_because = other.detail(),
+        Err(statemachine::Rejection::ApprovalStale { why, .. }) => message.stale_because = why,
+        Err(other) => message.stale_because = other.detail(),
     }
-    (shown, kept)
+    (message, retained)
 }
 
-fn of(mesh: &MeshState, approval: &Approval, effects: &Effects) -> Vec<v1::approval::Effect> {
+fn describe_effects(mesh: &MeshState, approval: &Approval, effects: &Effects) -> Vec<v1::approval::Effect> {
     // An operation gets its id when it begins.
     let placeholder = OperationId::at(approval.asked).to_string();
-    let real = |text: &str| text.replace(&placeholder, "(new)");
+    let mask_new_id = |text: &str| text.replace(&placeholder, "(new)");
     let puts = effects
         .puts
         .iter()
@@ -60,18 +62,22 @@ fn of(mesh: &MeshState, approval: &Approval, effects: &Effects) -> Vec<v1::appro
     let deletes = deletes.filter(|(kind, _)| matches!(kind, Kind::Peer | Kind::Cluster | Kind::Revocation));
     let deletes = deletes.map(|(kind, id)| (*kind, id.clone(), None));
     let outside = match &approval.command {
-        Command::ChangeNodes(change) => Some(outside(change)),
+        Command::ChangeNodes(change) => Some(node_change_effect(change)),
         _ => None,
     };
-    let shown = puts.chain(deletes).take(SHOWN_MAX).map(|(kind, id, after)| {
-        let before = mesh.record(kind, &id).map(|record| fields(&record)).unwrap_or_default();
-        let after = after.map(fields).unwrap_or_default();
+    let record_effects = puts.chain(deletes).take(SHOWN_MAX).map(|(kind, id, after)| {
+        let before = mesh
+            .record(kind, &id)
+            .map(|record| flatten_record(&record))
+            .unwrap_or_default();
+        let after = after.map(flatten_record).unwrap_or_default();
         let names = before
             .keys()
             .chain(after.keys().filter(|name| !before.contains_key(*name)));
         let differs = names.filter(|name| before.get(*name) != after.get(*name));
-        let text =
-            |fields: &BTreeMap<String, String>, name| fields.get(name).map(|text| real(text)).unwrap_or_default();
+        let text = |fields: &BTreeMap<String, String>, name| {
+            fields.get(name).map(|text| mask_new_id(text)).unwrap_or_default()
+        };
         let in_words = |name: &str, value: &str| match (kind, value.parse()) {
             (Kind::Config, Ok(value)) => {
                 definition(name).map_or_else(String::new, |definition| convert::setting_text(definition, value))
@@ -92,15 +98,15 @@ fn of(mesh: &MeshState, approval: &Approval, effects: &Effects) -> Vec<v1::appro
             .collect();
         differences.sort_by(|a, b| a.field.cmp(&b.field));
         v1::approval::Effect {
-            record: real(&target_of(kind, &id)),
+            record: mask_new_id(&target_of(kind, &id)),
             differences,
         }
     });
-    outside.into_iter().chain(shown).collect()
+    outside.into_iter().chain(record_effects).collect()
 }
 
 /// Describes a change to the nodes, which affects no mesh record.
-fn outside(change: &ChangeNodes) -> v1::approval::Effect {
+fn node_change_effect(change: &ChangeNodes) -> v1::approval::Effect {
     let terms = change.terms.iter().map(|(name, value)| v1::approval::Difference {
         field: name.clone(),
         after: value.clone(),
@@ -113,7 +119,7 @@ fn outside(change: &ChangeNodes) -> v1::approval::Effect {
 }
 
 /// Flattens a record's JSON form into values by path. Empty values are omitted.
-fn fields(record: &Record) -> BTreeMap<String, String> {
+fn flatten_record(record: &Record) -> BTreeMap<String, String> {
     let value = match record {
         Record::Peer(peer) => json::to_value(&convert::peer(peer)),
         Record::Operation(operation) => json::to_value(&convert::operation(operation)),

@@ -36,7 +36,7 @@ impl Api {
             self.leader_status()?;
         }
         let view = self.core.read_active(context.call.deadline).await?;
-        if let Some(retry) = self.retry_of(&context, &view, cause)? {
+        if let Some(retry) = self.replay_command(&context, &view, cause)? {
             return self.run_on_cluster(&context, retry, None).await;
         }
         let from = self.core.cluster.clone();
@@ -82,7 +82,7 @@ impl Api {
     /// Returns a command that replays the first response, if the request's idempotency key is known.
     ///
     /// The roles may have changed since, so a retry must not be checked again.
-    pub(super) fn retry_of(
+    pub(super) fn replay_command(
         &self,
         context: &MutationContext,
         view: &View,
@@ -114,8 +114,8 @@ impl Api {
     fn would_reject(&self, context: &MutationContext, view: &View, command: Command) -> bool {
         let request = context.request(command, &view.state().mesh);
         let proposal = request.stamp(self.core.stamp(view.state()));
-        let answer = statemachine::dry_run(view.state(), &proposal);
-        matches!(answer, ApplyOutcome::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Rejected(_)))
+        let response = statemachine::dry_run(view.state(), &proposal);
+        matches!(response, ApplyOutcome::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Rejected(_)))
     }
 
     /// Runs a command and responds with the descriptor that it names. A dry run also shows the `preflight` checks.
@@ -156,7 +156,7 @@ impl Api {
         let Some(rejection) = assessment.refusal.take() else {
             return Ok(assessment);
         };
-        let checks = preview::bounded(&assessment.preview);
+        let checks = preview::truncate(&assessment.preview);
         let has_no_successor = matches!(rejection, Rejection::LastActiveCluster { .. });
         let mut error = self.refuse_on_cluster(context, id, rejection);
         if has_no_successor {
@@ -169,7 +169,7 @@ impl Api {
     pub(super) fn refuse_on_cluster(&self, context: &MutationContext, id: &ClusterId, rejection: Rejection) -> Error {
         let (call, error) = (&context.call, Error::from(rejection));
         if !context.is_dry_run() && !error.is_retryable() {
-            self.core.note_refusal(
+            self.core.audit_refusal(
                 call.audit_source(),
                 &call.method.action,
                 format!("cluster/{id}"),

@@ -145,7 +145,7 @@ impl Services {
     /// Calls a service. Services are always ready, and report failures only as a status.
     pub(crate) async fn call(&self, target: ServiceId, request: Request<RequestBody>) -> Response<Body> {
         // Cloning a service clones a reference count.
-        let answer: Result<_, Infallible> = match target {
+        let result: Result<_, Infallible> = match target {
             ServiceId::Peers => self.peers.clone().call(request).await,
             ServiceId::Operations => self.operations.clone().call(request).await,
             ServiceId::Approvals => self.approvals.clone().call(request).await,
@@ -162,20 +162,20 @@ impl Services {
             ServiceId::Node => self.node.clone().call(request).await,
             ServiceId::Backup => self.backup.clone().call(request).await,
             ServiceId::Auth => self.auth.clone().call(request).await,
-            ServiceId::Watch => Ok(refusal(unimplemented(), "")),
+            ServiceId::Watch => Ok(error_response(unimplemented(), "")),
             ServiceId::Health => self.health.clone().call(request).await,
             ServiceId::Reflection => self.reflection.clone().call(request).await,
             ServiceId::AlphaReflection => self.alpha_reflection.clone().call(request).await,
         };
-        match answer {
-            Ok(response) => encoded::in_place(response),
+        match result {
+            Ok(response) => encoded::substitute_body(response),
             Err(never) => match never {},
         }
     }
 }
 
 /// Returns the names of all served services.
-pub(crate) fn served() -> [&'static str; 17] {
+pub(crate) fn service_names() -> [&'static str; 17] {
     [
         <PeerServiceServer<services::Api> as NamedService>::NAME,
         <OperationServiceServer<services::Api> as NamedService>::NAME,
@@ -209,7 +209,7 @@ pub(crate) fn is_grpc(head: &http::request::Parts) -> bool {
 }
 
 /// Converts an error to a gRPC response: a status without a body.
-pub(crate) fn refusal(error: Error, request_id: &str) -> Response<Body> {
+pub(crate) fn error_response(error: Error, request_id: &str) -> Response<Body> {
     error.into_status(request_id).into_http()
 }
 
@@ -221,29 +221,29 @@ pub(crate) fn normalise(response: Response<Body>, request_id: &str) -> Response<
         return response;
     }
     match Status::from_header_map(headers) {
-        Some(status) if status.code() != tonic::Code::Ok => refusal(to_api_error(&status), request_id),
+        Some(status) if status.code() != tonic::Code::Ok => error_response(to_api_error(&status), request_id),
         _ => response,
     }
 }
 
 fn to_api_error(status: &Status) -> Error {
-    let found = Error::from_status(status);
-    if !found.problem().hint.is_empty() || !found.problem().limit.is_empty() {
-        return found;
+    let error = Error::from_status(status);
+    if !error.problem().hint.is_empty() || !error.problem().limit.is_empty() {
+        return error;
     }
     let text = status.message();
     match status.code() {
         tonic::Code::OutOfRange if text.contains("message length too large") => Error::new(Code::TooLarge, text),
         tonic::Code::Internal if text.contains("decode") => Error::new(Code::InvalidArgument, text)
             .hint("cannot decode the message: check the version of the contract that the client was built from"),
-        tonic::Code::Internal if text.contains("Missing request message") => no_message(),
+        tonic::Code::Internal if text.contains("Missing request message") => no_message_error(),
         tonic::Code::Unimplemented if text.is_empty() => unimplemented(),
-        _ => found,
+        _ => error,
     }
 }
 
 /// Returns the error for a request with no message, or with more than one.
-pub(crate) fn no_message() -> Error {
+pub(crate) fn no_message_error() -> Error {
     Error::new(Code::InvalidArgument, "the request must contain exactly one message")
 }
 
@@ -262,7 +262,7 @@ mod tests {
         for method in proto::methods::all() {
             assert!(ServiceId::of(&method.path).is_some(), "{}", method.path);
             let service = method.path.split('/').nth(1).unwrap();
-            assert!(served().contains(&service), "{service}");
+            assert!(service_names().contains(&service), "{service}");
         }
     }
 

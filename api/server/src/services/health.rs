@@ -16,8 +16,8 @@ use crate::{Error, core::Core};
 /// Time between two checks of a watch. Readiness also changes without an event, such as when a leader is cut off.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-fn serving(core: &Core) -> ServingStatus {
-    if core.unready().is_none() {
+fn serving_status(core: &Core) -> ServingStatus {
+    if core.unready_reason().is_none() {
         ServingStatus::Serving
     } else {
         ServingStatus::NotServing
@@ -25,25 +25,25 @@ fn serving(core: &Core) -> ServingStatus {
 }
 
 /// Returns true if the service exists. All services share one health status.
-fn known(service: &str) -> bool {
-    service.is_empty() || crate::services::grpc::served().contains(&service)
+fn is_known_service(service: &str) -> bool {
+    service.is_empty() || crate::services::grpc::service_names().contains(&service)
 }
 
 #[tonic::async_trait]
 impl Health for Api {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        if !known(&request.get_ref().service) {
+        if !is_known_service(&request.get_ref().service) {
             return Err(Status::not_found("there is no such service"));
         }
         Ok(Response::new(HealthCheckResponse {
-            status: serving(&self.core).into(),
+            status: serving_status(&self.core).into(),
         }))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let known = known(&request.get_ref().service);
+        let known = is_known_service(&request.get_ref().service);
         let core = Arc::clone(&self.core);
         let changes = stream::unfold((core, None), move |(core, sent)| async move {
             let status = next_status(&core, known, sent).await?;
@@ -62,7 +62,7 @@ async fn next_status(core: &Core, is_known: bool, sent: Option<ServingStatus>) -
     loop {
         let is_stopping = core.stop.is_cancelled();
         let status = match is_known {
-            true => serving(core),
+            true => serving_status(core),
             false => ServingStatus::ServiceUnknown,
         };
         if sent != Some(status) {

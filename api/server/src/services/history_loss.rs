@@ -10,7 +10,7 @@ use crate::{Error, call::Call, read::history::ReadCancellation, wire::convert};
 /// The history that is kept after a change.
 pub(crate) enum RetainedHistory {
     /// The history that these settings retain.
-    By(Box<Settings>),
+    BySettings(Box<Settings>),
     /// Everything from this revision on.
     From(Revision),
 }
@@ -24,30 +24,30 @@ impl Api {
         before: View,
         after: RetainedHistory,
     ) -> Option<v1::HistoryLoss> {
-        let read = move |_: &ReadCancellation| loss(&before, &after);
+        let read = move |_: &ReadCancellation| compute_loss(&before, &after);
         let read = self.core.history.read(&call.request_id, call.deadline, read).await;
         read.unwrap_or_default()
     }
 }
 
-fn loss(view: &View, after: &RetainedHistory) -> Result<Option<v1::HistoryLoss>, Error> {
+fn compute_loss(view: &View, after: &RetainedHistory) -> Result<Option<v1::HistoryLoss>, Error> {
     let mesh = &view.state().mesh;
     // History that the current settings already release is not lost by this change.
-    let kept = |settings: &Settings| -> Result<Revision, Error> {
+    let oldest_retained = |settings: &Settings| -> Result<Revision, Error> {
         let oldest = oldest_kept(mesh, settings, |since_ms| view.first_since(since_ms))?;
         Ok(oldest.max(mesh.floor()).max(Revision(1)))
     };
     let (first, next) = match after {
         // Below level 2 there is no automatic compaction.
-        RetainedHistory::By(_) if mesh.feature_level() < 2 => return Ok(None),
-        RetainedHistory::By(settings) => (kept(mesh.settings())?, kept(settings)?),
+        RetainedHistory::BySettings(_) if mesh.feature_level() < 2 => return Ok(None),
+        RetainedHistory::BySettings(settings) => (oldest_retained(mesh.settings())?, oldest_retained(settings)?),
         RetainedHistory::From(oldest) => (mesh.floor().max(Revision(1)), *oldest),
     };
     if next <= first {
         return Ok(None);
     }
     let last = Revision(next.0.saturating_sub(1));
-    let made_at = |revision| -> Result<_, Error> {
+    let time_of = |revision| -> Result<_, Error> {
         let unit = view.unit(revision)?;
         Ok(unit.map(|recorded| convert::time(recorded.unit.stamp.wall_ms)))
     };
@@ -55,7 +55,7 @@ fn loss(view: &View, after: &RetainedHistory) -> Result<Option<v1::HistoryLoss>,
         revisions: next.0 - first.0,
         first_revision: first.0,
         last_revision: last.0,
-        first_at: made_at(first)?,
-        last_at: made_at(last)?,
+        first_at: time_of(first)?,
+        last_at: time_of(last)?,
     }))
 }

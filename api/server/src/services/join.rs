@@ -17,7 +17,7 @@ use statemachine::{
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{Api, auth::private, peers::peer_id};
+use super::{Api, auth::forbid_caching, peers::peer_id};
 use crate::{Error, auth::peer_secret::PeerSecret, call::Call, mutate::MutationContext, wire::convert};
 
 /// The feature level that introduced joining.
@@ -30,7 +30,7 @@ pub(super) fn service_id(text: &str) -> Result<ServiceId, Error> {
 #[tonic::async_trait]
 impl JoinService for Api {
     async fn join_peer(&self, request: Request<v1::JoinPeerRequest>) -> Result<Response<v1::JoinPeerResponse>, Status> {
-        self.answer_mutation(request, |context, message| self.join(context, message))
+        self.serve_mutation(request, |context, message| self.join(context, message))
             .await
     }
 
@@ -66,7 +66,7 @@ impl Api {
             }
             .into());
         }
-        if self.core.leads() && !context.is_dry_run() {
+        if self.core.is_leader() && !context.is_dry_run() {
             self.count_join(call, &service)?;
         }
         let secret = PeerSecret::derive(self.core.mesh(), id.clone(), &nonce);
@@ -99,13 +99,13 @@ impl Api {
                 secret.token()
             },
         };
-        Ok(private(self.core.respond(call, result, response)))
+        Ok(forbid_caching(self.core.respond(call, result, response)))
     }
 
     /// Refuses the credential of another service. The pipeline has already refused callers without `mesh.join`.
     fn check_service(&self, call: &Call, service: &ServiceId) -> Result<(), Error> {
         match &call.principal.service {
-            Some(own) if own != service && !call.principal.holds(Scope::Admin) => {
+            Some(own) if own != service && !call.principal.has_scope(Scope::Admin) => {
                 let held = format!("the credential is for service `{own}`, not `{service}`");
                 let error = Error::scope_missing(Scope::Join, &held).hint(format!(
                     "use that service's credential: `meshkit-node certs token --service {service}`"
@@ -150,8 +150,8 @@ impl Api {
     fn count_join(&self, call: &Call, service: &ServiceId) -> Result<(), Error> {
         let limit = self.core.handle.view().state().mesh.settings().join_per_minute;
         let limit = u32::try_from(limit).unwrap_or(u32::MAX).max(1);
-        let each = Duration::from_secs(60) / limit;
-        let taken = self.joins.try_take(service.as_str(), each, limit, Instant::now());
+        let interval = Duration::from_secs(60) / limit;
+        let taken = self.joins.try_take(service.as_str(), interval, limit, Instant::now());
         taken.map_err(|wait| {
             let detail = format!("cannot join: service `{service}` is over its limit of {limit} joins per minute");
             let error = Error::new(Code::RateLimited, detail)

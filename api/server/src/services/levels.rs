@@ -13,19 +13,19 @@ use crate::{Error, call::Call, read::history::ReadCancellation};
 impl Api {
     pub(super) async fn history(
         &self,
-        received: ServiceRequest<v1::GetHistoryRequest>,
+        rpc: ServiceRequest<v1::GetHistoryRequest>,
     ) -> Result<Response<v1::History>, Error> {
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let state = &view.state().mesh;
         let mesh = state.mesh().ok_or_else(|| Error::from(Rejection::MeshNotInitialized))?;
-        let answer = v1::History {
+        let response = v1::History {
             oldest_revision: mesh.floor.0,
             etag: mesh.meta.etag().to_string(),
             revision: state.position().revision.0,
             last_checkpoint: state.last_checkpoint().map_or(0, |checkpoint| checkpoint.revision.0),
             checkpoints: state.checkpoint_count(),
         };
-        Ok(self.record(state.position().revision, mesh.meta.etag(), answer))
+        Ok(self.respond_record(state.position().revision, mesh.meta.etag(), response))
     }
 
     pub(super) async fn compact(
@@ -33,19 +33,19 @@ impl Api {
         request: Request<v1::CompactHistoryRequest>,
     ) -> Result<Response<v1::Compaction>, Status> {
         let call = Call::of(&request)?;
-        let command = self.compaction(&call, request.get_ref()).await;
+        let command = self.compaction_command(&call, request.get_ref()).await;
         let command = command.map_err(|error| error.into_status(&call.request_id))?;
         let before = self.core.handle.view();
-        let mut answer: Response<v1::Compaction> = self.core.mutate(request, |_| Ok(command)).await?;
-        let oldest = Revision(answer.get_ref().oldest_revision);
-        answer.get_mut().history_loss = self.history_loss(&call, before, RetainedHistory::From(oldest)).await;
-        Ok(answer)
+        let mut response: Response<v1::Compaction> = self.core.mutate(request, |_| Ok(command)).await?;
+        let oldest = Revision(response.get_ref().oldest_revision);
+        response.get_mut().history_loss = self.history_loss(&call, before, RetainedHistory::From(oldest)).await;
+        Ok(response)
     }
 
     /// Builds the compaction command, with the target revision and its mesh time.
-    async fn compaction(&self, call: &Call, request: &v1::CompactHistoryRequest) -> Result<Command, Error> {
+    async fn compaction_command(&self, call: &Call, request: &v1::CompactHistoryRequest) -> Result<Command, Error> {
         let mesh = self.core.mesh().clone();
-        let asked = match (request.revision, request.keep_ms) {
+        let requested = match (request.revision, request.keep_ms) {
             (0, 0) | (1.., 1..) => {
                 let why = "set exactly one of `revision` (the oldest revision to keep) and `keepMs` (how long \
                            history is kept)";
@@ -55,7 +55,7 @@ impl Api {
         };
         let view = self.core.read_active(call.deadline).await?;
         let read = move |_: &ReadCancellation| {
-            let (to, keep_ms) = asked;
+            let (to, keep_ms) = requested;
             if keep_ms == 0 {
                 // The time is 0 if the revision is already compacted, which needs no check. Apply rejects a future
                 // revision.
@@ -76,15 +76,15 @@ impl Api {
         Ok(command.into())
     }
 
-    pub(super) fn upgrade(&self, view: &View) -> Response<v1::Upgrade> {
+    pub(super) fn upgrade_response(&self, view: &View) -> Response<v1::Upgrade> {
         let (levels, blockers) = self.levels(view);
-        let answer = v1::Upgrade {
+        let response = v1::Upgrade {
             feature_level: view.state().mesh.feature_level(),
             possible: self.possible_level(view, &levels),
             nodes: levels,
             blockers,
         };
-        self.at(view.position().revision, answer)
+        self.respond_at(view.position().revision, response)
     }
 
     /// Returns the feature level of each other enrolled cluster that is not in maintenance.
@@ -174,15 +174,15 @@ impl Api {
     pub(super) async fn check_staged_level(&self, call: &Call, approval: &ApprovalId) -> Result<(), Error> {
         let view = self.core.handle.view();
         let staged = view.state().mesh.approval(approval);
-        let waits = staged.filter(|staged| staged.is_pending());
-        let Some(Command::FinalizeUpgrade(finalize)) = waits.map(|staged| &staged.command) else {
+        let pending = staged.filter(|staged| staged.is_pending());
+        let Some(Command::FinalizeUpgrade(finalize)) = pending.map(|staged| &staged.command) else {
             return Ok(());
         };
         self.target_level(call, finalize.to).await.map(drop)
     }
 
     /// Returns the target level, after checking that every member supports it.
-    async fn target_level(&self, call: &Call, asked: u32) -> Result<u32, Error> {
+    async fn target_level(&self, call: &Call, requested: u32) -> Result<u32, Error> {
         let view = self.core.read_active(call.deadline).await?;
         let current = view.state().mesh.feature_level();
         let (levels, blockers) = self.levels(&view);
@@ -190,13 +190,17 @@ impl Api {
         let highest = levels.iter().map(|node| node.feature_level).max().unwrap_or_default();
         // The default is the level of the newest release in the cluster, so that an outdated node is reported instead
         // of lowering it.
-        let to = if asked == 0 { highest.max(current) } else { asked };
+        let to = if requested == 0 {
+            highest.max(current)
+        } else {
+            requested
+        };
         if to <= current || to <= possible {
             return Ok(to);
         }
         if to > highest {
             return Err(Error::from(Rejection::FeatureLevelUnknown {
-                asked,
+                asked: requested,
                 current,
                 known: highest,
             }));

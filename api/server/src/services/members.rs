@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Error,
-    error::removed_for_good,
+    error::node_removed_error,
     wire::{
         convert,
         join_token::{Contact, JoinToken, SECRET_BYTES},
@@ -31,55 +31,51 @@ const ADDRESS_BYTES_MAX: usize = 261;
 impl Api {
     pub(super) async fn add(
         &self,
-        received: ServiceRequest<v1::AddMemberRequest>,
+        rpc: ServiceRequest<v1::AddMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
-        let (call, message) = (&received.call, &received.message);
+        let (call, message) = (&rpc.call, &rpc.message);
         let node = node_id(message.id)?;
-        let change = member_change(&received, NodeAction::Add, node, &message.reason, &message.ticket)?
+        let change = member_change(&rpc, NodeAction::Add, node, &message.reason, &message.ticket)?
             .with("api", &message.api)
             .with("raft", &message.raft);
-        address("api", &message.api)?;
-        address("raft", &message.raft)?;
+        check_address("api", &message.api)?;
+        check_address("raft", &message.raft)?;
         self.leader_status()?;
         let endpoint = Endpoint {
             api: message.api.clone(),
             raft: message.raft.clone(),
         };
         let handle = &self.core.handle;
-        let rules = handle.check_change(MemberChange::Add(node, endpoint.clone()), call.deadline);
+        let checked = handle.check_change(MemberChange::Add(node, endpoint.clone()), call.deadline);
         let mode = self
-            .decide(&received, &change, rules.await.map_err(Error::from))
+            .admit_change(&rpc, &change, checked.await.map_err(Error::from))
             .await?;
         if mode.applies_change() {
-            tracing::info!(actor = %call.principal.subject, why = %change.why(), %node, "adding node on request");
+            tracing::info!(actor = %call.principal.subject, why = %change.reason_with_ticket(), %node, "adding node on request");
             let added = handle.add_learner(node, endpoint, call.deadline).await;
-            added.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
+            added.map_err(|error| self.audit_rejection(&rpc, &change, error.into()))?;
         }
-        Ok(mode.mark(self.members(&handle.view())))
+        Ok(mode.add_headers(self.members(&handle.view())))
     }
 
     pub(super) async fn promote(
         &self,
-        received: ServiceRequest<v1::PromoteMemberRequest>,
+        rpc: ServiceRequest<v1::PromoteMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
-        let (call, message) = (&received.call, &received.message);
+        let (call, message) = (&rpc.call, &rpc.message);
         let node = node_id(message.id)?;
-        let change = member_change(&received, NodeAction::Promote, node, &message.reason, &message.ticket)?;
+        let change = member_change(&rpc, NodeAction::Promote, node, &message.reason, &message.ticket)?;
         let status = self.leader_status()?;
         let mode = self
-            .decide(
-                &received,
-                &change,
-                self.check_promotable(node, &status, call.deadline).await,
-            )
+            .admit_change(&rpc, &change, self.check_promotable(node, &status, call.deadline).await)
             .await?;
-        let votes = |member: &Member| member.node == node && member.voter;
-        if mode.applies_change() && !status.members.iter().any(votes) {
-            tracing::info!(actor = %call.principal.subject, why = %change.why(), %node, "promoting node to voter on request");
+        let is_voter = |member: &Member| member.node == node && member.voter;
+        if mode.applies_change() && !status.members.iter().any(is_voter) {
+            tracing::info!(actor = %call.principal.subject, why = %change.reason_with_ticket(), %node, "promoting node to voter on request");
             let promoted = self.core.handle.add_voter(node, call.deadline).await;
-            promoted.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
+            promoted.map_err(|error| self.audit_rejection(&rpc, &change, error.into()))?;
         }
-        Ok(mode.mark(self.members(&self.core.handle.view())))
+        Ok(mode.add_headers(self.members(&self.core.handle.view())))
     }
 
     /// Checks that a node may become a voter, or already is one.
@@ -98,98 +94,106 @@ impl Api {
 
     pub(super) async fn remove(
         &self,
-        received: ServiceRequest<v1::RemoveMemberRequest>,
+        rpc: ServiceRequest<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
-        let (call, message) = (&received.call, &received.message);
+        let (call, message) = (&rpc.call, &rpc.message);
         let (node, force) = (node_id(message.id)?, message.force);
         let change =
-            member_change(&received, NodeAction::Remove, node, &message.reason, &message.ticket)?.with("force", force);
+            member_change(&rpc, NodeAction::Remove, node, &message.reason, &message.ticket)?.with("force", force);
         let handle = &self.core.handle;
-        let rules = handle.check_change(MemberChange::Remove { node, force }, call.deadline);
-        let rules = rules.await.map_err(Error::from);
-        let remove = || handle.remove_node(node, call.principal.subject.clone(), change.why(), force, call.deadline);
+        let checked = handle.check_change(MemberChange::Remove { node, force }, call.deadline);
+        let checked = checked.await.map_err(Error::from);
+        let remove = || {
+            handle.remove_node(
+                node,
+                call.principal.subject.clone(),
+                change.reason_with_ticket(),
+                force,
+                call.deadline,
+            )
+        };
         // The leader transfers leadership first. Its successor removes the node and audits the removal.
-        if node == handle.node() && rules.is_ok() && !change.dry_run() {
+        if node == handle.node() && checked.is_ok() && !change.dry_run() {
             remove().await?;
         }
-        let mode = self.decide(&received, &change, rules).await?;
+        let mode = self.admit_change(&rpc, &change, checked).await?;
         if mode.applies_change() {
             let removed = remove().await;
-            removed.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
+            removed.map_err(|error| self.audit_rejection(&rpc, &change, error.into()))?;
         }
-        Ok(mode.mark(self.members(&handle.view())))
+        Ok(mode.add_headers(self.members(&handle.view())))
     }
 
     pub(super) async fn transfer(
         &self,
-        received: ServiceRequest<v1::TransferLeadershipRequest>,
+        rpc: ServiceRequest<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::Status>, Error> {
-        let (call, message) = (&received.call, &received.message);
+        let (call, message) = (&rpc.call, &rpc.message);
         let to = (message.to != 0).then_some(NodeId(message.to));
         let subject = to.map_or_else(|| "leader".to_owned(), |node| format!("member/{node}"));
-        let words = (message.reason.as_str(), message.ticket.as_str());
-        let change = Change::of(&received, NodeAction::TransferLeadership, subject, words)?;
+        let audit_text = (message.reason.as_str(), message.ticket.as_str());
+        let change = Change::of(&rpc, NodeAction::TransferLeadership, subject, audit_text)?;
         let handle = &self.core.handle;
-        let rules = handle.check_change(MemberChange::Transfer(to), call.deadline).await;
-        let mode = self.decide(&received, &change, rules.map_err(Error::from)).await?;
+        let checked = handle.check_change(MemberChange::Transfer(to), call.deadline).await;
+        let mode = self.admit_change(&rpc, &change, checked.map_err(Error::from)).await?;
         // If no target was named, a retry accepts whichever node leads after the first attempt.
-        let done = mode == ChangeMode::Again && to.is_none();
+        let done = mode == ChangeMode::Retry && to.is_none();
         if mode.applies_change() && !done {
-            tracing::info!(actor = %call.principal.subject, why = %change.why(), ?to, "transferring leadership on request");
-            let handed = handle.transfer_leadership(to, call.deadline).await;
-            handed.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
+            tracing::info!(actor = %call.principal.subject, why = %change.reason_with_ticket(), ?to, "transferring leadership on request");
+            let transferred = handle.transfer_leadership(to, call.deadline).await;
+            transferred.map_err(|error| self.audit_rejection(&rpc, &change, error.into()))?;
         }
-        Ok(mode.mark(self.status()))
+        Ok(mode.add_headers(self.status()))
     }
 
     pub(super) async fn invite(
         &self,
-        received: ServiceRequest<v1::InviteMemberRequest>,
+        rpc: ServiceRequest<v1::InviteMemberRequest>,
     ) -> Result<Response<v1::Invitation>, Error> {
-        let (call, message) = (&received.call, &received.message);
+        let (call, message) = (&rpc.call, &rpc.message);
         let ttl_ms = match message.ttl_ms {
             0 => TTL_MS_DEFAULT,
             ttl_ms if (TTL_MS_MIN..=TTL_MS_MAX).contains(&ttl_ms) => ttl_ms,
             other => {
-                let [min, max, given] = [TTL_MS_MIN, TTL_MS_MAX, other].map(api_input::duration::spell_ms);
+                let [min, max, given] = [TTL_MS_MIN, TTL_MS_MAX, other].map(api_input::duration::humanize_ms);
                 let why = format!("an invitation lasts {min} to {max}, not {given}");
                 return Err(Error::invalid("ttlMs", why));
             }
         };
         let status = self.leader_status()?;
-        let invitee = self.invitee(message.id, &status);
+        let invitee = self.choose_invitee(message.id, &status);
         let node = invitee.as_ref().map_or(NodeId(message.id), |node| *node);
         let change =
-            member_change(&received, NodeAction::Invite, node, &message.reason, &message.ticket)?.with("ttlMs", ttl_ms);
-        let mode = self.decide(&received, &change, invitee.map(drop)).await?;
+            member_change(&rpc, NodeAction::Invite, node, &message.reason, &message.ticket)?.with("ttlMs", ttl_ms);
+        let mode = self.admit_change(&rpc, &change, invitee.map(drop)).await?;
         let expires_ms = self.core.clock.wall_ms().saturating_add(ttl_ms);
         let token = match mode.applies_change() {
             true => {
-                self.create_invitation(&received, &change, node, ttl_ms, &status, expires_ms)
+                self.create_invitation(&rpc, &change, node, ttl_ms, &status, expires_ms)
                     .await?
             }
             false => String::new(),
         };
         tracing::info!(actor = %call.principal.subject, %node, ttl_ms, dry_run = !mode.applies_change(), "node invited");
-        let answer = v1::Invitation {
+        let response = v1::Invitation {
             node: node.0,
             expires_at: Some(convert::time(expires_ms)),
             token,
         };
-        Ok(mode.mark(self.at(self.core.handle.view().position().revision, answer)))
+        Ok(mode.add_headers(self.respond_at(self.core.handle.view().position().revision, response)))
     }
 
     /// Records an invitation, and returns its join token.
     async fn create_invitation(
         &self,
-        received: &ServiceRequest<v1::InviteMemberRequest>,
+        rpc: &ServiceRequest<v1::InviteMemberRequest>,
         change: &Change,
         node: NodeId,
         ttl_ms: u64,
         status: &Status,
         expires_ms: u64,
     ) -> Result<String, Error> {
-        let call = &received.call;
+        let call = &rpc.call;
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret).map_err(|_| Error::internal("cannot generate random bytes"))?;
         let command = cluster::Command::InviteNode {
@@ -198,11 +202,11 @@ impl Api {
             secret: audit::fingerprint(&secret),
             ttl_ms,
             actor: call.principal.subject.clone(),
-            reason: change.why(),
+            reason: change.reason_with_ticket(),
         };
         let committed = self.core.handle.propose_cluster(command, call.deadline).await?;
         if let ApplyOutcome::Cluster(cluster::Outcome::NodeRemoved) = committed.outcome {
-            return Err(self.audit_rejection(received, change, removed_for_good(node)));
+            return Err(self.audit_rejection(rpc, change, node_removed_error(node)));
         }
         let token = self.token(node, status, &secret, expires_ms);
         token.encode().map_err(|error| Error::internal(error.to_string()))
@@ -225,7 +229,7 @@ impl Api {
     }
 
     /// Returns the node to invite: the requested one, or the lowest id that was never used or invited.
-    fn invitee(&self, requested: u64, status: &Status) -> Result<NodeId, Error> {
+    fn choose_invitee(&self, requested: u64, status: &Status) -> Result<NodeId, Error> {
         let view = self.core.handle.view();
         let cluster = &view.state().cluster;
         let is_member = |node: NodeId| status.members.iter().any(|member| member.node == node);
@@ -235,17 +239,18 @@ impl Api {
                 !is_member(*node) && !cluster.is_removed(*node) && cluster.node(*node).is_none() && !invited(*node)
             };
             let found = (1..=NODE_IDS).map(NodeId).find(free);
-            return found.ok_or_else(|| Error::invalid("id", "name the node's id: the low ones are all used"));
+            return found
+                .ok_or_else(|| Error::invalid("id", "cannot choose a node id: all low ids are used; set `id`"));
         }
         let node = node_id(requested)?;
         if cluster.is_removed(node) {
-            return Err(removed_for_good(node));
+            return Err(node_removed_error(node));
         }
         if is_member(node) {
             let measure = ("a member", "no member");
             return Err(
                 Error::rule("member_exists", format!("node {node} is a member"), measure)
-                    .hint("choose an id that was never used, or let the mesh choose one by naming none"),
+                    .hint("choose an id that was never used, or omit the id to let the mesh choose one"),
             );
         }
         Ok(node)
@@ -262,13 +267,13 @@ impl Api {
 }
 
 fn member_change<T: prost::Message>(
-    received: &ServiceRequest<T>,
+    rpc: &ServiceRequest<T>,
     action: NodeAction,
     node: NodeId,
     reason: &str,
     ticket: &str,
 ) -> Result<Change, Error> {
-    Change::of(received, action, format!("member/{node}"), (reason, ticket))
+    Change::of(rpc, action, format!("member/{node}"), (reason, ticket))
 }
 
 /// Number of ids searched for a free one. A cluster that replaced a node every day would need 27 years to use them.
@@ -284,7 +289,7 @@ fn node_id(id: u64) -> Result<NodeId, Error> {
     }
 }
 
-fn address(field: &'static str, text: &str) -> Result<(), Error> {
+fn check_address(field: &'static str, text: &str) -> Result<(), Error> {
     let port = text.rsplit_once(':').and_then(|(host, port)| {
         let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_graphic() && c != '/');
         is_host.then(|| port.parse::<u16>().ok()).flatten()
@@ -294,7 +299,7 @@ fn address(field: &'static str, text: &str) -> Result<(), Error> {
     }
     Err(Error::invalid(
         field,
-        "write host:port, as the node's configuration has it",
+        "expected host:port, as in the node's configuration",
     ))
 }
 
@@ -305,7 +310,7 @@ fn check_caught_up(member: &Member, limit: u64) -> Result<(), Error> {
         None => "an unknown number of".to_owned(),
     };
     let node = member.node;
-    let detail = format!("node {node} is {lag} log entries behind; at most {limit} may be missing");
+    let detail = format!("node {node} is {lag} log entries behind; the limit for promotion is {limit}");
     let measure = (format!("{lag} entries"), format!("{limit} entries"));
     Err(Error::rule("learner_lagging", detail, measure)
         .hint("wait until `mesh members list` shows that it has caught up, and try again"))
@@ -318,7 +323,7 @@ mod tests {
     #[test]
     fn addresses_are_names_with_ports() {
         for good in ["127.0.0.1:7501", "node-4.example:1", "[::1]:65535"] {
-            assert!(address("raft", good).is_ok(), "{good}");
+            assert!(check_address("raft", good).is_ok(), "{good}");
         }
         for bad in [
             "",
@@ -331,7 +336,7 @@ mod tests {
             "a b:1",
             &format!("{}:1", "h".repeat(300)),
         ] {
-            assert_eq!(address("raft", bad).unwrap_err().problem().field, "raft", "{bad}");
+            assert_eq!(check_address("raft", bad).unwrap_err().problem().field, "raft", "{bad}");
         }
     }
 }

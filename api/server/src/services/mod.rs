@@ -59,7 +59,7 @@ pub(crate) struct Api {
     /// Limits concurrent simulations and reshapings, because each occupies a CPU.
     simulations: Arc<Semaphore>,
     /// Each principal's running and queued simulations.
-    simulated_for: Arc<Quota<String>>,
+    simulation_quota: Arc<Quota<String>>,
     /// Join attempts per service at this leader.
     joins: Buckets,
 }
@@ -67,10 +67,10 @@ pub(crate) struct Api {
 /// Maximum number of concurrent simulations.
 const SIMULATIONS_AT_ONCE: usize = 2;
 /// Maximum number of running and queued simulations per principal, so that one principal cannot starve the others.
-const SIMULATIONS_EACH: usize = 2;
+const SIMULATIONS_PER_PRINCIPAL: usize = 2;
 
 /// Converts a duration to ms, rounded up. The state machine checks its range.
-fn length_ms(field: &str, given: Option<prost_types::Duration>) -> Result<Option<u64>, Error> {
+fn duration_ms(field: &str, given: Option<prost_types::Duration>) -> Result<Option<u64>, Error> {
     let Some(given) = given else {
         return Ok(None);
     };
@@ -98,7 +98,7 @@ impl Api {
             core,
             reports: Arc::new(Semaphore::new(node::REPORTS_AT_ONCE)),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),
-            simulated_for: Quota::new(SIMULATIONS_EACH),
+            simulation_quota: Quota::new(SIMULATIONS_PER_PRINCIPAL),
             joins: Buckets::default(),
         }
     }
@@ -107,20 +107,20 @@ impl Api {
     async fn serve_rpc<T, A, F: Future<Output = Result<Response<A>, Error>>>(
         &self,
         request: Request<T>,
-        read: impl FnOnce(ServiceRequest<T>) -> F,
+        handler: impl FnOnce(ServiceRequest<T>) -> F,
     ) -> Result<Response<A>, Status> {
         let call = Call::of(&request)?;
         let (metadata, _, message) = request.into_parts();
         let headers = metadata.into_headers();
-        let keyed = headers.contains_key(headers::IDEMPOTENCY_KEY);
-        let received = ServiceRequest {
+        let has_key = headers.contains_key(headers::IDEMPOTENCY_KEY);
+        let rpc = ServiceRequest {
             call: Arc::clone(&call),
             headers,
             message,
         };
-        read(received).await.map_err(|error| {
+        handler(rpc).await.map_err(|error| {
             let error = if call.method.mutation {
-                error.of_change(keyed)
+                error.with_retry_advice(has_key)
             } else {
                 error
             };
@@ -129,7 +129,7 @@ impl Api {
     }
 
     /// Serves a mutation that is more than one command. `serve` gets the message without its options.
-    async fn answer_mutation<T: Mutation, A, F: Future<Output = Result<Response<A>, Error>>>(
+    async fn serve_mutation<T: Mutation, A, F: Future<Output = Result<Response<A>, Error>>>(
         &self,
         request: Request<T>,
         serve: impl FnOnce(MutationContext, T) -> F,
@@ -141,15 +141,15 @@ impl Api {
             .core
             .prepare(&call, metadata.as_ref(), &mut message)
             .map_err(refusal)?;
-        let keyed = context.is_repeatable();
+        let has_key = context.is_repeatable();
         serve(context, message)
             .await
-            .map_err(|error| refusal(error.of_change(keyed)))
+            .map_err(|error| refusal(error.with_retry_advice(has_key)))
     }
 
     /// Reads the state with the requested consistency.
-    async fn view<T>(&self, received: &ServiceRequest<T>) -> Result<View, Error> {
-        self.read_view(&received.headers, &received.call).await
+    async fn view<T>(&self, rpc: &ServiceRequest<T>) -> Result<View, Error> {
+        self.read_view(&rpc.headers, &rpc.call).await
     }
 
     /// Reads the state like [`Self::view`], given the parts of a request.
@@ -172,20 +172,20 @@ impl Api {
     }
 
     /// Builds a response with the revision that it shows.
-    fn at<A>(&self, revision: statemachine::Revision, message: A) -> Response<A> {
+    fn respond_at<A>(&self, revision: statemachine::Revision, message: A) -> Response<A> {
         let metadata = MetadataMap::from_headers(self.core.position_headers(revision));
         Response::from_parts(metadata, message, Extensions::new())
     }
 
     /// Builds the response for a page of a list, with its revision and ETag.
-    fn page<A>(&self, page: &Page, message: A) -> Response<A> {
+    fn respond_page<A>(&self, page: &Page, message: A) -> Response<A> {
         let mut metadata = self.core.position_headers(page.revision());
         headers::put_page_etag(&mut metadata, &page.etag());
         Response::from_parts(MetadataMap::from_headers(metadata), message, Extensions::new())
     }
 
     /// Builds the response for one record, with its revision and ETag.
-    fn record<A>(&self, revision: statemachine::Revision, etag: statemachine::Etag, message: A) -> Response<A> {
+    fn respond_record<A>(&self, revision: statemachine::Revision, etag: statemachine::Etag, message: A) -> Response<A> {
         let mut metadata = self.core.position_headers(revision);
         headers::put_etag(&mut metadata, etag);
         Response::from_parts(MetadataMap::from_headers(metadata), message, Extensions::new())

@@ -11,9 +11,8 @@ use statemachine::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, ServiceRequest,
+    Api, ServiceRequest, duration_ms,
     join::service_id,
-    length_ms,
     rebalance::REBALANCER_LEVEL,
     settings::choice_index,
     shards::{check_ceiling, deadline_error},
@@ -51,19 +50,19 @@ fn ownership(given: i32) -> Result<Ownership, Error> {
 
 /// Converts a policy, with defaults for absent fields. The state machine checks the ranges.
 fn policy(given: Option<&v1::namespace::Policy>) -> Result<NamespacePolicy, Error> {
-    let usual = NamespacePolicy::default();
-    let Some(given) = given else { return Ok(usual) };
+    let default = NamespacePolicy::default();
+    let Some(given) = given else { return Ok(default) };
     let hand_off = v1::namespace::HandOff::try_from(given.hand_off)
         .map_err(|_| Error::invalid("policy.handOff", "there is no such hand-off mode"))?;
     Ok(NamespacePolicy {
         hand_off: match hand_off {
-            v1::namespace::HandOff::Unspecified => usual.hand_off,
+            v1::namespace::HandOff::Unspecified => default.hand_off,
             v1::namespace::HandOff::Exclusive => HandOff::Exclusive,
             v1::namespace::HandOff::Overlap => HandOff::Overlap,
         },
-        moves_max: given.moves_max.unwrap_or(usual.moves_max),
-        step_ms: length_ms("policy.step", given.step)?.unwrap_or(usual.step_ms),
-        moved_permille_max: given.moved_permille_max.unwrap_or(usual.moved_permille_max),
+        moves_max: given.moves_max.unwrap_or(default.moves_max),
+        step_ms: duration_ms("policy.step", given.step)?.unwrap_or(default.step_ms),
+        moved_permille_max: given.moved_permille_max.unwrap_or(default.moved_permille_max),
     })
 }
 
@@ -71,7 +70,7 @@ fn policy(given: Option<&v1::namespace::Policy>) -> Result<NamespacePolicy, Erro
 fn rebalance_policy(given: v1::namespace::RebalancePolicy) -> Result<RebalancePolicy, Error> {
     let default = RebalancePolicy::default();
     let approvals = match choice_index(&Approvers::WORDS, &given.approvals) {
-        Some(index) => Approvers::of(index),
+        Some(index) => Approvers::from_setting(index),
         None if given.approvals.is_empty() => default.approvals,
         None => {
             let why = format!("one of {} is needed", Approvers::WORDS.join(", "));
@@ -86,7 +85,7 @@ fn rebalance_policy(given: v1::namespace::RebalancePolicy) -> Result<RebalancePo
         band_percent: given.band,
         plan_moves: given.plan_moves,
         approvals,
-        shard_rest_ms: length_ms("rebalance.shardRest", given.shard_rest)?.unwrap_or(default.shard_rest_ms),
+        shard_rest_ms: duration_ms("rebalance.shardRest", given.shard_rest)?.unwrap_or(default.shard_rest_ms),
         healthy_copies_min: given.healthy_copies_min.unwrap_or(default.healthy_copies_min),
         window: given.window,
     })
@@ -98,23 +97,22 @@ impl NamespaceService for Api {
         &self,
         request: Request<v1::ListNamespacesRequest>,
     ) -> Result<Response<v1::ListNamespacesResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_namespaces_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.list_namespaces_page(rpc)).await
     }
 
     async fn get_namespace(
         &self,
         request: Request<v1::GetNamespaceRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetNamespaceRequest>| {
-            let id = namespace_id("id", &received.message.id)?;
-            let view = self.view(&received).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetNamespaceRequest>| {
+            let id = namespace_id("id", &rpc.message.id)?;
+            let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             let namespace = mesh
                 .namespace(&id)
                 .ok_or_else(|| Error::not_found("namespace", id.as_str()))?;
-            self.core.may_read(&received.call, namespace)?;
-            Ok(self.record(
+            self.core.check_namespace_access(&rpc.call, namespace)?;
+            Ok(self.respond_record(
                 mesh.position().revision,
                 namespace.meta.etag(),
                 convert::namespace(namespace),
@@ -165,8 +163,8 @@ impl NamespaceService for Api {
         request: Request<v1::ReshapeNamespaceRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
         let call = Call::of(&request)?;
-        let planned = match self.plans(request.metadata().as_ref(), request.get_ref()) {
-            Ok(()) => self.reshaping(&call, request.get_ref()).await,
+        let planned = match self.check_may_plan(request.metadata().as_ref(), request.get_ref()) {
+            Ok(()) => self.plan_reshape(&call, request.get_ref()).await,
             Err(error) => Err(error),
         };
         let planned = planned.map_err(|error| error.into_status(&call.request_id))?;
@@ -188,7 +186,7 @@ impl NamespaceService for Api {
             match (policy, rebalance) {
                 (None, None) => Err(Error::invalid(
                     "policy",
-                    "the whole `policy`, the whole `rebalance`, or both are needed",
+                    "set `policy`, `rebalance` or both; each replaces the whole current value",
                 )),
                 (Some(policy), None) => Ok(SetNamespacePolicy { id, policy }.into()),
                 // Before the upgrade is finalized, a client may still send back the defaults that it has read.
@@ -220,40 +218,44 @@ impl NamespaceService for Api {
 impl Api {
     async fn list_namespaces_page(
         &self,
-        received: ServiceRequest<v1::ListNamespacesRequest>,
+        rpc: ServiceRequest<v1::ListNamespacesRequest>,
     ) -> Result<Response<v1::ListNamespacesResponse>, Error> {
-        let v1::ListNamespacesRequest { limit, cursor, phase } = &received.message;
+        let v1::ListNamespacesRequest { limit, cursor, phase } = &rpc.message;
         let wanted = filter::Namespaces::new(*phase)?;
         let filter = Filter::new("ListNamespaces", &[&phase.to_string()]);
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(|after| namespace_id("cursor", after));
         let after = after.transpose()?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let matching = mesh.namespaces_after(after.as_ref());
         let matching = matching.filter(|namespace| wanted.selects(namespace));
         let records = matching.map(|namespace| convert::namespace(namespace));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
-        let answer = v1::ListNamespacesResponse {
+        let response = v1::ListNamespacesResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        Ok(self.page(&page, answer))
+        Ok(self.respond_page(&page, response))
     }
 
-    /// Checks that this node may plan the reshaping. Any node plans a dry run; only the leader plans a real one.
-    fn plans(&self, headers: &http::HeaderMap, message: &v1::ReshapeNamespaceRequest) -> Result<(), Error> {
-        match headers::dry_run(headers, message.dry_run)? || self.core.leads() {
+    /// Checks that this node may plan the reshape. Any node may plan a dry run; otherwise it must be the leader.
+    fn check_may_plan(&self, headers: &http::HeaderMap, message: &v1::ReshapeNamespaceRequest) -> Result<(), Error> {
+        match headers::dry_run(headers, message.dry_run)? || self.core.is_leader() {
             true => Ok(()),
             false => Err(Error::not_leader(self.core.leader().as_ref())),
         }
     }
 
     /// Plans a reshaping on the current state. Apply validates the plan against the state at commit time.
-    async fn reshaping(&self, call: &Call, message: &v1::ReshapeNamespaceRequest) -> Result<ReshapeNamespace, Error> {
+    async fn plan_reshape(
+        &self,
+        call: &Call,
+        message: &v1::ReshapeNamespaceRequest,
+    ) -> Result<ReshapeNamespace, Error> {
         let id = namespace_id("id", &message.id)?;
         let strategy = strategy(message.strategy)?;
         check_ceiling(message.moved_permille_max)?;
@@ -272,18 +274,18 @@ impl Api {
         // Validated before placement uses it.
         spec.check(view.state().mesh.feature_level())?;
         // The number of shards cannot change. Apply rejects a request that tries.
-        let laid_out = NamespaceSpec {
+        let placement_spec = NamespaceSpec {
             shards: before.spec.shards,
             ..spec.clone()
         };
         let loads = self.core.rebalancer.loads().smoothed;
-        let planned = move |cancellation: &ReadCancellation| {
-            reshape::target(&view.state().mesh, &before, &laid_out, &loads, &|| {
-                !cancellation.is_over()
+        let compute = move |cancellation: &ReadCancellation| {
+            reshape::target(&view.state().mesh, &before, &placement_spec, &loads, &|| {
+                !cancellation.is_cancelled()
             })
             .ok_or_else(deadline_error)
         };
-        let target = self.run_computation(call, planned).await?;
+        let target = self.run_computation(call, compute).await?;
         Ok(ReshapeNamespace {
             id,
             spec,
@@ -294,7 +296,7 @@ impl Api {
 }
 
 /// Returns a namespace, or `not_found`.
-pub(super) fn existing<'a>(
+pub(super) fn require_namespace<'a>(
     mesh: &'a statemachine::MeshState,
     id: &NamespaceId,
 ) -> Result<&'a statemachine::record::Namespace, Error> {

@@ -41,8 +41,8 @@ impl NodeService for Api {
         &self,
         request: Request<v1::GetNodeReportRequest>,
     ) -> Result<Response<v1::NodeReport>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetNodeReportRequest>| {
-            let sections = self.sections(received.call.deadline).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetNodeReportRequest>| {
+            let sections = self.sections(rpc.call.deadline).await?;
             let report = v1::NodeReport {
                 node: self.core.handle.node().0,
                 made_at: Some(convert::time(self.core.clock.wall_ms())),
@@ -54,12 +54,12 @@ impl NodeService for Api {
     }
 
     async fn set_log_level(&self, request: Request<v1::SetLogLevelRequest>) -> Result<Response<v1::LogLevel>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::SetLogLevelRequest>| {
-            headers::no_dry_run(&received.headers)?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::SetLogLevelRequest>| {
+            headers::reject_dry_run(&rpc.headers)?;
             let subject = format!("node/{}", self.core.handle.node());
-            let change = Change::of(&received, NodeAction::LogLevel, subject, ("", ""))?;
-            let level = self.change_log_level(&received)?;
-            self.audit_best_effort(&received, &change).await?;
+            let change = Change::of(&rpc, NodeAction::LogLevel, subject, ("", ""))?;
+            let level = self.change_log_level(&rpc)?;
+            self.audit_best_effort(&rpc, &change).await?;
             Ok(Response::new(level))
         })
         .await
@@ -74,8 +74,8 @@ impl Api {
 
     async fn sections(&self, deadline: tokio::time::Instant) -> Result<Vec<Section>, Error> {
         let inspect = self.inspect()?;
-        let place = tokio::time::timeout_at(deadline, Arc::clone(&self.reports).acquire_owned()).await;
-        let Ok(Ok(place)) = place else {
+        let permit = tokio::time::timeout_at(deadline, Arc::clone(&self.reports).acquire_owned()).await;
+        let Ok(Ok(permit)) = permit else {
             return Err(
                 Error::new(Code::ResourceExhausted, "this node is busy with other reports")
                     .hint("try again in a moment"),
@@ -88,7 +88,7 @@ impl Api {
         // The permit is held until the work is done, even if the caller has stopped waiting.
         let own = tokio::task::spawn_blocking(move || {
             let own = inspect.sections();
-            drop(place);
+            drop(permit);
             own
         });
         match tokio::time::timeout_at(deadline, own).await {
@@ -149,8 +149,8 @@ impl Api {
         })
     }
 
-    fn change_log_level(&self, received: &ServiceRequest<v1::SetLogLevelRequest>) -> Result<v1::LogLevel, Error> {
-        let (call, message) = (&received.call, &received.message);
+    fn change_log_level(&self, rpc: &ServiceRequest<v1::SetLogLevelRequest>) -> Result<v1::LogLevel, Error> {
+        let (call, message) = (&rpc.call, &rpc.message);
         let inspect = self.inspect()?;
         if message.filter.len() > FILTER_BYTES_MAX {
             let detail = format!("a filter has at most {FILTER_BYTES_MAX} bytes");

@@ -1,4 +1,4 @@
-//! Caches the counts of the status that take a pass over all peers. Every open console polls the status.
+//! Caches the status counts that need a scan of all peers, because every open console polls the status.
 
 use parking_lot::Mutex;
 use statemachine::{Hash, MeshState, PeersByStatus, presence::Census};

@@ -8,7 +8,7 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, ServiceRequest, length_ms};
+use super::{Api, ServiceRequest, duration_ms};
 use crate::{
     Error,
     call::Call,
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Truncates and escapes unvalidated text for the audit trail.
-fn shown(text: &str) -> String {
+fn escape_for_audit(text: &str) -> String {
     text.chars().take(80).flat_map(char::escape_default).collect()
 }
 
@@ -31,16 +31,16 @@ impl PeerService for Api {
         &self,
         request: Request<v1::ListPeersRequest>,
     ) -> Result<Response<v1::ListPeersResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_peers_page(received)).await
+        self.serve_rpc(request, |rpc| self.list_peers_page(rpc)).await
     }
 
     async fn get_peer(&self, request: Request<v1::GetPeerRequest>) -> Result<Response<v1::Peer>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetPeerRequest>| {
-            let id = peer_id(&received.message.id)?;
-            let view = self.view(&received).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetPeerRequest>| {
+            let id = peer_id(&rpc.message.id)?;
+            let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             let peer = mesh.peer(&id).ok_or_else(|| Error::not_found("peer", id.as_str()))?;
-            Ok(self.record(mesh.position().revision, peer.meta.etag(), convert::peer(peer)))
+            Ok(self.respond_record(mesh.position().revision, peer.meta.etag(), convert::peer(peer)))
         })
         .await
     }
@@ -83,8 +83,8 @@ impl PeerService for Api {
                 remove_labels: message.remove_labels,
                 remove_metadata: message.remove_metadata,
             };
-            let words = [&message.role, &message.region, &message.zone];
-            let attributes_only = words.iter().all(|word| word.is_none()) && message.weight.is_none();
+            let text_fields = [&message.role, &message.region, &message.zone];
+            let attributes_only = text_fields.iter().all(|word| word.is_none()) && message.weight.is_none();
             if attributes_only && message.endpoints.is_empty() {
                 return Ok(attributes.into());
             }
@@ -134,13 +134,13 @@ impl PeerService for Api {
     async fn drain_peer(&self, request: Request<v1::DrainPeerRequest>) -> Result<Response<v1::Peer>, Status> {
         let call = Call::of(&request)?;
         if request.get_ref().force {
-            let target = format!("peer/{}", shown(&request.get_ref().id));
-            let may = self.core.may_force(&call, "peers.drain_forced", target);
-            may.map_err(|error| error.into_status(&call.request_id))?;
+            let target = format!("peer/{}", escape_for_audit(&request.get_ref().id));
+            let allowed = self.core.check_may_force(&call, "peers.drain_forced", target);
+            allowed.map_err(|error| error.into_status(&call.request_id))?;
         }
         let command = |message: v1::DrainPeerRequest| {
             let id = peer_id(&message.id)?;
-            let deadline_ms = length_ms("deadline", message.deadline)?;
+            let deadline_ms = duration_ms("deadline", message.deadline)?;
             if deadline_ms.is_none() && !message.force {
                 return Ok(DrainPeer { id }.into());
             }
@@ -158,9 +158,9 @@ impl PeerService for Api {
     async fn drain_peers(&self, request: Request<v1::DrainPeersRequest>) -> Result<Response<v1::Operation>, Status> {
         let call = Call::of(&request)?;
         if request.get_ref().force {
-            let target = format!("peers/{}", shown(&request.get_ref().selector));
-            let may = self.core.may_force(&call, "peers.drain_many_forced", target);
-            may.map_err(|error| error.into_status(&call.request_id))?;
+            let target = format!("peers/{}", escape_for_audit(&request.get_ref().selector));
+            let allowed = self.core.check_may_force(&call, "peers.drain_many_forced", target);
+            allowed.map_err(|error| error.into_status(&call.request_id))?;
         }
         let command = |message: v1::DrainPeersRequest| {
             let mut expected = message
@@ -173,7 +173,7 @@ impl PeerService for Api {
             let command = DrainPeers {
                 selector: message.selector,
                 at_once: message.at_once.max(1),
-                deadline_ms: length_ms("deadline", message.deadline)?,
+                deadline_ms: duration_ms("deadline", message.deadline)?,
                 forced: message.force,
                 expected,
             };
@@ -196,7 +196,7 @@ impl PeerService for Api {
 impl Api {
     async fn list_peers_page(
         &self,
-        received: ServiceRequest<v1::ListPeersRequest>,
+        rpc: ServiceRequest<v1::ListPeersRequest>,
     ) -> Result<Response<v1::ListPeersResponse>, Error> {
         let v1::ListPeersRequest {
             limit,
@@ -204,23 +204,23 @@ impl Api {
             status,
             cluster,
             selector,
-        } = &received.message;
-        let view = self.view(&received).await?;
+        } = &rpc.message;
+        let view = self.view(&rpc).await?;
         let wanted = filter::Peers::new(*status, cluster, selector, view.state().mesh.feature_level())?;
         let filter = Filter::new("ListPeers", &[&status.to_string(), cluster, selector]);
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(peer_id).transpose()?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let matching = mesh.peers_after(after.as_ref()).filter(|peer| wanted.selects(peer));
         let records = matching.map(|peer| convert::peer(peer));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
-        let answer = v1::ListPeersResponse {
+        let response = v1::ListPeersResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        Ok(self.page(&page, answer))
+        Ok(self.respond_page(&page, response))
     }
 }

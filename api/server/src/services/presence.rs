@@ -33,42 +33,39 @@ impl PresenceService for Api {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        self.serve_rpc(request, |received| self.handle_heartbeat(received))
-            .await
+        self.serve_rpc(request, |rpc| self.handle_heartbeat(rpc)).await
     }
 
     async fn list_presence(
         &self,
         request: Request<v1::ListPresenceRequest>,
     ) -> Result<Response<v1::ListPresenceResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_presence_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.list_presence_page(rpc)).await
     }
 
     async fn list_shard_loads(
         &self,
         request: Request<v1::ListShardLoadsRequest>,
     ) -> Result<Response<v1::ListShardLoadsResponse>, Status> {
-        self.serve_rpc(request, |received| self.shard_loads_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.shard_loads_page(rpc)).await
     }
 }
 
 impl Api {
     async fn handle_heartbeat(
         &self,
-        received: ServiceRequest<v1::HeartbeatRequest>,
+        rpc: ServiceRequest<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Error> {
-        headers::no_dry_run(&received.headers)?;
+        headers::reject_dry_run(&rpc.headers)?;
         let handle = &self.core.handle;
         // Taken first: the lease starts before this time, and leadership must be confirmed after it.
         let received_ms = handle.mesh_time_ms()?;
-        let id = self.core.calling_peer(&received.call, &received.message.id)?;
-        let mut report = report(received.message)?;
-        let view = handle.confirm_active(received.call.deadline).await??;
+        let id = self.core.calling_peer(&rpc.call, &rpc.message.id)?;
+        let mut report = parse_report(rpc.message)?;
+        let view = handle.confirm_active(rpc.call.deadline).await??;
         let mesh = &view.state().mesh;
         // Another process may have taken the name since the request was authenticated.
-        self.core.check_holds_name(&received.call, mesh)?;
+        self.core.check_owns_peer_id(&rpc.call, mesh)?;
         let peer = mesh.peer(&id).ok_or_else(|| {
             Error::not_found("peer", id.as_str())
                 .hint("an operator must register the peer first: `mesh peers register`")
@@ -89,7 +86,7 @@ impl Api {
         let labels = HeartbeatLabels { lease };
         self.core.metrics.heartbeats.get_or_create(&labels).inc();
         let revision = view.position().revision;
-        let answer = v1::HeartbeatResponse {
+        let response = v1::HeartbeatResponse {
             lease: Some(convert::duration(lease_ms)),
             view_revision: revision.0,
             next: Some(convert::duration(next_ms)),
@@ -98,29 +95,29 @@ impl Api {
             hand_over_ended: handing_over && self.hand_over_ended(mesh, &id),
             hottest_not_owned,
         };
-        Ok(self.at(revision, answer))
+        Ok(self.respond_at(revision, response))
     }
 
     /// Returns true if no shard is moving to the peer, and none can move away from it.
     fn hand_over_ended(&self, mesh: &MeshState, peer: &PeerId) -> bool {
         let loads = self.core.rebalancer.loads().smoothed;
-        mesh.shards_coming(peer) == 0
-            && (mesh.shards_owned(peer) == 0 || self.core.presence.hand_over_is_stuck(mesh, &loads, peer))
+        mesh.incoming_count(peer) == 0
+            && (mesh.owned_count(peer) == 0 || self.core.presence.hand_over_is_stuck(mesh, &loads, peer))
     }
 
     async fn list_presence_page(
         &self,
-        received: ServiceRequest<v1::ListPresenceRequest>,
+        rpc: ServiceRequest<v1::ListPresenceRequest>,
     ) -> Result<Response<v1::ListPresenceResponse>, Error> {
-        let v1::ListPresenceRequest { limit, cursor, health } = &received.message;
-        let wanted = wanted(*health)?;
+        let v1::ListPresenceRequest { limit, cursor, health } = &rpc.message;
+        let wanted = parse_health_filter(*health)?;
         let filter = Filter::new("ListPresence", &[&health.to_string()]);
         let now_ms = self.core.handle.mesh_time_ms()?;
-        let view = self.core.handle.confirm_active(received.call.deadline).await??;
+        let view = self.core.handle.confirm_active(rpc.call.deadline).await??;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(PeerId::new).transpose();
         let after = after.map_err(|error| Error::invalid("cursor", error.to_string()))?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let matching = mesh
             .peers_after(after.as_ref())
             .filter(|peer| wanted.is_none_or(|health| peer.health == health));
@@ -129,23 +126,27 @@ impl Api {
             .take(page.limit.saturating_add(1))
             .collect();
         let ids: Vec<PeerId> = peers.iter().map(|peer| peer.id.clone()).collect();
-        let heard = self.core.presence.heard(&ids);
+        let heartbeats = self.core.presence.heard(&ids);
         let wall_ms = self.core.clock.wall_ms();
-        let ago = |heard: &HeartbeatState| wall_ms.saturating_sub(now_ms.saturating_sub(heard.last_ms));
-        let shown = peers
+        let to_wall_ms = |heartbeat: &HeartbeatState| wall_ms.saturating_sub(now_ms.saturating_sub(heartbeat.last_ms));
+        let messages = peers
             .iter()
-            .zip(&heard)
-            .map(|(peer, heard)| presence(&mesh, peer, heard.as_ref(), heard.as_ref().map(ago)));
-        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), shown, |last| last.peer.clone());
-        let answer = v1::ListPresenceResponse {
+            .zip(&heartbeats)
+            .map(|(peer, heartbeat)| presence(&mesh, peer, heartbeat.as_ref(), heartbeat.as_ref().map(to_wall_ms)));
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), messages, |last| last.peer.clone());
+        let response = v1::ListPresenceResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
-            held_back: self.core.presence.mass_silence().map_or_else(String::new, held_back),
+            held_back: self
+                .core
+                .presence
+                .mass_silence()
+                .map_or_else(String::new, describe_mass_silence),
         };
-        Ok(self.at(page.revision(), answer))
+        Ok(self.respond_at(page.revision(), response))
     }
 }
 
@@ -163,7 +164,7 @@ fn cluster_ids(field: &str, given: &[String]) -> Result<Vec<ClusterId>, Error> {
 }
 
 /// Validates a heartbeat and converts it to a report.
-fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
+fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
     let v1::HeartbeatRequest {
         id: _,
         condition,
@@ -187,9 +188,9 @@ fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         let why = format!("{} figures are over the limit of {TELEMETRY_MAX}", telemetry.len());
         return Err(Error::invalid("telemetry", why));
     }
-    let named =
+    let is_valid_name =
         |name: &String| (1..=TELEMETRY_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
-    if !telemetry.keys().all(named) {
+    if !telemetry.keys().all(is_valid_name) {
         let why = format!("a figure's name has 1 to {TELEMETRY_NAME_BYTES_MAX} bytes, and no control characters");
         return Err(Error::invalid("telemetry", why));
     }
@@ -218,7 +219,7 @@ fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
     })
 }
 
-fn wanted(health: i32) -> Result<Option<Health>, Error> {
+fn parse_health_filter(health: i32) -> Result<Option<Health>, Error> {
     match v1::peer::Health::try_from(health) {
         Ok(v1::peer::Health::Unspecified) => Ok(None),
         Ok(v1::peer::Health::Unknown) => Ok(Some(Health::Unknown)),
@@ -238,20 +239,25 @@ fn health(health: Health) -> v1::peer::Health {
     }
 }
 
-fn presence(mesh: &MeshState, peer: &Peer, heard: Option<&HeartbeatState>, heard_wall_ms: Option<u64>) -> v1::Presence {
-    let report = heard.map(|heard| &heard.report);
+fn presence(
+    mesh: &MeshState,
+    peer: &Peer,
+    heartbeat: Option<&HeartbeatState>,
+    heartbeat_wall_ms: Option<u64>,
+) -> v1::Presence {
+    let report = heartbeat.map(|heartbeat| &heartbeat.report);
     let condition = report.map(|report| match report.condition {
         Condition::Ready => v1::presence::Condition::Ready,
         Condition::Busy => v1::presence::Condition::Busy,
         Condition::Leaving => v1::presence::Condition::Leaving,
         Condition::HandingOver => v1::presence::Condition::HandingOver,
     });
-    let figure = |of: fn(&Report) -> u64| report.map_or(0, of);
+    let figure = |field: fn(&Report) -> u64| report.map_or(0, field);
     v1::Presence {
         peer: peer.id.to_string(),
         health: health(peer.health).into(),
         condition: condition.unwrap_or_default().into(),
-        heard_at: heard_wall_ms.map(convert::time),
+        heard_at: heartbeat_wall_ms.map(convert::time),
         capacity: figure(|report| report.capacity),
         load: figure(|report| report.load),
         telemetry: report
@@ -261,15 +267,15 @@ fn presence(mesh: &MeshState, peer: &Peer, heard: Option<&HeartbeatState>, heard
             .collect(),
         seen_revision: figure(|report| report.seen_revision.0),
         hottest: report.map_or_else(Vec::new, |report| hottest::to_messages(&report.hottest, mesh, &peer.id)),
-        shards: u32::try_from(mesh.shards_owned(&peer.id)).unwrap_or(u32::MAX),
+        shards: u32::try_from(mesh.owned_count(&peer.id)).unwrap_or(u32::MAX),
     }
 }
 
 /// Describes in one line why peers are not declared dead.
-pub(super) fn held_back(silence: MassSilence) -> String {
-    let MassSilence { silent, of } = silence;
+pub(super) fn describe_mass_silence(silence: MassSilence) -> String {
+    let MassSilence { silent, total } = silence;
     format!(
-        "{silent} of {of} peers are silent at once, more than `presence.silent_percent` allows: it may be the network, so \
+        "{silent} of {total} peers are silent at once, more than `presence.silent_percent` allows: it may be the network, so \
          only draining or drained peers are declared dead"
     )
 }

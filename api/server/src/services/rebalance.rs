@@ -29,27 +29,25 @@ impl RebalanceService for Api {
         &self,
         request: Request<v1::ListRebalancePlansRequest>,
     ) -> Result<Response<v1::ListRebalancePlansResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_plans_page(received)).await
+        self.serve_rpc(request, |rpc| self.list_plans_page(rpc)).await
     }
 
     async fn get_rebalance_plan(&self, request: Request<v1::GetRebalancePlanRequest>) -> PlanResponse {
-        self.serve_rpc(
-            request,
-            async |received: ServiceRequest<v1::GetRebalancePlanRequest>| {
-                let id = plan_id("id", &received.message.id)?;
-                let view = self.view(&received).await?;
-                let mesh = &view.state().mesh;
-                let found = mesh.plan(&id).zip(mesh.plan_body(&id));
-                let (plan, body) = found.ok_or_else(|| Error::not_found(Kind::Plan.word(), id.as_str()))?;
-                Ok(self.record(mesh.position().revision, plan.meta.etag(), convert::plan(plan, body)))
-            },
-        )
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetRebalancePlanRequest>| {
+            let id = plan_id("id", &rpc.message.id)?;
+            let view = self.view(&rpc).await?;
+            let mesh = &view.state().mesh;
+            let found = mesh.plan(&id).zip(mesh.plan_body(&id));
+            let (plan, body) = found.ok_or_else(|| Error::not_found(Kind::Plan.word(), id.as_str()))?;
+            Ok(self.respond_record(mesh.position().revision, plan.meta.etag(), convert::plan(plan, body)))
+        })
         .await
     }
 
     async fn create_rebalance_plan(&self, request: Request<v1::CreateRebalancePlanRequest>) -> PlanResponse {
         let call = Call::of(&request)?;
-        // A retry drafts again, perhaps other moves. Apply recognizes it by its request, and the first plan is returned.
+        // A retry runs the planner again and may get other moves. Apply recognizes the retry and returns the first
+        // plan.
         let drafted = self.draft_plan(&call, &request.get_ref().namespace).await;
         self.core.mutate(request, |_| Ok(drafted?.into())).await
     }
@@ -90,11 +88,11 @@ impl RebalanceService for Api {
         &self,
         request: Request<v1::GetRebalancerRequest>,
     ) -> Result<Response<v1::Rebalancer>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetRebalancerRequest>| {
-            let view = self.view(&received).await?;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetRebalancerRequest>| {
+            let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             check_level(mesh.feature_level())?;
-            let mode = |value| RebalanceMode::of(value).word().to_owned();
+            let mode = |value| RebalanceMode::from_setting(value).word().to_owned();
             let steady = Rebalancer::default();
             let record = mesh.rebalancer().unwrap_or(&steady);
             let shown = v1::Rebalancer {
@@ -102,7 +100,7 @@ impl RebalanceService for Api {
                 newcomers: mode(mesh.settings().rebalance_newcomers),
                 ..convert::rebalancer(record)
             };
-            let mut response = self.record(mesh.position().revision, record.meta.etag(), shown);
+            let mut response = self.respond_record(mesh.position().revision, record.meta.etag(), shown);
             // The record's ETag does not cover the modes.
             response.extensions_mut().insert(SkipNotModified);
             Ok(response)
@@ -114,22 +112,22 @@ impl RebalanceService for Api {
         &self,
         request: Request<v1::ExplainRebalancerRequest>,
     ) -> Result<Response<v1::RebalancerExplanation>, Status> {
-        self.serve_rpc(request, |received| self.explain_moves(received)).await
+        self.serve_rpc(request, |rpc| self.explain_moves(rpc)).await
     }
 }
 
 impl Api {
     async fn list_plans_page(
         &self,
-        received: ServiceRequest<v1::ListRebalancePlansRequest>,
+        rpc: ServiceRequest<v1::ListRebalancePlansRequest>,
     ) -> Result<Response<v1::ListRebalancePlansResponse>, Error> {
-        let v1::ListRebalancePlansRequest { limit, cursor, state } = &received.message;
+        let v1::ListRebalancePlansRequest { limit, cursor, state } = &rpc.message;
         let wanted = filter::Plans::new(*state)?;
         let filter = Filter::new("ListRebalancePlans", &[&state.to_string()]);
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let before = page.after.as_deref().map(|last| plan_id("cursor", last)).transpose()?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let matching = mesh.plans_before(before.as_ref()).filter(|plan| wanted.selects(plan));
         let heads = matching.map(|plan| convert::plan_head(plan));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), heads, |last| last.id.clone());
@@ -140,7 +138,7 @@ impl Api {
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        Ok(self.page(&page, response))
+        Ok(self.respond_page(&page, response))
     }
 
     /// Runs the leader's planner, and returns the command that stores its plan.
@@ -181,20 +179,20 @@ impl Api {
 
     async fn explain_moves(
         &self,
-        received: ServiceRequest<v1::ExplainRebalancerRequest>,
+        rpc: ServiceRequest<v1::ExplainRebalancerRequest>,
     ) -> Result<Response<v1::RebalancerExplanation>, Error> {
-        let peer = &received.message.peer;
+        let peer = &rpc.message.peer;
         let peer = (!peer.is_empty()).then(|| PeerId::new(peer)).transpose();
         let peer = peer.map_err(|error| Error::invalid("peer", error.to_string()))?;
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let mesh = &view.state().mesh;
         check_level(mesh.feature_level())?;
         self.require_leadership()?;
         if let Some(id) = peer.as_ref().filter(|id| mesh.peer(id).is_none()) {
             return Err(Error::not_found("peer", id.as_str()));
         }
-        let found = self.core.rebalancer.explain(peer, received.call.deadline).await?;
-        Ok(self.at(mesh.position().revision, explanation(found)))
+        let found = self.core.rebalancer.explain(peer, rpc.call.deadline).await?;
+        Ok(self.respond_at(mesh.position().revision, explanation(found)))
     }
 
     /// Refuses below the rebalancer's feature level. A follower refuses too, because its leader may not know the RPC.
@@ -203,7 +201,7 @@ impl Api {
     }
 
     fn require_leadership(&self) -> Result<(), Error> {
-        match self.core.leads() {
+        match self.core.is_leader() {
             true => Ok(()),
             false => Err(Error::not_leader(self.core.leader().as_ref())),
         }

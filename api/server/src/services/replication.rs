@@ -23,26 +23,26 @@ impl ReplicationService for Api {
         &self,
         request: Request<v1::GetReplicationRequest>,
     ) -> Result<Response<v1::ReplicationStatus>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetReplicationRequest>| {
-            Ok(self.at_head(self.replication_status(&received.call).await))
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetReplicationRequest>| {
+            Ok(self.respond_at_head(self.replication_status(&rpc.call).await))
         })
         .await
     }
 
     async fn list_tail(&self, request: Request<v1::ListTailRequest>) -> Result<Response<v1::ListTailResponse>, Status> {
-        self.serve_rpc(request, |received| self.tail_page(received)).await
+        self.serve_rpc(request, |rpc| self.tail_page(rpc)).await
     }
 
     async fn import_tail(
         &self,
         request: Request<v1::ImportTailRequest>,
     ) -> Result<Response<v1::ImportTailResponse>, Status> {
-        self.answer_mutation(request, |context, message| self.import(context, message))
+        self.serve_mutation(request, |context, message| self.import(context, message))
             .await
     }
 
     async fn reseed(&self, request: Request<v1::ReseedRequest>) -> Result<Response<v1::ReplicationStatus>, Status> {
-        self.answer_mutation(request, |context, message| self.reseed_cluster(context, message.id))
+        self.serve_mutation(request, |context, message| self.reseed_cluster(context, message.id))
             .await
     }
 
@@ -50,14 +50,13 @@ impl ReplicationService for Api {
         &self,
         request: Request<v1::ListClusterTrailRequest>,
     ) -> Result<Response<v1::ListClusterTrailResponse>, Status> {
-        self.serve_rpc(request, |received| self.cluster_trail_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.cluster_trail_page(rpc)).await
     }
 
     async fn get_hand_over(&self, request: Request<v1::GetHandOverRequest>) -> Result<Response<v1::HandOver>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetHandOverRequest>| {
-            let found = self.core.replication.hand_over(received.call.deadline).await??;
-            found.map(|hand_over| self.at_head(hand_over)).ok_or_else(|| {
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetHandOverRequest>| {
+            let found = self.core.replication.hand_over(rpc.call.deadline).await??;
+            found.map(|hand_over| self.respond_at_head(hand_over)).ok_or_else(|| {
                 let detail = format!("cluster `{}` has no hand-over to deliver", self.core.cluster);
                 Error::new(Code::NotFound, detail).hint("ask the cluster that was active when the failover began")
             })
@@ -69,7 +68,7 @@ impl ReplicationService for Api {
         &self,
         request: Request<v1::DeliverHandOverRequest>,
     ) -> Result<Response<v1::ReplicationStatus>, Status> {
-        self.answer_mutation(request, |context, message| self.deliver(context, message.signed))
+        self.serve_mutation(request, |context, message| self.deliver(context, message.signed))
             .await
     }
 }
@@ -87,15 +86,15 @@ impl Api {
         status
     }
 
-    fn at_head<A>(&self, message: A) -> Response<A> {
-        self.at(self.core.handle.view().position().revision, message)
+    fn respond_at_head<A>(&self, message: A) -> Response<A> {
+        self.respond_at(self.core.handle.view().position().revision, message)
     }
 
     async fn tail_page(
         &self,
-        received: ServiceRequest<v1::ListTailRequest>,
+        rpc: ServiceRequest<v1::ListTailRequest>,
     ) -> Result<Response<v1::ListTailResponse>, Error> {
-        let mut request = received.message;
+        let mut request = rpc.message;
         if !request.cluster.is_empty() {
             ClusterId::new(&request.cluster).map_err(|error| Error::invalid("cluster", error.to_string()))?;
         }
@@ -107,7 +106,7 @@ impl Api {
             Filter::new("ListTail", &[]),
         )?;
         request.limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
-        let found = self.core.replication.tail(request, received.call.deadline).await??;
+        let found = self.core.replication.tail(request, rpc.call.deadline).await??;
         let mesh = &page.view.state().mesh;
         let response = v1::ListTailResponse {
             revision: page.revision().0,
@@ -115,7 +114,7 @@ impl Api {
             version_vector: convert::version_vector(mesh),
             ..found
         };
-        Ok(self.at(page.revision(), response))
+        Ok(self.respond_at(page.revision(), response))
     }
 
     async fn import(
@@ -175,7 +174,7 @@ impl Api {
             call.deadline,
         )
         .await?;
-        Ok(self.at_head(self.replication_status(call).await))
+        Ok(self.respond_at_head(self.replication_status(call).await))
     }
 }
 

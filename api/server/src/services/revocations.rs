@@ -52,19 +52,19 @@ impl Api {
 
     pub(super) async fn revocations(
         &self,
-        received: ServiceRequest<v1::ListRevocationsRequest>,
+        rpc: ServiceRequest<v1::ListRevocationsRequest>,
     ) -> Result<Response<v1::ListRevocationsResponse>, Error> {
-        let view = self.view(&received).await?;
-        let (mesh, subject) = (&view.state().mesh, &received.message.subject);
+        let view = self.view(&rpc).await?;
+        let (mesh, subject) = (&view.state().mesh, &rpc.message.subject);
         let matching = mesh
             .revocations()
             .filter(|found| subject.is_empty() || found.subject == *subject);
         let revision = mesh.position().revision;
-        let answer = v1::ListRevocationsResponse {
+        let response = v1::ListRevocationsResponse {
             items: matching.map(api_records::revocation).collect(),
             revision: revision.0,
         };
-        Ok(self.at(revision, answer))
+        Ok(self.respond_at(revision, response))
     }
 }
 

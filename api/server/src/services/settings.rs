@@ -9,7 +9,7 @@ use crate::Error;
 pub(super) const NO_ADDRESS: &str = "none";
 
 /// Reads the witness's address. Null, an empty text and [`NO_ADDRESS`] remove it.
-pub(super) fn address(value: prost_types::Value) -> Result<Option<String>, Error> {
+pub(super) fn parse_address(value: prost_types::Value) -> Result<Option<String>, Error> {
     use prost_types::value::Kind as Value;
     match value.kind {
         Some(Value::NullValue(_)) => Ok(None),
@@ -48,34 +48,34 @@ pub(super) fn check_scorer(name: &str, registered: &[String]) -> Result<(), Erro
 }
 
 /// Parses a setting's value as an integer. Returns `None` for null, which resets it to the default.
-pub(super) fn number(name: &str, value: prost_types::Value) -> Result<Option<u64>, Error> {
+pub(super) fn parse_value(name: &str, value: prost_types::Value) -> Result<Option<u64>, Error> {
     use prost_types::value::Kind as Value;
-    let wrong = |why: &str| Err(Error::invalid("settings", format!("`{name}`: {why}")));
-    let Some(found) = definition_or_weight(name) else {
-        let shown: String = name.chars().take(80).flat_map(char::escape_default).collect();
-        let why = format!("there is no setting `{shown}`; `mesh config list` shows all settings");
+    let invalid = |why: &str| Err(Error::invalid("settings", format!("`{name}`: {why}")));
+    let Some(setting) = definition_or_weight(name) else {
+        let escaped: String = name.chars().take(80).flat_map(char::escape_default).collect();
+        let why = format!("there is no setting `{escaped}`; `mesh config list` shows all settings");
         return Err(Error::invalid("settings", why));
     };
-    let choices = found.unit.choices();
+    let choices = setting.unit.choices();
     let one_of = || format!("one of {} is needed", choices.join(", "));
     match value.kind {
         Some(Value::NullValue(_)) => Ok(None),
         Some(Value::StringValue(text)) if !choices.is_empty() => match choice_index(choices, &text) {
             Some(index) => Ok(Some(index)),
-            None => wrong(&one_of()),
+            None => invalid(&one_of()),
         },
-        Some(_) if !choices.is_empty() => wrong(&one_of()),
-        Some(Value::NumberValue(number)) => match whole(number) {
+        Some(_) if !choices.is_empty() => invalid(&one_of()),
+        Some(Value::NumberValue(number)) => match exact_integer(number) {
             Some(number) => Ok(Some(number)),
-            None if found.unit == SettingUnit::Permille => wrong("write a percentage as text, such as \"0.5%\""),
-            None => wrong("a whole number from 0 to 2^53-1 is needed"),
+            None if setting.unit == SettingUnit::Permille => invalid("write a percentage as text, such as \"0.5%\""),
+            None => invalid("a whole number from 0 to 2^53-1 is needed"),
         },
-        Some(Value::StringValue(text)) => match typed(found.unit, text.trim()) {
+        Some(Value::StringValue(text)) => match parse_with_unit(setting.unit, text.trim()) {
             Ok(number) => Ok(Some(number)),
-            Err(why) => wrong(&why),
+            Err(why) => invalid(&why),
         },
         Some(Value::BoolValue(_) | Value::StructValue(_) | Value::ListValue(_)) | None => {
-            wrong("a whole number is needed")
+            invalid("a whole number is needed")
         }
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn choice_index(choices: &[&str], text: &str) -> Option<u64> {
 }
 
 /// Converts a JSON number, which is floating-point, if it is an integer small enough to be exact.
-fn whole(number: f64) -> Option<u64> {
+fn exact_integer(number: f64) -> Option<u64> {
     const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
     #[expect(
         clippy::cast_possible_truncation,
@@ -99,17 +99,17 @@ fn whole(number: f64) -> Option<u64> {
 }
 
 /// Parses a number, with or without its unit.
-fn typed(unit: SettingUnit, text: &str) -> Result<u64, String> {
+fn parse_with_unit(unit: SettingUnit, text: &str) -> Result<u64, String> {
     if let Ok(number) = text.parse() {
         return Ok(number);
     }
-    let shown: String = text.chars().take(80).flat_map(char::escape_default).collect();
+    let escaped: String = text.chars().take(80).flat_map(char::escape_default).collect();
     match unit {
         SettingUnit::Milliseconds => match api_input::duration::parse(text) {
-            Ok(duration) => u64::try_from(duration.as_millis()).map_err(|_| format!("`{shown}` is too long")),
-            Err(ParseError::TooLong(_)) => Err(format!("`{shown}` is too long")),
+            Ok(duration) => u64::try_from(duration.as_millis()).map_err(|_| format!("`{escaped}` is too long")),
+            Err(ParseError::TooLong(_)) => Err(format!("`{escaped}` is too long")),
             Err(ParseError::Empty | ParseError::NoUnit(_) | ParseError::Malformed(_)) => Err(format!(
-                "`{shown}` is not a duration: write numbers with ms, s, m, h or d, such as 15m, 1h30m or 7d"
+                "`{escaped}` is not a duration: write numbers with ms, s, m, h or d, such as 15m, 1h30m or 7d"
             )),
         },
         SettingUnit::Percent => {
@@ -117,19 +117,19 @@ fn typed(unit: SettingUnit, text: &str) -> Result<u64, String> {
                 .strip_suffix('%')
                 .map(str::trim_end)
                 .and_then(|text| text.parse().ok());
-            number.ok_or_else(|| format!("`{shown}` is not a whole number of percent, such as 30"))
+            number.ok_or_else(|| format!("`{escaped}` is not a whole number of percent, such as 30"))
         }
-        SettingUnit::Permille => permille(text).ok_or_else(|| {
-            format!("`{shown}` is not a percentage: write at most one decimal and the sign, such as 0.5%")
+        SettingUnit::Permille => parse_permille(text).ok_or_else(|| {
+            format!("`{escaped}` is not a percentage: write at most one decimal and the sign, such as 0.5%")
         }),
         SettingUnit::Count | SettingUnit::Approvers | SettingUnit::Mode => Err(format!(
-            "`{shown}` is not a whole number: write only digits, such as 8000"
+            "`{escaped}` is not a whole number: write only digits, such as 8000"
         )),
     }
 }
 
 /// Parses a percentage with at most one significant decimal, such as `0.5%`, into thousandths.
-fn permille(text: &str) -> Option<u64> {
+fn parse_permille(text: &str) -> Option<u64> {
     let number = text.strip_suffix('%')?.trim_end();
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let tenths = match fraction.trim_end_matches('0').as_bytes() {
@@ -147,10 +147,10 @@ mod tests {
     #[test]
     fn permille_is_written_as_a_percentage() {
         for (text, expected) in [("0.5%", 5), ("0.50 %", 5), ("2%", 20), ("10.0%", 100), ("5", 5)] {
-            assert_eq!(typed(SettingUnit::Permille, text), Ok(expected), "{text}");
+            assert_eq!(parse_with_unit(SettingUnit::Permille, text), Ok(expected), "{text}");
         }
         for text in ["0.5", "0.05%", "0.55%", "-1%", "%", "1.x%", "9999999999999999999%"] {
-            typed(SettingUnit::Permille, text).unwrap_err();
+            parse_with_unit(SettingUnit::Permille, text).unwrap_err();
         }
     }
 
@@ -215,10 +215,14 @@ mod tests {
             ("approvals.peers.drain", Value::NullValue(0), Some(None)),
             (ms, Value::StringValue(String::new()), None),
         ] {
-            assert_eq!(number(name, value(given.clone())).ok(), expected, "{name} {given:?}");
+            assert_eq!(
+                parse_value(name, value(given.clone())).ok(),
+                expected,
+                "{name} {given:?}"
+            );
         }
         for given in [Value::BoolValue(true), Value::NumberValue(1.0), Value::NullValue(0)] {
-            let refused = number("policy.nothing", value(given)).unwrap_err();
+            let refused = parse_value("policy.nothing", value(given)).unwrap_err();
             assert!(refused.to_string().contains("there is no setting"), "{refused}");
         }
     }

@@ -13,7 +13,7 @@ use http::HeaderMap;
 use proto::v1::{self, shard_service_server::ShardService};
 use raft::{Consistency, View};
 use statemachine::{
-    EndMoveStep, Epoch, Hold, HoldShard, MeshState, MoveShard, NamespaceId, PeerId, Record, Revision, StepEnd,
+    EndMoveStep, Epoch, HoldAction, HoldShard, MeshState, MoveShard, NamespaceId, PeerId, Record, Revision, StepEnd,
     record::{FencingToken, Kind, MoveStep, Shard, ShardId},
     strategy,
 };
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, ServiceRequest,
-    namespaces::{existing, namespace_id},
+    namespaces::{namespace_id, require_namespace},
 };
 use crate::{
     Error,
@@ -41,8 +41,8 @@ fn shard_id(namespace: &str, index: u32) -> Result<ShardId, Error> {
 
 /// Returns the error for a missing shard: its namespace does not exist, its number is too high, or it is not created
 /// yet.
-fn missing(mesh: &MeshState, id: &ShardId) -> Error {
-    let namespace = match existing(mesh, &id.namespace) {
+fn missing_shard_error(mesh: &MeshState, id: &ShardId) -> Error {
+    let namespace = match require_namespace(mesh, &id.namespace) {
         Ok(namespace) => namespace,
         Err(error) => return error,
     };
@@ -61,12 +61,12 @@ fn missing(mesh: &MeshState, id: &ShardId) -> Error {
 /// # Errors
 /// `compacted` for a revision that is too old. For one that is too new, `future` after a local read, because this node
 /// may be behind. After a linearizable read it is `invalid_argument`, because a retry cannot help.
-fn revision(view: &View, headers: &HeaderMap, field: &str, asked: u64) -> Result<Revision, Error> {
+fn resolve_revision(view: &View, headers: &HeaderMap, field: &str, requested: u64) -> Result<Revision, Error> {
     let head = view.position().revision;
-    let revision = if asked == 0 { head } else { Revision(asked) };
+    let revision = if requested == 0 { head } else { Revision(requested) };
     if revision > head {
         return Err(match headers::consistency(headers)? {
-            Consistency::Local => cursor::future(revision, head),
+            Consistency::Local => cursor::future_error(revision, head),
             Consistency::Linearizable => {
                 let why = format!("revision {revision} has not happened; the newest is {head}");
                 Error::invalid(field, why).with(|problem| problem.revision = head.0)
@@ -85,45 +85,44 @@ impl ShardService for Api {
         &self,
         request: Request<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_shards_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.list_shards_page(rpc)).await
     }
 
     async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::GetShardRequest>| {
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetShardRequest>| {
             let v1::GetShardRequest {
                 namespace,
                 shard,
                 at_revision,
-            } = &received.message;
+            } = &rpc.message;
             let id = shard_id(namespace, *shard)?;
-            let view = self.view(&received).await?;
+            let view = self.view(&rpc).await?;
             if *at_revision != 0 {
-                let at = revision(&view, &received.headers, "atRevision", *at_revision)?;
-                return self.shard_at(&received.call, view, id, at).await;
+                let at = resolve_revision(&view, &rpc.headers, "atRevision", *at_revision)?;
+                return self.shard_at(&rpc.call, view, id, at).await;
             }
             let mesh = &view.state().mesh;
-            let shard = mesh.shard(&id).ok_or_else(|| missing(mesh, &id))?;
-            Ok(self.shard(mesh, mesh.position().revision, shard, mesh.epoch()))
+            let shard = mesh.shard(&id).ok_or_else(|| missing_shard_error(mesh, &id))?;
+            Ok(self.shard_response(mesh, mesh.position().revision, shard, mesh.epoch()))
         })
         .await
     }
 
     async fn locate_shard(&self, request: Request<v1::LocateShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        self.serve_rpc(request, async |received: ServiceRequest<v1::LocateShardRequest>| {
-            let v1::LocateShardRequest { namespace, key } = &received.message;
+        self.serve_rpc(request, async |rpc: ServiceRequest<v1::LocateShardRequest>| {
+            let v1::LocateShardRequest { namespace, key } = &rpc.message;
             let namespace = namespace_id("namespace", namespace)?;
             if key.is_empty() {
                 return Err(Error::invalid("key", "a key is required"));
             }
-            let view = self.view(&received).await?;
+            let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
-            let found = existing(mesh, &namespace)?;
-            self.core.may_read(&received.call, found)?;
+            let found = require_namespace(mesh, &namespace)?;
+            self.core.check_namespace_access(&rpc.call, found)?;
             let index = strategy::shard_of(key.as_bytes(), found.spec.shards);
             let id = ShardId { namespace, index };
-            let shard = mesh.shard(&id).ok_or_else(|| missing(mesh, &id))?;
-            Ok(self.shard(mesh, mesh.position().revision, shard, mesh.epoch()))
+            let shard = mesh.shard(&id).ok_or_else(|| missing_shard_error(mesh, &id))?;
+            Ok(self.shard_response(mesh, mesh.position().revision, shard, mesh.epoch()))
         })
         .await
     }
@@ -132,23 +131,21 @@ impl ShardService for Api {
         &self,
         request: Request<v1::ListShardHistoryRequest>,
     ) -> Result<Response<v1::ListShardHistoryResponse>, Status> {
-        self.serve_rpc(request, |received| self.shard_history_page(received))
-            .await
+        self.serve_rpc(request, |rpc| self.shard_history_page(rpc)).await
     }
 
     async fn diff_shards(
         &self,
         request: Request<v1::DiffShardsRequest>,
     ) -> Result<Response<v1::DiffShardsResponse>, Status> {
-        self.serve_rpc(request, |received| self.shards_diff(received)).await
+        self.serve_rpc(request, |rpc| self.shards_diff(rpc)).await
     }
 
     async fn simulate_shards(
         &self,
         request: Request<v1::SimulateShardsRequest>,
     ) -> Result<Response<v1::SimulateShardsResponse>, Status> {
-        self.serve_rpc(request, |received| self.handle_simulation(received))
-            .await
+        self.serve_rpc(request, |rpc| self.handle_simulation(rpc)).await
     }
 
     async fn move_shard(&self, request: Request<v1::MoveShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -165,10 +162,10 @@ impl ShardService for Api {
 
     async fn cancel_move(&self, request: Request<v1::CancelMoveRequest>) -> Result<Response<v1::Shard>, Status> {
         let call = Call::of(&request)?;
-        let asked = request.get_ref();
-        let ended = self.cancel_command(&call, &asked.namespace, asked.shard).await;
-        let ended = ended.map_err(|error| error.into_status(&call.request_id))?;
-        let command = |_| Ok(ended.into());
+        let message = request.get_ref();
+        let cancel = self.cancel_command(&call, &message.namespace, message.shard).await;
+        let cancel = cancel.map_err(|error| error.into_status(&call.request_id))?;
+        let command = |_| Ok(cancel.into());
         self.core
             .mutate(request, command)
             .await
@@ -183,7 +180,7 @@ impl ShardService for Api {
         let command = |message: v1::AcknowledgeMoveRequest| {
             // Another process may have taken the name while the body was read.
             self.core
-                .check_holds_name(&call, &self.core.handle.view().state().mesh)?;
+                .check_owns_peer_id(&call, &self.core.handle.view().state().mesh)?;
             Ok(acknowledgement(&call, &message)?.into())
         };
         self.core
@@ -193,7 +190,8 @@ impl ShardService for Api {
     }
 
     async fn pause_shard(&self, request: Request<v1::PauseShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::PauseShardRequest| hold_command(&message.namespace, message.shard, Hold::Pause);
+        let command =
+            |message: v1::PauseShardRequest| hold_command(&message.namespace, message.shard, HoldAction::Pause);
         self.core
             .mutate(request, command)
             .await
@@ -201,7 +199,8 @@ impl ShardService for Api {
     }
 
     async fn resume_shard(&self, request: Request<v1::ResumeShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::ResumeShardRequest| hold_command(&message.namespace, message.shard, Hold::Resume);
+        let command =
+            |message: v1::ResumeShardRequest| hold_command(&message.namespace, message.shard, HoldAction::Resume);
         self.core
             .mutate(request, command)
             .await
@@ -209,7 +208,8 @@ impl ShardService for Api {
     }
 
     async fn disable_shard(&self, request: Request<v1::DisableShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::DisableShardRequest| hold_command(&message.namespace, message.shard, Hold::Disable);
+        let command =
+            |message: v1::DisableShardRequest| hold_command(&message.namespace, message.shard, HoldAction::Disable);
         self.core
             .mutate(request, command)
             .await
@@ -217,7 +217,8 @@ impl ShardService for Api {
     }
 
     async fn enable_shard(&self, request: Request<v1::EnableShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::EnableShardRequest| hold_command(&message.namespace, message.shard, Hold::Enable);
+        let command =
+            |message: v1::EnableShardRequest| hold_command(&message.namespace, message.shard, HoldAction::Enable);
         self.core
             .mutate(request, command)
             .await
@@ -225,7 +226,7 @@ impl ShardService for Api {
     }
 }
 
-fn hold_command(namespace: &str, index: u32, hold: Hold) -> Result<statemachine::Command, Error> {
+fn hold_command(namespace: &str, index: u32, hold: HoldAction) -> Result<statemachine::Command, Error> {
     let id = shard_id(namespace, index)?;
     Ok(HoldShard { id, hold }.into())
 }
@@ -240,7 +241,7 @@ fn acknowledgement(call: &Call, message: &v1::AcknowledgeMoveRequest) -> Result<
     let step = match step.map_err(|_| Error::invalid("step", "there is no such step"))? {
         v1::shard::r#move::Step::Preparing => MoveStep::Preparing,
         v1::shard::r#move::Step::Stopping => MoveStep::Stopping,
-        v1::shard::r#move::Step::Unspecified => return Err(Error::invalid("step", "name the step that is done")),
+        v1::shard::r#move::Step::Unspecified => return Err(Error::invalid("step", "set `step` to the completed step")),
     };
     let token = message.token.as_ref();
     let token =
@@ -281,10 +282,16 @@ impl Api {
     }
 
     /// Returns one shard with its token in `epoch`, and with its owner's endpoints in `current`.
-    fn shard(&self, current: &MeshState, revision: Revision, shard: &Shard, epoch: Epoch) -> Response<v1::Shard> {
-        let mut shown = convert::shard_in(shard, epoch);
-        convert::add_routing(&mut shown, current);
-        let mut response = self.record(revision, shard.meta.etag(), shown);
+    fn shard_response(
+        &self,
+        current: &MeshState,
+        revision: Revision,
+        shard: &Shard,
+        epoch: Epoch,
+    ) -> Response<v1::Shard> {
+        let mut message = convert::shard_in_epoch(shard, epoch);
+        convert::add_routing(&mut message, current);
+        let mut response = self.respond_record(revision, shard.meta.etag(), message);
         let changed_since = |owner| {
             let owner = current.peer(owner);
             owner.is_none_or(|owner| owner.meta.changed.revision > shard.meta.changed.revision)
@@ -323,14 +330,14 @@ impl Api {
             _ => return Err(Error::internal("history has no record of the mesh")),
         };
         match &found.0 {
-            Some(Record::Shard(shard)) => Ok(self.shard(&view.state().mesh, at, shard, epoch)),
-            _ => Err(missing_at(&view, &id, at)),
+            Some(Record::Shard(shard)) => Ok(self.shard_response(&view.state().mesh, at, shard, epoch)),
+            _ => Err(missing_at_error(&view, &id, at)),
         }
     }
 }
 
 /// Returns the error for a shard that did not exist at a revision, even if it does now.
-fn missing_at(view: &View, id: &ShardId, at: Revision) -> Error {
+fn missing_at_error(view: &View, id: &ShardId, at: Revision) -> Error {
     match view.state().mesh.shard(id) {
         Some(_) => {
             let hint = format!("`mesh shards history {id}` shows when it was created");
@@ -338,7 +345,7 @@ fn missing_at(view: &View, id: &ShardId, at: Revision) -> Error {
                 .hint(hint)
                 .with(|problem| problem.detail = format!("at revision {at} there was no shard `{id}`"))
         }
-        None => missing(&view.state().mesh, id),
+        None => missing_shard_error(&view.state().mesh, id),
     }
 }
 
@@ -354,7 +361,7 @@ fn selected_namespaces(mesh: &MeshState, namespace: Option<&NamespaceId>) -> Vec
 }
 
 /// Returns the changes that fit into one message, and true if some were dropped.
-fn bounded(changes: Vec<v1::ShardChange>) -> (Vec<v1::ShardChange>, bool) {
+fn truncate_changes(changes: Vec<v1::ShardChange>) -> (Vec<v1::ShardChange>, bool) {
     let mut bytes = 0;
     let fits = changes.iter().take_while(|change| {
         // Allows 4 bytes for each item's key and length.

@@ -31,8 +31,8 @@ impl Api {
             return self.fail_over(context, FailoverCause::Promote, message.id).await;
         }
         let id = cluster_id(&message.id)?;
-        let view = self.addressed_view(&context, &id).await?;
-        if let Some(retry) = self.retry_of(&context, &view, FailoverCause::Promote)? {
+        let view = self.check_target_and_read(&context, &id).await?;
+        if let Some(retry) = self.replay_command(&context, &view, FailoverCause::Promote)? {
             return self.run_on_cluster(&context, retry, None).await;
         }
         self.check_conditions(&context, &view)?;
@@ -102,7 +102,7 @@ impl Api {
         id: String,
     ) -> Result<Response<v1::ReplicationStatus>, Error> {
         let (call, id) = (&context.call, cluster_id(&id)?);
-        let view = self.addressed_view(&context, &id).await?;
+        let view = self.check_target_and_read(&context, &id).await?;
         self.check_conditions(&context, &view)?;
         if view.state().role() == Role::Active {
             let rejection = Rejection::ClusterNotReady {
@@ -135,7 +135,7 @@ impl Api {
     }
 
     /// Checks that the request names and confirms this cluster, and returns the cluster's current state.
-    async fn addressed_view(&self, context: &MutationContext, id: &ClusterId) -> Result<View, Error> {
+    async fn check_target_and_read(&self, context: &MutationContext, id: &ClusterId) -> Result<View, Error> {
         context.check_confirmation(id.as_str(), true)?;
         if *id != self.core.cluster {
             // The pipeline has forwarded requests for enrolled clusters.
@@ -166,7 +166,7 @@ impl Api {
     }
 
     /// Builds the response. Only a dry run carries the preview.
-    fn respond_locally<A>(&self, context: &MutationContext, mut shown: v1::Preview, body: A) -> Response<A> {
+    fn respond_locally<A>(&self, context: &MutationContext, mut message: v1::Preview, body: A) -> Response<A> {
         let view = self.core.handle.view();
         let (mut metadata, mut extensions) = (
             self.core.position_headers(view.position().revision),
@@ -175,11 +175,11 @@ impl Api {
         if context.is_dry_run() {
             let approvers = protection::approvers(&view.state().mesh, &context.call.method.action);
             if approvers != Approvers::None {
-                approvers.word().clone_into(&mut shown.needs_approval);
+                approvers.word().clone_into(&mut message.needs_approval);
                 metadata.insert(APPROVAL_NEEDED, HeaderValue::from_static(approvers.word()));
             }
-            shown.confirm = self.core.cluster.to_string();
-            preview::attach(&mut metadata, &mut extensions, shown);
+            message.confirm = self.core.cluster.to_string();
+            preview::attach(&mut metadata, &mut extensions, message);
         }
         Response::from_parts(MetadataMap::from_headers(metadata), body, extensions)
     }

@@ -17,7 +17,7 @@ use prometheus_client::{
 use crate::Error;
 
 /// The registry that all parts of a node share; `/metrics` shows it.
-pub type Shared = Arc<Mutex<Registry>>;
+pub type SharedRegistry = Arc<Mutex<Registry>>;
 
 /// Labels of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -169,7 +169,7 @@ impl Panics {
     }
 
     /// Counts and logs a panic, and returns the error for its request.
-    pub(crate) fn caught(&self, request_id: &str, panic: &(dyn Any + Send)) -> Error {
+    pub(crate) fn record(&self, request_id: &str, panic: &(dyn Any + Send)) -> Error {
         self.0.inc();
         let text = panic.downcast_ref::<&str>().copied();
         let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
@@ -313,13 +313,13 @@ impl Metrics {
         );
     }
 
-    pub(crate) fn request(&self, labels: RequestLabels, took: Duration) {
+    pub(crate) fn record_request(&self, labels: RequestLabels, latency: Duration) {
         let duration = DurationLabels {
             action: labels.action,
             transport: labels.transport,
         };
         self.requests.get_or_create(&labels).inc();
-        self.durations.get_or_create(&duration).observe(took.as_secs_f64());
+        self.durations.get_or_create(&duration).observe(latency.as_secs_f64());
     }
 }
 
@@ -375,7 +375,7 @@ mod tests {
             transport: "h2",
             code: "ok",
         };
-        metrics.request(labels, Duration::from_millis(3));
+        metrics.record_request(labels, Duration::from_millis(3));
         let text = render(&registry).unwrap();
         assert!(text.contains("# TYPE meshkit_api_requests_total counter\n"), "{text}");
         assert!(text.contains("# HELP meshkit_api_requests_total Requests by"), "{text}");

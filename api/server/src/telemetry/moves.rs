@@ -22,7 +22,7 @@ pub(crate) async fn count(
         };
         match received {
             Ok(recorded) => {
-                for end in ends(&recorded) {
+                for end in move_outcomes(&recorded) {
                     moves.get_or_create(&MoveLabels { end }).inc();
                 }
             }
@@ -33,7 +33,7 @@ pub(crate) async fn count(
 }
 
 /// Returns the outcome of each move that a unit ended.
-fn ends(recorded: &Recorded) -> impl Iterator<Item = &'static str> {
+fn move_outcomes(recorded: &Recorded) -> impl Iterator<Item = &'static str> {
     let unit = &recorded.unit;
     let events = match &unit.outcome {
         Outcome::Applied { events, .. } => events.as_slice(),

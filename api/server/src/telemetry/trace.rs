@@ -16,7 +16,7 @@ pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent"
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// Creates the span of a request, as a child of the caller's span.
-pub(crate) fn request(headers: &HeaderMap, request_id: &str, api: &'static str, transport: &'static str) -> Span {
+pub(crate) fn request_span(headers: &HeaderMap, request_id: &str, api: &'static str, transport: &'static str) -> Span {
     let span = tracing::error_span!(
         target: raft::traces::TARGET,
         "request",
@@ -59,9 +59,14 @@ pub(crate) fn propagate(headers: &mut HeaderMap) {
     }
 }
 
-fn header(of: &SpanContext) -> Option<HeaderValue> {
-    let text = format!("00-{}-{}-{:02x}", of.trace_id(), of.span_id(), of.trace_flags().to_u8());
-    HeaderValue::try_from(text).ok().filter(|_| of.is_valid())
+fn header(context: &SpanContext) -> Option<HeaderValue> {
+    let text = format!(
+        "00-{}-{}-{:02x}",
+        context.trace_id(),
+        context.span_id(),
+        context.trace_flags().to_u8()
+    );
+    HeaderValue::try_from(text).ok().filter(|_| context.is_valid())
 }
 
 /// Parses `version-trace-span-flags`. Returns `None` for a malformed value, which the specification says to ignore.

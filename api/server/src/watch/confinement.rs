@@ -81,7 +81,7 @@ impl ConfinedTarget {
         if let Self::Namespace(_, id) | Self::Shards(id) = &self
             && let Some(namespace) = mesh.namespace(id)
         {
-            core.may_read(call, namespace)?;
+            core.check_namespace_access(call, namespace)?;
         }
         Ok(match self {
             Self::OwnShards(id) => {
@@ -107,7 +107,7 @@ impl Confinement {
     }
 
     /// Returns true if the caller may see a record that the request selects.
-    pub(super) fn shows(&self, record: &Record) -> bool {
+    pub(super) fn allows(&self, record: &Record) -> bool {
         match self {
             Self::OwnShards(_) | Self::Shards(..) => true,
             Self::Namespaces(service) => {
@@ -120,9 +120,9 @@ impl Confinement {
     /// Refuses to resume from a revision at which the name may have belonged to another service.
     pub(super) fn check_resume(&self, from: Revision) -> Result<(), Error> {
         match self {
-            Self::OwnShards(joined) if from < *joined => Err(restart("the token is older than the peer")),
-            Self::Shards(_, created) if from < *created => Err(restart("the token is older than the namespace")),
-            Self::MissingNamespace(_) => Err(restart("the namespace does not exist")),
+            Self::OwnShards(joined) if from < *joined => Err(restart_error("the token is older than the peer")),
+            Self::Shards(_, created) if from < *created => Err(restart_error("the token is older than the namespace")),
+            Self::MissingNamespace(_) => Err(restart_error("the namespace does not exist")),
             Self::OwnShards(_) | Self::Shards(..) | Self::Namespaces(_) => Ok(()),
         }
     }
@@ -131,14 +131,18 @@ impl Confinement {
     pub(super) fn check_current(&self, mesh: &MeshState) -> Result<(), Error> {
         let created_at = |id| mesh.namespace(id).map(|namespace| namespace.meta.created.revision);
         match self {
-            Self::Shards(id, created) if created_at(id) != Some(*created) => Err(restart("the namespace was deleted")),
-            Self::MissingNamespace(id) if created_at(id).is_some() => Err(restart("the namespace was just created")),
+            Self::Shards(id, created) if created_at(id) != Some(*created) => {
+                Err(restart_error("the namespace was deleted"))
+            }
+            Self::MissingNamespace(id) if created_at(id).is_some() => {
+                Err(restart_error("the namespace was just created"))
+            }
             Self::OwnShards(_) | Self::Namespaces(_) | Self::Shards(..) | Self::MissingNamespace(_) => Ok(()),
         }
     }
 }
 
-fn restart(reason: &str) -> Error {
+fn restart_error(reason: &str) -> Error {
     Error::new(Code::Compacted, format!("cannot continue the watch: {reason}"))
         .hint("open it again with `snapshot=true` and without a token")
 }

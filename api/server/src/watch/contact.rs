@@ -40,7 +40,7 @@ impl ContactMonitor {
         });
     }
 
-    /// Refuses if this cluster has long had no quorum. It then has no leader that could learn of a takeover.
+    /// Fails if this cluster has had no quorum for [`STALENESS_MAX`]. Without a leader, it cannot learn of a takeover.
     fn check_quorum(&self, core: &Core) -> Result<(), Error> {
         let mut lost = self.quorum_lost.lock();
         *lost = (!core.handle.status().quorum.ok).then(|| lost.unwrap_or_else(Instant::now));
@@ -52,9 +52,9 @@ impl ContactMonitor {
     }
 
     /// Returns the error that ends a watch, if a check has failed since the watch began.
-    pub(super) fn verdict(&self, began: Instant) -> Result<(), Error> {
+    pub(super) fn check_since(&self, opened_at: Instant) -> Result<(), Error> {
         match &*self.failure.lock() {
-            Some((at, error)) if *at >= began => Err(error.clone()),
+            Some((at, error)) if *at >= opened_at => Err(error.clone()),
             Some(_) | None => Ok(()),
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn attach(change: &mut watch_message::Change, current: &MeshState) {
 
 /// Returns the notice for a change to the endpoints of a peer that owns shards, in `namespace` if one is given.
 ///
-/// If the peer owns none in `current`, later units of the watch replace all its shards, so no notice is needed.
+/// If the peer owns no shards in `current`, later units of the watch reassign all its shards, so no notice is needed.
 pub(super) fn notice(
     change: &Change,
     current: &MeshState,

@@ -20,14 +20,14 @@ use super::{frames::Event, subject::Subject};
 #[derive(Debug)]
 pub(crate) struct Budget {
     used: AtomicUsize,
-    most: usize,
+    max: usize,
 }
 
 impl Budget {
-    pub(crate) fn new(most: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
             used: AtomicUsize::new(0),
-            most,
+            max,
         })
     }
 }
@@ -43,7 +43,7 @@ pub(crate) struct Feed {
 }
 
 struct Inner {
-    /// Every message after this position is in `events`.
+    /// The feed's `events` hold every message after this position.
     base: Position,
     /// The last position that the feed has processed.
     head: Position,
@@ -97,7 +97,7 @@ impl Feed {
     }
 
     /// Registers a watcher at revision `at`. Returns its key and the number of resets so far.
-    pub(crate) fn enter(&self, at: Revision) -> (usize, u64) {
+    pub(crate) fn register(&self, at: Revision) -> (usize, u64) {
         let mut inner = self.inner.lock();
         let slot = Slot {
             waker: None,
@@ -118,7 +118,7 @@ impl Feed {
     }
 
     /// Unregisters a watcher.
-    pub(crate) fn leave(&self, key: usize) {
+    pub(crate) fn unregister(&self, key: usize) {
         let mut inner = self.inner.lock();
         if let Some(slot) = inner.slots.get_mut(key) {
             *slot = None;
@@ -152,7 +152,7 @@ impl Feed {
     }
 
     /// Schedules a wake-up at `due` for a watcher that is waiting for something else.
-    pub(crate) fn wait(&self, key: usize, due: Instant, cx: &Context<'_>) {
+    pub(crate) fn wake_at(&self, key: usize, due: Instant, cx: &Context<'_>) {
         let mut inner = self.inner.lock();
         if let Some(slot) = inner.slots.get_mut(key).and_then(Option::as_mut) {
             slot.due = due;
@@ -173,16 +173,16 @@ impl Feed {
     /// Returns the progress message for a position.
     pub(crate) fn progress(&self, at: Position, epoch: Option<Epoch>) -> Arc<Event> {
         let mut inner = self.inner.lock();
-        if let Some(made) = &inner.progress
-            && made.position == at
+        if let Some(event) = &inner.progress
+            && event.position == at
         {
-            return Arc::clone(made);
+            return Arc::clone(event);
         }
-        let made = Arc::new(self.subject.progress(at, epoch, &self.mesh));
+        let event = Arc::new(self.subject.progress(at, epoch, &self.mesh));
         if at == inner.head {
-            inner.progress = Some(Arc::clone(&made));
+            inner.progress = Some(Arc::clone(&event));
         }
-        made
+        event
     }
 
     /// Appends the next revision, without waking the watchers.
@@ -191,7 +191,7 @@ impl Feed {
         let mut inner = self.inner.lock();
         inner.head = recorded.unit.position;
         if let Some(event) = event {
-            self.keep(&mut inner, event);
+            self.append(&mut inner, event);
             inner.has_new_events = true;
         }
     }
@@ -208,11 +208,11 @@ impl Feed {
         woken.into_iter().for_each(Waker::wake);
     }
 
-    fn keep(&self, inner: &mut Inner, event: Event) {
+    fn append(&self, inner: &mut Inner, event: Event) {
         self.budget.used.fetch_add(event.cost(), Ordering::Relaxed);
         inner.events.push_back(Arc::new(event));
         // The newest message always stays, for watchers that keep up.
-        while inner.events.len() > 1 && self.budget.used.load(Ordering::Relaxed) > self.budget.most {
+        while inner.events.len() > 1 && self.budget.used.load(Ordering::Relaxed) > self.budget.max {
             self.drop_first(inner);
         }
     }

@@ -35,12 +35,12 @@ impl Event {
         }
     }
 
-    /// Returns the message in a wire format. `of` is its type.
-    pub(crate) fn on(&self, wire: Wire, of: &MessageDescriptor) -> Bytes {
+    /// Returns the message in a wire format. `descriptor` is its type.
+    pub(crate) fn encoded_for(&self, wire: Wire, descriptor: &MessageDescriptor) -> Bytes {
         match wire {
             Wire::Grpc => self.grpc.clone(),
             Wire::Sse => {
-                let event = || rest::event(of, self.grpc.slice(MESSAGE_HEAD_BYTES..));
+                let event = || rest::event(descriptor, self.grpc.slice(MESSAGE_HEAD_BYTES..));
                 self.sse.get_or_init(event).clone()
             }
         }
@@ -54,7 +54,7 @@ impl Event {
 }
 
 /// Encodes a message as a gRPC frame.
-pub(crate) fn grpc<M: Message>(message: &M) -> Bytes {
+pub(crate) fn encode_grpc<M: Message>(message: &M) -> Bytes {
     let length = message.encoded_len();
     // A `Vec` is fastest, because the encoder writes a few bytes at a time.
     let mut framed = Vec::with_capacity(MESSAGE_HEAD_BYTES + length);

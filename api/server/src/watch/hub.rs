@@ -96,8 +96,8 @@ impl Hub {
         }
     }
 
-    /// Returns the next value of a counter.
-    pub(crate) fn number(&self) -> u32 {
+    /// Counts a new watch, and returns its sequence number.
+    pub(crate) fn next_watch_number(&self) -> u32 {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -157,9 +157,9 @@ impl Hub {
                 // Installing a snapshot broadcasts no units, so the tick detects it.
                 _ = tick.tick(), if missed || self.has_feeds() => {
                     missed |= units.is_empty() && core.handle.view().position() != self.inner.lock().head;
-                    let broken = core.stop.is_cancelled() || core.check_serves().is_err();
+                    let must_close = core.stop.is_cancelled() || core.check_state_intact().is_err();
                     self.contact.tick(&core);
-                    self.tick(broken);
+                    self.tick(must_close);
                 }
                 () = self.feed_added.notified() => missed |= self.is_replaced(&core),
                 // A reseed can replace revisions within one timeline, which positions do not show.
@@ -210,19 +210,19 @@ impl Hub {
 
     /// Processes a revision and those already queued behind it. Returns false if there is a gap.
     fn process_batch(&self, core: &Core, first: Arc<Recorded>, units: &mut broadcast::Receiver<Arc<Recorded>>) -> bool {
-        let mut follows = self.process_revision(core, first);
+        let mut is_contiguous = self.process_revision(core, first);
         for _ in 1..BURST_MAX {
-            if !follows {
+            if !is_contiguous {
                 break;
             }
-            follows = match units.try_recv() {
+            is_contiguous = match units.try_recv() {
                 Ok(recorded) => self.process_revision(core, recorded),
                 Err(TryRecvError::Lagged(_)) => false,
                 // The main loop's next receive notices a closed channel.
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
             };
         }
-        follows
+        is_contiguous
     }
 
     /// Wakes the watchers of all feeds that have new messages.
@@ -277,11 +277,11 @@ impl Hub {
             match core.history.read("watch-hub", Instant::now() + READ_WITHIN, read).await {
                 Ok(units) if units.is_empty() => return false,
                 Ok(units) => {
-                    let follows = units
+                    let is_contiguous = units
                         .into_iter()
                         .all(|(recorded, _)| self.process_revision(core, recorded));
                     self.wake();
-                    if !follows {
+                    if !is_contiguous {
                         return false;
                     }
                 }

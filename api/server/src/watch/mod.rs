@@ -65,7 +65,7 @@ pub(crate) struct WatchRequest<'a> {
     pub(crate) message: &'a [u8],
     pub(crate) wire: Wire,
     /// The deadline of the stream.
-    pub(crate) ends: Instant,
+    pub(crate) deadline: Instant,
 }
 
 /// Opens a watch.
@@ -79,11 +79,11 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         headers,
         message,
         wire,
-        ends,
+        deadline: ends,
     } = request;
     let method = call.method;
     let level = core.handle.view().state().mesh.feature_level();
-    let (mut subject, watch_options) = Subject::read(method, message, level)?;
+    let (mut subject, watch_options) = Subject::parse(method, message, level)?;
     let target = ConfinedTarget::of(core, &call, message)?;
     let interval = interval(&watch_options)?;
     let permit = core.permits.watch(call.principal.as_ref().into())?;
@@ -94,7 +94,10 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         resumed.map_or(Ok(()), |from| confinement.check_resume(from.revision))?;
         subject.confine(confinement);
     }
-    let (at, snapshot) = resumed.map_or_else(|| without_token(&subject, &watch_options, &view), |from| (from, None));
+    let (at, snapshot) = resumed.map_or_else(
+        || initial_position(&subject, &watch_options, &view),
+        |from| (from, None),
+    );
     hub.wait_until_current(core).await;
     let begun = first_message(core, &call, headers, interval);
     let token = match snapshot {
@@ -113,23 +116,23 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let counted = GaugeGuard::new(&core.metrics.watches.get_or_create_owned(&labels));
     let sent = core.metrics.watch_messages.get_or_create_owned(&labels.into());
     let feed = hub.feed(subject, core.mesh(), sent);
-    let first = interval * (1 + hub.number() % SPREAD) / SPREAD;
-    let caller = Subscriber {
+    let first = interval * (1 + hub.next_watch_number() % SPREAD) / SPREAD;
+    let subscriber = Subscriber {
         call,
         address,
         wire,
         interval,
-        ends,
+        deadline: ends,
         _permit: permit,
         _counted: counted,
     };
-    let beginning = WatchStart {
+    let watch_start = WatchStart {
         at,
         begun,
         snapshot,
         progress_at: Instant::now() + first,
     };
-    let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), feed, caller, beginning);
+    let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), feed, subscriber, watch_start);
     Ok(build_response(core, wire, at.revision, watcher))
 }
 
@@ -166,7 +169,7 @@ async fn start(
     }
     contact::check(core).await?;
     if let Err(error) = wait_for_position(core, position, call.deadline).await {
-        // The active cluster can continue a token that this one has not reached.
+        // This cluster has not reached the token's position, but the active cluster may be able to resume from it.
         if error.code() == Code::Future {
             core.check_not_standby()?;
         }
@@ -208,17 +211,17 @@ fn interval(watch_options: &WatchOptions) -> Result<Duration, Error> {
     let Some(given) = watch_options.progress else {
         return Ok(PROGRESS_DEFAULT);
     };
-    let wrong = || Error::invalid("progressInterval", "must be from 100ms to 10s");
-    let interval = convert::checked_duration(given).ok_or_else(wrong)?;
+    let invalid = || Error::invalid("progressInterval", "must be from 100ms to 10s");
+    let interval = convert::checked_duration(given).ok_or_else(invalid)?;
     if (PROGRESS_MIN..=PROGRESS_MAX).contains(&interval) {
         Ok(interval)
     } else {
-        Err(wrong())
+        Err(invalid())
     }
 }
 
 /// Returns the first position and the snapshot of a watch without a resume token.
-fn without_token(subject: &Subject, watch_options: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
+fn initial_position(subject: &Subject, watch_options: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
     let mesh = &view.state().mesh;
     match (watch_options.snapshot, subject.is_audit()) {
         (false, _) => (mesh.position(), None),
@@ -255,9 +258,9 @@ async fn wait_for_position(core: &Core, position: Position, deadline: Instant) -
             Err(error) => error,
         };
         // A timeline that has not reached this node yet looks like one that was cut off.
-        let may_come =
+        let may_arrive =
             matches!(error.code(), Code::Future | Code::Diverged) && position.revision > view.position().revision;
-        if !may_come || !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {
+        if !may_arrive || !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {
             return Err(error);
         }
     }

@@ -49,23 +49,23 @@ pub(crate) async fn next_batch(
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(core.config.deadlines.request_max_ms);
     let read = move |cancellation: &ReadCancellation| {
         check(at, &view)?;
-        let mut past = HistoryBatch {
+        let mut batch = HistoryBatch {
             events: VecDeque::new(),
             upto: at,
         };
         let (mut bytes, mut scanned) = (0, 0);
-        while bytes < BYTES_MAX && scanned < SCANNED_MAX && !cancellation.is_over() {
-            let units = read(&view, past.upto.revision)?;
+        while bytes < BYTES_MAX && scanned < SCANNED_MAX && !cancellation.is_cancelled() {
+            let units = read(&view, batch.upto.revision)?;
             if units.is_empty() {
                 break;
             }
             scanned += CHUNK;
-            let more = filter_units(&feed, past.upto, units, &view);
+            let more = filter_units(&feed, batch.upto, units, &view);
             bytes += more.events.iter().map(|event| event.cost()).sum::<usize>();
-            past.events.extend(more.events);
-            past.upto = more.upto;
+            batch.events.extend(more.events);
+            batch.upto = more.upto;
         }
-        Ok(past)
+        Ok(batch)
     };
     core.history.read(&request_id, deadline, read).await
 }
@@ -75,18 +75,18 @@ pub(crate) async fn next_batch(
 /// # Errors
 /// `diverged`, `future`, or `compacted` with the oldest available revision.
 pub(crate) fn check(at: Position, view: &View) -> Result<(), Error> {
-    let anew = "start again with a snapshot; the changes in between are not available";
+    let hint = "start again with a snapshot; the changes in between are not available";
     // Before the first revision there is no timeline.
     if at.revision > Revision(0) {
         cursor::check_replicated(at, view.state())?;
         cursor::check_on_history(at, &view.state().mesh).map_err(|error| match error.code() {
-            Code::Diverged => error.hint(anew),
+            Code::Diverged => error.hint(hint),
             _ => error,
         })?;
     }
     let oldest = view.oldest();
     if at.revision.next() < oldest {
-        return Err(cursor::compacted(at.revision, oldest).hint(anew));
+        return Err(cursor::compacted_error(at.revision, oldest).hint(hint));
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ pub(crate) fn read(view: &View, after: Revision) -> Result<ChainedUnits, Error> 
     if first > last {
         return Ok(ChainedUnits::new());
     }
-    history::chained(view, first, last)
+    history::read_chained(view, first, last)
 }
 
 fn filter_units(feed: &Feed, after: Position, units: ChainedUnits, view: &View) -> HistoryBatch {

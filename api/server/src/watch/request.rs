@@ -70,8 +70,8 @@ pub(super) fn all(request: v1::WatchRequest, level: u32) -> ParsedRequest {
         cluster,
         ..Filters::default()
     };
-    let selects = records(&wanted, filters);
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    let selection = records(&wanted, filters);
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn peers(request: v1::WatchPeersRequest, level: u32) -> ParsedRequest {
@@ -89,9 +89,9 @@ pub(super) fn peers(request: v1::WatchPeersRequest, level: u32) -> ParsedRequest
         id: wanted.clone(),
         ..Filters::default()
     };
-    let selects = records(&[Kind::Peer], filters);
+    let selection = records(&[Kind::Peer], filters);
     let key = vec![status.to_string(), cluster, selector, wanted];
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn operations(request: v1::WatchOperationsRequest) -> ParsedRequest {
@@ -108,9 +108,9 @@ pub(super) fn operations(request: v1::WatchOperationsRequest) -> ParsedRequest {
         id: wanted.clone(),
         ..Filters::default()
     };
-    let selects = records(&[Kind::Operation], filters);
+    let selection = records(&[Kind::Operation], filters);
     let key = vec![state.to_string(), target, wanted];
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn clusters(request: v1::WatchClustersRequest) -> ParsedRequest {
@@ -126,9 +126,9 @@ pub(super) fn clusters(request: v1::WatchClustersRequest) -> ParsedRequest {
         id: wanted.clone(),
         ..Filters::default()
     };
-    let selects = records(&[Kind::Cluster], filters);
+    let selection = records(&[Kind::Cluster], filters);
     let key = vec![state.to_string(), wanted];
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn approvals(request: v1::WatchApprovalsRequest) -> ParsedRequest {
@@ -147,9 +147,9 @@ pub(super) fn approvals(request: v1::WatchApprovalsRequest) -> ParsedRequest {
         id: wanted.clone(),
         ..Filters::default()
     };
-    let selects = records(&[Kind::Approval], filters);
+    let selection = records(&[Kind::Approval], filters);
     let key = vec![status.to_string(), target, requester, action, wanted];
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn namespaces(request: v1::WatchNamespacesRequest) -> ParsedRequest {
@@ -165,9 +165,9 @@ pub(super) fn namespaces(request: v1::WatchNamespacesRequest) -> ParsedRequest {
         id: wanted.clone(),
         ..Filters::default()
     };
-    let selects = records(&[Kind::Namespace], filters);
+    let selection = records(&[Kind::Namespace], filters);
     let key = vec![phase.to_string(), wanted];
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
@@ -188,12 +188,12 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
         follow_endpoints,
         ..Filters::default()
     };
-    let selects = records(&[Kind::Shard], filters);
+    let selection = records(&[Kind::Shard], filters);
     let number = shard.map(|index| index.to_string()).unwrap_or_default();
     let mut key = vec![namespace, owner, status.to_string(), peer, number];
     // Added only if set, so that tokens of earlier releases stay valid.
     key.extend(follow_endpoints.then(|| "endpoints".to_owned()));
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn plans(request: v1::WatchRebalancePlansRequest) -> ParsedRequest {
@@ -209,9 +209,9 @@ pub(super) fn plans(request: v1::WatchRebalancePlansRequest) -> ParsedRequest {
         id: id.clone(),
         ..Filters::default()
     };
-    let selects = records(&[Kind::Plan], filters);
+    let selection = records(&[Kind::Plan], filters);
     let key = vec![state.to_string(), id];
-    Ok((selects, watch_options(token, snapshot, progress_interval), key))
+    Ok((selection, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn rebalancer(request: v1::WatchRebalancerRequest) -> ParsedRequest {
@@ -220,8 +220,8 @@ pub(super) fn rebalancer(request: v1::WatchRebalancerRequest) -> ParsedRequest {
         snapshot,
         progress_interval,
     } = request;
-    let selects = records(&[Kind::Rebalancer], Filters::default());
-    Ok((selects, watch_options(token, snapshot, progress_interval), Vec::new()))
+    let selection = records(&[Kind::Rebalancer], Filters::default());
+    Ok((selection, watch_options(token, snapshot, progress_interval), Vec::new()))
 }
 
 pub(super) fn audit(request: v1::WatchAuditRequest) -> ParsedRequest {

@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// A snapshot in progress: the state at one revision, and the start of the next chunk.
 pub(crate) struct Snapshot {
     mesh: MeshState,
-    place: SnapshotCursor,
+    cursor: SnapshotCursor,
 }
 
 enum SnapshotCursor {
@@ -79,9 +79,9 @@ impl Chunk {
     /// Adds a record if it is selected. Returns true if the chunk is full.
     fn add(&mut self, subject: &Subject, record: &Record) -> bool {
         if subject.selects(record)
-            && let Some(mut shown) = api_records::record(record)
+            && let Some(mut message) = api_records::record(record)
         {
-            if let Some(v1::audit_record::record::Record::Shard(shard)) = &mut shown.record
+            if let Some(v1::audit_record::record::Record::Shard(shard)) = &mut message.record
                 && let Some(token) = &mut shard.token
             {
                 token.mesh_epoch = self.mesh.epoch().0;
@@ -89,8 +89,8 @@ impl Chunk {
                     convert::add_routing(shard, &self.mesh);
                 }
             }
-            self.bytes += shown.encoded_len();
-            self.items.push(shown);
+            self.bytes += message.encoded_len();
+            self.items.push(message);
         }
         self.items.len() >= CHUNK_ITEMS_MAX || self.bytes >= CHUNK_BYTES
     }
@@ -109,7 +109,7 @@ impl Chunk {
 impl Snapshot {
     pub(crate) fn new(subject: &Subject, mesh: MeshState) -> Self {
         let place = SnapshotCursor::of(subject, 0);
-        Self { mesh, place }
+        Self { mesh, cursor: place }
     }
 
     pub(crate) fn position(&self) -> Position {
@@ -124,7 +124,7 @@ impl Snapshot {
             mesh: self.mesh.clone(),
         };
         while !self.fill(subject, &mut chunk) {}
-        let last = matches!(self.place, SnapshotCursor::End);
+        let last = matches!(self.cursor, SnapshotCursor::End);
         let position = self.position();
         let token = if last {
             subject.token(mesh, position)
@@ -135,7 +135,7 @@ impl Snapshot {
             items: chunk.items,
             last,
         };
-        let bytes = frames::grpc(&v1::WatchMessage {
+        let bytes = frames::encode_grpc(&v1::WatchMessage {
             message: Some(v1::watch_message::Message::Snapshot(snapshot)),
             token,
             revision: position.revision.0,
@@ -146,12 +146,12 @@ impl Snapshot {
     /// Adds records of the current kind. Returns true if the chunk is full or the snapshot is complete.
     fn fill(&mut self, subject: &Subject, chunk: &mut Chunk) -> bool {
         let mesh = &self.mesh;
-        // `rest` is the place to continue within the kind, if the chunk filled up.
-        let (kind, rest) = match &self.place {
+        // `resume` is the position to continue from within the kind, if the chunk filled up.
+        let (kind, resume) = match &self.cursor {
             SnapshotCursor::Clusters(from) => {
                 let last = chunk.add_all(subject, mesh.clusters_after(from.as_ref()), Record::Cluster);
-                let rest = last.map(|last| SnapshotCursor::Clusters(Some(last.id.clone())));
-                (Kind::Cluster, rest)
+                let resume = last.map(|last| SnapshotCursor::Clusters(Some(last.id.clone())));
+                (Kind::Cluster, resume)
             }
             SnapshotCursor::Config => {
                 if let Some(record) = mesh.record(Kind::Config, Config::ID) {
@@ -161,33 +161,33 @@ impl Snapshot {
             }
             SnapshotCursor::Peers(from) => {
                 let last = chunk.add_all(subject, mesh.peers_after(from.as_ref()), Record::Peer);
-                let rest = last.map(|last| SnapshotCursor::Peers(Some(last.id.clone())));
-                (Kind::Peer, rest)
+                let resume = last.map(|last| SnapshotCursor::Peers(Some(last.id.clone())));
+                (Kind::Peer, resume)
             }
             SnapshotCursor::Operations(from) => {
                 let last = chunk.add_all(subject, mesh.operations_before(from.as_ref()), Record::Operation);
-                let rest = last.map(|last| SnapshotCursor::Operations(Some(last.id.clone())));
-                (Kind::Operation, rest)
+                let resume = last.map(|last| SnapshotCursor::Operations(Some(last.id.clone())));
+                (Kind::Operation, resume)
             }
             SnapshotCursor::Approvals(from) => {
                 let last = chunk.add_all(subject, mesh.approvals_before(from.as_ref()), Record::Approval);
-                let rest = last.map(|last| SnapshotCursor::Approvals(Some(last.id.clone())));
-                (Kind::Approval, rest)
+                let resume = last.map(|last| SnapshotCursor::Approvals(Some(last.id.clone())));
+                (Kind::Approval, resume)
             }
             SnapshotCursor::Namespaces(from) => {
                 let last = chunk.add_all(subject, mesh.namespaces_after(from.as_ref()), Record::Namespace);
-                let rest = last.map(|last| SnapshotCursor::Namespaces(Some(last.id.clone())));
-                (Kind::Namespace, rest)
+                let resume = last.map(|last| SnapshotCursor::Namespaces(Some(last.id.clone())));
+                (Kind::Namespace, resume)
             }
             SnapshotCursor::Shards(from) => {
                 let last = chunk.add_all(subject, mesh.shards_after(from.as_ref()), Record::Shard);
-                let rest = last.map(|last| SnapshotCursor::Shards(Some(last.id.clone())));
-                (Kind::Shard, rest)
+                let resume = last.map(|last| SnapshotCursor::Shards(Some(last.id.clone())));
+                (Kind::Shard, resume)
             }
             SnapshotCursor::Plans(from) => {
                 let last = chunk.add_all(subject, mesh.plans_before(from.as_ref()), Record::Plan);
-                let rest = last.map(|last| SnapshotCursor::Plans(Some(last.id.clone())));
-                (Kind::Plan, rest)
+                let resume = last.map(|last| SnapshotCursor::Plans(Some(last.id.clone())));
+                (Kind::Plan, resume)
             }
             SnapshotCursor::Rebalancer => {
                 if let Some(record) = mesh.record(Kind::Rebalancer, Rebalancer::ID) {
@@ -197,12 +197,12 @@ impl Snapshot {
             }
             SnapshotCursor::End => return true,
         };
-        let full = rest.is_some();
+        let full = resume.is_some();
         let next = KINDS
             .iter()
             .position(|known| *known == kind)
             .map_or(KINDS.len(), |at| at + 1);
-        self.place = rest.unwrap_or_else(|| SnapshotCursor::of(subject, next));
+        self.cursor = resume.unwrap_or_else(|| SnapshotCursor::of(subject, next));
         full
     }
 }

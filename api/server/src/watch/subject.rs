@@ -51,7 +51,7 @@ pub(crate) struct Subject {
     pub(crate) key: Vec<String>,
     /// The filter that its tokens are bound to.
     pub(crate) filter: Filter,
-    selects: Selection,
+    selection: Selection,
     pub(super) confinement: Option<Confinement>,
 }
 
@@ -96,7 +96,7 @@ impl Subject {
     ///
     /// # Errors
     /// `invalid_argument`.
-    pub(crate) fn read(method: &'static Method, message: &[u8], level: u32) -> Result<(Self, WatchOptions), Error> {
+    pub(crate) fn parse(method: &'static Method, message: &[u8], level: u32) -> Result<(Self, WatchOptions), Error> {
         let (selects, watch_options, key) = match method.name.as_str() {
             "Watch" => request::all(decode(message)?, level)?,
             "WatchPeers" => request::peers(decode(message)?, level)?,
@@ -128,7 +128,7 @@ impl Subject {
             method,
             key: std::iter::once(method.name.clone()).chain(key).collect(),
             filter,
-            selects,
+            selection: selects,
             confinement: None,
         };
         Ok((subject, watch_options))
@@ -149,12 +149,12 @@ impl Subject {
 
     /// Returns true for a watch of the audit trail.
     pub(crate) fn is_audit(&self) -> bool {
-        matches!(self.selects, Selection::Trail { .. })
+        matches!(self.selection, Selection::Trail { .. })
     }
 
     /// Returns the kinds of record that a snapshot must scan.
     pub(crate) fn kinds(&self) -> &[Kind] {
-        match &self.selects {
+        match &self.selection {
             Selection::Records { kinds, .. } => kinds,
             Selection::Trail { .. } => &[],
         }
@@ -167,7 +167,7 @@ impl Subject {
 
     /// Returns true if the watch selects the record.
     pub(crate) fn selects(&self, record: &Record) -> bool {
-        let Selection::Records { kinds, filters } = &self.selects else {
+        let Selection::Records { kinds, filters } = &self.selection else {
             return false;
         };
         let Filters {
@@ -188,7 +188,7 @@ impl Subject {
         if self
             .confinement
             .as_ref()
-            .is_some_and(|confinement| !confinement.shows(record))
+            .is_some_and(|confinement| !confinement.allows(record))
         {
             return false;
         }
@@ -225,7 +225,7 @@ impl Subject {
     ) -> Option<Event> {
         let position = recorded.unit.position;
         let revision = position.revision.0;
-        let bytes = match &self.selects {
+        let bytes = match &self.selection {
             Selection::Records { filters, .. } => {
                 let changes: Vec<_> = recorded
                     .unit
@@ -250,7 +250,7 @@ impl Subject {
                 }
                 let message =
                     v1::watch_message::Message::Unit(unit(recorded, changes, notices, self.confinement.is_none()));
-                frames::grpc(&v1::WatchMessage {
+                frames::encode_grpc(&v1::WatchMessage {
                     message: Some(message),
                     token: self.token(mesh, position),
                     revision,
@@ -261,7 +261,7 @@ impl Subject {
                     return None;
                 }
                 let record = convert::audit(recorded, previous, *canonical);
-                frames::grpc(&v1::WatchAuditMessage {
+                frames::encode_grpc(&v1::WatchAuditMessage {
                     message: Some(v1::watch_audit_message::Message::Record(record)),
                     token: self.token(mesh, position),
                     revision,
@@ -278,13 +278,13 @@ impl Subject {
             epoch: epoch.map(|epoch| epoch.0),
         };
         let bytes = if self.is_audit() {
-            frames::grpc(&v1::WatchAuditMessage {
+            frames::encode_grpc(&v1::WatchAuditMessage {
                 message: Some(v1::watch_audit_message::Message::Progress(progress)),
                 token,
                 revision,
             })
         } else {
-            frames::grpc(&v1::WatchMessage {
+            frames::encode_grpc(&v1::WatchMessage {
                 message: Some(v1::watch_message::Message::Progress(progress)),
                 token,
                 revision,
@@ -297,13 +297,13 @@ impl Subject {
     pub(crate) fn first_message(&self, begun: v1::watch_message::Begun, position: Position, token: String) -> Event {
         let revision = position.revision.0;
         let bytes = if self.is_audit() {
-            frames::grpc(&v1::WatchAuditMessage {
+            frames::encode_grpc(&v1::WatchAuditMessage {
                 message: Some(v1::watch_audit_message::Message::Begun(begun)),
                 token,
                 revision,
             })
         } else {
-            frames::grpc(&v1::WatchMessage {
+            frames::encode_grpc(&v1::WatchMessage {
                 message: Some(v1::watch_message::Message::Begun(begun)),
                 token,
                 revision,
@@ -327,7 +327,7 @@ impl Subject {
             before,
             after,
         } = api_records::change(change)?;
-        let mut shown = v1::watch_message::Change {
+        let mut message = v1::watch_message::Change {
             r#type: kind.into(),
             kind: word,
             id,
@@ -335,9 +335,9 @@ impl Subject {
             after,
         };
         if self.shows_endpoints() {
-            endpoints::attach(&mut shown, current);
+            endpoints::attach(&mut message, current);
         }
-        Some(shown)
+        Some(message)
     }
 }
 

@@ -90,11 +90,11 @@ fn applied(revision: u64, changes: Vec<(Option<Record>, Option<Record>)>) -> Rec
 
 fn subject(action: &str, message: &impl Message) -> Subject {
     let method = methods::by_action(action).unwrap();
-    Subject::read(method, &message.encode_to_vec(), 3).unwrap().0
+    Subject::parse(method, &message.encode_to_vec(), 3).unwrap().0
 }
 
 fn decoded(event: &Event, subject: &Subject) -> v1::WatchMessage {
-    let bytes = event.on(Wire::Grpc, &subject.method.output);
+    let bytes = event.encoded_for(Wire::Grpc, &subject.method.output);
     v1::WatchMessage::decode(&bytes[5..]).unwrap()
 }
 
@@ -183,7 +183,7 @@ fn next(feed: &Feed, key: usize, resets: u64, revision: u64) -> FeedPoll {
 #[tokio::test]
 async fn feed_keeps_messages_until_all_watchers_have_them() {
     let feed = feed(1 << 20);
-    let ((slow, resets), (quick, _)) = (feed.enter(Revision(1)), feed.enter(Revision(1)));
+    let ((slow, resets), (quick, _)) = (feed.register(Revision(1)), feed.register(Revision(1)));
     for revision in 2..=4 {
         push(&feed, revision);
     }
@@ -194,10 +194,10 @@ async fn feed_keeps_messages_until_all_watchers_have_them() {
     assert!(matches!(next(&feed, quick, resets, 4), FeedPoll::Idle(head) if head == at(4)));
     assert_eq!(feed.tick(Instant::now(), false), Some(3));
     assert!(matches!(next(&feed, slow, resets, 1), FeedPoll::Event(event, 3) if event.position == at(2)));
-    feed.leave(slow);
+    feed.unregister(slow);
     feed.tick(Instant::now(), false);
     // No registered watcher needs the messages, so they are dropped. A later watcher reads history.
-    let (late, resets) = feed.enter(Revision(1));
+    let (late, resets) = feed.register(Revision(1));
     assert!(matches!(next(&feed, late, resets, 1), FeedPoll::Behind));
     assert!(matches!(next(&feed, late, resets, 4), FeedPoll::Idle(_)));
     // A watcher that has read history ahead of the feed gets no duplicates.
@@ -208,7 +208,7 @@ async fn feed_keeps_messages_until_all_watchers_have_them() {
 #[tokio::test]
 async fn messages_over_the_budget_are_read_from_history() {
     let feed = feed(1);
-    let (key, resets) = feed.enter(Revision(1));
+    let (key, resets) = feed.register(Revision(1));
     push(&feed, 2);
     push(&feed, 3);
     assert!(matches!(next(&feed, key, resets, 1), FeedPoll::Behind));
@@ -218,7 +218,7 @@ async fn messages_over_the_budget_are_read_from_history() {
 #[tokio::test]
 async fn feed_reset_sends_all_watchers_to_history() {
     let feed = feed(1 << 20);
-    let (key, resets) = feed.enter(Revision(1));
+    let (key, resets) = feed.register(Revision(1));
     push(&feed, 2);
     feed.reset_to(at(9));
     // Even a watcher at or beyond the head revision, because it may be on another timeline.
@@ -302,7 +302,7 @@ fn tokens_are_those_of_the_first_release() {
     ] {
         let method = methods::by_action(action).unwrap();
         let message = proto::json::read(&method.input, request.as_bytes()).unwrap();
-        let (subject, _) = Subject::read(method, &message.encode_to_vec(), 2).unwrap();
+        let (subject, _) = Subject::parse(method, &message.encode_to_vec(), 2).unwrap();
         let expected = format!("{MESH_AND_POSITION}{filter}");
         assert_eq!(subject.token(&mesh(), position), expected, "{action} {request}");
     }

@@ -40,7 +40,7 @@ use crate::{
 type FramePoll = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// Maximum number of consecutive history reads without progress before the watch fails.
-const EMPTY_MAX: u32 = 3;
+const EMPTY_READS_MAX: u32 = 3;
 
 /// The client of a watch, with its wire format, deadline and permit.
 pub(crate) struct Subscriber {
@@ -49,7 +49,7 @@ pub(crate) struct Subscriber {
     pub(crate) wire: Wire,
     /// Maximum interval between progress messages.
     pub(crate) interval: Duration,
-    pub(crate) ends: Instant,
+    pub(crate) deadline: Instant,
     pub(crate) _permit: Permit,
     pub(crate) _counted: GaugeGuard,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Watcher {
     core: Arc<Core>,
     hub: Arc<Hub>,
     feed: Arc<Feed>,
-    caller: Subscriber,
+    subscriber: Subscriber,
     /// Its key in the feed, and the number of feed resets that it has seen.
     key: usize,
     resets: u64,
@@ -79,7 +79,7 @@ pub(crate) struct Watcher {
     is_resumable: bool,
     /// True once the watch has caught up.
     live: bool,
-    empty: u32,
+    empty_reads: u32,
     progress_at: Instant,
     /// The time at which the last message was sent. Cleared when the client polls and none is waiting.
     last_sent: Option<Instant>,
@@ -101,35 +101,29 @@ enum Stage {
 }
 
 impl Watcher {
-    pub(crate) fn new(
-        core: Arc<Core>,
-        hub: Arc<Hub>,
-        feed: Arc<Feed>,
-        caller: Subscriber,
-        beginning: WatchStart,
-    ) -> Self {
+    pub(crate) fn new(core: Arc<Core>, hub: Arc<Hub>, feed: Arc<Feed>, caller: Subscriber, start: WatchStart) -> Self {
         let WatchStart {
             at,
             begun,
             snapshot,
             progress_at,
-        } = beginning;
-        let (key, resets) = feed.enter(at.revision);
-        let standing = caller.call.standing.clone();
+        } = start;
+        let (key, resets) = feed.register(at.revision);
+        let standing = caller.call.certificate_trust.clone();
         let withdrawn =
-            standing.map(|standing| -> BoxFuture<'static, ()> { Box::pin(async move { standing.withdrawn().await }) });
+            standing.map(|standing| -> BoxFuture<'static, ()> { Box::pin(async move { standing.revoked().await }) });
         Self {
             core,
             hub,
             feed,
-            caller,
+            subscriber: caller,
             key,
             resets,
             at,
             is_resumable: snapshot.is_none(),
             stage: Stage::Begun(Box::new((begun, snapshot))),
             live: false,
-            empty: 0,
+            empty_reads: 0,
             progress_at,
             last_sent: None,
             withdrawn,
@@ -144,39 +138,39 @@ impl Watcher {
         if self.core.stop.is_cancelled() {
             return Err(Error::new(Code::Unavailable, "this node is stopping").hint("resume on another node"));
         }
-        self.core.check_serves()?;
+        self.core.check_state_intact()?;
         // A stale snapshot that the client asked for is sent to its end.
         if self.is_resumable {
-            self.hub.contact.verdict(self.began)?;
+            self.hub.contact.check_since(self.began)?;
         }
-        self.core.check_not_revoked(&self.caller.call.principal)?;
+        self.core.check_not_revoked(&self.subscriber.call.principal)?;
         if self
-            .caller
+            .subscriber
             .call
-            .standing
+            .certificate_trust
             .as_ref()
-            .is_some_and(IdentityStatus::is_withdrawn)
+            .is_some_and(IdentityStatus::is_revoked)
         {
             return Err(self.untrusted_error());
         }
-        let expires = self.caller.call.principal.expires_s;
+        let expires = self.subscriber.call.principal.expires_s;
         if expires.is_some_and(|end| end <= self.core.clock.wall_ms() / 1000) {
             return Err(
                 Error::new(Code::CredentialExpired, "the credential of this watch has expired")
                     .hint("get a new one and resume with the token"),
             );
         }
-        if now >= self.caller.ends {
+        if now >= self.subscriber.deadline {
             return Err(
                 Error::new(Code::DeadlineExceeded, "the stream's deadline has passed").hint("resume with the token")
             );
         }
-        let patience = Duration::from_millis(self.core.config.deadlines.watch_stall_ms);
+        let stall_timeout = Duration::from_millis(self.core.config.deadlines.watch_stall_ms);
         match self.last_sent {
-            Some(last_sent) if now.saturating_duration_since(last_sent) > patience => {
+            Some(last_sent) if now.saturating_duration_since(last_sent) > stall_timeout => {
                 let measured = format!("{} ms", now.saturating_duration_since(last_sent).as_millis());
                 let detail = "the client did not read this watch's pending messages for too long";
-                Err(too_slow(detail, measured, format!("{} ms", patience.as_millis())))
+                Err(too_slow(detail, measured, format!("{} ms", stall_timeout.as_millis())))
             }
             _ => Ok(()),
         }
@@ -195,7 +189,7 @@ impl Watcher {
 
     /// Returns the error for a connection that closes because its certificate's CA was removed.
     fn untrusted_error(&self) -> Error {
-        match self.caller.call.principal.proof {
+        match self.subscriber.call.principal.proof {
             Proof::Certificate => Error::new(
                 Code::CredentialExpired,
                 "the authority of this watch's certificate is not trusted here any more",
@@ -211,22 +205,18 @@ impl Watcher {
 
     /// Fails if a watch that had caught up has fallen too far behind.
     fn check_lag(&self, lag: u64) -> Result<(), Error> {
-        let most = self.core.config.limits.watch_lag_revisions_max;
-        if self.live && lag > most {
+        let max = self.core.config.limits.watch_lag_revisions_max;
+        if self.live && lag > max {
             let detail = "this watch has fallen too far behind";
-            return Err(too_slow(
-                detail,
-                format!("{lag} revisions"),
-                format!("{most} revisions"),
-            ));
+            return Err(too_slow(detail, format!("{lag} revisions"), format!("{max} revisions")));
         }
         Ok(())
     }
 
     /// Returns the time by which the watch must be polled again.
     fn next_wake_up(&self, now: Instant) -> Instant {
-        let mut due = self.progress_at.min(self.caller.ends);
-        if let Some(end_s) = self.caller.call.principal.expires_s {
+        let mut due = self.progress_at.min(self.subscriber.deadline);
+        if let Some(end_s) = self.subscriber.call.principal.expires_s {
             let left_ms = end_s.saturating_mul(1000).saturating_sub(self.core.clock.wall_ms());
             due = due.min(now + Duration::from_millis(left_ms.min(3_600_000)));
         }
@@ -246,9 +236,9 @@ impl Watcher {
     }
 
     fn send_event(&mut self, event: &Event, now: Instant) -> FramePoll {
-        let bytes = event.on(self.caller.wire, &self.feed.subject.method.output);
+        let bytes = event.encoded_for(self.subscriber.wire, &self.feed.subject.method.output);
         self.last_sent = Some(now);
-        self.progress_at = now + self.caller.interval;
+        self.progress_at = now + self.subscriber.interval;
         Poll::Ready(Some(Ok(Frame::data(bytes))))
     }
 
@@ -266,24 +256,24 @@ impl Watcher {
             match &mut self.stage {
                 Stage::Begun(_) => return Ok(self.begin(now)),
                 Stage::Snapshot(snapshot) => {
-                    let (piece, last) = snapshot.next(&self.feed.subject, &self.feed.mesh);
+                    let (chunk, last) = snapshot.next(&self.feed.subject, &self.feed.mesh);
                     if last {
                         self.is_resumable = true;
                         self.stage = Stage::Live;
                     }
-                    return Ok(self.send_event(&piece, now));
+                    return Ok(self.send_event(&chunk, now));
                 }
                 Stage::Reading(read) => match read.as_mut().poll(cx) {
-                    Poll::Ready(past) => {
-                        let HistoryBatch { events, upto } = past?;
-                        self.empty = if upto == self.at { self.empty + 1 } else { 0 };
-                        if self.empty > EMPTY_MAX {
+                    Poll::Ready(batch) => {
+                        let HistoryBatch { events, upto } = batch?;
+                        self.empty_reads = if upto == self.at { self.empty_reads + 1 } else { 0 };
+                        if self.empty_reads > EMPTY_READS_MAX {
                             return Err(Error::internal("reading history made no progress"));
                         }
                         self.stage = Stage::HistoryBatch(events, upto);
                     }
                     Poll::Pending => {
-                        self.feed.wait(self.key, due, cx);
+                        self.feed.wake_at(self.key, due, cx);
                         return Ok(Poll::Pending);
                     }
                 },
@@ -308,7 +298,7 @@ impl Watcher {
                         self.check_lag(self.feed.lag(self.at.revision))?;
                         self.resets = self.feed.resets();
                         let (core, hub, feed) = (Arc::clone(&self.core), Arc::clone(&self.hub), Arc::clone(&self.feed));
-                        let request_id = self.caller.call.request_id.clone();
+                        let request_id = self.subscriber.call.request_id.clone();
                         self.stage = Stage::Reading(Box::pin(replay::next_batch(core, hub, feed, self.at, request_id)));
                     }
                     FeedPoll::Idle(head) => {
@@ -335,9 +325,9 @@ impl Watcher {
         if let Some(snapshot) = snapshot {
             self.stage = Stage::Snapshot(Box::new(snapshot));
         }
-        let bytes = begun.on(self.caller.wire, &self.feed.subject.method.output);
+        let bytes = begun.encoded_for(self.subscriber.wire, &self.feed.subject.method.output);
         self.last_sent = Some(now);
-        Poll::Ready(Some(Ok(Frame::data(match self.caller.wire {
+        Poll::Ready(Some(Ok(Frame::data(match self.subscriber.wire {
             Wire::Grpc => bytes,
             Wire::Sse => {
                 let mut first = BytesMut::from(rest::RETRY.as_bytes());
@@ -354,8 +344,8 @@ impl Watcher {
             true => error.with(|problem| problem.token = self.feed.subject.token(&self.feed.mesh, self.at)),
             false => error,
         };
-        let request_id = &self.caller.call.request_id;
-        match self.caller.wire {
+        let request_id = &self.subscriber.call.request_id;
+        match self.subscriber.wire {
             Wire::Grpc => {
                 let mut trailers = http::HeaderMap::new();
                 let _ = error.into_status(request_id).add_header(&mut trailers);
@@ -407,8 +397,8 @@ impl Body for Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.feed.leave(self.key);
-        let (call, end) = (&self.caller.call, self.end_code.unwrap_or("left"));
+        self.feed.unregister(self.key);
+        let (call, end) = (&self.subscriber.call, self.end_code.unwrap_or("left"));
         let labels = WatchEndLabels { end };
         self.core.metrics.watch_ends.get_or_create(&labels).inc();
         tracing::info!(
@@ -417,7 +407,7 @@ impl Drop for Watcher {
             action = call.method.action.as_str(),
             principal = %call.principal.subject,
             transport = call.transport,
-            address = %self.caller.address,
+            address = %self.subscriber.address,
             end,
             revision = self.at.revision.0,
             messages = self.messages,

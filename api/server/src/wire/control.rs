@@ -31,22 +31,22 @@ fn is_common(name: &str) -> bool {
 /// `invalid_argument`, with the intended header or the allowed values.
 pub(crate) fn check(given: &HeaderMap) -> Result<(), Error> {
     for (name, value) in given.iter().filter(|(name, _)| !is_common(name.as_str())) {
-        let Some(meant) = names::header_meant(name.as_str()) else {
+        let Some(intended) = names::suggest_header(name.as_str()) else {
             continue;
         };
         // Some clients send one value under several names, for servers that know only one of them.
-        if given.get(meant) != Some(value) {
+        if given.get(intended) != Some(value) {
             let name = name.as_str();
             return Err(
-                Error::invalid(name, format!("there is no header `{name}`: `{meant}` is meant"))
-                    .hint(format!("send it as `{meant}`; nothing was done")),
+                Error::invalid(name, format!("there is no header `{name}`: `{intended}` is meant"))
+                    .hint(format!("send it as `{intended}`; nothing was done")),
             );
         }
     }
     headers::dry_run(given, false)?;
     headers::consistency(given)?;
-    headers::routing(given)?;
-    headers::forward(given)?;
+    headers::routing_version(given)?;
+    headers::wants_forwarding(given)?;
     Ok(())
 }
 

@@ -10,12 +10,12 @@ pub(crate) use api_records::{
 };
 
 /// Converts a shard, with its token in the given mesh epoch. The record holds only the epoch of its last change.
-pub(crate) fn shard_in(found: &Shard, epoch: Epoch) -> v1::Shard {
-    let mut shown = shard(found);
-    if let Some(token) = &mut shown.token {
+pub(crate) fn shard_in_epoch(found: &Shard, epoch: Epoch) -> v1::Shard {
+    let mut message = shard(found);
+    if let Some(token) = &mut message.token {
         token.mesh_epoch = epoch.0;
     }
-    shown
+    message
 }
 
 /// Returns the endpoints of a shard's owner; empty if there is no such peer.

@@ -65,7 +65,7 @@ impl EncodedResponse {
 }
 
 /// Replaces a service response's body with its pre-encoded message, if it has one.
-pub(crate) fn in_place(response: Response<Body>) -> Response<Body> {
+pub(crate) fn substitute_body(response: Response<Body>) -> Response<Body> {
     match response
         .extensions()
         .get::<Arc<EncodedResponse>>()

@@ -69,7 +69,7 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Opt
 ///
 /// # Errors
 /// `invalid_argument`, if header and body disagree.
-pub(crate) fn agree<'a>(
+pub(crate) fn header_or_field<'a>(
     headers: &'a HeaderMap,
     name: &'static str,
     field: &str,
@@ -85,7 +85,7 @@ pub(crate) fn agree<'a>(
     }
 }
 
-/// Returns a reason or ticket like [`agree`], and rejects control characters. The audit trail keeps the text
+/// Returns a reason or ticket like [`header_or_field`], and rejects control characters. The audit trail keeps the text
 /// permanently, and terminals and logs would interpret them.
 ///
 /// # Errors
@@ -96,9 +96,9 @@ pub(crate) fn audit_text<'a>(
     field: &str,
     body: &'a str,
 ) -> Result<Cow<'a, str>, Error> {
-    let words = agree(headers, name, field, body)?;
-    match words.chars().find(|character| character.is_control()) {
-        None => Ok(words),
+    let value = header_or_field(headers, name, field, body)?;
+    match value.chars().find(|character| character.is_control()) {
+        None => Ok(value),
         Some(character) => {
             let detail = format!("{field}: it holds the control character U+{:04X}", u32::from(character));
             Err(Error::invalid(field, detail).hint("write it on one line, without tabs and escape sequences"))
@@ -128,7 +128,7 @@ pub(crate) fn dry_run(headers: &HeaderMap, body: bool) -> Result<bool, Error> {
 ///
 /// # Errors
 /// `invalid_argument`, if the request has such a condition.
-pub(crate) fn no_etag(headers: &HeaderMap) -> Result<(), Error> {
+pub(crate) fn reject_etags(headers: &HeaderMap) -> Result<(), Error> {
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
         if headers.contains_key(&name) {
             return Err(Error::invalid(name.as_str(), "the target of this request has no ETag"));
@@ -142,7 +142,7 @@ pub(crate) fn no_etag(headers: &HeaderMap) -> Result<(), Error> {
 ///
 /// # Errors
 /// `invalid_argument`, if the request asks for a dry run.
-pub(crate) fn no_dry_run(headers: &HeaderMap) -> Result<(), Error> {
+pub(crate) fn reject_dry_run(headers: &HeaderMap) -> Result<(), Error> {
     match dry_run(headers, false)? {
         true => Err(Error::invalid(DRY_RUN, "this request has no dry run")),
         false => Ok(()),
@@ -166,7 +166,7 @@ pub(crate) fn consistency(headers: &HeaderMap) -> Result<Consistency, Error> {
 ///
 /// # Errors
 /// `invalid_argument`, if the value is unknown.
-pub(crate) fn forward(headers: &HeaderMap) -> Result<bool, Error> {
+pub(crate) fn wants_forwarding(headers: &HeaderMap) -> Result<bool, Error> {
     match text(headers, ROUTE)? {
         None => Ok(false),
         Some(word) if word.eq_ignore_ascii_case("redirect") => Ok(false),
@@ -179,7 +179,7 @@ pub(crate) fn forward(headers: &HeaderMap) -> Result<bool, Error> {
 ///
 /// # Errors
 /// `invalid_argument`: not a number.
-pub(crate) fn routing(headers: &HeaderMap) -> Result<Option<u64>, Error> {
+pub(crate) fn routing_version(headers: &HeaderMap) -> Result<Option<u64>, Error> {
     let version = text(headers, ROUTING)?.map(str::parse).transpose();
     version.map_err(|_| Error::invalid(ROUTING, "expected the version of a routing table, or 0"))
 }
@@ -220,15 +220,15 @@ fn grpc_timeout(text: &str) -> Option<Duration> {
 /// Returns the client's request id, if it is short and has only safe characters.
 pub(crate) fn request_id(headers: &HeaderMap) -> Option<&str> {
     let id = headers.get(REQUEST_ID)?.to_str().ok()?;
-    let harmless = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    (!id.is_empty() && id.len() <= REQUEST_ID_BYTES_MAX && id.bytes().all(harmless)).then_some(id)
+    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    (!id.is_empty() && id.len() <= REQUEST_ID_BYTES_MAX && id.bytes().all(is_safe)).then_some(id)
 }
 
 /// Returns the client's downgrade reason, if it is short and has only safe characters.
 pub(crate) fn downgrade(headers: &HeaderMap) -> Option<&str> {
     let word = headers.get(TRANSPORT_DOWNGRADE)?.to_str().ok()?;
-    let harmless = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-    (!word.is_empty() && word.len() <= WORD_BYTES_MAX && word.bytes().all(harmless)).then_some(word)
+    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    (!word.is_empty() && word.len() <= WORD_BYTES_MAX && word.bytes().all(is_safe)).then_some(word)
 }
 
 /// Maps the downgrade reason to one of a fixed set of metric labels.
@@ -305,11 +305,14 @@ mod tests {
     #[test]
     fn header_and_body_have_to_agree() {
         let given = headers(&[(REASON, "why")]);
-        assert_eq!(agree(&given, REASON, "reason", "").unwrap(), "why");
-        assert_eq!(agree(&given, REASON, "reason", "why").unwrap(), "why");
-        assert_eq!(agree(&HeaderMap::new(), REASON, "reason", "x").unwrap(), "x");
+        assert_eq!(header_or_field(&given, REASON, "reason", "").unwrap(), "why");
+        assert_eq!(header_or_field(&given, REASON, "reason", "why").unwrap(), "why");
+        assert_eq!(header_or_field(&HeaderMap::new(), REASON, "reason", "x").unwrap(), "x");
         assert_eq!(
-            agree(&given, REASON, "reason", "else").unwrap_err().problem().field,
+            header_or_field(&given, REASON, "reason", "else")
+                .unwrap_err()
+                .problem()
+                .field,
             "reason"
         );
         assert!(dry_run(&headers(&[(DRY_RUN, "true")]), false).unwrap());

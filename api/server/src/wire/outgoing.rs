@@ -79,7 +79,7 @@ impl http_body::Body for ResponseBody {
         }
         let polled = catch_unwind(AssertUnwindSafe(|| this.body.poll_frame(cx))).unwrap_or_else(|panic| {
             *this.over = true;
-            let error = this.panics.caught(this.request_id, &*panic);
+            let error = this.panics.record(this.request_id, &*panic);
             Poll::Ready(Some(Err(error.into_status(this.request_id))))
         });
         let held = &*this.held;
@@ -117,7 +117,7 @@ impl Buf for ResponseChunk {
         self.data.advance(count);
         if self.data.has_remaining() {
             if let Some(write_guard) = &self.write_guard {
-                write_guard.moved();
+                write_guard.record_progress();
             }
         } else {
             self.write_guard = None;

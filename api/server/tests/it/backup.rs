@@ -11,7 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use meshkit_api_server::Config;
 use proto::v1::{SaveBackupRequest, backup_service_client::BackupServiceClient};
 use serde_json::json;
-use statemachine::backup::{Check, Contents, Decoder};
+use statemachine::backup::{BackupVerifier, Contents, Decoder};
 use tokio::time::Instant;
 
 use crate::revocations::revoke_alice;
@@ -22,10 +22,10 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Verifies that a backup file is complete, and returns its contents.
 fn check(file: &[u8]) -> Result<Contents, String> {
-    let (mut decoder, mut check) = (Decoder::new(), Check::new());
+    let (mut decoder, mut check) = (Decoder::new(), BackupVerifier::new());
     decoder.push(file);
-    while let Some(part) = decoder.part().map_err(|damage| damage.to_string())? {
-        check.part(&part).map_err(|wrong| wrong.to_string())?;
+    while let Some(part) = decoder.next_part().map_err(|damage| damage.to_string())? {
+        check.verify_part(&part).map_err(|wrong| wrong.to_string())?;
     }
     let end = decoder.finish().map_err(|damage| damage.to_string())?;
     check

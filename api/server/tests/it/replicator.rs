@@ -119,7 +119,7 @@ impl Replication for Replicator {
         assert!(self.handle.status().is_leader());
         let remote = Authenticator::new("m1".parse().unwrap(), self.other(), &self.auth).unwrap();
         let now_s = SystemClock::default().wall_ms() / 1000;
-        remote.accepts_admin(&credential.unwrap(), now_s).unwrap();
+        remote.check_admin(&credential.unwrap(), now_s).unwrap();
         ready(self.assess(self.other()))
     }
 

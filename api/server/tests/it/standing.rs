@@ -45,9 +45,9 @@ async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
         .expect(200);
     let name = drain["operation"].as_str().unwrap().to_owned();
     let (withdraw, standing) = IdentityStatus::revocable();
-    world.network.vouch(PeerIdentity {
-        standing,
-        ..PeerIdentity::stated(CI)
+    world.network.set_identity(PeerIdentity {
+        status: standing,
+        ..PeerIdentity::without_certificate(CI)
     });
     let (mut sender, ended) = open(&world).await;
     TestResponse::read(sender.send_request(get("/meshkit/peers")).await.unwrap())
@@ -60,7 +60,7 @@ async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
     let poll = tokio::spawn(async move { TestResponse::read(waiting.send_request(long).await.unwrap()).await });
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(!poll.is_finished());
-    withdraw.withdraw();
+    withdraw.revoke();
     // A further request is refused, or finds the connection closing.
     if let Ok(response) = sender.send_request(get("/meshkit/peers")).await {
         TestResponse::read(response).await.refused(401, "unauthenticated");
@@ -82,9 +82,9 @@ async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
 async fn an_expired_certificate_is_refused_on_a_connection_that_was_open() {
     let world = World::one().await;
     let now_s = SystemClock::default().wall_ms() / 1000;
-    world.network.vouch(PeerIdentity {
+    world.network.set_identity(PeerIdentity {
         not_after_s: Some(now_s + 2),
-        ..PeerIdentity::stated(CI)
+        ..PeerIdentity::without_certificate(CI)
     });
     let (mut sender, _ended) = open(&world).await;
     TestResponse::read(sender.send_request(get("/meshkit/peers")).await.unwrap())

@@ -115,7 +115,7 @@ impl Default for TestPresence {
 
 impl Presence for TestPresence {
     fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatLease> {
-        let lease_ms = self.0.lock().beat(peer, known, received_ms, report);
+        let lease_ms = self.0.lock().record_heartbeat(peer, known, received_ms, report);
         Some(HeartbeatLease {
             lease_ms,
             next_ms: 1_000,
@@ -128,12 +128,12 @@ impl Presence for TestPresence {
 
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
         let table = self.0.lock();
-        peers.iter().map(|peer| table.heard(peer).cloned()).collect()
+        peers.iter().map(|peer| table.state_of(peer).cloned()).collect()
     }
 
     fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool {
         let table = self.0.lock();
-        let condition = |other: &PeerId| table.heard(other).map(|heard| heard.report.condition);
+        let condition = |other: &PeerId| table.state_of(other).map(|heard| heard.report.condition);
         statemachine::plan::hand_over::is_stuck(mesh, loads, peer, condition)
     }
 
@@ -322,7 +322,7 @@ impl World {
                 presence,
             }),
             registry: Default::default(),
-            threads: Threads::Own,
+            threads: Threads::Dedicated,
             config,
         };
         let server = Server::new(parts, stop.clone()).unwrap();

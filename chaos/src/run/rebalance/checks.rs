@@ -11,7 +11,7 @@ use super::Step;
 use crate::{fleet::watchman::Observations, invariants::Findings};
 
 /// A running plan has to make its next step within this time after a fault.
-const RESUME_WITHIN: Duration = Duration::from_secs(10);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks the steps of a run that ended at the simulated time `end`.
 #[must_use]
@@ -134,7 +134,8 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// The peers are healthy, so only a refusal or the early end of a plan excuses a move.
+    /// Checks that every planned move completed. The peers are healthy, so only a refusal or a plan's early end excuses
+    /// one.
     fn lost_moves(&self) -> Findings {
         let mut findings = Findings::default();
         for tally in &self.tallies {
@@ -200,7 +201,7 @@ pub(super) fn waits(steps: &[Step], end: Duration) -> Vec<(&Step, Duration)> {
 fn resumption(steps: &[Step], end: Duration) -> Findings {
     let mut findings = Findings::default();
     for (step, wait) in waits(steps, end) {
-        findings.check(wait <= RESUME_WITHIN, || format!("no step for {wait:?} after {step}"));
+        findings.check(wait <= RESUME_TIMEOUT, || format!("no step for {wait:?} after {step}"));
     }
     findings
 }

@@ -1,4 +1,4 @@
-//! Takes the leader away until another node leads.
+//! Crashes or isolates the leader until another node leads.
 
 use std::{error::Error, fmt};
 
@@ -80,7 +80,7 @@ impl Scenario {
             successor,
             lost,
         };
-        self.world.note(failover.to_string());
+        self.world.log_line(failover.to_string());
         self.failovers.push(failover);
         Ok(())
     }

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use raft::{Handle, testing::tamper};
 use statemachine::{
     BeginMoves, Command, Entry,
-    record::{Cause, Guardrail, GuardrailRule, PlannedMove},
+    record::{Guardrail, GuardrailRule, MoveCause, PlannedMove},
 };
 
 /// A bug to plant.
@@ -22,7 +22,7 @@ pub enum Plant {
 
 impl Plant {
     /// Changes how a node applies the commands that advance a plan with these moves.
-    pub(super) fn put_into(self, handle: &Handle, moves: &[PlannedMove]) {
+    pub(super) fn inject_into_node(self, handle: &Handle, moves: &[PlannedMove]) {
         let Some(first) = moves.first().cloned() else { return };
         let other_target = moves
             .iter()
@@ -40,7 +40,7 @@ impl Plant {
                 Self::StrayMove if advances == 1 => {
                     let stray = other_target
                         .clone()
-                        .map(|to| (first.shard.clone(), first.epoch, to, Cause::Asked));
+                        .map(|to| (first.shard.clone(), first.epoch, to, MoveCause::Asked));
                     proposal.command = BeginMoves {
                         moves: Vec::from_iter(stray),
                         operation: None,

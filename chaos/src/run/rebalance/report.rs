@@ -16,7 +16,7 @@ impl Outcome {
     pub fn write(&self, out: &mut impl Write, trace: bool) -> io::Result<()> {
         let Options { seed, shards, plant } = self.options;
         let gaps = self.gaps();
-        let failed = !self.held() || !gaps.is_empty();
+        let failed = !self.passed() || !gaps.is_empty();
         write_log(out, &self.record.lines, trace, failed)?;
         writeln!(
             out,

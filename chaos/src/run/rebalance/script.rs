@@ -1,4 +1,5 @@
-//! The operator and the peers of the scenario. They use the SDK, and share one host so that the watchman has one clock.
+//! The operator and the peers of the scenario. They use the SDK, and share one host so that ownership is checked on one
+//! clock.
 //!
 //! The script's waits have no deadline of their own: the scenario ends a run that makes no more steps.
 
@@ -21,8 +22,8 @@ use super::{IDLE_MAX, Options, Plant};
 use crate::{
     fleet::{
         load::Traffic,
-        peer::Simulated,
-        watchman::{Observations, Watchman},
+        peer::SimulatedPeer,
+        watchman::{Observations, OwnershipChecker},
     },
     history::Record,
     invariants::Findings,
@@ -36,7 +37,7 @@ use crate::{
 pub(super) const PEERS: u16 = 5;
 const NAMESPACE: &str = "demo";
 /// Interval between polls of the state, and of the shards that peers serve.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest time that a shard may be unserved. Leases can lapse while leaders fail in quick succession.
 const UNSERVED_MAX: Duration = Duration::from_secs(30);
 /// Short timers, so that most of the simulated time is spent on failovers.
@@ -54,7 +55,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 pub(super) struct ScriptResult {
     /// Set when the script has ended.
     pub end: Option<std::result::Result<(), String>>,
-    /// The watchman's observations.
+    /// The ownership checker's observations.
     pub serving: Observations,
     last_wait: &'static str,
 }
@@ -68,7 +69,7 @@ impl ScriptResult {
             Some(Ok(())) | None => format!("the script is stuck; its last wait was for {}", self.last_wait),
         });
         for stopped in &record.stopped {
-            findings.check(false, || stopped.line());
+            findings.check(false, || stopped.describe());
         }
         findings
     }
@@ -78,8 +79,8 @@ pub(super) struct Script {
     options: Options,
     machines: Vec<Arc<Machine>>,
     operator: Client,
-    peers: Vec<Simulated>,
-    watchman: Arc<Watchman>,
+    peers: Vec<SimulatedPeer>,
+    checker: Arc<OwnershipChecker>,
     result: Arc<Mutex<ScriptResult>>,
 }
 
@@ -87,9 +88,9 @@ impl Script {
     /// Plays the script, and then keeps the peers running.
     pub async fn run(options: Options, machines: Vec<Arc<Machine>>, result: Arc<Mutex<ScriptResult>>) -> Result {
         let mut script = Self::new(options, machines, Arc::clone(&result))?;
-        let watching = tokio::spawn(watch(Arc::clone(&script.watchman), Arc::clone(&result)));
+        let watching = tokio::spawn(check_ownership(Arc::clone(&script.checker), Arc::clone(&result)));
         let end = script.play().await.map_err(|error| error.to_string());
-        result.lock().serving = script.watchman.seen();
+        result.lock().serving = script.checker.observations();
         result.lock().end = Some(end);
         Ok(watching.await?)
     }
@@ -97,22 +98,22 @@ impl Script {
     fn new(options: Options, machines: Vec<Arc<Machine>>, result: Arc<Mutex<ScriptResult>>) -> Result<Self> {
         let nodes: Vec<_> = machines.iter().map(|machine| machine.id).collect();
         let mut rng = rng(options.seed, u64::from_be_bytes(*b"operator"));
-        let watchman = Arc::new(Watchman::new((0..options.shards).map(key), UNSERVED_MAX));
+        let checker = Arc::new(OwnershipChecker::new((0..options.shards).map(key), UNSERVED_MAX));
         let ids = (1..=PEERS).map(|number| peer_id(number).into()).collect();
         let traffic = Arc::new(Traffic::new(Some(LoadPattern::HotPeer), ids, options.shards));
         let mut peers = Vec::new();
         for number in 1..=PEERS {
             let client = sdk::builder(&mut rng, &nodes, peer_port(number)).build()?;
-            peers.push(Simulated::new(
+            peers.push(SimulatedPeer::new(
                 &peer_id(number),
                 client,
-                Arc::clone(&watchman),
+                Arc::clone(&checker),
                 Arc::clone(&traffic),
             ));
         }
         peers[0]
             .behaviour
-            .lies
+            .keeps_serving
             .store(options.plant == Some(Plant::LingeringOwner), Ordering::Relaxed);
         let operator = sdk::builder(&mut rng, &nodes, API_PORT)
             .timeout(IDLE_MAX)
@@ -123,33 +124,33 @@ impl Script {
             machines,
             operator,
             peers,
-            watchman,
+            checker,
             result,
         })
     }
 
     async fn play(&mut self) -> Result {
         self.set_up().await?;
-        let relief = self.relieve().await?;
+        let relief = self.relieve_hot_peer().await?;
         if self.options.plant.is_none() {
             let is_steady = |mesh: &MeshState| {
                 mesh.rebalancer()
                     .is_some_and(|record| record.state == RebalancerState::Steady)
             };
-            self.until("the state steady", is_steady).await;
-            // A rollback heats the first peer again, and a second proposal would compete with the script.
+            self.wait_until("the rebalancer to be steady", is_steady).await;
+            // A rollback makes the first peer hot again, and a second proposal would compete with the script.
             self.configure(&[("rebalance.mode", "off")]).await?;
             self.fail_rollback(&relief).await?;
             self.cancel_rollback(&relief).await?;
             self.fill_newcomer().await?;
         }
-        self.until_served().await;
+        self.wait_served().await;
         Ok(())
     }
 
     async fn set_up(&mut self) -> Result {
         let is_initialised = |handle: &raft::Handle| handle.view().state().mesh.feature_level() == FEATURE_LEVEL;
-        self.until("all nodes to be initialised", |_| {
+        self.wait_until("all nodes to be initialised", |_| {
             self.handles().filter(is_initialised).count() == self.machines.len()
         })
         .await;
@@ -157,7 +158,7 @@ impl Script {
         for number in 1..PEERS {
             self.join(number).await?;
         }
-        self.until("all peers to be alive", |mesh| {
+        self.wait_until("all peers to be alive", |mesh| {
             mesh.peers_after(None).all(|peer| peer.health == Health::Alive)
         })
         .await;
@@ -172,36 +173,37 @@ impl Script {
             ..Default::default()
         };
         self.operator.create_namespace(request).await?;
-        self.until_served().await;
-        self.watchman.all_are_to_be_served();
+        self.wait_served().await;
+        self.checker.require_all_served();
         Ok(())
     }
 
     /// Approves the controller's proposal for the hot peer, and pauses it once.
-    async fn relieve(&self) -> Result<PlanId> {
+    async fn relieve_hot_peer(&self) -> Result<PlanId> {
         let proposal = |mesh: &MeshState| {
             let id = &mesh.pending_plans().next()?.id;
             Some((id.clone(), mesh.plan_body(id)?.moves.clone()))
         };
-        let (id, moves) = self.find("a proposal", proposal).await;
+        let (id, moves) = self.poll_state("a proposal", proposal).await;
         if let Some(plant) = self.options.plant {
-            self.handles().for_each(|handle| plant.put_into(&handle, &moves));
+            self.handles()
+                .for_each(|handle| plant.inject_into_node(&handle, &moves));
         }
         let pause = async {
-            self.until_plan(&id, "the first move", |plan| plan.execution.cursor > 0)
+            self.wait_for_plan(&id, "the first move", |plan| plan.execution.cursor > 0)
                 .await;
             let request = v1::PauseRebalancePlanRequest {
                 id: id.to_string(),
                 ..Default::default()
             };
-            unless_ended(self.operator.pause_rebalance_plan(request).await)?;
-            self.until_plan(&id, "the paused plan's moves", |plan| plan.execution.running.is_empty())
+            ignore_if_ended(self.operator.pause_rebalance_plan(request).await)?;
+            self.wait_for_plan(&id, "the paused plan's moves", |plan| plan.execution.running.is_empty())
                 .await;
             let request = v1::ResumeRebalancePlanRequest {
                 id: id.to_string(),
                 ..Default::default()
             };
-            unless_ended(self.operator.resume_rebalance_plan(request).await)
+            ignore_if_ended(self.operator.resume_rebalance_plan(request).await)
         };
         tokio::try_join!(self.execute(&id, &[PlanState::Completed]), pause)?;
         Ok(id)
@@ -212,7 +214,7 @@ impl Script {
         let refuse = |on| {
             self.peers
                 .iter()
-                .for_each(|peer| peer.behaviour.refuses.store(on, Ordering::Relaxed))
+                .for_each(|peer| peer.behaviour.fails_prepare.store(on, Ordering::Relaxed))
         };
         refuse(true);
         let id = self.roll_back(relief).await?;
@@ -225,13 +227,13 @@ impl Script {
     async fn cancel_rollback(&self, relief: &PlanId) -> Result {
         let id = self.roll_back(relief).await?;
         let cancel = async {
-            self.until_plan(&id, "the rollback's first move", |plan| plan.execution.cursor > 0)
+            self.wait_for_plan(&id, "the rollback's first move", |plan| plan.execution.cursor > 0)
                 .await;
             let request = v1::CancelRebalancePlanRequest {
                 id: id.to_string(),
                 ..Default::default()
             };
-            unless_ended(self.operator.cancel_rebalance_plan(request).await)
+            ignore_if_ended(self.operator.cancel_rebalance_plan(request).await)
         };
         tokio::try_join!(self.execute(&id, &[PlanState::Cancelled, PlanState::Completed]), cancel)?;
         Ok(())
@@ -247,7 +249,7 @@ impl Script {
                     .rebalancer()
                     .is_some_and(|record| record.findings.newcomers.is_empty())
         };
-        self.until("the newcomer to be filled", is_filled).await;
+        self.wait_until("the newcomer to be filled", is_filled).await;
         Ok(())
     }
 
@@ -259,7 +261,7 @@ impl Script {
         };
         self.operator.approve_rebalance_plan(request).await?;
         let has_ended = |plan: &Plan| plan.state.has_ended() && plan.execution.running.is_empty();
-        let plan = self.until_plan(id, "the end of a plan", has_ended).await;
+        let plan = self.wait_for_plan(id, "the end of a plan", has_ended).await;
         if !expected.contains(&plan.state) {
             return Err(format!("{id} ended as {:?}, expected {expected:?}", plan.end).into());
         }
@@ -304,28 +306,29 @@ impl Script {
         Ok(())
     }
 
-    async fn until_served(&self) {
+    async fn wait_served(&self) {
         let is_served = |mesh: &MeshState| {
             let owners = mesh
                 .shards_after(None)
                 .filter_map(|shard| Some((key(shard.id.index), Arc::from(shard.owner.as_ref()?.as_str()))));
-            let serving = self.watchman.serving();
+            let serving = self.checker.serving();
             serving.len() == self.options.shards as usize && owners.eq(serving)
         };
-        self.until("every shard to be served by its owner", is_served).await;
+        self.wait_until("every shard to be served by its owner", is_served)
+            .await;
     }
 
-    async fn until_plan(&self, id: &PlanId, label: &'static str, holds: impl Fn(&Plan) -> bool) -> Plan {
-        self.find(label, |mesh| mesh.plan(id).filter(|plan| holds(plan)).cloned())
+    async fn wait_for_plan(&self, id: &PlanId, label: &'static str, holds: impl Fn(&Plan) -> bool) -> Plan {
+        self.poll_state(label, |mesh| mesh.plan(id).filter(|plan| holds(plan)).cloned())
             .await
     }
 
-    async fn until(&self, label: &'static str, holds: impl Fn(&MeshState) -> bool) {
-        self.find(label, |mesh| holds(mesh).then_some(())).await;
+    async fn wait_until(&self, label: &'static str, holds: impl Fn(&MeshState) -> bool) {
+        self.poll_state(label, |mesh| holds(mesh).then_some(())).await;
     }
 
     /// Polls the newest state that any node has applied.
-    async fn find<T>(&self, label: &'static str, find: impl Fn(&MeshState) -> Option<T>) -> T {
+    async fn poll_state<T>(&self, label: &'static str, find: impl Fn(&MeshState) -> Option<T>) -> T {
         self.result.lock().last_wait = label;
         loop {
             let newest = self
@@ -335,7 +338,7 @@ impl Script {
             if let Some(found) = newest.and_then(|view| find(&view.state().mesh)) {
                 return found;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -344,11 +347,11 @@ impl Script {
     }
 }
 
-async fn watch(watchman: Arc<Watchman>, result: Arc<Mutex<ScriptResult>>) {
+async fn check_ownership(checker: Arc<OwnershipChecker>, result: Arc<Mutex<ScriptResult>>) {
     loop {
-        watchman.look();
-        result.lock().serving = watchman.seen();
-        tokio::time::sleep(POLL).await;
+        checker.check();
+        result.lock().serving = checker.observations();
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -360,7 +363,7 @@ fn key(shard: u32) -> ShardKey {
 }
 
 /// Accepts that a plan ended before a request reached one of its short-lived leaders.
-fn unless_ended<T>(response: api_client::Result<T>) -> Result {
+fn ignore_if_ended<T>(response: api_client::Result<T>) -> Result {
     match response {
         Err(error) if error.code() != "plan_transition" => Err(error.into()),
         Ok(_) | Err(_) => Ok(()),

@@ -3,7 +3,7 @@
 use api_client::methods::DisarmAlarm;
 use proto::v1::DisarmAlarmRequest;
 
-use crate::{app::App, change::ChangeArgs, failure::Failure, output::Format, output::clean};
+use crate::{app::App, change::ChangeArgs, failure::Failure, output::Format, output::sanitize};
 
 /// Arguments of `mesh alarms disarm`.
 #[derive(Debug, clap::Args)]
@@ -26,13 +26,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ticket: args.change.ticket.clone(),
     };
     let options = args.change.options();
-    let answer = app.client()?.call::<DisarmAlarm>(request, options).await?;
+    let response = app.client()?.call::<DisarmAlarm>(request, options).await?;
     match app.format() {
         Format::Table | Format::Wide => {
             let name = args.name.to_ascii_uppercase();
-            let said = args.change.said(&answer, "disarmed", "would be disarmed");
-            Ok(app.line(&format!("alarm {} of node {} {said}", clean(&name), args.node))?)
+            let outcome = args.change.describe_result(&response, "disarmed", "would be disarmed");
+            Ok(app.print_line(&format!("alarm {} of node {} {outcome}", sanitize(&name), args.node))?)
         }
-        Format::Json | Format::Yaml | Format::Jsonl | Format::Name => super::show(app, &answer.message),
+        Format::Json | Format::Yaml | Format::Jsonl | Format::Name => super::show(app, &response.message),
     }
 }

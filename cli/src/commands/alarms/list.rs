@@ -9,6 +9,6 @@ use crate::{app::App, failure::Failure};
 pub struct Args {}
 
 pub async fn run(app: &mut App<'_>, _: &Args) -> Result<(), Failure> {
-    let answer = app.client()?.list_alarms(ListAlarmsRequest {}).await?.message;
-    super::show(app, &answer)
+    let response = app.client()?.list_alarms(ListAlarmsRequest {}).await?.message;
+    super::show(app, &response)
 }

@@ -7,11 +7,11 @@ use crate::{
     failure::Failure,
     listing,
     mutation::MutationArgs,
-    output::{Format, Show as _, clean},
+    output::{Format, Show as _, sanitize},
     preview, prompt,
 };
 
-use super::get::effects;
+use super::get::describe_effects;
 
 /// Arguments of `mesh approvals approve`.
 #[derive(Debug, clap::Args)]
@@ -25,62 +25,64 @@ pub struct Args {
 /// Shows the request's effects before the prompt, and approves only the version that was shown.
 pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let asks = !args.mutation.yes && !args.mutation.dry_run;
-    if asks && app.streams.can_ask {
+    let needs_prompt = !args.mutation.yes && !args.mutation.dry_run;
+    if needs_prompt && app.streams.can_prompt {
         let request = GetApprovalRequest { id: args.id.clone() };
-        let seen = client.get_approval(request).await?.message;
+        let approval = client.get_approval(request).await?.message;
         let text = format!(
             "{}\n{}",
-            describe_request(&seen),
-            effects(&seen, app.streams.err_colour)
+            describe_request(&approval),
+            describe_effects(&approval, app.streams.err_colour)
         );
-        app.streams.note(text.trim_end());
+        app.streams.eprint(text.trim_end());
         if args.mutation.if_match.is_empty() {
-            args.mutation.if_match = seen.etag;
+            args.mutation.if_match = approval.etag;
         }
     }
-    let question = format!("Approve {}?", clean(&args.id));
-    prompt::confirm(app, !asks, &question).await?;
+    let question = format!("Approve {}?", sanitize(&args.id));
+    prompt::confirm(app, !needs_prompt, &question).await?;
     let mut request = ApproveApprovalRequest {
         id: args.id,
         ..ApproveApprovalRequest::default()
     };
     args.mutation.apply(&mut request);
-    let answer = client.approve_approval(request).await?;
-    if args.mutation.dry_run && preview::document(app, &answer.message, &answer.meta)? {
+    let response = client.approve_approval(request).await?;
+    if args.mutation.dry_run && preview::try_print_document(app, &response.message, &response.meta)? {
         return Ok(());
     }
     if app.format() != Format::Table {
-        return listing::one(app, &answer.message);
+        return listing::show_record(app, &response.message);
     }
-    let line = describe_result(&answer.message, args.mutation.dry_run, answer.meta.replayed);
-    app.line(&line)?;
-    preview::checks(app, &answer.meta)
+    let line = describe_result(&response.message, args.mutation.dry_run, response.meta.replayed);
+    app.print_line(&line)?;
+    preview::print_checks(app, &response.meta)
 }
 
 fn describe_request(approval: &Approval) -> String {
-    let words = [("reason", &approval.reason), ("ticket", &approval.ticket)];
-    let words = words.iter().filter(|(_, text)| !text.is_empty());
-    let words: String = words.map(|(name, text)| format!(", {name}: {}", clean(text))).collect();
+    let details = [("reason", &approval.reason), ("ticket", &approval.ticket)];
+    let details = details.iter().filter(|(_, text)| !text.is_empty());
+    let details: String = details
+        .map(|(name, text)| format!(", {name}: {}", sanitize(text)))
+        .collect();
     format!(
-        "{} requests {} {}{words}",
-        clean(&approval.requester),
-        clean(&approval.action),
-        clean(&approval.target)
+        "{} requests {} {}{details}",
+        sanitize(&approval.requester),
+        sanitize(&approval.action),
+        sanitize(&approval.target)
     )
 }
 
 fn describe_result(approval: &Approval, dry_run: bool, replayed: bool) -> String {
     let name = approval.name();
-    let what = format!("{} {} for {}", approval.action, approval.target, approval.requester);
+    let change = format!("{} {} for {}", approval.action, approval.target, approval.requester);
     let line = match (approval.status(), dry_run) {
         (Status::Approved, false) if !approval.hint.is_empty() => format!("{name} approved: {}", approval.hint),
         (Status::Approved, false) => format!(
-            "{name} approved: {what} was applied (revision {})",
+            "{name} approved: {change} was applied (revision {})",
             approval.changed_revision
         ),
         (Status::Approved, true) => {
-            format!("{name} would be approved, and {what} applied (dry run, nothing was changed)")
+            format!("{name} would be approved, and {change} applied (dry run, nothing was changed)")
         }
         (_, false) => format!(
             "{name} approved by {} of {}: {}",
@@ -96,5 +98,5 @@ fn describe_result(approval: &Approval, dry_run: bool, replayed: bool) -> String
     } else {
         ""
     };
-    clean(&format!("{line}{earlier}")).into_owned()
+    sanitize(&format!("{line}{earlier}")).into_owned()
 }

@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     history_loss, listing,
-    output::{Format, approvals, clean, diff},
+    output::{Format, approvals, diff, sanitize},
 };
 
 /// Arguments of `mesh approvals get`.
@@ -22,33 +22,33 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         .get_approval(GetApprovalRequest { id: args.id })
         .await?
         .message;
-    listing::one(app, &approval)?;
+    listing::show_record(app, &approval)?;
     match app.format() {
         Format::Table | Format::Wide => {
-            let text = effects(&approval, app.streams.colour);
-            Ok(app.text(&text)?)
+            let text = describe_effects(&approval, app.streams.colour);
+            Ok(app.print(&text)?)
         }
         Format::Json | Format::Yaml | Format::Jsonl | Format::Name => Ok(()),
     }
 }
 
 /// Describes what a pending request would change, or why it is stale. Returns nothing if it is not pending.
-pub(super) fn effects(approval: &Approval, colour: bool) -> String {
+pub(super) fn describe_effects(approval: &Approval, colour: bool) -> String {
     if approval.status() != Status::PendingApproval {
         return String::new();
     }
     if !approval.stale_because.is_empty() {
-        return format!("it can no longer be approved: {}\n", clean(&approval.stale_because));
+        return format!("it can no longer be approved: {}\n", sanitize(&approval.stale_because));
     }
     let mut text = "it would change:\n".to_owned();
     for effect in &approval.effects {
-        text.push_str(&format!("{}\n", clean(&effect.record)));
+        text.push_str(&format!("{}\n", sanitize(&effect.record)));
         text.push_str(&diff::render(&approvals::differences(effect), colour));
     }
     if let Some(loss) = &approval.history_loss {
         text.push_str(&format!(
             "it would permanently delete {}\n",
-            history_loss::described(loss)
+            history_loss::describe(loss)
         ));
     }
     text

@@ -27,7 +27,7 @@ pub struct Args {
     #[arg(long, value_name = "ACTION", default_value = "", hide_default_value = true)]
     action: String,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     watch: ListWatch,
 }
@@ -45,7 +45,7 @@ fn status(text: &str) -> Result<Status, String> {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.watch.watch {
-        args.page.unwatched()?;
+        args.page.reject_for_watch()?;
         filters::note_target(app, &args.target)?;
         filters::note_action(app, &args.action)?;
         let request = WatchApprovalsRequest {

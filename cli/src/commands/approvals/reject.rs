@@ -7,7 +7,7 @@ use crate::{
     failure::Failure,
     listing,
     mutation::MutationArgs,
-    output::{Format, Show as _, clean},
+    output::{Format, Show as _, sanitize},
     preview,
 };
 
@@ -27,16 +27,16 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..RejectApprovalRequest::default()
     };
     args.mutation.apply(&mut request);
-    let answer = client.reject_approval(request).await?;
-    let approval = &answer.message;
-    if args.mutation.dry_run && preview::document(app, approval, &answer.meta)? {
+    let response = client.reject_approval(request).await?;
+    let approval = &response.message;
+    if args.mutation.dry_run && preview::try_print_document(app, approval, &response.meta)? {
         return Ok(());
     }
     if app.format() != Format::Table {
-        return listing::one(app, approval);
+        return listing::show_record(app, approval);
     }
     let would = if args.mutation.dry_run { "would be " } else { "" };
     let line = format!("{} {would}rejected: {}", approval.name(), approval.detail);
-    app.line(&clean(&line))?;
-    preview::checks(app, &answer.meta)
+    app.print_line(&sanitize(&line))?;
+    preview::print_checks(app, &response.meta)
 }

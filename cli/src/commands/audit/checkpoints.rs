@@ -19,7 +19,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE", value_parser = crate::values::path(), conflicts_with_all = ["limit", "cursor"])]
     out: Option<PathBuf>,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         return listing::list(app, &args.page, list).await;
     };
     let mut all: Option<ListAuditCheckpointsResponse> = None;
-    listing::pages(list, |page: ListAuditCheckpointsResponse| match &mut all {
+    listing::for_each_page(list, |page: ListAuditCheckpointsResponse| match &mut all {
         Some(all) => all.items.extend(page.items),
         None => all = Some(page),
     })
@@ -47,7 +47,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             Failure::usage(format!("cannot write {}: {error}", path.display()), "name another file")
         })?;
     }
-    app.line(&format!(
+    app.print_line(&format!(
         "{} checkpoints written to {}",
         all.items.len(),
         path.display()

@@ -10,7 +10,7 @@ use crate::{
     destination::{Content, Destination},
     failure::Failure,
     filters,
-    output::{Format, clean, json, style, table},
+    output::{Format, json, sanitize, style, table},
     progress,
     values::moment,
 };
@@ -49,7 +49,7 @@ struct Document {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let mut file = Destination::open(app, &args.file, args.force, Content::Text).await?;
-    let bar = progress::line(app);
+    let bar = progress::start_bar(app);
     let range = Range {
         from: args.from,
         to: args.to,
@@ -93,7 +93,7 @@ fn show(app: &mut App<'_>, document: &Document) -> Result<(), Failure> {
                 document.records, document.first_revision, document.last_revision
             );
             let lines: Vec<(&str, table::Text)> = vec![
-                ("file", clean(&document.file).into()),
+                ("file", sanitize(&document.file).into()),
                 ("records", records.into()),
                 ("bytes", document.bytes.to_string().into()),
             ];
@@ -104,5 +104,5 @@ fn show(app: &mut App<'_>, document: &Document) -> Result<(), Failure> {
             )
         }
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }

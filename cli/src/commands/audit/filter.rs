@@ -26,7 +26,7 @@ pub struct AuditFilter {
 
 impl AuditFilter {
     /// Notes the filters that are likely to match nothing.
-    pub fn explain(&self, app: &mut App<'_>) -> Result<(), Failure> {
+    pub fn note_likely_mistakes(&self, app: &mut App<'_>) -> Result<(), Failure> {
         filters::note_case(app, "--actor", &self.actor)?;
         filters::note_target(app, &self.target)?;
         filters::note_action(app, &self.action)

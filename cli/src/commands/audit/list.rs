@@ -14,7 +14,7 @@ use crate::{
 /// The default limit. There is one because the audit trail keeps growing.
 const LIMIT: u32 = 100;
 
-/// AuditFilter records.
+/// Arguments of `mesh audit list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         from: args.from,
         to: args.to,
     };
-    let page = listing::Page {
+    let page = listing::PageArgs {
         limit: Some(args.limit),
         cursor: args.cursor.clone(),
     };
@@ -65,11 +65,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     })
     .await?;
     if coverage == Coverage::Empty {
-        filter.explain(app)?;
+        filter.note_likely_mistakes(app)?;
         if let (Some(from), Some(to)) = (args.from, args.to)
             && (from.seconds, from.nanos) >= (to.seconds, to.nanos)
         {
-            app.note("--from is not earlier than --to, so no record can match")?;
+            app.print_note("--from is not earlier than --to, so no record can match")?;
         }
     }
     // The server refuses a lower bound that is older than history.

@@ -11,7 +11,7 @@ use crate::{
     watching::{self, WatchArgs},
 };
 
-/// AuditFilter records, and from when on.
+/// Arguments of `mesh audit tail`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -24,7 +24,7 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    args.filter.explain(app)?;
+    args.filter.note_likely_mistakes(app)?;
     if args.all {
         filters::note_history_floor(app).await?;
     }

@@ -11,7 +11,7 @@ use crate::{
     destination::{Content, Destination, is_pipe},
     document::Document as InputDocument,
     failure::Failure,
-    output::{Format, clean, json, style, table},
+    output::{Format, json, sanitize, style, table},
     progress,
 };
 
@@ -39,7 +39,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let mut exported = Vec::new();
     for path in &args.checkpoints {
-        exported.extend(read(path)?);
+        exported.extend(read_checkpoints(path)?);
     }
     let ca = match (&args.file, app.context()) {
         (_, Ok(context)) => context.read_ca()?,
@@ -47,7 +47,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         (Some(_), Err(_)) => None,
         (None, Err(failure)) => return Err(failure),
     };
-    let bar = progress::line(app);
+    let bar = progress::start_bar(app);
     let show_progress = |checked, last| bar.set_message(format!("checked {checked} of {last}"));
     let result = match &args.file {
         None => audit::verify(&app.client()?, ca.as_deref(), &exported, show_progress).await,
@@ -78,28 +78,28 @@ fn with_file_hint(error: api_client::Error) -> api_client::Error {
 }
 
 /// Reads a file that holds one checkpoint or a page of checkpoints.
-fn read(path: &Path) -> Result<Vec<AuditCheckpoint>, Failure> {
+fn read_checkpoints(path: &Path) -> Result<Vec<AuditCheckpoint>, Failure> {
     let shown = path.display();
-    let cannot = |why: String| {
+    let invalid = |why: String| {
         Failure::usage(
             format!("checkpoint file {shown}: {why}"),
             "give a file that `mesh audit verify --export` wrote",
         )
     };
-    let document = InputDocument::read(path, FILE_MEBIBYTES_MAX).map_err(cannot)?;
+    let document = InputDocument::read(path, FILE_MEBIBYTES_MAX).map_err(invalid)?;
     if document.is_empty() {
-        return Err(cannot("it is empty".to_owned()));
+        return Err(invalid("it is empty".to_owned()));
     }
     match document.decode::<ListAuditCheckpointsResponse>() {
         Ok(page) => Ok(page.items),
-        Err(why) if document.member("items").is_array() => Err(cannot(why)),
-        Err(_) => Ok(vec![document.decode().map_err(cannot)?]),
+        Err(why) if document.member("items").is_array() => Err(invalid(why)),
+        Err(_) => Ok(vec![document.decode().map_err(invalid)?]),
     }
 }
 
 async fn export(app: &mut App<'_>, path: &Path, report: &Report) -> Result<(), Failure> {
     let Some(checkpoint) = &report.newest_checkpoint else {
-        return Err(Failure::found(
+        return Err(Failure::new(
             "not_found",
             "the audit trail is valid, but has no checkpoint to export yet",
             "try again later: the leader signs checkpoints periodically",
@@ -112,10 +112,10 @@ async fn export(app: &mut App<'_>, path: &Path, report: &Report) -> Result<(), F
 
 /// Fails if the file exists and is not a checkpoint. Overwriting a checkpoint is the normal way to keep the newest one.
 fn check_replaceable(path: &Path) -> Result<(), Failure> {
-    if path.symlink_metadata().is_err() || read(path).is_ok() {
+    if path.symlink_metadata().is_err() || read_checkpoints(path).is_ok() {
         return Ok(());
     }
-    Err(Failure::found(
+    Err(Failure::new(
         "already_exists",
         format!("{} already exists and is not a checkpoint", path.display()),
         "name another file",
@@ -164,10 +164,10 @@ fn show(app: &mut App<'_>, report: &Report) -> Result<(), Failure> {
         Format::Name => format!("audit/{}\n", report.last_revision),
         Format::Table | Format::Wide => render_report(app, report),
     };
-    app.text(&text)?;
+    app.print(&text)?;
     if !report.signatures_checked {
         app.streams
-            .note("warning: no CA is known, so no signature was checked; hashes only");
+            .eprint("warning: no CA is known, so no signature was checked; hashes only");
     }
     if report.reworded > 0 {
         let records = if report.reworded == 1 { "record" } else { "records" };
@@ -176,7 +176,7 @@ fn show(app: &mut App<'_>, report: &Report) -> Result<(), Failure> {
              was altered. It is not covered by the hash; outcome, code and changes are",
             report.reworded
         );
-        app.streams.note(&note);
+        app.streams.eprint(&note);
     }
     Ok(())
 }
@@ -195,7 +195,7 @@ fn render_report(app: &App<'_>, report: &Report) -> String {
         (false, _) => "where older records were pruned",
     };
     let mut lines: Vec<(&str, table::Text)> = vec![
-        ("mesh", clean(&report.mesh).into()),
+        ("mesh", sanitize(&report.mesh).into()),
         (
             "records",
             format!(

@@ -5,7 +5,7 @@ use proto::v1::{CanIRequest, ListActionsRequest, ListActionsResponse};
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, clean, json, style, table},
+    output::{Format, json, sanitize, style, table},
 };
 
 /// Arguments of `mesh auth can-i`.
@@ -25,70 +25,72 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         return list(app).await;
     };
     let request = CanIRequest { what: what.clone() };
-    let answer = app.client()?.can_i(request).await?.message;
+    let response = app.client()?.can_i(request).await?.message;
     let colour = app.streams.colour;
-    let word = match answer.allowed {
+    let word = match response.allowed {
         true => style::paint(colour, style::GREEN, "yes"),
         false => style::paint(colour, style::RED, "no"),
     };
     let text = match app.format() {
-        Format::Json => json::pretty(&answer)?,
-        Format::Jsonl => json::line(&answer)?,
-        Format::Yaml => json::yaml(&answer)?,
+        Format::Json => json::pretty(&response)?,
+        Format::Jsonl => json::line(&response)?,
+        Format::Yaml => json::yaml(&response)?,
         Format::Name | Format::Table => format!("{word}\n"),
         Format::Wide => {
             let lines = [
-                ("principal", table::Text::new(&answer.principal)),
-                ("method", table::Text::new(&answer.method)),
-                ("scopes", table::Text::new(&answer.scopes.join(", "))),
-                ("needed", table::Text::new(&answer.needed)),
+                ("principal", table::Text::new(&response.principal)),
+                ("method", table::Text::new(&response.method)),
+                ("scopes", table::Text::new(&response.scopes.join(", "))),
+                ("needed", table::Text::new(&response.needed)),
             ];
             format!("{word}\n{}", table::details(&lines, colour))
         }
     };
-    app.text(&text)?;
-    if answer.allowed {
+    app.print(&text)?;
+    if response.allowed {
         return Ok(());
     }
-    let held = if answer.scopes.is_empty() {
+    let scopes = if response.scopes.is_empty() {
         "no scope".to_owned()
     } else {
-        answer.scopes.join(", ")
+        response.scopes.join(", ")
     };
-    Err(Failure::found(
+    Err(Failure::new(
         "denied",
         format!(
-            "{} may not {}: it needs {}, but the credential has {held}",
-            clean(&answer.principal),
-            clean(&what),
-            clean(&answer.needed)
+            "{} may not {}: it needs {}, but the credential has {scopes}",
+            sanitize(&response.principal),
+            sanitize(&what),
+            sanitize(&response.needed)
         ),
         "use a credential with that scope",
     ))
 }
 
 async fn list(app: &mut App<'_>) -> Result<(), Failure> {
-    let answer = app.client()?.list_actions(ListActionsRequest {}).await?.message;
+    let response = app.client()?.list_actions(ListActionsRequest {}).await?.message;
     let text = match app.format() {
-        Format::Json => json::pretty(&answer)?,
-        Format::Jsonl => json::line(&answer)?,
-        Format::Yaml => json::yaml(&answer)?,
+        Format::Json => json::pretty(&response)?,
+        Format::Jsonl => json::line(&response)?,
+        Format::Yaml => json::yaml(&response)?,
         Format::Name => {
-            let allowed = answer.actions.iter().filter(|action| action.allowed);
-            allowed.map(|action| format!("{}\n", clean(&action.action))).collect()
+            let allowed = response.actions.iter().filter(|action| action.allowed);
+            allowed
+                .map(|action| format!("{}\n", sanitize(&action.action)))
+                .collect()
         }
-        format @ (Format::Table | Format::Wide) => rows(app, &answer, format == Format::Wide),
+        format @ (Format::Table | Format::Wide) => render_table(app, &response, format == Format::Wide),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }
 
-fn rows(app: &App<'_>, answer: &ListActionsResponse, wide: bool) -> String {
+fn render_table(app: &App<'_>, response: &ListActionsResponse, wide: bool) -> String {
     let mut header = vec!["action", "allowed", "needed"];
     if wide {
         header.extend(["mutation", "rest"]);
     }
     let word = |yes| if yes { "yes" } else { "no" };
-    let rows = answer.actions.iter().map(|action| {
+    let rows = response.actions.iter().map(|action| {
         let allowed = table::Text::from(word(action.allowed));
         let style = if action.allowed { style::GREEN } else { style::RED };
         let mut row = vec![
@@ -101,5 +103,5 @@ fn rows(app: &App<'_>, answer: &ListActionsResponse, wide: bool) -> String {
         }
         row
     });
-    table::rows(&header, rows, app.look())
+    table::rows(&header, rows, app.display_options())
 }

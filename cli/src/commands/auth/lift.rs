@@ -2,7 +2,7 @@
 
 use proto::v1::LiftRevocationRequest;
 
-use crate::{app::App, failure::Failure, mutation::MutationArgs, output::clean, prompt, values};
+use crate::{app::App, failure::Failure, mutation::MutationArgs, output::sanitize, prompt, values};
 
 /// Arguments of `mesh auth lift`.
 #[derive(Debug, clap::Args)]
@@ -18,7 +18,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let question = format!(
         "Accept the revoked tokens and certificates of {} again?",
-        clean(&args.subject)
+        sanitize(&args.subject)
     );
     prompt::confirm(app, args.mutation.yes || args.mutation.dry_run, &question).await?;
     let mut request = LiftRevocationRequest {
@@ -26,6 +26,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..LiftRevocationRequest::default()
     };
     args.mutation.apply(&mut request);
-    let answer = client.lift_revocation(request).await?;
-    super::show(app, &answer, args.mutation.dry_run, "accepted again")
+    let response = client.lift_revocation(request).await?;
+    super::show(app, &response, args.mutation.dry_run, "accepted again")
 }

@@ -20,16 +20,16 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let subject = args.subject.unwrap_or_default();
-    let answer = app
+    let response = app
         .client()?
         .list_revocations(ListRevocationsRequest { subject })
         .await?
         .message;
     match app.format() {
-        Format::Json => app.text(&json::pretty(&answer)?)?,
-        Format::Yaml => app.text(&json::yaml(&answer)?)?,
-        Format::Table | Format::Wide if answer.items.is_empty() => app.remark("no revocations"),
-        Format::Table | Format::Wide | Format::Jsonl | Format::Name => listing::write(app, &answer.items)?,
+        Format::Json => app.print(&json::pretty(&response)?)?,
+        Format::Yaml => app.print(&json::yaml(&response)?)?,
+        Format::Table | Format::Wide if response.items.is_empty() => app.eprint_unless_json("no revocations"),
+        Format::Table | Format::Wide | Format::Jsonl | Format::Name => listing::write(app, &response.items)?,
     }
     Ok(())
 }

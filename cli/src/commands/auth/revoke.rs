@@ -2,7 +2,7 @@
 
 use proto::v1::RevokeCredentialsRequest;
 
-use crate::{app::App, failure::Failure, mutation::MutationArgs, output::clean, prompt, values};
+use crate::{app::App, failure::Failure, mutation::MutationArgs, output::sanitize, prompt, values};
 
 /// Arguments of `mesh auth revoke`.
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let question = format!(
         "Revoke the tokens, certificates and sessions of {}?",
-        clean(&args.subject)
+        sanitize(&args.subject)
     );
     let is_confirmed = args.mutation.yes || args.mutation.dry_run || args.confirm.is_some();
     prompt::confirm(app, is_confirmed, &question).await?;
@@ -35,6 +35,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..RevokeCredentialsRequest::default()
     };
     args.mutation.apply(&mut request);
-    let answer = client.revoke_credentials(request).await?;
-    super::show(app, &answer, args.mutation.dry_run, "revoked")
+    let response = client.revoke_credentials(request).await?;
+    super::show(app, &response, args.mutation.dry_run, "revoked")
 }

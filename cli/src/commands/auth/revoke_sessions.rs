@@ -34,15 +34,15 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         reason,
         ticket,
     };
-    let answer = app.client()?.revoke_sessions(request).await?.message;
+    let response = app.client()?.revoke_sessions(request).await?.message;
     let text = match app.format() {
-        Format::Json => json::pretty(&answer)?,
-        Format::Jsonl => json::line(&answer)?,
-        Format::Yaml => json::yaml(&answer)?,
-        Format::Name | Format::Table | Format::Wide => match answer.ended {
+        Format::Json => json::pretty(&response)?,
+        Format::Jsonl => json::line(&response)?,
+        Format::Yaml => json::yaml(&response)?,
+        Format::Name | Format::Table | Format::Wide => match response.ended {
             1 => "1 session ended\n".to_owned(),
             ended => format!("{ended} sessions ended\n"),
         },
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }

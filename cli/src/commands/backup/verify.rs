@@ -9,7 +9,7 @@ use std::{
 use api_client::backup;
 use api_input::standard::is_input;
 
-use super::{Document, Verified, mebibytes, show};
+use super::{Document, Verified, format_mib, show};
 use crate::{app::App, failure::Failure, progress};
 
 /// Arguments of `mesh backup verify`.
@@ -26,8 +26,8 @@ fn open(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
         return Ok((Box::new(io::stdin()), None));
     }
     let file = File::open(path)?;
-    let found = file.metadata()?;
-    let length = found.is_file().then_some(found.len());
+    let metadata = file.metadata()?;
+    let length = metadata.is_file().then_some(metadata.len());
     Ok((Box::new(file), length))
 }
 
@@ -38,13 +38,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             "name a file that `mesh backup save` wrote",
         )
     })?;
-    let bar = progress::line(app);
-    let shown = bar.clone();
+    let bar = progress::start_bar(app);
+    let progress_bar = bar.clone();
     // Verification blocks, so it runs on another thread to keep Ctrl-C working.
     let checked = tokio::task::spawn_blocking(move || {
         backup::verify(file, |bytes| {
-            let all = length.map_or_else(String::new, |length| format!(" of {}", mebibytes(length)));
-            shown.set_message(format!("checked {}{all}", mebibytes(bytes)));
+            let all = length.map_or_else(String::new, |length| format!(" of {}", format_mib(length)));
+            progress_bar.set_message(format!("checked {}{all}", format_mib(bytes)));
         })
     })
     .await;

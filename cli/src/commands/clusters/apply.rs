@@ -92,20 +92,20 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
             fencing: args.fencing.unwrap_or_default().into(),
             replication_endpoints: args.endpoint,
             owners: args.owner,
-            annotations: labels::map(args.annotation, "annotation")?,
+            annotations: labels::to_map(args.annotation, "annotation")?,
             ..ApplyClusterRequest::default()
         },
     };
     args.mutation.apply(&mut request);
-    let now = || client.get_cluster(GetClusterRequest { id: request.id.clone() });
+    let read_current = || client.get_cluster(GetClusterRequest { id: request.id.clone() });
     let call = || client.apply_cluster(request.clone());
-    mutation::record(app, &args.mutation, Effect::Changed("applied"), now, call).await?;
+    mutation::run(app, &args.mutation, Effect::Changed("applied"), read_current, call).await?;
     Ok(())
 }
 
 /// Returns the request that a file describes, and the file's ETag. Fields that the mesh manages are ignored.
 fn from_file(path: &Path, id: Option<&str>) -> Result<(ApplyClusterRequest, String), Failure> {
-    let cannot = |why: String| {
+    let invalid = |why: String| {
         Failure::usage(
             format!("{}: {why}", path.display()),
             "write it like the output of `mesh clusters get ID -o json`, in JSON, YAML or TOML",
@@ -113,19 +113,19 @@ fn from_file(path: &Path, id: Option<&str>) -> Result<(ApplyClusterRequest, Stri
     };
     let id = id.map(str::to_ascii_lowercase);
     let id = id.as_deref();
-    let document = Document::read(path, FILE_MEBIBYTES_MAX).map_err(cannot)?;
-    let (mut cluster, has_priority) = descriptor(document, id).map_err(cannot)?;
+    let document = Document::read(path, FILE_MEBIBYTES_MAX).map_err(invalid)?;
+    let (mut cluster, has_priority) = find_descriptor(document, id).map_err(invalid)?;
     cluster.id = cluster.id.trim().to_ascii_lowercase();
     let endpoints = cluster
         .replication_endpoints
         .iter()
         .map(|endpoint| api_input::address::bracket(endpoint));
-    let replication_endpoints = endpoints.collect::<Result<_, _>>().map_err(cannot)?;
+    let replication_endpoints = endpoints.collect::<Result<_, _>>().map_err(invalid)?;
     match id {
         Some(id) if !cluster.id.is_empty() && cluster.id != id => {
-            return Err(cannot(format!("it describes cluster `{}`, not `{id}`", cluster.id)));
+            return Err(invalid(format!("it describes cluster `{}`, not `{id}`", cluster.id)));
         }
-        None if cluster.id.is_empty() => return Err(cannot("it has no `id`".to_owned())),
+        None if cluster.id.is_empty() => return Err(invalid("it has no `id`".to_owned())),
         Some(_) | None => {}
     }
     let request = ApplyClusterRequest {
@@ -143,7 +143,7 @@ fn from_file(path: &Path, id: Option<&str>) -> Result<(ApplyClusterRequest, Stri
 }
 
 /// Finds the descriptor in the output of `get`, of a dry run, or of `list`. The flag is true if it sets a priority.
-fn descriptor(mut document: Document, id: Option<&str>) -> Result<(Cluster, bool), String> {
+fn find_descriptor(mut document: Document, id: Option<&str>) -> Result<(Cluster, bool), String> {
     document.remove("preview");
     if document.member("items").is_null() {
         return Ok((document.decode()?, !document.member("priority").is_null()));

@@ -3,7 +3,7 @@
 use api_client::methods::DemoteCluster;
 use proto::v1::DemoteClusterRequest;
 
-use super::failover::{self, FailoverArgs, Kind};
+use super::failover::{self, FailoverArgs, FailoverKind};
 use crate::{app::App, failure::Failure};
 
 /// The cluster that hands over.
@@ -21,5 +21,5 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         confirm: args.failover.confirm.clone(),
         ..DemoteClusterRequest::default()
     };
-    failover::run::<DemoteCluster>(app, Kind::Demote, request, &args.failover).await
+    failover::run::<DemoteCluster>(app, FailoverKind::Demote, request, &args.failover).await
 }

@@ -3,7 +3,7 @@
 use api_client::methods::FailbackCluster;
 use proto::v1::FailbackClusterRequest;
 
-use super::failover::{self, FailoverArgs, Kind};
+use super::failover::{self, FailoverArgs, FailoverKind};
 use crate::{app::App, failure::Failure};
 
 /// The cluster that takes over.
@@ -21,5 +21,5 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         confirm: args.failover.confirm.clone(),
         ..FailbackClusterRequest::default()
     };
-    failover::run::<FailbackCluster>(app, Kind::Failback, request, &args.failover).await
+    failover::run::<FailbackCluster>(app, FailoverKind::Failback, request, &args.failover).await
 }

@@ -11,14 +11,14 @@ use crate::{
     failure::Failure,
     listing,
     mutation::{self, Effect, MutationArgs},
-    output::{Show as _, clean, replication::failover::findings, shell_word, word},
+    output::{Show as _, enum_label, replication::failover::render_checks, sanitize, shell_quote},
     wait::{self, WaitArgs},
 };
 
 /// The default time limit of the request, which may wait for contact or for a lease to end.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// A failover that takes longer than this may be stuck at the hand-over.
-const CARRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between attempts to relay the hand-over of a failover that may be stuck.
+const RELAY_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Flags of every failover.
@@ -35,7 +35,7 @@ pub(super) struct FailoverArgs {
 
 /// The kind of failover that the operator asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FailoverKind {
     Promote,
     Demote,
     Failback,
@@ -45,7 +45,7 @@ pub(super) enum Kind {
 /// Sends the request and prints the result.
 pub(super) async fn run<M>(
     app: &mut App<'_>,
-    kind: Kind,
+    kind: FailoverKind,
     mut request: M::Request,
     args: &FailoverArgs,
 ) -> Result<(), Failure>
@@ -58,58 +58,72 @@ where
         timeout: (*app.context()?.timeout_origin() == Origin::Default).then_some(REQUEST_TIMEOUT),
         ..CallOptions::default()
     };
-    let answer = match client.call::<M>(request, options).await {
+    let response = match client.call::<M>(request, options).await {
         Err(mut error) if app.format().is_table() && client.active_cluster().is_some() => {
             if let Some(preview) = error.take_preview() {
-                app.text(&format!("Nothing was changed.\n{}", findings(&preview, app.look())))?;
+                app.print(&format!(
+                    "Nothing was changed.\n{}",
+                    render_checks(&preview, app.display_options())
+                ))?;
             }
             return Err(error.into());
         }
         result => result?,
     };
-    let cluster = &answer.message;
-    let is_failover = answer
+    let cluster = &response.message;
+    let is_failover = response
         .meta
         .preview
         .as_ref()
         .is_some_and(|preview| preview.epoch.is_some());
     if args.mutation.dry_run && is_failover && app.format().is_table() {
-        return show_dry_run(app, kind, &answer, client.active_cluster(), &args.mutation);
+        return show_dry_run(app, kind, &response, client.active_cluster(), &args.mutation);
     }
-    if !args.mutation.dry_run && matches!(kind, Kind::Emergency { .. }) {
-        show_role(app, &answer, None)?;
-        return Ok(app.suggest("mesh replication status")?);
+    if !args.mutation.dry_run && matches!(kind, FailoverKind::Emergency { .. }) {
+        show_role(app, &response, None)?;
+        return Ok(app.suggest_next("mesh replication status")?);
     }
     if args.mutation.dry_run || cluster.operation.is_empty() {
-        let effect = Effect::Changed(if kind == Kind::Demote { "demoted" } else { "promoted" });
-        let now = || client.get_cluster(GetClusterRequest { id: cluster.id.clone() });
-        let sent = || std::future::ready(Ok(answer.clone()));
-        return mutation::record(app, &args.mutation, effect, now, sent).await.map(drop);
+        let effect = Effect::Changed(if kind == FailoverKind::Demote {
+            "demoted"
+        } else {
+            "promoted"
+        });
+        let read_current = || client.get_cluster(GetClusterRequest { id: cluster.id.clone() });
+        let sent = || std::future::ready(Ok(response.clone()));
+        return mutation::run(app, &args.mutation, effect, read_current, sent)
+            .await
+            .map(drop);
     }
     if args.wait.wait {
-        return finish(app, &cluster.id, &cluster.operation, args).await;
+        return wait_and_show(app, &cluster.id, &cluster.operation, args).await;
     }
-    let step = if kind == Kind::Demote {
+    let step = if kind == FailoverKind::Demote {
         "handing over"
     } else {
         "taking over"
     };
     let line = format!("{} is {step} (operation {})", cluster.name(), cluster.operation);
-    listing::response(app, cluster, &cluster.name(), |_| format!("{}\n", clean(&line)))?;
-    Ok(app.suggest(&format!("mesh operations watch {}", cluster.operation))?)
+    listing::show_response(app, cluster, &cluster.name(), |_| format!("{}\n", sanitize(&line)))?;
+    Ok(app.suggest_next(&format!("mesh operations watch {}", cluster.operation))?)
 }
 
-/// Waits for the failover `operation`, carries its hand-over if that is stuck, and prints cluster `id`.
-pub(super) async fn finish(app: &mut App<'_>, id: &str, operation: &str, args: &FailoverArgs) -> Result<(), Failure> {
+/// Waits for the failover `operation`, relays its hand-over if that is stuck, and prints cluster `id`.
+pub(super) async fn wait_and_show(
+    app: &mut App<'_>,
+    id: &str,
+    operation: &str,
+    args: &FailoverArgs,
+) -> Result<(), Failure> {
     // The operation starts in one cluster and ends in another.
     let client = app.client()?.in_any_cluster();
     let mut note = None;
-    let carrying = async {
+    let relaying = async {
         loop {
-            tokio::time::sleep(CARRY_INTERVAL).await;
-            match hand_over::carry(&client, &args.mutation, |running| running.operation == operation).await {
+            tokio::time::sleep(RELAY_INTERVAL).await;
+            match hand_over::relay(&client, &args.mutation, |running| running.operation == operation).await {
                 Ok(Some(failover)) => {
-                    note = Some(hand_over::delivered(&failover));
+                    note = Some(hand_over::delivery_note(&failover));
                     std::future::pending::<()>().await;
                 }
                 Ok(None) => {}
@@ -120,17 +134,17 @@ pub(super) async fn finish(app: &mut App<'_>, id: &str, operation: &str, args: &
     let limit = args.wait.timeout;
     let ended = tokio::select! {
         ended = follow(app, &client, operation, limit) => ended,
-        _ = tokio::time::timeout(limit, carrying) => Err(wait::timed_out(operation, limit, None)),
+        _ = tokio::time::timeout(limit, relaying) => Err(wait::timed_out(operation, limit, None)),
     };
     if let Some(note) = note {
-        app.remark(&note);
+        app.eprint_unless_json(&note);
     }
-    wait::goal(&ended?)?;
-    let answer = client.get_cluster(GetClusterRequest { id: id.to_owned() }).await?;
-    show_role(app, &answer, client.active_cluster().filter(|active| active != id))
+    wait::require_success(&ended?)?;
+    let response = client.get_cluster(GetClusterRequest { id: id.to_owned() }).await?;
+    show_role(app, &response, client.active_cluster().filter(|active| active != id))
 }
 
-/// Follows the operation, also if no cluster serves the first read of it.
+/// Waits for the operation to end. Retries even the first read, because no cluster may be serving yet.
 async fn follow(app: &mut App<'_>, client: &Client, id: &str, limit: Duration) -> Result<Operation, Failure> {
     loop {
         match wait::until_ended(app, client, id, limit, |_, _| Ok(())).await {
@@ -140,17 +154,17 @@ async fn follow(app: &mut App<'_>, client: &Client, id: &str, limit: Duration) -
     }
 }
 
-fn show_role(app: &mut App<'_>, answer: &Answer<Cluster>, successor: Option<String>) -> Result<(), Failure> {
-    let cluster = &answer.message;
-    let (name, role) = (cluster.name(), word(cluster.state().as_str_name()));
-    let position = position(answer.meta.revision, answer.meta.epoch);
-    let successor = successor.map_or_else(String::new, |id| format!("; {} is active", clean(&id)));
-    listing::response(app, cluster, &name, |_| {
-        format!("{} is {role}{position}{successor}\n", clean(&name))
+fn show_role(app: &mut App<'_>, response: &Answer<Cluster>, successor: Option<String>) -> Result<(), Failure> {
+    let cluster = &response.message;
+    let (name, role) = (cluster.name(), enum_label(cluster.state().as_str_name()));
+    let position = format_position(response.meta.revision, response.meta.epoch);
+    let successor = successor.map_or_else(String::new, |id| format!("; {} is active", sanitize(&id)));
+    listing::show_response(app, cluster, &name, |_| {
+        format!("{} is {role}{position}{successor}\n", sanitize(&name))
     })
 }
 
-fn position(revision: Option<u64>, epoch: Option<u64>) -> String {
+fn format_position(revision: Option<u64>, epoch: Option<u64>) -> String {
     let known = revision.zip(epoch);
     known.map_or_else(String::new, |(revision, epoch)| {
         format!(" at revision {revision}, epoch {epoch}")
@@ -159,38 +173,45 @@ fn position(revision: Option<u64>, epoch: Option<u64>) -> String {
 
 fn show_dry_run(
     app: &mut App<'_>,
-    kind: Kind,
-    answer: &Answer<Cluster>,
+    kind: FailoverKind,
+    response: &Answer<Cluster>,
     active: Option<String>,
     args: &MutationArgs,
 ) -> Result<(), Failure> {
-    let preview = answer.meta.preview.clone().unwrap_or_default();
-    let id = clean(&answer.message.id);
-    let role = if kind == Kind::Demote { "passive" } else { "active" };
-    let position = position(answer.meta.revision, preview.epoch);
-    app.line(&format!("Nothing was changed. {id} would become {role}{position}."))?;
-    app.text(&findings(&preview, app.look()))?;
+    let preview = response.meta.preview.clone().unwrap_or_default();
+    let id = sanitize(&response.message.id);
+    let role = if kind == FailoverKind::Demote {
+        "passive"
+    } else {
+        "active"
+    };
+    let position = format_position(response.meta.revision, preview.epoch);
+    app.print_line(&format!("Nothing was changed. {id} would become {role}{position}."))?;
+    app.print(&render_checks(&preview, app.display_options()))?;
     if let Some(active) = active.filter(|active| preview.loss.is_some() && *active != id) {
-        app.text(&format!("If {} is back soon, waiting loses nothing. ", clean(&active)))?;
+        app.print(&format!(
+            "If {} is back soon, waiting loses nothing. ",
+            sanitize(&active)
+        ))?;
     }
-    let command = app.with_connection_flags(&command(kind, &id, preview.loss.is_some(), args));
-    Ok(app.line(&format!("To continue:\n  {command}"))?)
+    let command = app.with_connection_flags(&apply_command(kind, &id, preview.loss.is_some(), args));
+    Ok(app.print_line(&format!("To continue:\n  {command}"))?)
 }
 
-/// Returns the command that carries out a dry run.
-fn command(kind: Kind, id: &str, may_lose: bool, args: &MutationArgs) -> String {
+/// Returns the command that applies the failover for real.
+fn apply_command(kind: FailoverKind, id: &str, may_lose: bool, args: &MutationArgs) -> String {
     let (verb, flags) = match kind {
-        Kind::Promote => ("promote", "--wait"),
-        Kind::Demote => ("demote", "--wait"),
-        Kind::Failback => ("failback", "--wait"),
-        Kind::Emergency { is_manual: true } => ("promote", "--emergency --fencing manual --allow-data-loss"),
-        Kind::Emergency { is_manual: false } if may_lose => ("promote", "--emergency --allow-data-loss"),
-        Kind::Emergency { is_manual: false } => ("promote", "--emergency"),
+        FailoverKind::Promote => ("promote", "--wait"),
+        FailoverKind::Demote => ("demote", "--wait"),
+        FailoverKind::Failback => ("failback", "--wait"),
+        FailoverKind::Emergency { is_manual: true } => ("promote", "--emergency --fencing manual --allow-data-loss"),
+        FailoverKind::Emergency { is_manual: false } if may_lose => ("promote", "--emergency --allow-data-loss"),
+        FailoverKind::Emergency { is_manual: false } => ("promote", "--emergency"),
     };
-    let reason = shell_word(if args.reason.is_empty() { "…" } else { &args.reason });
+    let reason = shell_quote(if args.reason.is_empty() { "…" } else { &args.reason });
     let mut command = format!("mesh clusters {verb} {id} {flags} --confirm {id} --reason {reason}");
     if !args.ticket.is_empty() {
-        command.push_str(&format!(" --ticket {}", shell_word(&args.ticket)));
+        command.push_str(&format!(" --ticket {}", shell_quote(&args.ticket)));
     }
     command
 }

@@ -14,5 +14,5 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let request = GetClusterRequest { id: args.id };
     let cluster = app.client()?.get_cluster(request).await?.message;
-    listing::one(app, &cluster)
+    listing::show_record(app, &cluster)
 }

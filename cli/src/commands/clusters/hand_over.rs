@@ -1,4 +1,4 @@
-//! Carries a committed hand-over to the new active cluster, if the link between the two is down.
+//! Relays a committed hand-over to the new active cluster, if the link between the two is down.
 
 use std::time::Duration;
 
@@ -10,16 +10,17 @@ use crate::mutation::MutationArgs;
 /// Timeout of the lookup of a running failover. It delays the report of an unreachable mesh.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Delivers the hand-over of the running failover, if `is_meant` selects it. Returns that failover if it was delivered.
-pub(super) async fn carry(
+/// Delivers the hand-over of the running failover, if `is_target` accepts it. Returns that failover if it was
+/// delivered.
+pub(super) async fn relay(
     client: &Client,
     args: &MutationArgs,
-    is_meant: impl Fn(&Failover) -> bool,
+    is_target: impl Fn(&Failover) -> bool,
 ) -> api_client::Result<Option<Failover>> {
     let status = tokio::time::timeout(STATUS_TIMEOUT, client.get_replication(GetReplicationRequest {})).await;
     let running = status.ok().and_then(|status| status.ok()?.message.failover);
     // A cluster that lacks the hand-over still reports the step `frozen`.
-    let Some(failover) = running.filter(|failover| failover.step != Failover::STEP_PREFLIGHT && is_meant(failover))
+    let Some(failover) = running.filter(|failover| failover.step != Failover::STEP_PREFLIGHT && is_target(failover))
     else {
         return Ok(None);
     };
@@ -28,7 +29,7 @@ pub(super) async fn carry(
         .get_hand_over(GetHandOverRequest {})
         .await
     {
-        Ok(answer) => answer.message,
+        Ok(response) => response.message,
         Err(error) if error.code() == "not_found" => return Ok(None),
         Err(error) => return Err(error),
     };
@@ -54,6 +55,6 @@ pub(super) async fn carry(
 }
 
 /// Returns the note for a hand-over that was delivered.
-pub(super) fn delivered(failover: &Failover) -> String {
+pub(super) fn delivery_note(failover: &Failover) -> String {
     format!("carried the hand-over from {} to {}", failover.from, failover.to)
 }

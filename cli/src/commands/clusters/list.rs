@@ -17,14 +17,14 @@ pub struct Args {
     #[arg(long, value_name = "STATE", value_parser = super::apply::state)]
     state: Option<State>,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     watch: ListWatch,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.watch.watch {
-        args.page.unwatched()?;
+        args.page.reject_for_watch()?;
         let request = WatchClustersRequest {
             snapshot: true,
             state: args.state.unwrap_or_default().into(),

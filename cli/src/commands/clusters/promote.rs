@@ -4,12 +4,12 @@ use api_client::methods::PromoteCluster;
 use proto::v1::{GetStatusRequest, PromoteClusterRequest, cluster::Fencing};
 
 use super::{
-    failover::{self, FailoverArgs, Kind},
+    failover::{self, FailoverArgs, FailoverKind},
     hand_over,
 };
 use crate::{app::App, failure::Failure};
 
-/// The cluster that takes over, and the terms.
+/// Arguments of `mesh clusters promote`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The cluster's id
@@ -39,17 +39,17 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let FailoverArgs { confirm, mutation, .. } = &args.failover;
     if !args.emergency && !mutation.dry_run && *confirm == args.id {
         // Repeating the command completes a failover that is stuck after its commit point.
-        let carried = hand_over::carry(&app.client()?, mutation, |running| running.to == args.id).await?;
+        let carried = hand_over::relay(&app.client()?, mutation, |running| running.to == args.id).await?;
         if let Some(running) = carried {
-            app.remark(&hand_over::delivered(&running));
-            return failover::finish(app, &args.id, &running.operation, &args.failover).await;
+            app.eprint_unless_json(&hand_over::delivery_note(&running));
+            return failover::wait_and_show(app, &args.id, &running.operation, &args.failover).await;
         }
     }
     let is_manual = args.fencing == Some(Fencing::Manual);
     let kind = if args.emergency {
-        Kind::Emergency { is_manual }
+        FailoverKind::Emergency { is_manual }
     } else {
-        Kind::Promote
+        FailoverKind::Promote
     };
     let request = PromoteClusterRequest {
         id: args.id,

@@ -2,7 +2,7 @@
 
 use proto::v1::GetConfigRequest;
 
-use crate::{app::App, failure::Failure, listing, output::clean};
+use crate::{app::App, failure::Failure, listing, output::sanitize};
 
 /// Arguments of `mesh config get`.
 #[derive(Debug, clap::Args)]
@@ -15,11 +15,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let config = app.client()?.get_config(GetConfigRequest {}).await?.message;
     let found = config.items.iter().find(|setting| setting.name == args.name);
     let setting = found.ok_or_else(|| {
-        Failure::found(
+        Failure::new(
             "not_found",
-            format!("there is no setting `{}`", clean(&args.name)),
+            format!("there is no setting `{}`", sanitize(&args.name)),
             "see `mesh config list`",
         )
     })?;
-    listing::one(app, setting)
+    listing::show_record(app, setting)
 }

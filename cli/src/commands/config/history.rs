@@ -13,7 +13,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {

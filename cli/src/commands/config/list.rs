@@ -7,7 +7,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, clean},
+    output::{Format, sanitize},
     watching::{self, ListWatch},
 };
 
@@ -34,16 +34,16 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         config.items.retain(|setting| setting.source() == Source::Set);
     }
     let unknown = config.items.iter().filter(|setting| setting.unit == "unknown");
-    let unknown: Vec<String> = unknown.map(|setting| clean(&setting.name).into_owned()).collect();
+    let unknown: Vec<String> = unknown.map(|setting| sanitize(&setting.name).into_owned()).collect();
     if !unknown.is_empty() {
-        app.streams.note(&format!(
+        app.streams.eprint(&format!(
             "warning: the mesh stores settings that its release does not know: {}; `mesh config get NAME` shows the effect of \
              one, `mesh config set --reset NAME` removes it",
             unknown.join(", ")
         ));
     }
     match app.format() {
-        Format::Json | Format::Yaml => listing::one(app, &config),
+        Format::Json | Format::Yaml => listing::show_record(app, &config),
         Format::Table | Format::Wide | Format::Jsonl | Format::Name => {
             // The mesh lists settings in the order they were introduced, but users look them up by name.
             config.items.sort_by(|one, other| one.name.cmp(&other.name));

@@ -27,22 +27,22 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..RollbackConfigRequest::default()
     };
     args.mutation.apply(&mut request);
-    let look = RollbackConfigRequest {
+    let dry_run_request = RollbackConfigRequest {
         dry_run: true,
         idempotency_key: String::new(),
         ..request.clone()
     };
-    history_loss::confirm(app, &args.mutation, client.rollback_config(look)).await?;
-    let now = || client.get_config(GetConfigRequest {});
+    history_loss::confirm(app, &args.mutation, client.rollback_config(dry_run_request)).await?;
+    let read_current = || client.get_config(GetConfigRequest {});
     let before = match app.format() {
-        Format::Table | Format::Wide => now().await?.message.items,
+        Format::Table | Format::Wide => read_current().await?.message.items,
         _ => Vec::new(),
     };
     let call = || client.rollback_config(request.clone());
-    let answer = mutation::record(app, &args.mutation, Effect::Changed("rolled back"), now, call).await?;
-    super::tell_values(app, &answer.message, |setting| {
+    let response = mutation::run(app, &args.mutation, Effect::Changed("rolled back"), read_current, call).await?;
+    super::print_values(app, &response.message, |setting| {
         let before = before.iter().find(|before| before.name == setting.name);
         before.is_some_and(|before| before.value != setting.value)
     })?;
-    history_loss::tell(app, &args.mutation, answer.message.history_loss.as_ref())
+    history_loss::print(app, &args.mutation, response.message.history_loss.as_ref())
 }

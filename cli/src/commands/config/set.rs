@@ -29,23 +29,23 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let mut request = PatchConfigRequest {
-        settings: settings(args.settings, args.reset)?,
+        settings: build_patch(args.settings, args.reset)?,
         ..PatchConfigRequest::default()
     };
     args.mutation.apply(&mut request);
-    let look = PatchConfigRequest {
+    let dry_run_request = PatchConfigRequest {
         dry_run: true,
         idempotency_key: String::new(),
         ..request.clone()
     };
-    history_loss::confirm(app, &args.mutation, client.patch_config(look)).await?;
-    let now = || client.get_config(GetConfigRequest {});
+    history_loss::confirm(app, &args.mutation, client.patch_config(dry_run_request)).await?;
+    let read_current = || client.get_config(GetConfigRequest {});
     let call = || client.patch_config(request.clone());
-    let answer = mutation::record(app, &args.mutation, Effect::Changed("set"), now, call).await?;
-    super::tell_values(app, &answer.message, |setting| {
+    let response = mutation::run(app, &args.mutation, Effect::Changed("set"), read_current, call).await?;
+    super::print_values(app, &response.message, |setting| {
         request.settings.contains_key(&setting.name)
     })?;
-    history_loss::tell(app, &args.mutation, answer.message.history_loss.as_ref())
+    history_loss::print(app, &args.mutation, response.message.history_loss.as_ref())
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
@@ -53,7 +53,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 /// Builds the patch. Values are sent as text, because only the mesh knows each setting's type.
-fn settings(set: Vec<(String, String)>, reset: Vec<String>) -> Result<BTreeMap<String, Value>, Failure> {
+fn build_patch(set: Vec<(String, String)>, reset: Vec<String>) -> Result<BTreeMap<String, Value>, Failure> {
     let set = set.into_iter().map(|(name, value)| (name, Kind::StringValue(value)));
     let reset = reset.into_iter().map(|name| (name, Kind::NullValue(0)));
     let mut settings = BTreeMap::new();

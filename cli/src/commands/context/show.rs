@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use crate::{
     app::App,
     failure::Failure,
-    output::{DisplayOptions, Format, clean, json, table},
+    output::{DisplayOptions, Format, json, sanitize, table},
 };
 
 /// Arguments of `mesh context show`.
@@ -28,13 +28,13 @@ pub fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
     let context = app.context()?;
     let settings = settings(app, &context);
     let text = match app.format() {
-        Format::Json => json::document(&document(&settings, args))?,
-        Format::Jsonl => json::document_line(&document(&settings, args))?,
-        Format::Yaml => json::document_yaml(&document(&settings, args))?,
-        Format::Name => format!("context/{}\n", clean(&plain(&settings[0].value))),
-        Format::Table | Format::Wide => rows(&settings, args, app.look()),
+        Format::Json => json::document(&to_json(&settings, args))?,
+        Format::Jsonl => json::document_line(&to_json(&settings, args))?,
+        Format::Yaml => json::document_yaml(&to_json(&settings, args))?,
+        Format::Name => format!("context/{}\n", sanitize(&format_value(&settings[0].value))),
+        Format::Table | Format::Wide => render_table(&settings, args, app.display_options()),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }
 
 fn settings(app: &App<'_>, context: &Context) -> Vec<Setting> {
@@ -57,7 +57,7 @@ fn settings(app: &App<'_>, context: &Context) -> Vec<Setting> {
             serde_json::json!({ "kind": "certificate", "cert": cert.display().to_string(), "key": key.display().to_string() })
         }
     };
-    let format = app.format_sourced();
+    let format = app.format_with_origin();
     vec![
         setting("file", path(&file.value), &file.origin),
         setting("endpoints", endpoint_texts.into(), &endpoints.origin),
@@ -77,7 +77,7 @@ fn settings(app: &App<'_>, context: &Context) -> Vec<Setting> {
     ]
 }
 
-fn document(settings: &[Setting], args: &Args) -> Value {
+fn to_json(settings: &[Setting], args: &Args) -> Value {
     let members = settings.iter().map(|setting| {
         let value = match args.show_origin {
             true => serde_json::json!({ "value": setting.value, "origin": setting.origin }),
@@ -88,29 +88,32 @@ fn document(settings: &[Setting], args: &Args) -> Value {
     Value::Object(members.collect::<Map<_, _>>())
 }
 
-fn rows(settings: &[Setting], args: &Args, look: DisplayOptions) -> String {
+fn render_table(settings: &[Setting], args: &Args, display: DisplayOptions) -> String {
     let mut header = vec!["setting", "value"];
     if args.show_origin {
         header.push("origin");
     }
     let rows = settings.iter().map(|setting| {
-        let mut row = vec![table::Text::new(setting.name), table::Text::new(&plain(&setting.value))];
+        let mut row = vec![
+            table::Text::new(setting.name),
+            table::Text::new(&format_value(&setting.value)),
+        ];
         if args.show_origin {
             row.push(table::Text::new(&setting.origin));
         }
         row
     });
-    table::rows(&header, rows, look)
+    table::rows(&header, rows, display)
 }
 
-fn plain(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
+        Value::Array(items) => items.iter().map(format_value).collect::<Vec<_>>().join(", "),
         Value::Object(members) => members
             .values()
-            .map(plain)
+            .map(format_value)
             .filter(|text| !text.is_empty())
             .collect::<Vec<_>>()
             .join(" "),

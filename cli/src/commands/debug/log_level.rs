@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     listing,
     nodes::{self, NodeResult},
-    output::{Format, Show, clean, json, table},
+    output::{Format, Show, json, sanitize, table},
     values,
 };
 
@@ -45,28 +45,28 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         filter: args.filter.unwrap_or_default(),
         for_ms: args
             .for_
-            .map_or(0, |within| u64::try_from(within.as_millis()).unwrap_or(u64::MAX)),
+            .map_or(0, |timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
     };
-    let within = client.timeout();
+    let timeout = client.timeout();
     if args.all {
         let nodes = nodes::members(&client).await?;
-        let answers = nodes::ask_all::<SetLogLevel>(&client, nodes, request, within).await;
-        return show_all(app, answers);
+        let responses = nodes::query_all::<SetLogLevel>(&client, nodes, request, timeout).await;
+        return show_all(app, responses);
     }
     let level = match args.node {
         Some(id) => {
             let node = nodes::member(&client, id).await?;
-            nodes::ask::<SetLogLevel>(&client, &node, request, within).await?
+            nodes::query::<SetLogLevel>(&client, &node, request, timeout).await?
         }
         None => client.set_log_level(request).await?.message,
     };
-    listing::one(app, &level)
+    listing::show_record(app, &level)
 }
 
-fn show_all(app: &mut App<'_>, answers: Vec<NodeResult<LogLevel>>) -> Result<(), Failure> {
+fn show_all(app: &mut App<'_>, responses: Vec<NodeResult<LogLevel>>) -> Result<(), Failure> {
     let (mut levels, mut failed): (Vec<LogLevel>, Vec<(Node, api_client::Error)>) = (Vec::new(), Vec::new());
-    for (node, answer) in answers {
-        match answer {
+    for (node, response) in responses {
+        match response {
             Ok(level) => levels.push(level),
             Err(error) => failed.push((node, error)),
         }
@@ -76,19 +76,19 @@ fn show_all(app: &mut App<'_>, answers: Vec<NodeResult<LogLevel>>) -> Result<(),
     {
         return Err(error.into());
     }
-    let look = app.look();
+    let display = app.display_options();
     let text = match app.format() {
         Format::Json => json::document(&values(&levels)?)?,
         Format::Yaml => json::document_yaml(&values(&levels)?)?,
         Format::Jsonl => levels.iter().map(json::line).collect::<Result<String, _>>()?,
         Format::Name => levels.iter().map(|level| format!("{}\n", level.name())).collect(),
         Format::Table | Format::Wide => table::rows(
-            &LogLevel::header(look.wide),
-            levels.iter().map(|level| level.row(look)),
-            look,
+            &LogLevel::header(display.wide),
+            levels.iter().map(|level| level.row(display)),
+            display,
         ),
     };
-    app.text(&text)?;
+    app.print(&text)?;
     let Some((node, error)) = failed.first() else {
         return Ok(());
     };
@@ -96,12 +96,12 @@ fn show_all(app: &mut App<'_>, answers: Vec<NodeResult<LogLevel>>) -> Result<(),
         1 => String::new(),
         more => format!(" and {} more", more - 1),
     };
-    Err(Failure::found(
+    Err(Failure::new(
         error.code(),
         format!(
             "cannot set the log level on node {}{also}: {}",
             node.id,
-            clean(error.detail())
+            sanitize(error.detail())
         ),
         "the nodes shown were changed; retry each of the others with --node",
     ))
@@ -110,7 +110,7 @@ fn show_all(app: &mut App<'_>, answers: Vec<NodeResult<LogLevel>>) -> Result<(),
 fn values(levels: &[LogLevel]) -> Result<Vec<serde_json::Value>, Failure> {
     let values = levels.iter().map(|level| {
         proto::json::to_value(level)
-            .map_err(|error| Failure::found("internal", format!("cannot format the response: {error}"), ""))
+            .map_err(|error| Failure::new("internal", format!("cannot format the response: {error}"), ""))
     });
     values.collect()
 }

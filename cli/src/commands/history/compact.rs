@@ -25,7 +25,7 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let what = match (args.to, args.keep) {
+    let range = match (args.to, args.keep) {
         (Some(to), _) => format!("before revision {to}"),
         (None, keep) => format!("older than {}", api_client::duration::format(keep.unwrap_or_default())),
     };
@@ -37,43 +37,43 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..CompactHistoryRequest::default()
     };
     args.mutation.apply(&mut request);
-    let asks = !args.mutation.yes && !args.mutation.dry_run;
-    let loss = match asks && app.streams.can_ask {
-        true => lost(&client, &request).await,
+    let needs_prompt = !args.mutation.yes && !args.mutation.dry_run;
+    let loss = match needs_prompt && app.streams.can_prompt {
+        true => preview_loss(&client, &request).await,
         false => String::new(),
     };
-    let question = format!("Delete all history and audit {what}? {loss}This cannot be undone.");
-    prompt::confirm(app, !asks, &question).await?;
-    let answer = client.compact_history(request).await?;
-    if args.mutation.dry_run && preview::document(app, &answer.message, &answer.meta)? {
+    let question = format!("Delete all history and audit {range}? {loss}This cannot be undone.");
+    prompt::confirm(app, !needs_prompt, &question).await?;
+    let response = client.compact_history(request).await?;
+    if args.mutation.dry_run && preview::try_print_document(app, &response.message, &response.meta)? {
         return Ok(());
     }
     if app.format() != Format::Table {
-        return listing::one(app, &answer.message);
+        return listing::show_record(app, &response.message);
     }
     let (would, note) = match args.mutation.dry_run {
         true => ("would be", " (dry run, nothing was changed)"),
         false => ("is", ""),
     };
-    let oldest = answer.message.oldest_revision;
-    app.line(&format!("history {would} kept from revision {oldest} on{note}"))?;
-    if let Some(loss) = &answer.message.history_loss {
-        let gone = if args.mutation.dry_run { "would be" } else { "are" };
-        app.line(&format!("{} {gone} deleted", history_loss::described(loss)))?;
+    let oldest = response.message.oldest_revision;
+    app.print_line(&format!("history {would} kept from revision {oldest} on{note}"))?;
+    if let Some(loss) = &response.message.history_loss {
+        let verb = if args.mutation.dry_run { "would be" } else { "are" };
+        app.print_line(&format!("{} {verb} deleted", history_loss::describe(loss)))?;
     }
-    preview::checks(app, &answer.meta)
+    preview::print_checks(app, &response.meta)
 }
 
 /// Describes the history that would be deleted, if any. Ignores a rejection, which the real request reports.
-async fn lost(client: &Client, request: &CompactHistoryRequest) -> String {
-    let look = CompactHistoryRequest {
+async fn preview_loss(client: &Client, request: &CompactHistoryRequest) -> String {
+    let dry_run_request = CompactHistoryRequest {
         dry_run: true,
         idempotency_key: String::new(),
         ..request.clone()
     };
-    let seen = client.compact_history(look).await;
-    let loss = seen.ok().and_then(|seen| seen.message.history_loss);
+    let preview = client.compact_history(dry_run_request).await;
+    let loss = preview.ok().and_then(|preview| preview.message.history_loss);
     loss.map_or_else(String::new, |loss| {
-        format!("That is {}. ", history_loss::described(&loss))
+        format!("That is {}. ", history_loss::describe(&loss))
     })
 }

@@ -10,5 +10,5 @@ pub struct Args {}
 
 pub async fn run(app: &mut App<'_>, _: &Args) -> Result<(), Failure> {
     let history = app.client()?.get_history(GetHistoryRequest {}).await?.message;
-    listing::one(app, &history)
+    listing::show_record(app, &history)
 }

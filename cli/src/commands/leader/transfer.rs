@@ -22,18 +22,22 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ticket: args.change.ticket.clone(),
     };
     let options = args.change.options();
-    let answer = app.client()?.call::<TransferLeadership>(request, options).await?;
-    let status = &answer.message;
+    let response = app.client()?.call::<TransferLeadership>(request, options).await?;
+    let status = &response.message;
     match (&status.leader, app.format(), args.change.dry_run) {
         (_, Format::Table, true) => {
             let to = args
                 .to
                 .map_or_else(|| "the most up-to-date voter".to_owned(), |to| format!("node/{to}"));
-            Ok(app.line(&format!("{to} would lead (dry run, nothing was changed)"))?)
+            Ok(app.print_line(&format!("{to} would lead (dry run, nothing was changed)"))?)
         }
         (Some(leader), Format::Table, false) => {
             let done = format!("leads, term {}", status.term);
-            Ok(app.line(&format!("node/{} {}", leader.id, args.change.said(&answer, &done, "")))?)
+            Ok(app.print_line(&format!(
+                "node/{} {}",
+                leader.id,
+                args.change.describe_result(&response, &done, "")
+            ))?)
         }
         _ => super::show(app, status),
     }

@@ -29,7 +29,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         reason: args.change.reason.clone(),
         ticket: args.change.ticket.clone(),
     };
-    let answer = app.client()?.call::<AddMember>(request, args.change.options()).await?;
+    let response = app.client()?.call::<AddMember>(request, args.change.options()).await?;
     let words = ("added, as a learner", "would be added, as a learner");
-    super::changed(app, &answer, args.node, &args.change, words)
+    super::show_change(app, &response, args.node, &args.change, words)
 }

@@ -16,7 +16,7 @@ use crate::{
     change::ChangeArgs,
     destination::{Content, Destination, is_pipe},
     failure::Failure,
-    output::{Format, clean, json, time},
+    output::{Format, json, sanitize, time},
 };
 
 /// Arguments of `mesh members invite`.
@@ -43,7 +43,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         None => None,
     };
     let path = path.filter(|_| pipe.is_none());
-    let file = path.map(make).transpose()?;
+    let file = path.map(create_token_file).transpose()?;
     let request = InviteMemberRequest {
         id: args.node.unwrap_or(0),
         ttl_ms: u64::try_from(args.ttl.as_millis()).unwrap_or(u64::MAX),
@@ -51,8 +51,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ticket: args.change.ticket.clone(),
     };
     let options = args.change.options();
-    let invited = match app.client()?.call::<InviteMember>(request, options).await {
-        Ok(answer) => answer.message,
+    let invitation = match app.client()?.call::<InviteMember>(request, options).await {
+        Ok(response) => response.message,
         Err(error) => {
             if let Some(path) = path {
                 // The file is still empty.
@@ -62,38 +62,41 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         }
     };
     if args.change.dry_run && matches!(app.format(), Format::Table | Format::Wide) {
-        let line = format!("node/{} would be invited (dry run, nothing was changed)", invited.node);
-        return Ok(app.line(&line)?);
+        let line = format!(
+            "node/{} would be invited (dry run, nothing was changed)",
+            invitation.node
+        );
+        return Ok(app.print_line(&line)?);
     }
     if let Some(mut pipe) = pipe {
-        pipe.write(app, format!("{}\n", invited.token).as_bytes())?;
+        pipe.write(app, format!("{}\n", invitation.token).as_bytes())?;
         pipe.finish(app)?;
-        return written(app, invited, "the pipe");
+        return show_without_token(app, invitation, "the pipe");
     }
     let Some((mut file, path)) = file.zip(path) else {
-        return show(app, &invited);
+        return show(app, &invitation);
     };
-    let done = writeln!(file, "{}", invited.token).and_then(|()| file.sync_all());
-    done.map_err(|error| unwritable(path, &error))?;
-    written(app, invited, &path.display().to_string())
+    let done = writeln!(file, "{}", invitation.token).and_then(|()| file.sync_all());
+    done.map_err(|error| write_failure(path, &error))?;
+    show_without_token(app, invitation, &path.display().to_string())
 }
 
 /// Prints the invitation without its token, which is only in the file.
-fn written(app: &mut App<'_>, invited: Invitation, place: &str) -> Result<(), Failure> {
+fn show_without_token(app: &mut App<'_>, invitation: Invitation, place: &str) -> Result<(), Failure> {
     match app.format() {
         Format::Table | Format::Wide => {
-            let until = time::rfc3339(invited.expires_at.as_ref());
+            let until = time::rfc3339(invitation.expires_at.as_ref());
             let line = format!(
                 "node/{} invited until {until}; its token is in {}",
-                invited.node,
-                clean(place)
+                invitation.node,
+                sanitize(place)
             );
-            Ok(app.line(&line)?)
+            Ok(app.print_line(&line)?)
         }
         Format::Json | Format::Yaml | Format::Jsonl | Format::Name => {
             let shown = Invitation {
                 token: String::new(),
-                ..invited
+                ..invitation
             };
             show(app, &shown)
         }
@@ -101,33 +104,33 @@ fn written(app: &mut App<'_>, invited: Invitation, place: &str) -> Result<(), Fa
 }
 
 /// Prints the token alone in table formats, so that it can be piped. Other formats get the whole response.
-fn show(app: &mut App<'_>, invited: &Invitation) -> Result<(), Failure> {
+fn show(app: &mut App<'_>, invitation: &Invitation) -> Result<(), Failure> {
     let text = match app.format() {
-        Format::Json => json::pretty(invited)?,
-        Format::Jsonl => json::line(invited)?,
-        Format::Yaml => json::yaml(invited)?,
-        Format::Name => format!("node/{}\n", invited.node),
+        Format::Json => json::pretty(invitation)?,
+        Format::Jsonl => json::line(invitation)?,
+        Format::Yaml => json::yaml(invitation)?,
+        Format::Name => format!("node/{}\n", invitation.node),
         Format::Table | Format::Wide => {
-            let until = time::rfc3339(invited.expires_at.as_ref());
-            app.note_if_terminal(&format!(
+            let until = time::rfc3339(invitation.expires_at.as_ref());
+            app.eprint_if_terminal(&format!(
                 "node {} is invited until {until}; this token is shown only once",
-                invited.node
+                invitation.node
             ));
-            format!("{}\n", clean(&invited.token))
+            format!("{}\n", sanitize(&invitation.token))
         }
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }
 
-fn make(path: &Path) -> Result<std::fs::File, Failure> {
-    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    made.map_err(|error| unwritable(path, &error))
+fn create_token_file(path: &Path) -> Result<std::fs::File, Failure> {
+    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    opened.map_err(|error| write_failure(path, &error))
 }
 
-fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
+fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     let shown = path.display();
     match error.kind() {
-        std::io::ErrorKind::AlreadyExists => Failure::found(
+        std::io::ErrorKind::AlreadyExists => Failure::new(
             "already_exists",
             format!("{shown} already exists"),
             "name another file, or remove this one if no invited node still needs it",

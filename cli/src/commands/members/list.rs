@@ -11,10 +11,10 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
         consistency: Some(app.freshness().into()),
         ..CallOptions::default()
     };
-    let answer = app
+    let response = app
         .client()?
         .call::<ListMembers>(ListMembersRequest {}, options)
         .await?;
-    let answer = answer.message;
-    super::show(app, &answer)
+    let response = response.message;
+    super::show(app, &response)
 }

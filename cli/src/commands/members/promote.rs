@@ -22,6 +22,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ticket: args.change.ticket.clone(),
     };
     let options = args.change.options();
-    let answer = app.client()?.call::<PromoteMember>(request, options).await?;
-    super::changed(app, &answer, args.node, &args.change, ("votes", "would vote"))
+    let response = app.client()?.call::<PromoteMember>(request, options).await?;
+    super::show_change(app, &response, args.node, &args.change, ("votes", "would vote"))
 }

@@ -20,8 +20,8 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let sure = args.change.yes || args.change.dry_run;
-    if !sure && app.streams.can_ask {
+    let confirmed = args.change.yes || args.change.dry_run;
+    if !confirmed && app.streams.can_prompt {
         // Fail before the prompt if the node is not a member.
         nodes::member(&client, args.node).await?;
     }
@@ -29,14 +29,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         "Remove node {} permanently? It shuts down, and its number cannot be reused.",
         args.node
     );
-    prompt::confirm(app, sure, &question).await?;
+    prompt::confirm(app, confirmed, &question).await?;
     let request = RemoveMemberRequest {
         id: args.node,
         force: args.force,
         reason: args.change.reason.clone(),
         ticket: args.change.ticket.clone(),
     };
-    let answer = client.call::<RemoveMember>(request, args.change.options()).await?;
+    let response = client.call::<RemoveMember>(request, args.change.options()).await?;
     let words = ("removed permanently", "would be removed permanently");
-    super::changed(app, &answer, args.node, &args.change, words)
+    super::show_change(app, &response, args.node, &args.change, words)
 }

@@ -12,7 +12,7 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::{self, Effect, MutationArgs},
-    output::shell_word,
+    output::shell_quote,
     values,
     wait::WaitArgs,
 };
@@ -72,25 +72,25 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         replicas: args.replicas,
         service: args.service.unwrap_or_default(),
         ownership: args.ownership.unwrap_or_default().into(),
-        policy: args.policy.over(Policy::default()),
-        rebalance: args.rules.over(RebalancePolicy::default()),
+        policy: args.policy.apply_to(Policy::default()),
+        rebalance: args.rules.apply_to(RebalancePolicy::default()),
         ..CreateNamespaceRequest::default()
     };
     args.mutation.apply(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
-        let made = client.create_namespace(request.clone()).await?.message;
-        require_support(&request, &made)?;
-        super::settled(app, &client, &made, &args.wait).await?;
+        let created = client.create_namespace(request.clone()).await?.message;
+        require_support(&request, &created)?;
+        super::wait_and_show(app, &client, &created, &args.wait).await?;
         explain_owners(app, &client, &request).await;
-        return args.rules.require_support(&made);
+        return args.rules.require_support(&created);
     }
-    let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
+    let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.create_namespace(request.clone());
-    let answer = mutation::record(app, &args.mutation, Effect::Changed("created"), now, call).await?;
-    require_support(&request, &answer.message)?;
-    super::tell_operation(app, &answer);
+    let response = mutation::run(app, &args.mutation, Effect::Changed("created"), read_current, call).await?;
+    require_support(&request, &response.message)?;
+    super::print_watch_hint(app, &response);
     explain_owners(app, &client, &request).await;
-    args.rules.require_support(&answer.message)
+    args.rules.require_support(&response.message)
 }
 
 fn ownership(text: &str) -> Result<Ownership, String> {
@@ -119,12 +119,12 @@ fn require_support(request: &CreateNamespaceRequest, created: &Namespace) -> Res
 
 /// Explains how a service's shards get owners, or warns if no peer can own them. A failed lookup prints nothing.
 async fn explain_owners(app: &mut App<'_>, client: &Client, created: &CreateNamespaceRequest) {
-    if app.format().is_machine() {
+    if app.format().is_json() {
         return;
     }
     let (service, selector) = (&created.service, created.selector.as_str());
     if !service.is_empty() {
-        app.note_if_terminal(&format!(
+        app.eprint_if_terminal(&format!(
             "its shards get owners as processes join; `meshkit-node certs token --service {service}` issues their credential"
         ));
         return;
@@ -135,20 +135,20 @@ async fn explain_owners(app: &mut App<'_>, client: &Client, created: &CreateName
         selector: selector.to_owned(),
         ..ListPeersRequest::default()
     };
-    let Ok(answer) = client.list_peers(request).await else {
+    let Ok(response) = client.list_peers(request).await else {
         return;
     };
     // An empty page is not necessarily the last.
-    if answer.message.items.is_empty() && answer.message.next_cursor.is_empty() {
-        let (whom, see) = match selector {
+    if response.message.items.is_empty() && response.message.next_cursor.is_empty() {
+        let (qualifier, see) = match selector {
             "" => (String::new(), "`mesh peers list`".to_owned()),
             selector => (
                 format!(" that `{selector}` selects"),
-                format!("`mesh peers list -l {}`", shell_word(selector)),
+                format!("`mesh peers list -l {}`", shell_quote(selector)),
             ),
         };
-        app.remark(&format!(
-            "warning: there is no active peer{whom}: its shards have no owner until there is one ({see})"
+        app.eprint_unless_json(&format!(
+            "warning: there is no active peer{qualifier}: its shards have no owner until there is one ({see})"
         ));
     }
 }

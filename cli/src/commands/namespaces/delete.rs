@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::{self, Effect, MutationArgs},
-    output::clean,
+    output::sanitize,
     prompt, values,
     wait::WaitArgs,
 };
@@ -32,12 +32,12 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     // `--force` needs `--confirm`, which the mesh checks, so no prompt is needed.
-    let sure = args.mutation.yes || args.mutation.dry_run || args.force;
+    let confirmed = args.mutation.yes || args.mutation.dry_run || args.force;
     let question = format!(
         "Delete namespace {}? Its shard assignments are deleted, and its keys are no longer served.",
-        clean(&args.id)
+        sanitize(&args.id)
     );
-    prompt::confirm(app, sure, &question).await?;
+    prompt::confirm(app, confirmed, &question).await?;
     let mut request = DeleteNamespaceRequest {
         id: args.id.clone(),
         force: args.force,
@@ -47,11 +47,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     args.mutation.apply(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
         let changed = client.delete_namespace(request).await?.message;
-        return super::settled(app, &client, &changed, &args.wait).await;
+        return super::wait_and_show(app, &client, &changed, &args.wait).await;
     }
-    let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
+    let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.delete_namespace(request.clone());
-    let answer = mutation::record(app, &args.mutation, Effect::Changed("deleting"), now, call).await?;
-    super::tell_operation(app, &answer);
+    let response = mutation::run(app, &args.mutation, Effect::Changed("deleting"), read_current, call).await?;
+    super::print_watch_hint(app, &response);
     Ok(())
 }

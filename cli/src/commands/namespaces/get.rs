@@ -6,8 +6,8 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, clean, count, distribution, shell_word},
-    peers::Peers,
+    output::{Format, distribution, format_count, sanitize, shell_quote},
+    peers::PeerSummary,
     values,
 };
 
@@ -21,11 +21,11 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let answer = client
+    let response = client
         .get_namespace(GetNamespaceRequest { id: args.id.clone() })
         .await?;
-    listing::one(app, &answer.message)?;
-    let (Format::Table | Format::Wide, Some(revision)) = (app.format(), answer.meta.revision) else {
+    listing::show_record(app, &response.message)?;
+    let (Format::Table | Format::Wide, Some(revision)) = (app.format(), response.meta.revision) else {
         return Ok(());
     };
     // Diffing a revision against itself returns each peer's load and no changes.
@@ -40,46 +40,46 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Err(error) if error.code() == "scope_missing" => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    let peers = Peers::of(&client).await;
-    let mut text = distribution::now(&loads, &peers.weights, app.look());
-    let namespace = &answer.message;
+    let peers = PeerSummary::fetch(&client).await;
+    let mut text = distribution::render_current(&loads, &peers.weights, app.display_options());
+    let namespace = &response.message;
     // A namespace that is being created or deleted does not have all of its shards.
     if matches!(namespace.phase(), Phase::Active | Phase::Reshaping) {
         let owned: u32 = loads.iter().map(|load| load.owned_after).fold(0, u32::saturating_add);
-        text.insert_str(0, &unowned(namespace.shards.saturating_sub(owned), namespace));
+        text.insert_str(0, &describe_unowned(namespace.shards.saturating_sub(owned), namespace));
     }
     if loads.iter().any(|load| load.owned_after > 0) {
-        let of_silent = peers.silent.map(|silent| {
+        let silent_shards = peers.silent.map(|silent| {
             let loads = loads.iter().filter(|load| silent.contains(&load.peer));
             loads.map(|load| u64::from(load.owned_after)).sum::<u64>()
         });
-        if let Some(said) = distribution::owned_by_silent(of_silent) {
-            text.insert_str(0, &format!("{said}\n"));
+        if let Some(line) = distribution::describe_silent_owners(silent_shards) {
+            text.insert_str(0, &format!("{line}\n"));
         }
     }
     match text.is_empty() {
         true => Ok(()),
-        false => Ok(app.text(&format!("\n{text}"))?),
+        false => Ok(app.print(&format!("\n{text}"))?),
     }
 }
 
 /// Returns a line that counts the shards without an owner and points to their candidates.
-fn unowned(shards: u32, namespace: &Namespace) -> String {
+fn describe_unowned(shards: u32, namespace: &Namespace) -> String {
     let have = if shards == 1 { "has" } else { "have" };
     let see = match namespace.selector.as_str() {
         "" => "`mesh peers list --status active`".to_owned(),
-        selector => format!("`mesh peers list --status active -l {}`", shell_word(selector)),
+        selector => format!("`mesh peers list --status active -l {}`", shell_quote(selector)),
     };
     match shards {
         0 => String::new(),
         shards if !namespace.service.is_empty() => format!(
             "{} {have} no owner: only peers that joined service {} are eligible (`mesh peers list -o wide`)\n",
-            count(shards.into(), "shard"),
-            clean(&namespace.service)
+            format_count(shards.into(), "shard"),
+            sanitize(&namespace.service)
         ),
         shards => format!(
             "{} {have} no owner: {see} shows the eligible peers\n",
-            count(shards.into(), "shard")
+            format_count(shards.into(), "shard")
         ),
     }
 }

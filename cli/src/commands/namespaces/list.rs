@@ -17,7 +17,7 @@ pub struct Args {
     #[arg(long, value_name = "PHASE", value_parser = phase)]
     phase: Option<Phase>,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     watch: ListWatch,
 }
@@ -32,7 +32,7 @@ fn phase(text: &str) -> Result<Phase, String> {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let phase = args.phase.unwrap_or_default().into();
     if args.watch.watch {
-        args.page.unwatched()?;
+        args.page.reject_for_watch()?;
         let request = WatchNamespacesRequest {
             snapshot: true,
             phase,

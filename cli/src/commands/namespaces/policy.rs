@@ -25,7 +25,7 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
-    if args.policy.over(Policy::default()).is_none() && args.rules.is_empty() {
+    if args.policy.apply_to(Policy::default()).is_none() && args.rules.is_empty() {
         return Err(Failure::usage(
             "cannot change the policy: no value is given",
             "give --hand-off, --moves-max, --rebalance or another flag of --help; `mesh namespaces get` shows the present values",
@@ -39,7 +39,7 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
         // change.
         let namespace = client.get_namespace(get()).await?.message;
         args.rules.require_support(&namespace)?;
-        rebalance = args.rules.over(namespace.rebalance.unwrap_or_default());
+        rebalance = args.rules.apply_to(namespace.rebalance.unwrap_or_default());
         policy = namespace.policy.unwrap_or_default();
         if args.mutation.if_match.is_empty() {
             args.mutation.if_match = namespace.etag;
@@ -47,13 +47,13 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     }
     let mut request = SetNamespacePolicyRequest {
         id: args.id.clone(),
-        policy: args.policy.over(policy),
+        policy: args.policy.apply_to(policy),
         rebalance,
         ..SetNamespacePolicyRequest::default()
     };
     args.mutation.apply(&mut request);
-    let now = || client.get_namespace(get());
+    let read_current = || client.get_namespace(get());
     let call = || client.set_namespace_policy(request.clone());
-    mutation::record(app, &args.mutation, Effect::Changed("changed"), now, call).await?;
+    mutation::run(app, &args.mutation, Effect::Changed("changed"), read_current, call).await?;
     Ok(())
 }

@@ -62,7 +62,7 @@ impl RebalanceArgs {
     }
 
     /// Returns `rules` with the flags applied. Without flags it returns none, and the mesh keeps the rules.
-    pub fn over(&self, rules: RebalancePolicy) -> Option<RebalancePolicy> {
+    pub fn apply_to(&self, rules: RebalancePolicy) -> Option<RebalancePolicy> {
         let own = |flag: Option<Override>, present| flag.map_or(present, |Override(value)| value);
         (!self.is_empty()).then(|| RebalancePolicy {
             enabled: self.rebalance.or(rules.enabled),

@@ -7,7 +7,7 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::{self, Effect, MutationArgs},
-    output::{clean, count, percent},
+    output::{format_count, percent, sanitize},
     prompt, values,
     wait::WaitArgs,
 };
@@ -55,38 +55,38 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         moved_permille_max: args.max_moved,
         ..ReshapeNamespaceRequest::default()
     };
-    let sure = args.mutation.yes || args.mutation.dry_run;
-    let question = match !sure && app.streams.can_ask {
-        true => question(&client, &request).await?,
+    let confirmed = args.mutation.yes || args.mutation.dry_run;
+    let question = match !confirmed && app.streams.can_prompt {
+        true => build_prompt(&client, &request).await?,
         false => format!(
             "Reshape namespace {}? Its shards move to match the new placement.",
-            clean(&args.id)
+            sanitize(&args.id)
         ),
     };
-    prompt::confirm(app, sure, &question).await?;
+    prompt::confirm(app, confirmed, &question).await?;
     args.mutation.apply(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
         let changed = client.reshape_namespace(request).await?.message;
-        return super::settled(app, &client, &changed, &args.wait).await;
+        return super::wait_and_show(app, &client, &changed, &args.wait).await;
     }
-    let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
+    let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.reshape_namespace(request.clone());
-    let answer = mutation::record(app, &args.mutation, Effect::Changed("reshaping"), now, call).await?;
-    super::tell_operation(app, &answer);
-    if args.mutation.dry_run && !app.format().is_machine() {
-        let said = would_move(&client, &request).await?;
-        app.remark(&said);
+    let response = mutation::run(app, &args.mutation, Effect::Changed("reshaping"), read_current, call).await?;
+    super::print_watch_hint(app, &response);
+    if args.mutation.dry_run && !app.format().is_json() {
+        let summary = describe_moves(&client, &request).await?;
+        app.eprint_unless_json(&summary);
     }
     Ok(())
 }
 
-async fn question(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
-    let said = would_move(client, request).await?;
-    Ok(format!("Reshape namespace {}? {said}.", clean(&request.id)))
+async fn build_prompt(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
+    let summary = describe_moves(client, request).await?;
+    Ok(format!("Reshape namespace {}? {summary}.", sanitize(&request.id)))
 }
 
 /// Simulates the reshape and describes how many shards would move.
-async fn would_move(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
+async fn describe_moves(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
     let simulate = SimulateShardsRequest {
         namespace: request.id.clone(),
         strategy: request.strategy,
@@ -96,15 +96,15 @@ async fn would_move(client: &Client, request: &ReshapeNamespaceRequest) -> Resul
         moved_permille_max: request.moved_permille_max,
         ..SimulateShardsRequest::default()
     };
-    let seen = client.simulate_shards(simulate).await?.message;
-    let bare = match seen.unowned {
+    let simulation = client.simulate_shards(simulate).await?.message;
+    let unowned_note = match simulation.unowned {
         0 => String::new(),
-        unowned => format!("; {} would have no owner", count(unowned.into(), "shard")),
+        unowned => format!("; {} would have no owner", format_count(unowned.into(), "shard")),
     };
     Ok(format!(
-        "{} of {} would move ({}){bare}",
-        seen.moved,
-        count(seen.shards.into(), "shard"),
-        percent(seen.moved_permille)
+        "{} of {} would move ({}){unowned_note}",
+        simulation.moved,
+        format_count(simulation.shards.into(), "shard"),
+        percent(simulation.moved_permille)
     ))
 }

@@ -28,15 +28,15 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..CancelOperationRequest::default()
     };
     args.mutation.apply(&mut request);
-    let answer = client.cancel_operation(request).await?;
+    let response = client.cancel_operation(request).await?;
     if args.mutation.dry_run {
-        if preview::document(app, &answer.message, &answer.meta)? {
+        if preview::try_print_document(app, &response.message, &response.meta)? {
             return Ok(());
         }
-        mutation::show_operation(app, &answer.message, true)?;
-        return mutation::after_preview(app, &answer.meta);
+        mutation::show_operation(app, &response.message, true)?;
+        return mutation::finish_dry_run(app, &response.meta);
     }
-    let mut operation = answer.message;
+    let mut operation = response.message;
     if args.wait.wait {
         operation = wait::until_ended(app, &client, &args.id, args.wait.timeout, |_, _| Ok(())).await?;
     }

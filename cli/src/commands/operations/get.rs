@@ -17,5 +17,5 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..GetOperationRequest::default()
     };
     let operation = app.client()?.get_operation(request).await?.message;
-    listing::one(app, &operation)
+    listing::show_record(app, &operation)
 }

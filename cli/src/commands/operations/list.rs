@@ -21,7 +21,7 @@ pub struct Args {
     #[arg(long, value_name = "KIND/ID", default_value = "", hide_default_value = true)]
     target: String,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     watch: ListWatch,
 }
@@ -35,7 +35,7 @@ fn state(text: &str) -> Result<State, String> {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.watch.watch {
-        args.page.unwatched()?;
+        args.page.reject_for_watch()?;
         filters::note_target(app, &args.target)?;
         let request = WatchOperationsRequest {
             snapshot: true,

@@ -8,7 +8,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, clean, json, operations},
+    output::{Format, json, operations, sanitize},
     wait,
 };
 
@@ -24,30 +24,30 @@ pub struct Args {
 
 /// Prints every version in table formats and `jsonl`. The other formats print the operation once it has ended.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    app.end_with_reader();
+    app.exit_on_closed_stdout();
     let client = app.client()?;
-    let ended = wait::until_ended(app, &client, &args.id, args.timeout, version).await?;
+    let ended = wait::until_ended(app, &client, &args.id, args.timeout, print_update).await?;
     match app.format() {
         Format::Table | Format::Wide | Format::Jsonl => {}
-        Format::Json | Format::Yaml | Format::Name => listing::one(app, &ended)?,
+        Format::Json | Format::Yaml | Format::Name => listing::show_record(app, &ended)?,
     }
-    wait::goal(&ended)
+    wait::require_success(&ended)
 }
 
-fn version(app: &mut App<'_>, operation: &Operation) -> Result<(), Failure> {
+fn print_update(app: &mut App<'_>, operation: &Operation) -> Result<(), Failure> {
     let text = match app.format() {
         Format::Jsonl => json::line(operation)?,
         Format::Table | Format::Wide => {
             let state = operations::state(operation.state()).paint(app.streams.colour);
-            let mut line = format!("{} {state}", clean(&operation.target));
+            let mut line = format!("{} {state}", sanitize(&operation.target));
             for part in operations::summary(operation) {
-                line.push_str(&format!(", {}", clean(&part)));
+                line.push_str(&format!(", {}", sanitize(&part)));
             }
             line.push('\n');
             line
         }
         Format::Json | Format::Yaml | Format::Name => return Ok(()),
     };
-    app.text(&text)?;
+    app.print(&text)?;
     Ok(app.streams.flush()?)
 }

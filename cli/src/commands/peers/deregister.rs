@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::{self, Effect, MutationArgs},
-    output::clean,
+    output::sanitize,
     prompt,
 };
 
@@ -21,7 +21,7 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let question = format!("Deregister peer {}? Its record is removed.", clean(&args.id));
+    let question = format!("Deregister peer {}? Its record is removed.", sanitize(&args.id));
     prompt::confirm(app, args.mutation.yes || args.mutation.dry_run, &question).await?;
     let mut request = DeregisterPeerRequest {
         id: args.id.clone(),
@@ -29,7 +29,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let call = || client.deregister_peer(request.clone());
-    mutation::peer(
+    mutation::run_on_peer(
         app,
         &client,
         &args.id,

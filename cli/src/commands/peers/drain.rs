@@ -13,7 +13,7 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::{self, Effect, MutationArgs},
-    output::{clean, word},
+    output::{enum_label, sanitize},
     prompt,
     wait::{self, WaitArgs},
 };
@@ -81,11 +81,11 @@ async fn drain_one(
 ) -> Result<(), Failure> {
     let question = format!(
         "Drain peer {}? Everything that it holds is moved to other peers.",
-        clean(id)
+        sanitize(id)
     );
     // `--force` needs `--confirm`, which the mesh checks, so no prompt is needed.
-    let sure = args.yes || args.dry_run || options.force;
-    prompt::confirm(app, sure, &question).await?;
+    let confirmed = args.yes || args.dry_run || options.force;
+    prompt::confirm(app, confirmed, &question).await?;
     let mut request = DrainPeerRequest {
         id: id.to_owned(),
         deadline: options.deadline,
@@ -96,23 +96,26 @@ async fn drain_one(
     args.apply(&mut request);
     if !wait.wait || args.dry_run {
         let call = || client.drain_peer(request.clone());
-        let answer = mutation::peer(app, client, id, args, Effect::Changed("draining"), call).await?;
-        let operation = answer.message.operation;
+        let response = mutation::run_on_peer(app, client, id, args, Effect::Changed("draining"), call).await?;
+        let operation = response.message.operation;
         if !operation.is_empty() && !args.dry_run {
-            app.note_if_terminal(&format!("follow it with `mesh operations watch {}`", clean(&operation)));
+            app.eprint_if_terminal(&format!(
+                "follow it with `mesh operations watch {}`",
+                sanitize(&operation)
+            ));
         }
         return Ok(());
     }
     let peer = client.drain_peer(request).await?.message;
     if !peer.operation.is_empty() && peer.status() != Status::Drained {
-        app.note_if_terminal(&format!(
+        app.eprint_if_terminal(&format!(
             "{} is {}, operation {}",
-            clean(id),
-            word(peer.status().as_str_name()),
-            clean(&peer.operation)
+            sanitize(id),
+            enum_label(peer.status().as_str_name()),
+            sanitize(&peer.operation)
         ));
         let ended = wait::until_ended(app, client, &peer.operation, wait.timeout, |_, _| Ok(())).await?;
-        wait::goal(&ended)?;
+        wait::require_success(&ended)?;
     }
-    mutation::show_now(app, client, id).await
+    mutation::show_current_peer(app, client, id).await
 }

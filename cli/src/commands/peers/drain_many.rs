@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     listing,
     mutation::{self, MutationArgs},
-    output::{Format, clean},
+    output::{Format, sanitize},
     preview, prompt,
     wait::{self, WaitArgs},
 };
@@ -38,51 +38,52 @@ pub async fn run(
         return dry_run(app, client, request).await;
     }
     if !args.yes && !options.force {
-        ask(app, client, &mut request).await?;
+        confirm_selection(app, client, &mut request).await?;
     }
     let mut operation = client.drain_peers(request).await?.message;
     if wait.wait {
         let id = operation.id.clone();
         operation = wait::until_ended(app, client, &id, wait.timeout, |_, _| Ok(())).await?;
         mutation::show_operation(app, &operation, false)?;
-        return wait::goal(&operation);
+        return wait::require_success(&operation);
     }
     mutation::show_operation(app, &operation, false)?;
-    app.note_if_terminal(&format!(
+    app.eprint_if_terminal(&format!(
         "follow it with `mesh operations watch {}`",
-        clean(&operation.id)
+        sanitize(&operation.id)
     ));
     Ok(())
 }
 
 /// Prompts with the peers that currently match. The mesh rejects the request if that set has changed since.
-async fn ask(app: &mut App<'_>, client: &Client, request: &mut DrainPeersRequest) -> Result<(), Failure> {
-    let (selector, at_once) = (clean(&request.selector).into_owned(), request.at_once);
-    if !app.streams.can_ask {
+async fn confirm_selection(app: &mut App<'_>, client: &Client, request: &mut DrainPeersRequest) -> Result<(), Failure> {
+    let (selector, at_once) = (sanitize(&request.selector).into_owned(), request.at_once);
+    if !app.streams.can_prompt {
         let question = format!("Drain all peers that {selector} selects, at most {at_once} at a time?");
         return prompt::confirm(app, false, &question).await;
     }
-    let look = DrainPeersRequest {
+    let dry_run_request = DrainPeersRequest {
         dry_run: true,
         idempotency_key: String::new(),
         ..request.clone()
     };
-    let seen = client.drain_peers(look).await?.message;
-    let peers: Vec<String> = seen.items.iter().map(|item| item.peer.clone()).collect();
-    app.streams.note(&format!("{selector} selects {}:", count(peers.len())));
+    let preview = client.drain_peers(dry_run_request).await?.message;
+    let peers: Vec<String> = preview.items.iter().map(|item| item.peer.clone()).collect();
+    app.streams
+        .eprint(&format!("{selector} selects {}:", format_peer_count(peers.len())));
     for names in peers.chunks(NAMES_PER_LINE) {
-        app.streams.note(&format!("  {}", clean(&names.join(" "))));
+        app.streams.eprint(&format!("  {}", sanitize(&names.join(" "))));
     }
     let question = format!(
         "Drain {}, at most {at_once} at a time? Everything that they hold is moved to other peers.",
-        count(peers.len())
+        format_peer_count(peers.len())
     );
     prompt::confirm(app, false, &question).await?;
     request.expected = peers;
     Ok(())
 }
 
-fn count(peers: usize) -> String {
+fn format_peer_count(peers: usize) -> String {
     match peers {
         1 => "1 peer".to_owned(),
         more => format!("{more} peers"),
@@ -90,30 +91,30 @@ fn count(peers: usize) -> String {
 }
 
 async fn dry_run(app: &mut App<'_>, client: &Client, request: DrainPeersRequest) -> Result<(), Failure> {
-    let answer = client.drain_peers(request).await?;
-    if preview::document(app, &answer.message, &answer.meta)? {
+    let response = client.drain_peers(request).await?;
+    if preview::try_print_document(app, &response.message, &response.meta)? {
         return Ok(());
     }
     if app.format() == Format::Name {
-        return listing::one(app, &answer.message);
+        return listing::show_record(app, &response.message);
     }
     let Operation {
         selector,
         at_once,
         items,
         ..
-    } = &answer.message;
-    let at = answer
+    } = &response.message;
+    let at = response
         .meta
         .revision
         .map_or_else(String::new, |revision| format!(" at revision {revision}"));
-    app.line(&format!(
+    app.print_line(&format!(
         "{} would be drained{at}, at most {at_once} at a time, by {} (dry run, nothing was changed):",
-        count(items.len()),
-        clean(selector)
+        format_peer_count(items.len()),
+        sanitize(selector)
     ))?;
     for item in items {
-        app.line(&format!("  peer/{}", clean(&item.peer)))?;
+        app.print_line(&format!("  peer/{}", sanitize(&item.peer)))?;
     }
-    mutation::after_preview(app, &answer.meta)
+    mutation::finish_dry_run(app, &response.meta)
 }

@@ -13,5 +13,5 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let peer = app.client()?.get_peer(GetPeerRequest { id: args.id }).await?.message;
-    listing::one(app, &peer)
+    listing::show_record(app, &peer)
 }

@@ -38,7 +38,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let call = || client.patch_peer(request.clone());
-    mutation::peer(
+    mutation::run_on_peer(
         app,
         &client,
         &args.id,
@@ -47,6 +47,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         call,
     )
     .await?;
-    labels::tell_selectors(app, &request.labels);
+    labels::print_selector_hints(app, &request.labels);
     Ok(())
 }

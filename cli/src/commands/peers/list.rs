@@ -30,7 +30,7 @@ pub struct Args {
     )]
     selector: String,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     watch: ListWatch,
 }
@@ -44,7 +44,7 @@ fn status(text: &str) -> Result<Status, String> {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.watch.watch {
-        args.page.unwatched()?;
+        args.page.reject_for_watch()?;
         filters::note_cluster(app, &args.cluster).await?;
         let request = WatchPeersRequest {
             snapshot: true,

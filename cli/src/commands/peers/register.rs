@@ -51,14 +51,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         region: args.region,
         zone: args.zone,
         endpoints: args.endpoint,
-        labels: labels::map(args.label, "label")?,
-        metadata: labels::map(args.metadata, "metadata")?,
+        labels: labels::to_map(args.label, "label")?,
+        metadata: labels::to_map(args.metadata, "metadata")?,
         weight: args.weight.unwrap_or(0),
         ..RegisterPeerRequest::default()
     };
     args.mutation.apply(&mut request);
     let call = || client.register_peer(request.clone());
-    mutation::peer(
+    mutation::run_on_peer(
         app,
         &client,
         &args.id,
@@ -67,6 +67,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         call,
     )
     .await?;
-    labels::tell_selectors(app, &request.labels);
+    labels::print_selector_hints(app, &request.labels);
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     listing,
     mutation::{self, Effect, MutationArgs},
-    output::{Format, clean, json},
+    output::{Format, json, sanitize},
 };
 
 /// Maximum number of peers per command: one page of the list.
@@ -46,7 +46,7 @@ impl PeerSelector {
 }
 
 /// Runs `call` for each selected peer in turn, and continues after a rejection. The peers are selected at one revision.
-pub async fn each<F>(
+pub async fn apply_to_each<F>(
     app: &mut App<'_>,
     client: &Client,
     selector: &str,
@@ -63,38 +63,38 @@ where
             "omit them, or name one peer",
         ));
     }
-    let peers = selected(client, selector).await?;
-    let mut answers: Vec<Answer<Peer>> = Vec::new();
+    let peers = select_peers(client, selector).await?;
+    let mut responses: Vec<Answer<Peer>> = Vec::new();
     let mut refused: Option<(String, Error)> = None;
     let mut failures = 0_usize;
     for peer in &peers {
         match call(peer.id.clone()).await {
-            Ok(answer) if app.format() == Format::Table => {
+            Ok(response) if app.format() == Format::Table => {
                 if args.dry_run {
-                    app.line(&format!("peer/{} would be {done} (dry run)", clean(&peer.id)))?;
+                    app.print_line(&format!("peer/{} would be {done} (dry run)", sanitize(&peer.id)))?;
                 } else {
-                    mutation::show(app, &answer, Effect::Changed(done))?;
+                    mutation::show(app, &response, Effect::Changed(done))?;
                 }
             }
-            Ok(answer) => answers.push(answer),
+            Ok(response) => responses.push(response),
             // Waiting for approval is not a failure.
             Err(error) if error.approval().is_some() => {
                 app.streams
-                    .note(&format!("peer/{}: {}", clean(&peer.id), clean(error.detail())));
+                    .eprint(&format!("peer/{}: {}", sanitize(&peer.id), sanitize(error.detail())));
             }
             Err(error) => {
                 failures += 1;
-                app.streams.note(&format!(
+                app.streams.eprint(&format!(
                     "peer/{}: {} ({})",
-                    clean(&peer.id),
-                    clean(error.detail()),
-                    clean(error.code())
+                    sanitize(&peer.id),
+                    sanitize(error.detail()),
+                    sanitize(error.code())
                 ));
                 refused.get_or_insert((peer.id.clone(), error));
             }
         }
     }
-    show(app, answers)?;
+    show(app, responses)?;
     match refused {
         None => Ok(()),
         Some((id, error)) => {
@@ -109,7 +109,7 @@ where
 }
 
 /// Returns the peers that match a selector at one revision.
-async fn selected(client: &Client, selector: &str) -> Result<Vec<Peer>, Failure> {
+async fn select_peers(client: &Client, selector: &str) -> Result<Vec<Peer>, Failure> {
     if selector.trim().is_empty() {
         return Err(Failure::usage(
             "an empty selector would select every peer of the mesh",
@@ -135,19 +135,19 @@ async fn selected(client: &Client, selector: &str) -> Result<Vec<Peer>, Failure>
 }
 
 /// Prints the changed peers as a list.
-fn show(app: &mut App<'_>, answers: Vec<Answer<Peer>>) -> Result<(), Failure> {
-    let revision = answers.iter().filter_map(|answer| answer.meta.revision).max();
-    let epoch = answers.iter().filter_map(|answer| answer.meta.epoch).max();
+fn show(app: &mut App<'_>, responses: Vec<Answer<Peer>>) -> Result<(), Failure> {
+    let revision = responses.iter().filter_map(|response| response.meta.revision).max();
+    let epoch = responses.iter().filter_map(|response| response.meta.epoch).max();
     let list = ListPeersResponse {
-        items: answers.into_iter().map(|answer| answer.message).collect(),
+        items: responses.into_iter().map(|response| response.message).collect(),
         revision: revision.unwrap_or_default(),
         epoch: epoch.unwrap_or_default(),
         ..ListPeersResponse::default()
     };
     match app.format() {
         Format::Table => Ok(()),
-        Format::Json => Ok(app.text(&json::pretty(&list)?)?),
-        Format::Yaml => Ok(app.text(&json::yaml(&list)?)?),
+        Format::Json => Ok(app.print(&json::pretty(&list)?)?),
+        Format::Yaml => Ok(app.print(&json::yaml(&list)?)?),
         Format::Wide | Format::Jsonl | Format::Name => listing::write(app, &list.items),
     }
 }

@@ -47,9 +47,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let call = || client.patch_peer(request.clone());
-    let answer = mutation::peer(app, &client, &args.id, &args.mutation, Effect::Changed("changed"), call).await?;
-    if places_shards && !args.mutation.dry_run && !answer.meta.replayed {
-        app.note_if_terminal(
+    let response =
+        mutation::run_on_peer(app, &client, &args.id, &args.mutation, Effect::Changed("changed"), call).await?;
+    if places_shards && !args.mutation.dry_run && !response.meta.replayed {
+        app.eprint_if_terminal(
             "shards stay with their owners until their namespace is reshaped: `mesh shards simulate` shows what would \
              move, `mesh namespaces reshape NAME` moves it",
         );

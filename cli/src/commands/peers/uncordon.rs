@@ -25,10 +25,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let call = |id| client.uncordon_peer(UncordonPeerRequest { id, ..request.clone() });
     match args.selector.selection() {
         Selection::Several(selector) => {
-            selection::each(app, &client, &selector, &args.mutation, "uncordoned", call).await
+            selection::apply_to_each(app, &client, &selector, &args.mutation, "uncordoned", call).await
         }
         Selection::One(id) => {
-            mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("uncordoned"), || {
+            mutation::run_on_peer(app, &client, &id, &args.mutation, Effect::Changed("uncordoned"), || {
                 call(id.clone())
             })
             .await?;

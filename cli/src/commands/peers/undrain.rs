@@ -30,8 +30,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let id = match args.selector.selection() {
         // Each undrain is complete when its response arrives, so there is nothing to wait for.
         Selection::Several(selector) => {
-            selection::each(app, &client, &selector, &args.mutation, "undrained", call).await?;
-            if !args.mutation.dry_run && !app.format().is_machine() {
+            selection::apply_to_each(app, &client, &selector, &args.mutation, "undrained", call).await?;
+            if !args.mutation.dry_run && !app.format().is_json() {
                 explain_refill(app, &client, "shards stay with the peers that took them").await;
             }
             return Ok(());
@@ -39,12 +39,12 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Selection::One(id) => id,
     };
     if !args.wait.wait || args.mutation.dry_run {
-        let answer = mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("undrained"), || {
+        let response = mutation::run_on_peer(app, &client, &id, &args.mutation, Effect::Changed("undrained"), || {
             call(id.clone())
         })
         .await?;
         if !args.mutation.dry_run {
-            owns_nothing(app, &client, &answer.message).await;
+            explain_if_empty(app, &client, &response.message).await;
         }
         return Ok(());
     }
@@ -52,14 +52,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if !peer.operation.is_empty() {
         wait::until_ended(app, &client, &peer.operation, args.wait.timeout, |_, _| Ok(())).await?;
     }
-    mutation::show_now(app, &client, &id).await?;
-    owns_nothing(app, &client, &peer).await;
+    mutation::show_current_peer(app, &client, &id).await?;
+    explain_if_empty(app, &client, &peer).await;
     Ok(())
 }
 
 /// Explains how an active peer that owns nothing gets shards again. Prints nothing if the mesh does not respond.
-async fn owns_nothing(app: &mut App<'_>, client: &Client, peer: &Peer) {
-    if app.format().is_machine() || peer.status() != Status::Active {
+async fn explain_if_empty(app: &mut App<'_>, client: &Client, peer: &Peer) {
+    if app.format().is_json() || peer.status() != Status::Active {
         return;
     }
     let request = ListShardsRequest {
@@ -77,7 +77,7 @@ async fn owns_nothing(app: &mut App<'_>, client: &Client, peer: &Peer) {
 }
 
 /// Explains how undrained peers get shards again, if the mesh has any.
-async fn explain_refill(app: &mut App<'_>, client: &Client, what: &str) {
+async fn explain_refill(app: &mut App<'_>, client: &Client, situation: &str) {
     let request = ListNamespacesRequest {
         limit: 1,
         phase: Phase::Active.into(),
@@ -87,8 +87,8 @@ async fn explain_refill(app: &mut App<'_>, client: &Client, what: &str) {
         return;
     };
     if !namespaces.message.items.is_empty() {
-        app.remark(&format!(
-            "{what}; peers that send heartbeats are refilled if `rebalance.newcomers` is auto (the default). \
+        app.eprint_unless_json(&format!(
+            "{situation}; peers that send heartbeats are refilled if `rebalance.newcomers` is auto (the default). \
              Otherwise run `mesh shards rebalance plan`"
         ));
     }

@@ -8,7 +8,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, clean},
+    output::{Format, sanitize},
 };
 
 /// Arguments of `mesh presence list`.
@@ -18,7 +18,7 @@ pub struct Args {
     #[arg(long, value_name = "HEALTH", value_parser = health)]
     health: Option<Health>,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
 }
 
 fn health(text: &str) -> Result<Health, String> {
@@ -35,17 +35,19 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     listing::list(app, &args.page, |limit, cursor| {
         let (client, held_back) = (&client, &held_back);
         async move {
-            let answer = client
+            let response = client
                 .list_presence(ListPresenceRequest { limit, cursor, health })
                 .await?;
-            held_back.borrow_mut().clone_from(&answer.message.held_back);
-            Ok(answer)
+            held_back.borrow_mut().clone_from(&response.message.held_back);
+            Ok(response)
         }
     })
     .await?;
     let held_back = held_back.into_inner();
     match app.format() {
-        Format::Table | Format::Wide if !held_back.is_empty() => Ok(app.line(&format!("\n{}", clean(&held_back)))?),
+        Format::Table | Format::Wide if !held_back.is_empty() => {
+            Ok(app.print_line(&format!("\n{}", sanitize(&held_back)))?)
+        }
         _ => Ok(()),
     }
 }

@@ -39,7 +39,7 @@ pub(super) async fn run(
     let mut entries = read(path).map_err(|why| refuse(&why))?;
     entries.retain(|entry| (cluster.is_empty() || entry.cluster == cluster) && (tail.is_empty() || entry.tail == tail));
     if entries.is_empty() {
-        return Err(refuse("it holds no selected revision"));
+        return Err(refuse("it is empty, or no revision matches --cluster and --tail"));
     }
     entries
         .chunk_by(is_same_tail)
@@ -54,14 +54,16 @@ pub(super) async fn run(
     for entries in entries.chunk_by(is_same_tail) {
         let mut result = ImportTailResponse::default();
         let outcome = importer.import(entries, &mut result).await;
-        // Also after a failure: the operator must see the writes that are left to redo by hand.
+        // Print the result even after a failure: the operator must see the writes that are left to redo by hand.
         if !result.tail.is_empty() {
             if has_imported && app.format() == Format::Yaml {
-                app.line("---")?;
+                app.print_line("---")?;
             }
             has_imported = true;
             let name = format!("tail/{}", result.tail);
-            listing::response(app, &result, &name, |look| tails::imported(&result, args.dry_run, look))?;
+            listing::show_response(app, &result, &name, |display| {
+                tails::render_import(&result, args.dry_run, display)
+            })?;
         }
         match outcome {
             Err(error) if error.code() == "tail_already_imported" => repeated.push(error),
@@ -73,7 +75,7 @@ pub(super) async fn run(
         if !has_imported {
             return Err(error.into());
         }
-        app.remark(&format!("skipped: {}", error.detail()));
+        app.eprint_unless_json(&format!("skipped: {}", error.detail()));
     }
     Ok(())
 }
@@ -115,7 +117,7 @@ impl Importer<'_> {
     }
 }
 
-/// Reports a write that its client has repeated as skipped. The server sees only the units, which lack that mark.
+/// Marks a write as skipped if its client has already retried it. The server cannot: units do not record that.
 fn skip_if_applied(mut item: Item, batch: &[TailEntry]) -> Item {
     if item.result == "by_hand"
         && batch
@@ -144,7 +146,7 @@ fn check_complete(entries: &[TailEntry]) -> Result<(), String> {
     ))
 }
 
-/// Returns the number of entries for the next request. A unit above the limit goes alone.
+/// Returns the number of entries for the next request. A unit above the size limit is sent alone.
 fn batch_len(entries: &[TailEntry]) -> usize {
     let mut bytes = 0;
     let fitting = entries.iter().take(BATCH_UNITS_MAX).take_while(|entry| {

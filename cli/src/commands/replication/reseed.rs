@@ -2,7 +2,7 @@
 
 use proto::v1::ReseedRequest;
 
-use crate::{app::App, failure::Failure, listing, mutation::MutationArgs, output::clean, preview};
+use crate::{app::App, failure::Failure, listing, mutation::MutationArgs, output::sanitize, preview};
 
 /// The cluster to seed again.
 #[derive(Debug, clap::Args)]
@@ -17,23 +17,23 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    let name = format!("cluster/{}", clean(&args.id));
+    let name = format!("cluster/{}", sanitize(&args.id));
     let mut request = ReseedRequest {
         id: args.id,
         confirm: args.confirm,
         ..ReseedRequest::default()
     };
     args.mutation.apply(&mut request);
-    let answer = app.client()?.reseed(request).await?;
+    let response = app.client()?.reseed(request).await?;
     if !args.mutation.dry_run {
-        listing::response(app, &answer.message, &name, |_| {
+        listing::show_response(app, &response.message, &name, |_| {
             format!("{name} is being seeded again\n")
         })?;
-        return Ok(app.suggest("mesh replication status")?);
+        return Ok(app.suggest_next("mesh replication status")?);
     }
-    if !preview::document(app, &answer.message, &answer.meta)? {
+    if !preview::try_print_document(app, &response.message, &response.meta)? {
         let line = format!("{name} would be seeded again (dry run, nothing was changed)\n");
-        listing::response(app, &answer.message, &name, |_| line)?;
+        listing::show_response(app, &response.message, &name, |_| line)?;
     }
-    preview::checks(app, &answer.meta)
+    preview::print_checks(app, &response.meta)
 }

@@ -12,6 +12,6 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
 /// Prints a status. The format `name` prints the active cluster.
 pub(super) fn show(app: &mut App<'_>, status: &ReplicationStatus) -> Result<(), Failure> {
     let name = format!("cluster/{}", status.active);
-    listing::response(app, status, &name, |look| replication::screen(status, look))?;
-    Ok(app.suggest(&status.next)?)
+    listing::show_response(app, status, &name, |display| replication::render(status, display))?;
+    Ok(app.suggest_next(&status.next)?)
 }

@@ -15,7 +15,7 @@ use crate::{
     failure::Failure,
     listing::{self, VisitedCursors},
     mutation::MutationArgs,
-    output::{Format, clean, count, json},
+    output::{Format, format_count, json, sanitize},
 };
 
 /// Selects tails, and lists, exports or imports them.
@@ -39,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE", value_parser = crate::values::input_file(), conflicts_with_all = ["limit", "cursor"])]
     import: Option<PathBuf>,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     mutation: MutationArgs,
 }
@@ -73,9 +73,9 @@ async fn list(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
     };
     listing::list(app, &args.page, fetch).await?;
     for cluster in unreachable.lock().unwrap_or_else(PoisonError::into_inner).iter() {
-        app.streams.note(&format!(
+        app.streams.eprint(&format!(
             "note: cluster {} did not respond, so its tails are not listed",
-            clean(cluster)
+            sanitize(cluster)
         ));
     }
     Ok(())
@@ -87,14 +87,16 @@ async fn export(app: &mut App<'_>, args: &Args, path: &Path) -> Result<(), Failu
     let (mut followed, mut next, mut revisions) = (VisitedCursors::default(), Some(String::new()), 0);
     while let Some(cursor) = next {
         let page = client.list_tail(args.request(listing::PAGE_MAX, cursor)).await;
-        let page = page.map_err(|error| error.with_detail(file.unfinished()))?.message;
+        let page = page
+            .map_err(|error| error.with_detail(file.partial_output_note()))?
+            .message;
         if !page.unreachable.is_empty() {
             let clusters = page.unreachable.join(", ");
-            return Err(Failure::found(
+            return Err(Failure::new(
                 "unavailable",
                 format!(
                     "cannot export all tails: no response from {clusters}{}",
-                    file.unfinished()
+                    file.partial_output_note()
                 ),
                 "repeat it when that cluster is back, or export another cluster's tails with --cluster ID",
             ));
@@ -102,7 +104,7 @@ async fn export(app: &mut App<'_>, args: &Args, path: &Path) -> Result<(), Failu
         for entry in &page.items {
             let line = api_client::tail::to_line(entry);
             let line =
-                line.map_err(|error| Failure::found("internal", format!("cannot export the tail: {error}"), ""))?;
+                line.map_err(|error| Failure::new("internal", format!("cannot export the tail: {error}"), ""))?;
             file.write(app, line.as_bytes())?;
             revisions += 1;
         }
@@ -115,8 +117,12 @@ async fn export(app: &mut App<'_>, args: &Args, path: &Path) -> Result<(), Failu
         Format::Json => json::document(&document)?,
         Format::Jsonl => json::document_line(&document)?,
         Format::Yaml => json::document_yaml(&document)?,
-        Format::Name => format!("{}\n", clean(&name)),
-        Format::Table | Format::Wide => format!("exported {} to {}\n", count(revisions, "revision"), clean(&name)),
+        Format::Name => format!("{}\n", sanitize(&name)),
+        Format::Table | Format::Wide => format!(
+            "exported {} to {}\n",
+            format_count(revisions, "revision"),
+            sanitize(&name)
+        ),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }

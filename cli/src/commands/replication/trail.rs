@@ -8,7 +8,7 @@ use crate::{app::App, failure::Failure, listing};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {

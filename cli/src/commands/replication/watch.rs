@@ -13,7 +13,7 @@ use crate::{
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The pace and length of the watch.
+/// Arguments of `mesh replication watch`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Time between two requests; at least 100ms
@@ -33,26 +33,26 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 /// Polls the status. After the first response an outage does not end the watch.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    app.end_with_reader();
+    app.exit_on_closed_stdout();
     let client = app.client()?;
     let first = client.get_replication(GetReplicationRequest {}).await?.message;
     show(app, &first)?;
-    let mut shown = Some(without_clocks(first));
+    let mut shown = Some(without_contact_times(first));
     let polling = async {
         loop {
             tokio::time::sleep(args.interval).await;
             match client.get_replication(GetReplicationRequest {}).await {
-                Ok(answer) => {
-                    let latest = Some(without_clocks(answer.message.clone()));
+                Ok(response) => {
+                    let latest = Some(without_contact_times(response.message.clone()));
                     if latest != shown {
-                        show(app, &answer.message)?;
+                        show(app, &response.message)?;
                         shown = latest;
                     }
                 }
                 Err(error) if !error.retryable() => return Err(error.into()),
                 Err(error) => {
                     if shown.take().is_some() {
-                        app.remark(&format!("cannot read the status, retrying: {}", error.detail()));
+                        app.eprint_unless_json(&format!("cannot read the status, retrying: {}", error.detail()));
                     }
                 }
             }
@@ -64,8 +64,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
 }
 
-/// Clears the times that advance while nothing happens.
-fn without_clocks(mut status: ReplicationStatus) -> ReplicationStatus {
+/// Clears the timestamps that change on every poll, so that two statuses can be compared.
+fn without_contact_times(mut status: ReplicationStatus) -> ReplicationStatus {
     status
         .clusters
         .iter_mut()
@@ -79,12 +79,12 @@ fn without_clocks(mut status: ReplicationStatus) -> ReplicationStatus {
 
 fn show(app: &mut App<'_>, latest: &ReplicationStatus) -> Result<(), Failure> {
     match app.format() {
-        Format::Json | Format::Jsonl => app.text(&json::line(latest)?)?,
-        Format::Yaml => app.text(&format!("---\n{}", json::yaml(latest)?))?,
+        Format::Json | Format::Jsonl => app.print(&json::line(latest)?)?,
+        Format::Yaml => app.print(&format!("---\n{}", json::yaml(latest)?))?,
         Format::Name => status::show(app, latest)?,
         Format::Table | Format::Wide => {
             app.streams.now = jiff::Timestamp::now();
-            app.line(&format!("--- {}", app.streams.now.strftime("%H:%M:%SZ")))?;
+            app.print_line(&format!("--- {}", app.streams.now.strftime("%H:%M:%SZ")))?;
             status::show(app, latest)?;
         }
     }

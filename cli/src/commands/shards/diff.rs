@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, count, json, moves},
+    output::{Format, format_count, json, moves},
     values,
 };
 
@@ -38,32 +38,32 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         from_revision: args.from,
         to_revision: args.to.unwrap_or_default(),
     };
-    let answer = app.client()?.diff_shards(request).await?.message;
-    let look = app.look();
+    let response = app.client()?.diff_shards(request).await?.message;
+    let display = app.display_options();
     match app.format() {
-        Format::Json => app.text(&json::pretty(&answer)?)?,
-        Format::Yaml => app.text(&json::yaml(&answer)?)?,
-        Format::Jsonl | Format::Name => listing::write(app, &answer.changes)?,
-        Format::Table | Format::Wide => app.text(&moves::difference(&answer, look))?,
+        Format::Json => app.print(&json::pretty(&response)?)?,
+        Format::Yaml => app.print(&json::yaml(&response)?)?,
+        Format::Jsonl | Format::Name => listing::write(app, &response.changes)?,
+        Format::Table | Format::Wide => app.print(&moves::render_diff(&response, display))?,
     }
-    if answer.changes.is_empty() {
+    if response.changes.is_empty() {
         return Ok(());
     }
-    let more = if answer.truncated { " at least" } else { "" };
-    let hint = match answer.truncated {
+    let more = if response.truncated { " at least" } else { "" };
+    let hint = match response.truncated {
         true => "the list of changes is truncated: narrow it with --namespace, --from and --to",
         false => "`mesh shards history` shows who changed a shard, and why",
     };
-    Err(Failure::found(
+    Err(Failure::new(
         "differs",
         format!(
             "{more}{} between revision {} and {}",
-            match answer.changes.len() {
+            match response.changes.len() {
                 1 => " 1 shard differs".to_owned(),
-                _ => format!(" {} differ", count(answer.changes.len() as u64, "shard")),
+                _ => format!(" {} differ", format_count(response.changes.len() as u64, "shard")),
             },
-            answer.from_revision,
-            answer.to_revision
+            response.from_revision,
+            response.to_revision
         )
         .trim_start(),
         hint,

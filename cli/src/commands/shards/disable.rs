@@ -6,15 +6,15 @@ use super::selection::{self, Args, Selection, Transition};
 use crate::{
     app::App,
     failure::Failure,
-    output::{clean, count},
+    output::{format_count, sanitize},
     prompt,
 };
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let selection = args.selector.selection()?;
-    let sure = args.mutation.yes || args.mutation.dry_run;
-    let question = question(app, &selection, !sure).await?;
-    prompt::confirm(app, sure, &question).await?;
+    let confirmed = args.mutation.yes || args.mutation.dry_run;
+    let question = build_prompt(app, &selection, !confirmed).await?;
+    prompt::confirm(app, confirmed, &question).await?;
     let transition = Transition {
         done: "disabled",
         from: None,
@@ -31,21 +31,21 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
 }
 
 /// Returns the prompt. It includes the number of shards only if it will be shown at a terminal.
-async fn question(app: &App<'_>, selection: &Selection, asks: bool) -> Result<String, Failure> {
+async fn build_prompt(app: &App<'_>, selection: &Selection, needs_prompt: bool) -> Result<String, Failure> {
     Ok(match selection {
         Selection::One(id) => format!("Disable shard {id}? It is not served until it is enabled."),
-        Selection::All(namespace) if asks && app.streams.can_ask => {
+        Selection::All(namespace) if needs_prompt && app.streams.can_prompt => {
             let request = GetNamespaceRequest { id: namespace.clone() };
             let shards = app.client()?.get_namespace(request).await?.message.shards;
-            let shards = count(shards.into(), "shard");
+            let shards = format_count(shards.into(), "shard");
             format!(
                 "Disable all {shards} of namespace {}? They are not served until they are enabled.",
-                clean(namespace)
+                sanitize(namespace)
             )
         }
         Selection::All(namespace) => format!(
             "Disable all shards of namespace {}? They are not served until they are enabled.",
-            clean(namespace)
+            sanitize(namespace)
         ),
     })
 }

@@ -8,11 +8,11 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, clean, shards, time},
+    output::{Format, sanitize, shards, time},
 };
 
 /// Number of history entries to search for the pause or disable.
-const CHANGES: u32 = 20;
+const HISTORY_SEARCH_MAX: u32 = 20;
 
 /// Arguments of `mesh shards get`.
 #[derive(Debug, clap::Args)]
@@ -28,11 +28,11 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let request = GetShardRequest {
         at_revision: args.at_revision.unwrap_or_default(),
-        ..args.shard.get()
+        ..args.shard.get_request()
     };
     let client = app.client()?;
     let shard = client.get_shard(request).await?.message;
-    listing::one(app, &shard)?;
+    listing::show_record(app, &shard)?;
     if args.at_revision.is_none() && matches!(app.format(), Format::Table | Format::Wide) {
         explain_status(app, &client, &shard).await?;
     }
@@ -49,13 +49,13 @@ async fn explain_status(app: &mut App<'_>, client: &Client, shard: &Shard) -> Re
     let request = ListShardHistoryRequest {
         namespace: shard.namespace.clone(),
         shard: shard.shard,
-        limit: CHANGES,
+        limit: HISTORY_SEARCH_MAX,
         ..ListShardHistoryRequest::default()
     };
     let history = client
         .list_shard_history(request)
         .await
-        .map(|answer| answer.message.items);
+        .map(|response| response.message.items);
     let entry = history
         .unwrap_or_default()
         .into_iter()
@@ -72,5 +72,5 @@ async fn explain_status(app: &mut App<'_>, client: &Client, shard: &Shard) -> Re
             format!("{done} by {} {ago}, {why} ({more})", entry.actor)
         }
     };
-    Ok(app.line(&format!("\n{}", clean(&line)))?)
+    Ok(app.print_line(&format!("\n{}", sanitize(&line)))?)
 }

@@ -17,7 +17,7 @@ pub struct Args {
     #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id)]
     shard: Id,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use crate::{
     filters,
     listing::{self, Coverage},
     output::{Format, distribution},
-    peers::Peers,
+    peers::PeerSummary,
     values,
     watching::{self, ListWatch},
 };
@@ -50,7 +50,7 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["sort", "limit", "cursor", "watch"])]
     summary: bool,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     watch: ListWatch,
 }
@@ -92,8 +92,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         })
     };
     let coverage = match args.summary {
-        true => return summary(app, &client, list).await,
-        false if app.format() == Format::Wide => with_load(app, &client, &args.page, list).await?,
+        true => return print_summary(app, &client, list).await,
+        false if app.format() == Format::Wide => list_with_load(app, &client, &args.page, list).await?,
         false => listing::list_with(app, &args.page, &[], list).await?,
     };
     if coverage == Coverage::Empty {
@@ -103,10 +103,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn with_load<F>(
+async fn list_with_load<F>(
     app: &mut App<'_>,
     client: &Client,
-    page: &listing::Page,
+    page: &listing::PageArgs,
     list: impl Fn(u32, String) -> F,
 ) -> Result<Coverage, Failure>
 where
@@ -116,14 +116,14 @@ where
     let fetch = |limit, cursor| {
         let (listed, column) = (list(limit, cursor), &column);
         async move {
-            let answer = listed.await?;
-            column.read(client, &answer.message.items).await;
-            Ok(answer)
+            let response = listed.await?;
+            column.read(client, &response.message.items).await;
+            Ok(response)
         }
     };
     let coverage = listing::list_with(app, page, &[("load", &|shard| column.cell(shard))], fetch).await?;
     if let Some(error) = column.into_error() {
-        app.remark(&format!(
+        app.eprint_unless_json(&format!(
             "note: cannot read the load from the leader: {}",
             error.detail()
         ));
@@ -132,7 +132,7 @@ where
 }
 
 async fn watch(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    args.page.unwatched()?;
+    args.page.reject_for_watch()?;
     if !args.zone.is_empty() || !args.selector.is_empty() || args.sort.is_some() {
         return Err(Failure::usage(
             "--zone, --selector and --sort cannot be combined with --watch: a watch filters by a shard's own fields",
@@ -146,11 +146,11 @@ async fn watch(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         status: args.status.unwrap_or_default().into(),
         ..WatchShardsRequest::default()
     };
-    super::watch::absent(app, &request).await?;
+    super::watch::note_missing_records(app, &request).await?;
     watching::follow::<WatchShards>(app, request, &args.watch.args()).await
 }
 
-async fn summary<F>(app: &mut App<'_>, client: &Client, list: impl Fn(u32, String) -> F) -> Result<(), Failure>
+async fn print_summary<F>(app: &mut App<'_>, client: &Client, list: impl Fn(u32, String) -> F) -> Result<(), Failure>
 where
     F: Future<Output = api_client::Result<Answer<ListShardsResponse>>>,
 {
@@ -161,10 +161,10 @@ where
         ));
     }
     let mut counted = distribution::ShardCounts::default();
-    listing::pages(list, |page: ListShardsResponse| {
+    listing::for_each_page(list, |page: ListShardsResponse| {
         page.items.iter().for_each(|shard| counted.add(shard));
     })
     .await?;
-    let peers = Peers::of(client).await;
-    Ok(app.text(&counted.render(&peers, app.look()))?)
+    let peers = PeerSummary::fetch(client).await;
+    Ok(app.print(&counted.render(&peers, app.display_options()))?)
 }

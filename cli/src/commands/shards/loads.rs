@@ -40,8 +40,8 @@ impl LoadColumn {
                 ..CallOptions::default()
             };
             match client.call::<ListShardLoads>(request, options).await {
-                Ok(answer) => {
-                    let items = answer
+                Ok(response) => {
+                    let items = response
                         .message
                         .items
                         .into_iter()
@@ -53,7 +53,8 @@ impl LoadColumn {
         }
     }
 
-    /// Returns a shard's load. `~` marks an estimate: an even part of the load that its owner did not itemise.
+    /// Returns a shard's load. `~` marks an estimate: an equal share of the load that its owner did not report per
+    /// shard.
     pub fn cell(&self, shard: &Shard) -> Text {
         let items = self.items.borrow();
         let item = items.get(&(shard.namespace.clone(), shard.shard));

@@ -21,5 +21,5 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         key: args.text,
     };
     let shard = app.client()?.locate_shard(request).await?.message;
-    listing::one(app, &shard)
+    listing::show_record(app, &shard)
 }

@@ -20,7 +20,7 @@ use crate::{
     failure::Failure,
     listing,
     mutation::{self, Effect, MutationArgs},
-    output::{Format, shards, word},
+    output::{Format, enum_label, shards},
     values,
     wait::WaitArgs,
 };
@@ -50,31 +50,31 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     if !args.wait.wait || args.mutation.dry_run {
-        let now = || client.get_shard(args.shard.get());
+        let read_current = || client.get_shard(args.shard.get_request());
         let call = || client.move_shard(request.clone());
         if args.mutation.dry_run {
             let done = format!("moved to {}", args.to);
-            return mutation::record(app, &args.mutation, Effect::Changed(&done), now, call)
+            return mutation::run(app, &args.mutation, Effect::Changed(&done), read_current, call)
                 .await
                 .map(drop);
         }
-        let answer = call().await?;
-        let moving = answer.message.moving.is_some();
+        let response = call().await?;
+        let moving = response.message.moving.is_some();
         // The move completes at once if the peers do not take part in hand-offs.
         let done = if moving { "moving to" } else { "moved to" };
-        mutation::show(app, &answer, Effect::Changed(&format!("{done} {}", args.to)))?;
+        mutation::show(app, &response, Effect::Changed(&format!("{done} {}", args.to)))?;
         if moving {
-            app.note_if_terminal(&format!("follow it with `mesh shards watch {} --snapshot`", args.shard));
+            app.eprint_if_terminal(&format!("follow it with `mesh shards watch {} --snapshot`", args.shard));
         }
         return Ok(());
     }
     let begun = client.move_shard(request).await?.message;
     let ended = match &begun.moving {
         None => begun,
-        Some(moving) => until_ended(app, &client, &args.shard, moving.begun, args.wait.timeout).await?,
+        Some(moving) => wait_for_move(app, &client, &args.shard, moving.begun, args.wait.timeout).await?,
     };
     if ended.owner != args.to {
-        return Err(Failure::found(
+        return Err(Failure::new(
             "operation_failed",
             format!(
                 "the move of shard {} to {} was cancelled: its owner is {}",
@@ -92,21 +92,21 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
                 shards::token(ended.token.as_ref()),
                 ended.changed_revision
             );
-            Ok(app.line(&line)?)
+            Ok(app.print_line(&line)?)
         }
-        _ => listing::one(app, &ended),
+        _ => listing::show_record(app, &ended),
     }
 }
 
 /// Follows the move that started at revision `begun` until it switches or is cancelled. Returns the resulting shard.
-async fn until_ended(
+async fn wait_for_move(
     app: &mut App<'_>,
     client: &Client,
     id: &Id,
     begun: u64,
     limit: Duration,
 ) -> Result<Shard, Failure> {
-    app.on_interrupt(
+    app.set_interrupt_message(
         "detached; the move continues",
         format!("`mesh shards get {id}` shows its progress"),
     );
@@ -133,11 +133,11 @@ async fn until_ended(
                     shard::r#move::Step::Stopping => ("stopping", &shard.owner),
                     other => (other.as_str_name(), &moving.to),
                 };
-                let now = format!("{}, waiting for {peer}", word(step));
-                if now != waits_for {
-                    app.remark(&format!("shard {id}: {now}"));
+                let progress = format!("{}, waiting for {peer}", enum_label(step));
+                if progress != waits_for {
+                    app.eprint_unless_json(&format!("shard {id}: {progress}"));
                 }
-                waits_for = now;
+                waits_for = progress;
             }
             Some(_) | None => return Ok(shard),
         }
@@ -167,7 +167,7 @@ fn shard_of(message: WatchMessage) -> Option<Shard> {
 
 fn timed_out(id: &Id, limit: Duration, waits_for: &str) -> Failure {
     let waited = api_client::duration::format(limit);
-    Failure::found(
+    Failure::new(
         "deadline_exceeded",
         format!("shard {id} is still moving after {waited}: {waits_for}"),
         format!(

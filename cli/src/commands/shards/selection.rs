@@ -11,12 +11,12 @@ use crate::{
     failure::Failure,
     listing,
     mutation::{self, Effect, MutationArgs},
-    output::{Format, clean, count, json},
+    output::{Format, format_count, json, sanitize},
     progress, values,
 };
 
 /// Concurrent requests for `--all`. The nodes commit concurrent requests in one batch.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// Maximum number of rejections printed. The rest are only counted.
 const REFUSALS_SHOWN_MAX: usize = 10;
 
@@ -35,7 +35,7 @@ impl fmt::Display for Id {
 
 impl Id {
     /// Returns the request that reads the shard's current state.
-    pub fn get(&self) -> GetShardRequest {
+    pub fn get_request(&self) -> GetShardRequest {
         GetShardRequest {
             namespace: self.namespace.clone(),
             shard: self.shard,
@@ -130,16 +130,16 @@ where
     let client = app.client()?;
     match selection {
         Selection::One(id) => {
-            let now = || client.get_shard(id.get());
+            let read_current = || client.get_shard(id.get_request());
             let call = || call(client.clone(), id.clone());
-            mutation::record(app, args, Effect::Changed(transition.done), now, call).await?;
+            mutation::run(app, args, Effect::Changed(transition.done), read_current, call).await?;
             Ok(())
         }
-        Selection::All(namespace) => each(app, &client, &namespace, args, &transition, call).await,
+        Selection::All(namespace) => apply_to_each(app, &client, &namespace, args, &transition, call).await,
     }
 }
 
-async fn each<F>(
+async fn apply_to_each<F>(
     app: &mut App<'_>,
     client: &Client,
     namespace: &str,
@@ -156,27 +156,27 @@ where
             "omit them, or name one shard",
         ));
     }
-    let (selection, all) = selected(client, namespace, transition).await?;
-    let mut left = selection.iter();
-    let (call, mut under_way) = (Arc::new(call), JoinSet::new());
-    let mut answers: BTreeMap<Id, Answer<Shard>> = BTreeMap::new();
+    let (selection, all) = select_shards(client, namespace, transition).await?;
+    let mut remaining = selection.iter();
+    let (call, mut in_flight) = (Arc::new(call), JoinSet::new());
+    let mut responses: BTreeMap<Id, Answer<Shard>> = BTreeMap::new();
     let mut refused: Vec<(Id, Error)> = Vec::new();
-    let bar = progress::line(app);
+    let bar = progress::start_bar(app);
     loop {
         bar.set_message(format!(
             "{} of {}",
-            answers.len() + refused.len(),
-            count(selection.len() as u64, "shard")
+            responses.len() + refused.len(),
+            format_count(selection.len() as u64, "shard")
         ));
-        while under_way.len() < AT_ONCE
-            && let Some(id) = left.next()
+        while in_flight.len() < CONCURRENCY
+            && let Some(id) = remaining.next()
         {
             let (call, client, id) = (Arc::clone(&call), client.clone(), id.clone());
-            under_way.spawn(async move { (id.clone(), call(client, id).await) });
+            in_flight.spawn(async move { (id.clone(), call(client, id).await) });
         }
-        match under_way.join_next().await {
+        match in_flight.join_next().await {
             None => break,
-            Some(Ok((id, Ok(answer)))) => drop(answers.insert(id, answer)),
+            Some(Ok((id, Ok(response)))) => drop(responses.insert(id, response)),
             Some(Ok((id, Err(error)))) => refused.push((id, error)),
             Some(Err(error)) => return Err(std::io::Error::other(error).into()),
         }
@@ -185,16 +185,16 @@ where
     show(
         app,
         namespace,
-        &answers,
+        &responses,
         all.saturating_sub(selection.len()),
         args.dry_run,
         transition.done,
     )?;
-    failed(app, refused, selection.len(), transition.done)
+    report_rejections(app, refused, selection.len(), transition.done)
 }
 
 /// Returns the eligible shards of a namespace, and its total number of shards.
-async fn selected(client: &Client, namespace: &str, transition: &Transition) -> Result<(Vec<Id>, usize), Failure> {
+async fn select_shards(client: &Client, namespace: &str, transition: &Transition) -> Result<(Vec<Id>, usize), Failure> {
     let get = GetNamespaceRequest {
         id: namespace.to_owned(),
     };
@@ -209,7 +209,7 @@ async fn selected(client: &Client, namespace: &str, transition: &Transition) -> 
         })
     };
     let mut found = Vec::new();
-    listing::pages(list, |page: ListShardsResponse| {
+    listing::for_each_page(list, |page: ListShardsResponse| {
         let items = page.items.into_iter().filter(|shard| shard.status() != transition.to);
         found.extend(items.map(|shard| Id {
             namespace: shard.namespace,
@@ -224,14 +224,14 @@ async fn selected(client: &Client, namespace: &str, transition: &Transition) -> 
 fn show(
     app: &mut App<'_>,
     namespace: &str,
-    answers: &BTreeMap<Id, Answer<Shard>>,
+    responses: &BTreeMap<Id, Answer<Shard>>,
     others: usize,
     dry_run: bool,
     done: &str,
 ) -> Result<(), Failure> {
-    let metas = || answers.values().map(|answer| &answer.meta);
+    let metas = || responses.values().map(|response| &response.meta);
     let list = ListShardsResponse {
-        items: answers.values().map(|answer| answer.message.clone()).collect(),
+        items: responses.values().map(|response| response.message.clone()).collect(),
         revision: metas().filter_map(|meta| meta.revision).max().unwrap_or_default(),
         epoch: metas().filter_map(|meta| meta.epoch).max().unwrap_or_default(),
         ..ListShardsResponse::default()
@@ -248,27 +248,32 @@ fn show(
             };
             let line = format!(
                 "namespace/{}: {} {would}{done}{others}{note}",
-                clean(namespace),
-                count(list.items.len() as u64, "shard"),
+                sanitize(namespace),
+                format_count(list.items.len() as u64, "shard"),
             );
-            Ok(app.line(&line)?)
+            Ok(app.print_line(&line)?)
         }
-        Format::Json => Ok(app.text(&json::pretty(&list)?)?),
-        Format::Yaml => Ok(app.text(&json::yaml(&list)?)?),
+        Format::Json => Ok(app.print(&json::pretty(&list)?)?),
+        Format::Yaml => Ok(app.print(&json::yaml(&list)?)?),
         Format::Wide | Format::Jsonl | Format::Name => listing::write(app, &list.items),
     }
 }
 
 /// Prints the rejections, and fails if there are any.
-fn failed(app: &mut App<'_>, mut refused: Vec<(Id, Error)>, total: usize, done: &str) -> Result<(), Failure> {
+fn report_rejections(
+    app: &mut App<'_>,
+    mut refused: Vec<(Id, Error)>,
+    total: usize,
+    done: &str,
+) -> Result<(), Failure> {
     refused.sort_by(|a, b| a.0.cmp(&b.0));
     // Waiting for approval is not a failure.
     let (waiting, refused): (Vec<_>, Vec<_>) = refused.into_iter().partition(|(_, error)| error.approval().is_some());
     for (id, error) in waiting.iter().chain(&refused).take(REFUSALS_SHOWN_MAX) {
-        app.streams.note(&format!(
+        app.streams.eprint(&format!(
             "shard/{id}: {} ({})",
-            clean(error.detail()),
-            clean(error.code())
+            sanitize(error.detail()),
+            sanitize(error.code())
         ));
     }
     let Some((first, error)) = refused.first() else {
@@ -277,7 +282,7 @@ fn failed(app: &mut App<'_>, mut refused: Vec<(Id, Error)>, total: usize, done: 
     let detail = format!(
         "{} of {} were not {done}; the first is {first}: {}",
         refused.len(),
-        count(total as u64, "shard"),
+        format_count(total as u64, "shard"),
         error.detail()
     );
     Err(Error::local(error.code(), error.status(), detail, error.hint()).into())

@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     listing,
     output::{Format, json, moves},
-    peers::Peers,
+    peers::PeerSummary,
     values,
 };
 
@@ -105,29 +105,29 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         move_time: args.move_time.map(values::proto_duration),
     };
     let (client, nodes) = (app.client()?, request.nodes.clone());
-    let answer = client.simulate_shards(request).await?.message;
-    let look = app.look();
+    let response = client.simulate_shards(request).await?.message;
+    let display = app.display_options();
     match app.format() {
-        Format::Json => app.text(&json::pretty(&answer)?)?,
-        Format::Yaml => app.text(&json::yaml(&answer)?)?,
-        Format::Jsonl | Format::Name => listing::write(app, &answer.changes)?,
+        Format::Json => app.print(&json::pretty(&response)?)?,
+        Format::Yaml => app.print(&json::yaml(&response)?)?,
+        Format::Jsonl | Format::Name => listing::write(app, &response.changes)?,
         Format::Table | Format::Wide => {
-            let weights = Peers::of(&client).await.weights.with(&nodes);
-            app.text(&moves::simulation(&answer, &weights, look))?;
+            let weights = PeerSummary::fetch(&client).await.weights.with_overrides(&nodes);
+            app.print(&moves::render_simulation(&response, &weights, display))?;
         }
     }
-    let cut = answer
+    let truncation_note = response
         .truncated
         .then_some("the list of changes is truncated, but the totals count all of them");
-    let Some(failed) = answer.guardrails.iter().find(|guardrail| !guardrail.passed) else {
-        if let Some(cut) = cut {
-            app.note(cut)?;
+    let Some(failed) = response.guardrails.iter().find(|guardrail| !guardrail.passed) else {
+        if let Some(truncation_note) = truncation_note {
+            app.print_note(truncation_note)?;
         }
         return Ok(());
     };
     let mut detail = format!("it would be refused: {}, limit {}", failed.measured, failed.limit);
     // With -o json, standard error must stay one problem document.
-    detail.extend(cut.map(|cut| format!("; {cut}")));
+    detail.extend(truncation_note.map(|truncation_note| format!("; {truncation_note}")));
     let code = failed.rule.as_str();
     let hint = match code {
         "moves_too_many" => "change less at once, or allow more: --max-moved, `mesh namespaces policy`",

@@ -50,12 +50,12 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         peer: args.peer.unwrap_or_default(),
         ..WatchShardsRequest::default()
     };
-    absent(app, &request).await?;
+    note_missing_records(app, &request).await?;
     watching::follow::<WatchShards>(app, request, &args.watch).await
 }
 
 /// Notes any namespace, shard or peer in the filter that does not exist. It may be created later, or be misspelt.
-pub(super) async fn absent(app: &mut App<'_>, request: &WatchShardsRequest) -> Result<(), Failure> {
+pub(super) async fn note_missing_records(app: &mut App<'_>, request: &WatchShardsRequest) -> Result<(), Failure> {
     let client = app.client()?;
     let mut missing = Vec::new();
     if !request.namespace.is_empty() {
@@ -72,8 +72,8 @@ pub(super) async fn absent(app: &mut App<'_>, request: &WatchShardsRequest) -> R
             missing.push(format!("peer `{id}`"));
         }
     }
-    for what in missing {
-        app.note(&format!("there is no {what}; watching for it anyway"))?;
+    for record in missing {
+        app.print_note(&format!("there is no {record}; watching for it anyway"))?;
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ async fn missing_shard(client: &Client, namespace: &str, shard: Option<u32>) -> 
     match client.get_namespace(get).await {
         Err(error) if error.code() == "not_found" => Some(format!("namespace `{namespace}`")),
         Err(_) => None,
-        Ok(answer) => match (shard, answer.message.shards) {
+        Ok(response) => match (shard, response.message.shards) {
             (Some(shard), shards) if shard >= shards => Some(format!(
                 "shard `{namespace}/{shard}` (the namespace has {shards}, numbered from 0)"
             )),

@@ -20,7 +20,7 @@ use crate::{
     bundle::{self, Bundle, QueriedNode},
     destination::{Content, Destination, is_pipe},
     failure::Failure,
-    output::{Format, clean, json as document},
+    output::{Format, json as document, sanitize},
 };
 
 /// Number of the newest audit records to include.
@@ -28,7 +28,7 @@ const AUDIT_RECORDS: u32 = 500;
 /// Maximum number of items of any other list.
 const ITEMS_MAX: u32 = 1_000;
 /// Timeout per node. A slower node is listed as not responding.
-const NODE_WITHIN: Duration = Duration::from_secs(20);
+const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Arguments of `mesh support bundle`.
 #[derive(Debug, clap::Args)]
@@ -51,7 +51,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Some(out) if out.exists() => return Err(already_exists(out)),
         Some(_) | None => None,
     };
-    app.note_if_terminal("querying the mesh");
+    app.eprint_if_terminal("querying the mesh");
     let status = read_local::<GetStatus>(&client, GetStatusRequest {}).await;
     let mesh = match &status {
         Ok(status) => status.mesh.clone(),
@@ -59,21 +59,21 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Err(error) if error.exit_code() == 4 => return Err(error.clone().into()),
         Err(_) => "unknown".to_owned(),
     };
-    let made = app.streams.now;
-    let stamp = made.strftime("%Y%m%dT%H%M%SZ");
-    let name = bundle::file_name(&format!("meshkit-support-{mesh}-{stamp}"));
-    let mut bundle = Bundle::new(name.clone(), made);
-    keep(&mut bundle, "status.json", status);
+    let created_at = app.streams.now;
+    let stamp = created_at.strftime("%Y%m%dT%H%M%SZ");
+    let name = bundle::safe_file_name(&format!("meshkit-support-{mesh}-{stamp}"));
+    let mut bundle = Bundle::new(name.clone(), created_at);
+    add_response(&mut bundle, "status.json", status);
     let nodes = collect_mesh(&client, &mut bundle).await;
     collect_nodes(app, &client, nodes, &mut bundle).await?;
-    let (asked, answered) = bundle.answered();
+    let (queried, responded) = bundle.node_counts();
 
     let out = args.out.unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
     let bytes = bundle.archive()?;
     if let Some(mut pipe) = pipe {
         pipe.write(app, &bytes)?;
         pipe.finish(app)?;
-        return show(app, &out, bytes.len(), asked, answered);
+        return show(app, &out, bytes.len(), queried, responded);
     }
     bundle::write_private(&out, &bytes).map_err(|error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => already_exists(&out),
@@ -82,32 +82,38 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             "name another place with --out",
         ),
     })?;
-    show(app, &out, bytes.len(), asked, answered)
+    show(app, &out, bytes.len(), queried, responded)
 }
 
 fn already_exists(out: &std::path::Path) -> Failure {
-    Failure::found(
+    Failure::new(
         "already_exists",
         format!("{} already exists", out.display()),
         "name another file with --out, or move it away",
     )
 }
 
-fn show(app: &mut App<'_>, out: &std::path::Path, bytes: usize, asked: usize, answered: usize) -> Result<(), Failure> {
+fn show(
+    app: &mut App<'_>,
+    out: &std::path::Path,
+    bytes: usize,
+    queried: usize,
+    responded: usize,
+) -> Result<(), Failure> {
     let path = out.display().to_string();
-    let value = json!({ "file": path, "bytes": bytes, "nodesAsked": asked, "nodesAnswered": answered });
+    let value = json!({ "file": path, "bytes": bytes, "nodesAsked": queried, "nodesAnswered": responded });
     let text = match app.format() {
         Format::Json => document::document(&value)?,
         Format::Jsonl => document::document_line(&value)?,
         Format::Yaml => document::document_yaml(&value)?,
-        Format::Name => format!("{}\n", clean(&path)),
+        Format::Name => format!("{}\n", sanitize(&path)),
         Format::Table | Format::Wide => format!(
-            "{}: {answered} of {asked} nodes, {} KiB\n",
-            clean(&path),
+            "{}: {responded} of {queried} nodes, {} KiB\n",
+            sanitize(&path),
             bytes.div_ceil(1_024)
         ),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }
 
 /// Reads the contacted node's local state, which needs no quorum.
@@ -116,16 +122,19 @@ async fn read_local<M: Method>(client: &Client, request: M::Request) -> Result<M
         consistency: Some(Consistency::Local),
         ..CallOptions::default()
     };
-    client.call::<M>(request, options).await.map(|answer| answer.message)
+    client
+        .call::<M>(request, options)
+        .await
+        .map(|response| response.message)
 }
 
-fn keep<M: prost::Message + prost::Name>(bundle: &mut Bundle, name: &str, answer: Result<M, Error>) {
-    match answer {
+fn add_response<M: prost::Message + prost::Name>(bundle: &mut Bundle, name: &str, response: Result<M, Error>) {
+    match response {
         Ok(message) => match document::pretty(&message) {
             Ok(text) => bundle.add(name, &text, false),
-            Err(_) => bundle.missing(name, "cannot format the response"),
+            Err(_) => bundle.add_missing(name, "cannot format the response"),
         },
-        Err(error) => bundle.missing(name, &describe(&error)),
+        Err(error) => bundle.add_missing(name, &describe(&error)),
     }
 }
 
@@ -140,23 +149,23 @@ async fn collect_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
         .as_ref()
         .map(|members| members.items.clone())
         .unwrap_or_default();
-    keep(bundle, "members.json", members);
-    keep(
+    add_response(bundle, "members.json", members);
+    add_response(
         bundle,
         "alarms.json",
         read_local::<ListAlarms>(client, ListAlarmsRequest {}).await,
     );
-    keep(
+    add_response(
         bundle,
         "upgrade.json",
         read_local::<GetUpgrade>(client, GetUpgradeRequest {}).await,
     );
-    keep(
+    add_response(
         bundle,
         "settings.json",
         read_local::<GetConfig>(client, GetConfigRequest {}).await,
     );
-    keep(
+    add_response(
         bundle,
         "history.json",
         read_local::<GetHistory>(client, GetHistoryRequest {}).await,
@@ -165,7 +174,7 @@ async fn collect_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
         limit: ITEMS_MAX,
         ..Default::default()
     };
-    keep(
+    add_response(
         bundle,
         "clusters.json",
         read_local::<ListClusters>(client, clusters).await,
@@ -175,7 +184,7 @@ async fn collect_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
         state: State::Running.into(),
         ..Default::default()
     };
-    keep(
+    add_response(
         bundle,
         "operations.json",
         read_local::<ListOperations>(client, running).await,
@@ -185,7 +194,7 @@ async fn collect_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
         descending: true,
         ..Default::default()
     };
-    keep(
+    add_response(
         bundle,
         "audit.json",
         read_local::<ListAuditRecords>(client, newest).await,
@@ -202,24 +211,24 @@ async fn collect_nodes(
 ) -> Result<(), Failure> {
     let count = nodes.len();
     for (at, node) in nodes.into_iter().enumerate() {
-        app.note_if_terminal(&format!("querying node {} ({} of {count})", node.id, at + 1));
-        let report = crate::nodes::ask::<GetNodeReport>(client, &node, GetNodeReportRequest {}, NODE_WITHIN).await;
+        app.eprint_if_terminal(&format!("querying node {} ({} of {count})", node.id, at + 1));
+        let report = crate::nodes::query::<GetNodeReport>(client, &node, GetNodeReportRequest {}, NODE_TIMEOUT).await;
         let error = match report {
             Ok(report) => {
                 for section in report.sections {
-                    let name = format!("nodes/{}/{}", node.id, bundle::file_name(&section.name));
+                    let name = format!("nodes/{}/{}", node.id, bundle::safe_file_name(&section.name));
                     bundle.add(&name, &section.text, section.truncated);
                 }
                 None
             }
             Err(error) if error.exit_code() == 4 => return Err(error.into()),
             Err(error) => {
-                app.note_if_terminal(&format!("node {} did not respond: {}", node.id, error.detail()));
-                bundle.missing(&format!("nodes/{}", node.id), &describe(&error));
+                app.eprint_if_terminal(&format!("node {} did not respond: {}", node.id, error.detail()));
+                bundle.add_missing(&format!("nodes/{}", node.id), &describe(&error));
                 Some(describe(&error))
             }
         };
-        bundle.visited(QueriedNode {
+        bundle.add_node(QueriedNode {
             node: node.id,
             api: node.api,
             error,
@@ -228,7 +237,7 @@ async fn collect_nodes(
         app.streams.flush()?;
     }
     if count == 0 {
-        bundle.missing("nodes", "no node returned the member list");
+        bundle.add_missing("nodes", "no node returned the member list");
     }
     Ok(())
 }

@@ -23,33 +23,33 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let sure = args.mutation.yes || args.mutation.dry_run;
+    let confirmed = args.mutation.yes || args.mutation.dry_run;
     let mut to = args.to;
-    if !sure && app.streams.can_ask {
+    if !confirmed && app.streams.can_prompt {
         // Pin the level that the prompt names, in case a node is upgraded while the prompt waits.
-        let seen = client.get_upgrade(GetUpgradeRequest {}).await?.message;
-        to = to.or_else(|| seen.nodes.iter().map(|node| node.feature_level).max());
+        let current = client.get_upgrade(GetUpgradeRequest {}).await?.message;
+        to = to.or_else(|| current.nodes.iter().map(|node| node.feature_level).max());
         // No prompt is needed if the level is already in force. The node reports that.
-        let raises = to.is_none_or(|to| to > seen.feature_level);
-        prompt::confirm(app, !raises, &question(to, Some(seen.feature_level))).await?;
+        let raises = to.is_none_or(|to| to > current.feature_level);
+        prompt::confirm(app, !raises, &build_prompt(to, Some(current.feature_level))).await?;
     } else {
-        prompt::confirm(app, sure, &question(to, None)).await?;
+        prompt::confirm(app, confirmed, &build_prompt(to, None)).await?;
     }
     let mut request = FinalizeUpgradeRequest {
         to: to.unwrap_or(0),
         ..FinalizeUpgradeRequest::default()
     };
     args.mutation.apply(&mut request);
-    let answer = client.finalize_upgrade(request).await?;
-    if args.mutation.dry_run && preview::document(app, &answer.message, &answer.meta)? {
+    let response = client.finalize_upgrade(request).await?;
+    if args.mutation.dry_run && preview::try_print_document(app, &response.message, &response.meta)? {
         return Ok(());
     }
-    show(app, &answer, args.mutation.dry_run)?;
-    preview::checks(app, &answer.meta)
+    show(app, &response, args.mutation.dry_run)?;
+    preview::print_checks(app, &response.meta)
 }
 
 /// Returns the prompt, which names the level and the consequences.
-fn question(to: Option<u32>, from: Option<u32>) -> String {
+fn build_prompt(to: Option<u32>, from: Option<u32>) -> String {
     let to = to.map_or_else(|| "that of the newest release".to_owned(), |level| level.to_string());
     let from = from.map_or_else(String::new, |level| format!(" from {level}"));
     format!(
@@ -58,16 +58,18 @@ fn question(to: Option<u32>, from: Option<u32>) -> String {
     )
 }
 
-fn show(app: &mut App<'_>, answer: &Answer<FeatureLevel>, dry_run: bool) -> Result<(), Failure> {
-    let message = &answer.message;
+fn show(app: &mut App<'_>, response: &Answer<FeatureLevel>, dry_run: bool) -> Result<(), Failure> {
+    let message = &response.message;
     let text = match app.format() {
         Format::Json => json::pretty(message)?,
         Format::Jsonl => json::line(message)?,
         Format::Yaml => json::yaml(message)?,
         Format::Name => upgrade::name(message.feature_level),
-        Format::Table | Format::Wide => format!("{}\n", describe_result(message.feature_level, &answer.meta, dry_run)),
+        Format::Table | Format::Wide => {
+            format!("{}\n", describe_result(message.feature_level, &response.meta, dry_run))
+        }
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }
 
 fn describe_result(level: u32, meta: &Meta, dry_run: bool) -> String {

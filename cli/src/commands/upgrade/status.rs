@@ -13,13 +13,13 @@ use crate::{
 pub struct Args {}
 
 pub async fn run(app: &mut App<'_>, _: &Args) -> Result<(), Failure> {
-    let answer = app.client()?.get_upgrade(GetUpgradeRequest {}).await?.message;
+    let response = app.client()?.get_upgrade(GetUpgradeRequest {}).await?.message;
     let text = match app.format() {
-        Format::Json => json::pretty(&answer)?,
-        Format::Jsonl => json::line(&answer)?,
-        Format::Yaml => json::yaml(&answer)?,
-        Format::Name => upgrade::name(answer.feature_level),
-        Format::Table | Format::Wide => upgrade::screen(&answer, app.look()),
+        Format::Json => json::pretty(&response)?,
+        Format::Jsonl => json::line(&response)?,
+        Format::Yaml => json::yaml(&response)?,
+        Format::Name => upgrade::name(response.feature_level),
+        Format::Table | Format::Wide => upgrade::render(&response, app.display_options()),
     };
-    Ok(app.text(&text)?)
+    Ok(app.print(&text)?)
 }

@@ -2,11 +2,11 @@
 
 use proto::v1::{RebalancePlan, Rebalancer, RebalancerExplanation, rebalancer::Outlier};
 
-use super::{cut, guardrails, loads, progress, sections};
+use super::{guardrails, join_sections, loads, progress, truncate_rows};
 use crate::output::{
-    DisplayOptions, clean, count, style,
+    DisplayOptions, format_count, sanitize, style,
     table::{self, Text},
-    time::shown,
+    time::format_time,
 };
 
 /// The name of the controller's record.
@@ -22,20 +22,20 @@ fn state(state: &str) -> Text {
 }
 
 /// Returns the controller's state, the progress of its `plan`, the peers outside their band, and the guardrails.
-pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, look: DisplayOptions) -> String {
+pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, display: DisplayOptions) -> String {
     let plan = match plan {
-        Some(plan) => format!("{} {}", plan.id, progress::summary(plan, look)),
+        Some(plan) => format!("{} {}", plan.id, progress::summary(plan, display)),
         None => rebalancer.plan.clone(),
     };
     let details = vec![
         ("state", state(&rebalancer.state)),
-        ("since", shown(rebalancer.since.as_ref(), look).into()),
+        ("since", format_time(rebalancer.since.as_ref(), display).into()),
         ("plan", plan.into()),
         ("mode", Text::new(&rebalancer.mode)),
         ("newcomers", Text::new(&rebalancer.newcomers)),
         (
             "outside the band",
-            count(rebalancer.outside_count.into(), "peer").into(),
+            format_count(rebalancer.outside_count.into(), "peer").into(),
         ),
     ];
     // The record is written when the set of peers or rules changes, and not for new figures.
@@ -45,32 +45,32 @@ pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, look: Displ
             "these figures date from the rebalancer's last change; `mesh shards rebalance explain` has the latest\n"
         }
     };
-    sections([
-        table::record(details, look),
-        outliers(rebalancer, look),
-        guardrails::section("shards stay because of", &rebalancer.guardrails, look),
+    join_sections([
+        table::record(details, display),
+        outliers(rebalancer, display),
+        guardrails::section("shards stay because of", &rebalancer.guardrails, display),
         note.to_owned(),
     ])
 }
 
-fn outliers(rebalancer: &Rebalancer, look: DisplayOptions) -> String {
+fn outliers(rebalancer: &Rebalancer, display: DisplayOptions) -> String {
     let mut outliers: Vec<&Outlier> = rebalancer.outside.iter().collect();
     if outliers.is_empty() {
         return String::new();
     }
     outliers.sort_by_key(|outlier| std::cmp::Reverse(outlier.percent.abs_diff(100)));
-    let hidden = cut(&mut outliers, look).len();
+    let hidden = truncate_rows(&mut outliers, display).len();
     let yes_or_no = |is: bool| Text::new(if is { "yes" } else { "no" });
     let rows = outliers.iter().map(|outlier| {
         vec![
             Text::new(&outlier.peer),
             format!("{}%", outlier.percent).into(),
-            shown(outlier.since.as_ref(), look).into(),
+            format_time(outlier.since.as_ref(), display).into(),
             yes_or_no(outlier.due),
             yes_or_no(outlier.newcomer),
         ]
     });
-    let table = table::rows(&["peer", "of share", "since", "due", "newcomer"], rows, look);
+    let table = table::rows(&["peer", "of share", "since", "due", "newcomer"], rows, display);
     match (rebalancer.outside_count as usize).saturating_sub(outliers.len()) {
         0 => table,
         more if hidden > 0 => format!("{table}and {more} more: -o wide shows {hidden} of them\n"),
@@ -79,7 +79,7 @@ fn outliers(rebalancer: &Rebalancer, look: DisplayOptions) -> String {
 }
 
 /// Returns the explanation: the summary and the guardrails first, then the figures behind them.
-pub fn explanation(explanation: &RebalancerExplanation, look: DisplayOptions) -> String {
+pub fn explanation(explanation: &RebalancerExplanation, display: DisplayOptions) -> String {
     let scorers = explanation
         .scorers
         .iter()
@@ -87,15 +87,15 @@ pub fn explanation(explanation: &RebalancerExplanation, look: DisplayOptions) ->
     let details = vec![
         ("state", state(&explanation.state)),
         ("plan", Text::new(&explanation.plan)),
-        ("a plan made now", count(explanation.moves.into(), "move").into()),
+        ("a plan made now", format_count(explanation.moves.into(), "move").into()),
         ("band", format!("{}%", explanation.band_percent).into()),
         ("trigger", format!("{}%", explanation.trigger_percent).into()),
         ("scorers", scorers.collect::<Vec<_>>().join(", ").into()),
     ];
-    sections([
-        format!("{}\n", clean(&explanation.summary)),
-        guardrails::section("shards stay because of", &explanation.guardrails, look),
-        loads::present(&explanation.peers, look),
-        table::record(details, look),
+    join_sections([
+        format!("{}\n", sanitize(&explanation.summary)),
+        guardrails::section("shards stay because of", &explanation.guardrails, display),
+        loads::render_current(&explanation.peers, display),
+        table::record(details, display),
     ])
 }

@@ -9,29 +9,29 @@ use proto::v1::{
 
 use super::{guardrails, progress};
 use crate::output::{
-    DisplayOptions, clean, count,
-    time::{clock, rfc3339},
+    DisplayOptions, format_count, sanitize,
+    time::{rfc3339, time_of_day},
 };
 
-/// The most peers, and the most guardrail hits, that one change lists, unless the format is `wide`.
+/// Maximum number of peers, and of guardrail hits, listed per change, unless the format is `wide`.
 const LISTED_MAX: usize = 5;
 
-fn line(at: Option<&Timestamp>, text: &str, look: DisplayOptions) -> String {
+fn line(at: Option<&Timestamp>, text: &str, display: DisplayOptions) -> String {
     let at = match at {
         None => "initially".to_owned(),
-        Some(_) if look.wide => rfc3339(at),
-        Some(_) => clock(at, look.now),
+        Some(_) if display.wide => rfc3339(at),
+        Some(_) => time_of_day(at, display.now),
     };
-    format!("{at:<9}  {}\n", clean(text))
+    format!("{at:<9}  {}\n", sanitize(text))
 }
 
 /// Returns the line for a new version of a plan. Empty if it is no milestone and the format is not `wide`.
-pub fn plan(before: Option<&RebalancePlan>, after: &RebalancePlan, look: DisplayOptions) -> String {
-    if !look.wide && before.is_some_and(|before| !progress::is_milestone(before, after)) {
+pub fn plan_line(before: Option<&RebalancePlan>, after: &RebalancePlan, display: DisplayOptions) -> String {
+    if !display.wide && before.is_some_and(|before| !progress::is_milestone(before, after)) {
         return String::new();
     }
-    let text = format!("plan {} {}", after.id, progress::summary(after, look));
-    line(after.changed_at.as_ref(), &text, look)
+    let text = format!("plan {} {}", after.id, progress::summary(after, display));
+    line(after.changed_at.as_ref(), &text, display)
 }
 
 /// Lays out the messages of one watch.
@@ -42,61 +42,68 @@ pub struct EventLog {
 
 impl EventLog {
     /// Returns the lines for the next message.
-    pub fn lines(&mut self, message: &WatchMessage, look: DisplayOptions) -> String {
-        let lines = message_lines(message, look);
+    pub fn lines(&mut self, message: &WatchMessage, display: DisplayOptions) -> String {
+        let lines = message_lines(message, display);
         self.has_lines |= !lines.is_empty();
         match &message.message {
             // The controller has no record until its first change.
-            Some(Message::Snapshot(snapshot)) if snapshot.last && !self.has_lines => line(None, "state steady", look),
+            Some(Message::Snapshot(snapshot)) if snapshot.last && !self.has_lines => {
+                line(None, "state steady", display)
+            }
             _ => lines,
         }
     }
 }
 
 /// Returns the lines for a message of a watch. Plans that ended before the watch began are left out.
-fn message_lines(message: &WatchMessage, look: DisplayOptions) -> String {
+fn message_lines(message: &WatchMessage, display: DisplayOptions) -> String {
     match &message.message {
         Some(Message::Snapshot(snapshot)) => {
             let lines = snapshot.items.iter().map(|item| match &item.record {
-                Some(Record::RebalancePlan(open)) if !progress::is_settled(open) => plan(None, open, look),
-                Some(Record::Rebalancer(now)) => controller(None, None, now, look),
+                Some(Record::RebalancePlan(open)) if !progress::is_settled(open) => plan_line(None, open, display),
+                Some(Record::Rebalancer(now)) => controller_lines(None, None, now, display),
                 _ => String::new(),
             });
             lines.collect()
         }
         Some(Message::Unit(unit)) => {
             let at = unit.proposed_at.as_ref();
-            let lines = unit
-                .changes
-                .iter()
-                .map(|change| match (side(&change.before), side(&change.after)) {
-                    (Some(Record::RebalancePlan(before)), Some(Record::RebalancePlan(after))) => {
-                        plan(Some(before), after, look)
-                    }
-                    (_, Some(Record::RebalancePlan(after))) => plan(None, after, look),
-                    (Some(Record::Rebalancer(before)), Some(Record::Rebalancer(after))) => {
-                        controller(at, Some(before), after, look)
-                    }
-                    (_, Some(Record::Rebalancer(after))) => controller(at, None, after, look),
-                    _ => String::new(),
-                });
+            let lines =
+                unit.changes.iter().map(
+                    |change| match (inner_record(&change.before), inner_record(&change.after)) {
+                        (Some(Record::RebalancePlan(before)), Some(Record::RebalancePlan(after))) => {
+                            plan_line(Some(before), after, display)
+                        }
+                        (_, Some(Record::RebalancePlan(after))) => plan_line(None, after, display),
+                        (Some(Record::Rebalancer(before)), Some(Record::Rebalancer(after))) => {
+                            controller_lines(at, Some(before), after, display)
+                        }
+                        (_, Some(Record::Rebalancer(after))) => controller_lines(at, None, after, display),
+                        _ => String::new(),
+                    },
+                );
             lines.collect()
         }
         Some(Message::Begun(_) | Message::Progress(_)) | None => String::new(),
     }
 }
 
-fn side(record: &Option<audit_record::Record>) -> Option<&Record> {
+fn inner_record(record: &Option<audit_record::Record>) -> Option<&Record> {
     record.as_ref()?.record.as_ref()
 }
 
-fn controller(at: Option<&Timestamp>, before: Option<&Rebalancer>, after: &Rebalancer, look: DisplayOptions) -> String {
-    let changes = controller_changes(before, after, look);
-    changes.iter().map(|change| line(at, change, look)).collect()
+fn controller_lines(
+    at: Option<&Timestamp>,
+    before: Option<&Rebalancer>,
+    after: &Rebalancer,
+    display: DisplayOptions,
+) -> String {
+    let changes = controller_changes(before, after, display);
+    changes.iter().map(|change| line(at, change, display)).collect()
 }
 
 /// Describes a change of the controller's record: its state, the peers outside their band, and guardrail hits.
-pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, look: DisplayOptions) -> Vec<String> {
+pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, display: DisplayOptions) -> Vec<String> {
     let mut changes = match before {
         None => vec![format!("state {}", after.state)],
         Some(before) if before.state != after.state => vec![format!("state {} -> {}", before.state, after.state)],
@@ -104,14 +111,14 @@ pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, look:
     };
     let empty = Rebalancer::default();
     let before = before.unwrap_or(&empty);
-    let listed_max = if look.wide { usize::MAX } else { LISTED_MAX };
+    let listed_max = if display.wide { usize::MAX } else { LISTED_MAX };
     if outliers(before, listed_max) != outliers(after, listed_max) {
         changes.push(outliers(after, listed_max));
     }
     let is_new = |hit: &&_| !before.guardrails.iter().any(|old| guardrails::is_same_hit(old, hit));
     let mut hits = after.guardrails.iter().filter(is_new);
     let listed = hits.by_ref().take(listed_max);
-    changes.extend(listed.map(|hit| format!("guardrail {}", guardrails::line(hit, look))));
+    changes.extend(listed.map(|hit| format!("guardrail {}", guardrails::line(hit, display))));
     if let more @ 1.. = hits.count() {
         changes.push(format!(
             "and {more} more: `mesh shards rebalance status` shows the guardrails"
@@ -135,6 +142,6 @@ fn outliers(rebalancer: &Rebalancer, listed_max: usize) -> String {
     if let more @ 1.. = (rebalancer.outside_count as usize).saturating_sub(peers.len()) {
         peers.push(format!("and {more} more"));
     }
-    let count = count(rebalancer.outside_count.into(), "peer");
+    let count = format_count(rebalancer.outside_count.into(), "peer");
     format!("{count} outside the band: {}", peers.join(", "))
 }

@@ -5,24 +5,24 @@ use std::collections::BTreeSet;
 use proto::v1::Guardrail;
 
 use crate::output::{
-    DisplayOptions, clean, style,
-    time::{clock, relative},
+    DisplayOptions, sanitize, style,
+    time::{relative, time_of_day},
 };
 
-/// The most hits of one rule that are listed, unless the format is `wide`. No rule is left out.
+/// Maximum number of hits listed per rule, unless the format is `wide`. Every rule is listed.
 const HITS_MAX: usize = 3;
 
 /// Returns the rule, its cause, its figures and its retry time on one line.
-pub fn line(guardrail: &Guardrail, look: DisplayOptions) -> String {
+pub fn line(guardrail: &Guardrail, display: DisplayOptions) -> String {
     format!(
         "{}: {} ({})",
         guardrail.rule,
         guardrail.detail,
-        figures(guardrail, look)
+        figures(guardrail, display)
     )
 }
 
-fn figures(guardrail: &Guardrail, look: DisplayOptions) -> String {
+fn figures(guardrail: &Guardrail, display: DisplayOptions) -> String {
     let peer = match guardrail.detail.contains(&guardrail.peer) {
         true => String::new(),
         false => format!("peer {}, ", guardrail.peer),
@@ -30,7 +30,11 @@ fn figures(guardrail: &Guardrail, look: DisplayOptions) -> String {
     let figures = format!("{peer}measured {}, limit {}", guardrail.measured, guardrail.limit);
     match guardrail.retry_at.as_ref() {
         None => figures,
-        at => format!("{figures}, until {}, {}", clock(at, look.now), relative(at, look.now)),
+        at => format!(
+            "{figures}, until {}, {}",
+            time_of_day(at, display.now),
+            relative(at, display.now)
+        ),
     }
 }
 
@@ -40,7 +44,7 @@ pub fn is_same_hit(one: &Guardrail, other: &Guardrail) -> bool {
 }
 
 /// Lists guardrails under a title, grouped by rule, with their hints. Empty if there are none.
-pub fn section(title: &str, guardrails: &[Guardrail], look: DisplayOptions) -> String {
+pub fn section(title: &str, guardrails: &[Guardrail], display: DisplayOptions) -> String {
     if guardrails.is_empty() {
         return String::new();
     }
@@ -49,20 +53,24 @@ pub fn section(title: &str, guardrails: &[Guardrail], look: DisplayOptions) -> S
     for first in guardrails.iter().filter(|hit| rules.insert(hit.rule.clone())) {
         let mut hits: Vec<&Guardrail> = guardrails.iter().filter(|hit| hit.rule == first.rule).collect();
         let total = hits.len();
-        if !look.wide {
+        if !display.wide {
             hits.truncate(HITS_MAX);
         }
-        let rule = style::paint(look.colour, style::YELLOW, &clean(&first.rule));
+        let rule = style::paint(display.colour, style::YELLOW, &sanitize(&first.rule));
         for hit in &hits {
-            let figures = figures(hit, look);
-            text.push_str(&format!("  {rule}: {}\n    {}\n", clean(&hit.detail), clean(&figures)));
+            let figures = figures(hit, display);
+            text.push_str(&format!(
+                "  {rule}: {}\n    {}\n",
+                sanitize(&hit.detail),
+                sanitize(&figures)
+            ));
         }
         if total > hits.len() {
             text.push_str(&format!("  {rule}: {} more: -o wide shows all\n", total - hits.len()));
         }
         let hints: BTreeSet<&str> = hits.iter().map(|hit| hit.hint.as_str()).collect();
         for hint in hints.into_iter().filter(|hint| !hint.is_empty()) {
-            text.push_str(&format!("    hint: {}\n", clean(hint)));
+            text.push_str(&format!("    hint: {}\n", sanitize(hint)));
         }
     }
     text

@@ -4,23 +4,23 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use proto::v1::PeerLoad;
 
-use super::cut;
+use super::truncate_rows;
 use crate::output::{
-    DisplayOptions, count,
+    DisplayOptions, format_count,
     table::{self, Text},
 };
 
 /// Returns a table of the peers' present load.
-pub fn present(peers: &[PeerLoad], look: DisplayOptions) -> String {
-    rows(peers.iter().map(|peer| (peer, peer)).collect(), look)
+pub fn render_current(peers: &[PeerLoad], display: DisplayOptions) -> String {
+    rows(peers.iter().map(|peer| (peer, peer)).collect(), display)
 }
 
 /// Returns a table of the peers' load before a plan and as predicted after it.
-pub fn predicted(before: &[PeerLoad], after: &[PeerLoad], look: DisplayOptions) -> String {
+pub fn render_predicted(before: &[PeerLoad], after: &[PeerLoad], display: DisplayOptions) -> String {
     let (Some(range_before), Some(range_after)) = (range(before), range(after)) else {
         return String::new();
     };
-    let peers = count(before.len() as u64, "peer");
+    let peers = format_count(before.len() as u64, "peer");
     let title = match before == after {
         true => format!("{peers} at {range_before} of their fair share"),
         false => format!("{peers} at {range_before} of their fair share before, {range_after} after all moves"),
@@ -29,7 +29,7 @@ pub fn predicted(before: &[PeerLoad], after: &[PeerLoad], look: DisplayOptions) 
     let pairs = before
         .iter()
         .map(|peer| (peer, after.get(peer.peer.as_str()).copied().unwrap_or(peer)));
-    format!("{title}:\n{}", rows(pairs.collect(), look))
+    format!("{title}:\n{}", rows(pairs.collect(), display))
 }
 
 /// Returns the load in percent of the share; none for a peer without a share, such as a drained one.
@@ -48,16 +48,16 @@ fn range<'a>(peers: impl IntoIterator<Item = &'a PeerLoad>) -> Option<String> {
 }
 
 /// Lists the peers that are farthest from their share, fullest first.
-fn rows(mut pairs: Vec<(&PeerLoad, &PeerLoad)>, look: DisplayOptions) -> String {
+fn rows(mut pairs: Vec<(&PeerLoad, &PeerLoad)>, display: DisplayOptions) -> String {
     if pairs.is_empty() {
         return String::new();
     }
     let distance = |peer| percent(peer).map(|percent| percent.abs_diff(100));
     pairs.sort_by_key(|&(before, after)| Reverse(distance(before).max(distance(after))));
-    let hidden = cut(&mut pairs, look);
+    let hidden = truncate_rows(&mut pairs, display);
     pairs.sort_by_key(|&(before, _)| (Reverse(before.percent), &before.peer));
     let header = ["peer", "of share", "load", "share", "unit", "shards"];
-    let mut text = table::rows(&header, pairs.into_iter().map(row), look);
+    let mut text = table::rows(&header, pairs.into_iter().map(row), display);
     if !hidden.is_empty() {
         let range = range(hidden.iter().flat_map(|&(before, after)| [before, after]));
         let range = range.map_or_else(String::new, |range| format!(" at {range}"));

@@ -5,12 +5,11 @@ use proto::v1::{
     rebalance_plan::{Move, State, r#move},
 };
 
-use super::{ROWS_MAX, guardrails, loads, moves, progress, sections};
+use super::{ROWS_MAX, guardrails, join_sections, loads, moves, progress};
 use crate::output::{
-    DisplayOptions, Show, clean, list,
+    DisplayOptions, Show, enum_label, join_quoted, sanitize,
     table::{self, Text},
-    time::shown,
-    word,
+    time::format_time,
 };
 
 impl Show for RebalancePlan {
@@ -36,31 +35,31 @@ impl Show for RebalancePlan {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let moves = self.progress.unwrap_or_default();
         let mut row = vec![
             Text::new(&self.id),
             progress::state(self),
-            word(self.purpose().as_str_name()).into(),
+            enum_label(self.purpose().as_str_name()).into(),
             Text::new(&self.namespace),
             format!("{}/{}", moves.done, moves.total).into(),
             Text::new(&self.actor),
-            shown(self.created_at.as_ref(), look).into(),
+            format_time(self.created_at.as_ref(), display).into(),
             Text::new(&self.ticket),
             Text::new(&self.reason),
         ];
-        if look.wide {
+        if display.wide {
             row.extend([
-                list(&self.approved_by, ",").into(),
-                shown(self.finished_at.as_ref(), look).into(),
-                progress::summary(self, look).into(),
+                join_quoted(&self.approved_by, ",").into(),
+                format_time(self.finished_at.as_ref(), display).into(),
+                progress::summary(self, display).into(),
             ]);
         }
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        let time = |time: Option<prost_types::Timestamp>| Text::from(shown(time.as_ref(), look));
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        let time = |time: Option<prost_types::Timestamp>| Text::from(format_time(time.as_ref(), display));
         let mut lines = vec![
             ("plan", Text::new(&self.id)),
             ("state", progress::state(self)),
@@ -73,7 +72,7 @@ impl Show for RebalancePlan {
                 ("needs approval by", Text::new(progress::approvers(self))),
                 ("expires", time(self.expires_at)),
             ]),
-            State::Executing | State::Unspecified => lines.push(("progress", progress::tally(self).into())),
+            State::Executing | State::Unspecified => lines.push(("progress", progress::format_counts(self).into())),
             State::Completed | State::Failed | State::Cancelled | State::Rejected | State::Stale => {
                 lines.push(("outcome", Text::new(&self.outcome)));
             }
@@ -82,12 +81,12 @@ impl Show for RebalancePlan {
             ("actor", Text::new(&self.actor)),
             ("reason", Text::new(&self.reason)),
             ("ticket", Text::new(&self.ticket)),
-            ("approved by", list(&self.approved_by, ", ").into()),
+            ("approved by", join_quoted(&self.approved_by, ", ").into()),
             ("created", time(self.created_at)),
             ("started", time(self.started_at)),
             ("finished", time(self.finished_at)),
         ]);
-        if look.wide {
+        if display.wide {
             lines.extend([("version", self.version.into()), ("etag", Text::new(&self.etag))]);
         }
         lines
@@ -95,38 +94,38 @@ impl Show for RebalancePlan {
 }
 
 /// Returns the plan's details, followed by its [`body`].
-pub fn full(plan: &RebalancePlan, look: DisplayOptions) -> String {
-    let throttled = guardrails::section("no new move begins because of", plan.throttled.as_slice(), look);
+pub fn render(plan: &RebalancePlan, display: DisplayOptions) -> String {
+    let throttled = guardrails::section("no new move begins because of", plan.throttled.as_slice(), display);
     // Repeating `plan` with `-o wide` would make another plan, so the command is spelled out.
-    let whole = match !look.wide && plan.moves.len().max(plan.before.len()) > ROWS_MAX {
+    let whole = match !display.wide && plan.moves.len().max(plan.before.len()) > ROWS_MAX {
         true => format!(
             "see the whole plan with `mesh shards rebalance get {} -o wide`\n",
-            clean(&plan.id)
+            sanitize(&plan.id)
         ),
         false => String::new(),
     };
-    sections([
-        table::record(plan.details(look), look),
+    join_sections([
+        table::record(plan.details(display), display),
         throttled,
-        body(plan, look),
+        body(plan, display),
         whole,
     ])
 }
 
 /// Returns the plan's moves, their effect on the peers, and the guardrails that limited it.
-pub fn body(plan: &RebalancePlan, look: DisplayOptions) -> String {
-    sections([
-        moves::table(plan, |_| true, look),
-        loads::predicted(&plan.before, &plan.after, look),
-        guardrails::section("not moved", &plan.not_moved, look),
+pub fn body(plan: &RebalancePlan, display: DisplayOptions) -> String {
+    join_sections([
+        moves::table(plan, |_| true, display),
+        loads::render_predicted(&plan.before, &plan.after, display),
+        guardrails::section("not moved", &plan.not_moved, display),
     ])
 }
 
 /// Lists the moves that failed, and those that a completed plan skipped. Empty if there are none.
-pub fn exceptions(plan: &RebalancePlan, look: DisplayOptions) -> String {
+pub fn render_exceptions(plan: &RebalancePlan, display: DisplayOptions) -> String {
     let is_exception = |planned: &Move| {
         planned.state() == r#move::State::Failed
             || (planned.state() == r#move::State::Skipped && plan.state() == State::Completed)
     };
-    moves::table(plan, is_exception, look)
+    moves::table(plan, is_exception, display)
 }

@@ -5,11 +5,11 @@ use std::{collections::BTreeSet, time::Duration};
 use proto::v1::{RebalancePlan, rebalance_plan::State};
 
 use super::guardrails;
-use crate::output::{DisplayOptions, count, style, table::Text, word};
+use crate::output::{DisplayOptions, enum_label, format_count, style, table::Text};
 
 /// Returns the plan's state. An executing plan that begins no moves reads `paused` or `throttled`.
 pub fn state(plan: &RebalancePlan) -> Text {
-    let text = Text::from(word(plan.state().as_str_name()));
+    let text = Text::from(enum_label(plan.state().as_str_name()));
     match plan.state() {
         State::Executing if plan.paused => Text::new("paused").styled(style::YELLOW),
         State::Executing if plan.throttled.is_some() => Text::new("throttled").styled(style::YELLOW),
@@ -28,14 +28,14 @@ pub fn is_settled(plan: &RebalancePlan) -> bool {
 }
 
 /// Returns `1 move`, `12 moves`.
-pub fn total(plan: &RebalancePlan) -> String {
-    count(plan.progress.unwrap_or_default().total.into(), "move")
+pub fn format_total(plan: &RebalancePlan) -> String {
+    format_count(plan.progress.unwrap_or_default().total.into(), "move")
 }
 
 /// Returns `3 of 12 moves done, 2 in flight, about 40s left`.
-pub fn tally(plan: &RebalancePlan) -> String {
+pub fn format_counts(plan: &RebalancePlan) -> String {
     let progress = plan.progress.unwrap_or_default();
-    let mut text = format!("{} of {} done", progress.done, total(plan));
+    let mut text = format!("{} of {} done", progress.done, format_total(plan));
     let others = [
         (progress.moving, "in flight"),
         (progress.skipped, "skipped"),
@@ -53,11 +53,11 @@ pub fn tally(plan: &RebalancePlan) -> String {
 }
 
 /// Returns the state, followed by the approvals, the progress or the outcome.
-pub fn summary(plan: &RebalancePlan, look: DisplayOptions) -> String {
+pub fn summary(plan: &RebalancePlan, display: DisplayOptions) -> String {
     let state = state(plan).paint(false);
     match plan.state() {
         State::Pending => {
-            let mut text = format!("{state}: {} ({})", total(plan), purpose(plan));
+            let mut text = format!("{state}: {} ({})", format_total(plan), purpose(plan));
             if !plan.needs_approval.is_empty() {
                 text.push_str(&format!(", needs approval by {}", approvers(plan)));
             }
@@ -67,8 +67,12 @@ pub fn summary(plan: &RebalancePlan, look: DisplayOptions) -> String {
             text
         }
         State::Executing | State::Unspecified => match &plan.throttled {
-            Some(guardrail) => format!("{state}: {}; {}", tally(plan), guardrails::line(guardrail, look)),
-            None => format!("{state}: {}", tally(plan)),
+            Some(guardrail) => format!(
+                "{state}: {}; {}",
+                format_counts(plan),
+                guardrails::line(guardrail, display)
+            ),
+            None => format!("{state}: {}", format_counts(plan)),
         },
         // The outcome of these begins with the state: "cancelled by alice".
         State::Cancelled | State::Rejected => plan.outcome.clone(),
@@ -96,7 +100,7 @@ pub fn approvers(plan: &RebalancePlan) -> &str {
 /// Returns `load`, `newcomers` or `rollback of rp-…`.
 pub fn purpose(plan: &RebalancePlan) -> String {
     match plan.rollback_of.as_str() {
-        "" => word(plan.purpose().as_str_name()),
+        "" => enum_label(plan.purpose().as_str_name()),
         undone => format!("rollback of {undone}"),
     }
 }

@@ -3,7 +3,7 @@
 use proto::v1::{ClusterTrailEntry, ImportTailResponse, TailEntry};
 
 use crate::output::{
-    DisplayOptions, Show, clean,
+    DisplayOptions, Show, sanitize,
     table::{self, Text},
     time,
 };
@@ -29,20 +29,20 @@ impl Show for TailEntry {
         header
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
         let mut row = vec![
             Text::new(&self.cluster),
             self.revision.into(),
-            time::shown(self.time.as_ref(), look).into(),
+            time::format_time(self.time.as_ref(), display).into(),
         ];
         row.extend([&self.actor, &self.action, &self.target, &self.outcome, &self.key].map(Text::from));
         row.push(Text::new(if self.applied_since { "yes" } else { "no" }));
-        row.extend(look.wide.then(|| Text::new(&self.tail)));
+        row.extend(display.wide.then(|| Text::new(&self.tail)));
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        Self::header(look.wide).into_iter().zip(self.row(look)).collect()
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        Self::header(display.wide).into_iter().zip(self.row(display)).collect()
     }
 }
 
@@ -55,19 +55,22 @@ impl Show for ClusterTrailEntry {
         vec!["sequence", "time", "actor", "action", "target", "ticket", "reason"]
     }
 
-    fn row(&self, look: DisplayOptions) -> Vec<Text> {
-        let mut row = vec![self.sequence.into(), time::shown(self.time.as_ref(), look).into()];
+    fn row(&self, display: DisplayOptions) -> Vec<Text> {
+        let mut row = vec![
+            self.sequence.into(),
+            time::format_time(self.time.as_ref(), display).into(),
+        ];
         row.extend([&self.actor, &self.action, &self.target, &self.ticket, &self.reason].map(Text::from));
         row
     }
 
-    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
-        Self::header(look.wide).into_iter().zip(self.row(look)).collect()
+    fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
+        Self::header(display.wide).into_iter().zip(self.row(display)).collect()
     }
 }
 
 /// Lays out the result of an import: the totals, then the writes to redo by hand. The wide format lists all writes.
-pub fn imported(result: &ImportTailResponse, dry_run: bool, look: DisplayOptions) -> String {
+pub fn render_import(result: &ImportTailResponse, dry_run: bool, display: DisplayOptions) -> String {
     let total = |kind: &str| result.items.iter().filter(|item| item.result == kind).count();
     let state = match (dry_run, result.finished) {
         (true, _) => "would be imported (dry run, nothing was changed)",
@@ -76,12 +79,15 @@ pub fn imported(result: &ImportTailResponse, dry_run: bool, look: DisplayOptions
     };
     let mut text = format!(
         "tail/{} {state}: {} redone, {} skipped, {} to redo by hand\n",
-        clean(&result.tail),
+        sanitize(&result.tail),
         total("redone"),
         total("skipped"),
         total("by_hand")
     );
-    let shown = result.items.iter().filter(|item| look.wide || item.result == "by_hand");
+    let shown = result
+        .items
+        .iter()
+        .filter(|item| display.wide || item.result == "by_hand");
     let rows: Vec<Vec<Text>> = shown
         .map(|item| {
             let (revision, result) = (item.revision.to_string(), item.result.replace('_', " "));
@@ -94,7 +100,7 @@ pub fn imported(result: &ImportTailResponse, dry_run: bool, look: DisplayOptions
         text.push_str(&table::rows(
             &["revision", "action", "target", "result", "why"],
             rows,
-            look,
+            display,
         ));
     }
     text

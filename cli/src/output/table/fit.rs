@@ -46,7 +46,7 @@ impl Layout {
                 widths[column] = 0;
             }
         }
-        // Spare room goes first to the columns that lack least.
+        // Give spare width to the narrowest columns first.
         let mut kept: Vec<usize> = movable.filter(|column| widths[*column] > 0).collect();
         kept.sort_by_key(|column| full[*column]);
         for column in kept {
@@ -66,8 +66,8 @@ impl Layout {
     pub fn row(&self, header: &[&str], cells: &[Text], colour: bool) -> String {
         let mut text = self.line(cells, colour);
         for ((name, cell), width) in header.iter().zip(cells).zip(&self.widths) {
-            if cell.width() > *width && !cell.is_absent() {
-                text.push_str(&self.below(name, cell));
+            if cell.width() > *width && !cell.is_empty() {
+                text.push_str(&self.wrap_below_row(name, cell));
             }
         }
         text
@@ -76,7 +76,7 @@ impl Layout {
     fn line(&self, cells: &[Text], colour: bool) -> String {
         let mut line = String::new();
         for (cell, width) in cells.iter().zip(&self.widths).filter(|(_, width)| **width > 0) {
-            let cell = cell.shortened(*width);
+            let cell = cell.truncate_to(*width);
             line.push_str(&cell.paint(colour));
             line.push_str(&" ".repeat(width.saturating_sub(cell.width()) + GAP.len()));
         }
@@ -84,7 +84,7 @@ impl Layout {
     }
 
     /// Wraps `name: value` at blanks. A word is never split, so that it can be copied.
-    fn below(&self, name: &str, cell: &Text) -> String {
+    fn wrap_below_row(&self, name: &str, cell: &Text) -> String {
         let mut text = format!("{GAP}{name}:");
         let mut used = text.len();
         for word in cell.paint(false).split(' ') {

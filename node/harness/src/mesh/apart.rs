@@ -1,6 +1,6 @@
 //! A cluster that is set up without `meshkit-node dev`: on a [`Network`] of its own, or as one of several regions.
 
-use super::{Mesh, Options, READY_WITHIN};
+use super::{Mesh, Options, READY_TIMEOUT};
 use crate::error::Doing;
 use crate::{Cluster, DevFile, Error, Network, Node, Programs, free_addresses, setup};
 
@@ -13,17 +13,17 @@ pub(crate) struct ClusterPlan<'p> {
     pub credentials: Option<&'p DevFile>,
     pub environment: Vec<(String, String)>,
     pub network: Option<Network>,
-    /// Places in the network that other clusters have taken.
-    pub places_before: u64,
+    /// Number of network slots that earlier clusters use.
+    pub slot_offset: u64,
 }
 
 impl Mesh {
-    /// Starts a mesh with one node in each place of a network, and waits until all are ready. Uses only the environment
+    /// Starts a mesh with one node in each slot of a network, and waits until all are ready. Uses only the environment
     /// from `options`.
     ///
     /// # Errors
     /// The set-up fails, or a node does not become ready. The error includes the programs' output.
-    pub fn start_apart(network: Network, options: Options) -> Result<Self, Error> {
+    pub fn start_in_network(network: Network, options: Options) -> Result<Self, Error> {
         let mut mesh = Self::set_up(ClusterPlan {
             mesh: "apart",
             cluster: "main",
@@ -31,9 +31,9 @@ impl Mesh {
             credentials: None,
             environment: options.environment,
             network: Some(network),
-            places_before: 0,
+            slot_offset: 0,
         })?;
-        mesh.found()?;
+        mesh.bootstrap()?;
         Ok(mesh)
     }
 
@@ -54,25 +54,29 @@ impl Mesh {
         let directory = directory.doing("making a directory")?;
         let mut info = match plan.credentials {
             Some(shared) => shared.clone(),
-            None => setup::credentials(&programs, plan.mesh, directory.path())?,
+            None => setup::create_credentials(&programs, plan.mesh, directory.path())?,
         };
         let mut nodes = Vec::new();
         for id in 1..=plan.nodes {
-            let place = plan.places_before + id;
+            let slot = plan.slot_offset + id;
             let addresses = match &plan.network {
-                Some(network) => [network.api(place), network.raft(place)],
+                Some(network) => [network.api(slot), network.raft(slot)],
                 None => free_addresses()?,
             };
-            nodes.push(Node::at(id, addresses, &directory.path().join(format!("node-{id}"))));
+            nodes.push(Node::in_directory(
+                id,
+                addresses,
+                &directory.path().join(format!("node-{id}")),
+            ));
         }
         for node in &nodes {
-            setup::node(&programs, &info, plan.cluster, node, &nodes)?;
+            setup::write_node_files(&programs, &info, plan.cluster, node, &nodes)?;
         }
         let id = plan.cluster.to_owned();
         info.clusters = vec![Cluster { id, nodes }];
         info.context = directory.path().join("admin.toml");
         let mut mesh = Self::open(directory, info, plan.environment)?;
-        (mesh.network, mesh.places_before) = (plan.network, plan.places_before);
+        (mesh.network, mesh.slot_offset) = (plan.network, plan.slot_offset);
         Ok(mesh)
     }
 
@@ -83,21 +87,21 @@ impl Mesh {
     }
 
     /// Initializes a new mesh on empty nodes, and waits until all are ready.
-    pub(crate) fn found(&mut self) -> Result<(), Error> {
+    pub(crate) fn bootstrap(&mut self) -> Result<(), Error> {
         self.init()?;
         for node in self.ids() {
             self.restart(node)?;
         }
         for node in self.ids() {
-            self.wait_ready(node, READY_WITHIN)
+            self.wait_ready(node, READY_TIMEOUT)
                 .map_err(|error| Error::new(format!("{error}\n{}", self.logs())))?;
         }
         Ok(())
     }
 
-    /// Returns the places of the nodes in their network.
-    pub(crate) fn places(&self) -> Vec<u64> {
-        self.ids().iter().map(|id| self.places_before + id).collect()
+    /// Returns the network slots of the nodes.
+    pub(crate) fn slots(&self) -> Vec<u64> {
+        self.ids().iter().map(|id| self.slot_offset + id).collect()
     }
 
     /// Returns the variables that every node is started with.

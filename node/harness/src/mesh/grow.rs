@@ -17,7 +17,7 @@ impl Mesh {
     /// `meshkit-node certs` fails, or a file cannot be written.
     pub fn new_node(&mut self, id: u64) -> Result<Node, Error> {
         let directory = self.directory.path().join(format!("node-{id}"));
-        let node = self.prepare(id, &directory)?;
+        let node = self.prepare_node(id, &directory)?;
         self.info.clusters[0].nodes.push(node.clone());
         self.write_contexts()?;
         Ok(node)
@@ -27,13 +27,13 @@ impl Mesh {
     ///
     /// # Errors
     /// As [`Mesh::new_node`].
-    pub fn prepare(&self, id: u64, directory: &Path) -> Result<Node, Error> {
-        let node = Node::at(id, free_addresses()?, directory);
-        setup::node(&self.programs, &self.info, &self.info.clusters[0].id, &node, &[])?;
+    pub fn prepare_node(&self, id: u64, directory: &Path) -> Result<Node, Error> {
+        let node = Node::in_directory(id, free_addresses()?, directory);
+        setup::write_node_files(&self.programs, &self.info, &self.info.clusters[0].id, &node, &[])?;
         Ok(node)
     }
 
-    /// Starts a node of [`Mesh::new_node`] with `meshkit-node join`. [`Mesh::joining`] returns its output.
+    /// Starts a node of [`Mesh::new_node`] with `meshkit-node join`. [`Mesh::join_output`] returns its output.
     ///
     /// # Errors
     /// The node is already running, or cannot be started.
@@ -55,7 +55,7 @@ impl Mesh {
         if let Some(node) = nodes.find(|node| node.id == id) {
             node.pid = running.pid();
         }
-        self.own.insert(id, running);
+        self.children.insert(id, running);
         Ok(())
     }
 
@@ -69,7 +69,7 @@ impl Mesh {
 
     fn start_join_as(&self, node: &Node, token: &Path, program: &str) -> Result<Running, Error> {
         let log = OpenOptions::new().append(true).create(true).open(&node.log);
-        let told = node.config.with_file_name("join.out");
+        let output_file = node.config.with_file_name("join.out");
         let mut command = self.programs.command(program);
         command
             .arg("join")
@@ -81,16 +81,17 @@ impl Mesh {
             .arg(token)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
-            .stdout(File::create(&told).doing(told.display())?)
+            .stdout(File::create(&output_file).doing(output_file.display())?)
             .stderr(log.doing(node.log.display())?);
         Running::start(command)
     }
 
     /// Returns the standard output of a joining node so far.
-    pub fn joining(&self, id: u64) -> String {
-        let told = self.node(id).map(|node| node.config.with_file_name("join.out"));
-        told.ok()
-            .and_then(|told| std::fs::read_to_string(told).ok())
+    pub fn join_output(&self, id: u64) -> String {
+        let output_file = self.node(id).map(|node| node.config.with_file_name("join.out"));
+        output_file
+            .ok()
+            .and_then(|output_file| std::fs::read_to_string(output_file).ok())
             .unwrap_or_default()
     }
 
@@ -98,14 +99,14 @@ impl Mesh {
     ///
     /// # Errors
     /// The node cannot be killed, or the contexts cannot be written.
-    pub fn forget(&mut self, id: u64) -> Result<(), Error> {
+    pub fn remove_node(&mut self, id: u64) -> Result<(), Error> {
         if self.is_running(id)? {
             self.kill(id)?;
         }
         for cluster in &mut self.info.clusters {
             cluster.nodes.retain(|node| node.id != id);
         }
-        self.own.remove(&id);
+        self.children.remove(&id);
         self.write_contexts()
     }
 }

@@ -13,10 +13,10 @@ impl Mesh {
     pub fn service_token(&self, service: &str) -> Result<String, Error> {
         let key = self.info().ca.with_file_name("jwt.key");
         let out = self.scratch().join(format!("service-{service}.jwt"));
-        let words = format!("certs token --mesh {} --service {service} --force", self.info().mesh);
+        let arguments = format!("certs token --mesh {} --service {service} --force", self.info().mesh);
         let files = ["--key".into(), key, "--out".into(), out.clone()];
         self.programs()
-            .node(words.split(' ').map(PathBuf::from).chain(files))
+            .node(arguments.split(' ').map(PathBuf::from).chain(files))
             .ok()?;
         let token = std::fs::read_to_string(&out).doing(format!("reading {}", out.display()))?;
         Ok(token.trim().to_owned())

@@ -20,7 +20,7 @@ const PROGRAMS: [&str; 2] = ["vde_switch", "wirefilter"];
 /// The device for tap interfaces. Containers often lack it, and on some machines only root may open it.
 const TUN: &str = "/dev/net/tun";
 /// Time limit for the VDE programs to start.
-const STARTS_WITHIN: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The processes that delay packets. Dropping them cuts the links.
 #[derive(Debug)]
@@ -30,10 +30,10 @@ pub struct Wires {
 
 impl Network {
     /// Returns the reason if this machine cannot delay packets. Tests that need latency are then skipped.
-    pub fn cannot_delay() -> Option<String> {
+    pub fn latency_skip_reason() -> Option<String> {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let found = |program: &&str| std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
-        if let Some(missing) = PROGRAMS.iter().find(|program| !found(program)) {
+        let is_installed = |program: &&str| std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
+        if let Some(missing) = PROGRAMS.iter().find(|program| !is_installed(program)) {
             return Some(format!(
                 "there is no {missing} (Debian: apt-get install vde-switch vde-wirefilter)"
             ));
@@ -42,11 +42,11 @@ impl Network {
         opened.err().map(|error| format!("{TUN}, which VDE needs: {error}"))
     }
 
-    /// Delays each packet by `to_switch` on its way to the bridge, and again on its way from it. The jitter is 10 %.
+    /// Delays each packet by `one_way` on its way to the bridge, and again on its way from it. The jitter is 10 %.
     ///
     /// # Errors
     /// The links cannot be created.
-    pub fn move_apart(&self, to_switch: Duration) -> Result<Wires, Error> {
+    pub fn add_latency(&self, one_way: Duration) -> Result<Wires, Error> {
         let mut running = Vec::new();
         for node in 1..=self.nodes {
             let [near, here, there] = ["near", "here", "there"].map(|name| format!("{name}{node}"));
@@ -60,8 +60,8 @@ impl Network {
             ip(&format!("link set {near} up"))?;
             let socket = PathBuf::from(format!("/run/vde{node}"));
             running.push(start("vde_switch", &["--hub", "--tap", &here, "--sock"], &socket)?);
-            wait_until(STARTS_WITHIN, "a switch of VDE", || socket.join("ctl").exists())?;
-            let ms = to_switch.as_millis();
+            wait_until(START_TIMEOUT, "a switch of VDE", || socket.join("ctl").exists())?;
+            let ms = one_way.as_millis();
             let delay = format!("{ms}+{}", ms / 10);
             let ends = PathBuf::from(format!("{}:tap://{there}", socket.display()));
             running.push(start("wirefilter", &["-d", &delay, "-v"], &ends)?);
@@ -71,8 +71,8 @@ impl Network {
 }
 
 /// Starts a program that exits when its standard input closes.
-fn start(program: &str, words: &[&str], last: &Path) -> Result<Running, Error> {
+fn start(program: &str, arguments: &[&str], path: &Path) -> Result<Running, Error> {
     let mut command = Command::new(program);
-    command.args(words).arg(last).stdin(Stdio::piped());
+    command.args(arguments).arg(path).stdin(Stdio::piped());
     Running::start(command)
 }

@@ -23,7 +23,7 @@ impl From<usize> for Site {
     }
 }
 
-fn required(witness: &mut Option<Witness>) -> Result<&mut Witness, Error> {
+fn require_witness(witness: &mut Option<Witness>) -> Result<&mut Witness, Error> {
     witness.as_mut().ok_or_else(|| Error::new("there is no witness"))
 }
 
@@ -36,7 +36,7 @@ impl Regions {
     pub fn kill(&mut self, site: impl Into<Site>) -> Result<(), Error> {
         match site.into() {
             Site::Region(region) => self.regions[region].kill_all(),
-            Site::Witness => required(&mut self.witness).map(|witness| witness.process = None),
+            Site::Witness => require_witness(&mut self.witness).map(|witness| witness.process = None),
         }
     }
 
@@ -53,7 +53,7 @@ impl Regions {
     /// Sends a signal to a site's running processes.
     pub fn signal(&mut self, site: impl Into<Site>, signal: Signal) -> Result<(), Error> {
         let Site::Region(region) = site.into() else {
-            let process = required(&mut self.witness)?.process.as_mut();
+            let process = require_witness(&mut self.witness)?.process.as_mut();
             return process.map_or(Ok(()), |process| process.signal(signal));
         };
         let region = &mut self.regions[region];
@@ -65,10 +65,10 @@ impl Regions {
         Ok(())
     }
 
-    /// Starts those of a site's processes that do not run. Does not wait until they are ready.
+    /// Starts a site's stopped processes. Does not wait until they are ready.
     pub fn restart(&mut self, site: impl Into<Site>) -> Result<(), Error> {
         let Site::Region(region) = site.into() else {
-            return required(&mut self.witness)?.start(&self.regions[0]);
+            return require_witness(&mut self.witness)?.start(&self.regions[0]);
         };
         let region = &mut self.regions[region];
         for node in region.ids() {
@@ -84,17 +84,17 @@ impl Regions {
         let site = site.into();
         self.kill(site)?;
         let Site::Region(region) = site else {
-            return remove(&required(&mut self.witness)?.data);
+            return remove(&require_witness(&mut self.witness)?.data);
         };
         self.nodes(region).iter().try_for_each(|node| remove(&node.data))?;
         self.init_passive(region)
     }
 
-    /// Drops all packets from one site to another. Clients still reach both. Needs [`Regions::start_apart`].
+    /// Drops all packets from one site to another. Clients still reach both. Needs [`Regions::start_in_network`].
     pub fn cut_one_way(&mut self, from: impl Into<Site>, to: impl Into<Site>) -> Result<(), Error> {
         let network = self.regions[0].network()?;
         let [senders, receivers] = [from.into(), to.into()].map(|site| match site {
-            Site::Region(region) => self.regions[region].places(),
+            Site::Region(region) => self.regions[region].slots(),
             Site::Witness => vec![network.nodes()],
         });
         for sender in senders {

@@ -23,14 +23,14 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// Writes certificate and configuration. In a network, the witness takes the last place.
+    /// Writes the certificate and configuration. In a network, the witness takes the last slot.
     pub(super) fn set_up(mesh: &Mesh) -> Result<Self, Error> {
         let (directory, info) = (mesh.scratch().join("witness"), mesh.info());
         let address = match mesh.network() {
             Ok(network) => network.api(network.nodes()),
             Err(_) => free_addresses().map(|[address, _]| address)?,
         };
-        setup::certificate(mesh.programs(), info, "witness --out witness", &[&address], &directory)?;
+        setup::issue_certificate(mesh.programs(), info, "witness --out witness", &[&address], &directory)?;
         let config = directory.join("witness.toml");
         let text = format!(
             "[witness]\nmesh = {:?}\nlisten = {address:?}\ndata_dir = \"data\"\n\n\
@@ -47,17 +47,17 @@ impl Witness {
         })
     }
 
-    /// Starts the process, unless it runs.
+    /// Starts the process, unless it is already running.
     pub(super) fn start(&mut self, mesh: &Mesh) -> Result<(), Error> {
         if let Some(process) = &mut self.process
-            && process.ended()?.is_none()
+            && process.exit_status()?.is_none()
         {
             return Ok(());
         }
         let programs = mesh.programs();
         let log = OpenOptions::new().append(true).create(true).open(&self.log);
         let mut command = match mesh.network() {
-            Ok(network) => programs.command_of(Network::command(network.nodes(), &programs.path(NODE))),
+            Ok(network) => programs.with_clean_env(Network::command(network.nodes(), &programs.path(NODE))),
             Err(_) => programs.command(NODE),
         };
         command

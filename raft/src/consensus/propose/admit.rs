@@ -8,7 +8,7 @@ use statemachine::{
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::{Committed, Proposer, unknown};
+use super::{Committed, Proposer, outcome_unknown};
 use crate::error::Error;
 use crate::runtime::traces;
 
@@ -23,8 +23,8 @@ impl Proposer {
         if let Err(rejection) = reached.and_then(|()| self.check_level_known(&entry)) {
             return Ok(self.refuse(rejection));
         }
-        let span = traces::proposing();
-        let _followed = self.publisher.traces().follow(&entry, &span);
+        let span = traces::propose_span();
+        let _trace_guard = self.publisher.traces().track(&entry, &span);
         let committed = self.commit(&entry, deadline).instrument(span).await?;
         self.leave_gate(gate, committed)
     }
@@ -107,7 +107,7 @@ impl Proposer {
             && !matches!(committed.outcome, ApplyOutcome::Refused(_))
             && self.lease.check(self.publisher.view().state(), raft_term).is_err()
         {
-            return Err(unknown(
+            return Err(outcome_unknown(
                 "this cluster stopped serving the mesh while the write was committed".to_owned(),
             ));
         }

@@ -12,7 +12,7 @@ const NUMBERS: [u64; 4] = [2, 3, 9, 203];
 /// Returns the number of the first needed write-ahead file, if this edit prefix sets it.
 pub(super) fn first_needed(mut edit: &[u8]) -> Option<u64> {
     loop {
-        let (field, value) = (number(&mut edit)?, number(&mut edit)?);
+        let (field, value) = (read_varint(&mut edit)?, read_varint(&mut edit)?);
         if field == FIRST_NEEDED {
             return Some(value);
         }
@@ -23,7 +23,7 @@ pub(super) fn first_needed(mut edit: &[u8]) -> Option<u64> {
 }
 
 /// Consumes a varint: seven bits per byte, lowest first, with the top bit set if more follow.
-fn number(bytes: &mut &[u8]) -> Option<u64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first()?;

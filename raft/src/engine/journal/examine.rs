@@ -12,7 +12,7 @@
 //! The manifest has no marks. Its first record is synced before use, and each later sync covers only a few records. At
 //! most that many may be intact after a tear.
 
-use super::{FIRST, FULL, Fault, Fragment, HEAD, HEADER, Head, edit, fragment, record};
+use super::{FIRST, FULL, Fault, Fragment, HEAD, HEADER, Head, edit, parse_fragment, parse_record};
 
 /// The smallest unit that a disk writes atomically.
 const SECTOR: usize = 512;
@@ -25,9 +25,9 @@ const ZEROS_MIN: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A write-ahead log: batches of changes, synced occasionally.
-    Changes,
+    WriteAheadLog,
     /// A manifest: the store's list of files, synced after every few records.
-    Files,
+    Manifest,
 }
 
 /// The position at which to truncate a journal, so that it ends with an intact record. Later files must be emptied.
@@ -38,7 +38,7 @@ pub struct Cut {
     /// Its new length.
     pub at: usize,
     /// Description of the record there.
-    pub what: &'static str,
+    pub description: &'static str,
 }
 
 /// Corruption that a crash cannot explain.
@@ -49,7 +49,7 @@ pub struct Damage {
     /// The byte at which the damaged record begins.
     pub at: usize,
     /// Description of the record there.
-    pub what: &'static str,
+    pub description: &'static str,
 }
 
 /// Reads the files of a journal, the oldest first.
@@ -61,9 +61,9 @@ pub struct Examiner {
     last: u64,
     cut: Option<Cut>,
     /// Number of intact records after the cut.
-    later: usize,
-    /// A manifest is corrupt if `later` reaches this limit.
-    group: usize,
+    records_after_cut: usize,
+    /// A manifest is corrupt if `records_after_cut` reaches this limit.
+    records_after_cut_max: usize,
     first_needed: u64,
 }
 
@@ -75,8 +75,8 @@ impl Examiner {
             files: 0,
             last: 0,
             cut: None,
-            later: 0,
-            group: GROUP_MAX,
+            records_after_cut: 0,
+            records_after_cut_max: GROUP_MAX,
             first_needed: 0,
         }
     }
@@ -90,21 +90,29 @@ impl Examiner {
         self.files += 1;
         let mut from = 0;
         if self.cut.is_none() {
-            let Err(fault) = self.read_whole(bytes) else {
+            let Err(fault) = self.read_intact_records(bytes) else {
                 return Ok(());
             };
-            let (at, what) = (fault.start, fault.what);
-            let was_synced = self.kind == Kind::Files && at == 0;
+            let (at, what) = (fault.start, fault.description);
+            let was_synced = self.kind == Kind::Manifest && at == 0;
             let has_hole = has_hole(bytes, &fault);
-            if was_synced || !(has_hole || fault.short) {
-                return Err(Damage { file, at, what });
+            if was_synced || !(has_hole || fault.is_truncated) {
+                return Err(Damage {
+                    file,
+                    at,
+                    description: what,
+                });
             }
             // No intact record can follow the end of a short file.
-            self.group = if has_hole { GROUP_MAX } else { 1 };
-            self.cut = Some(Cut { file, at, what });
+            self.records_after_cut_max = if has_hole { GROUP_MAX } else { 1 };
+            self.cut = Some(Cut {
+                file,
+                at,
+                description: what,
+            });
             from = fault.at;
         }
-        self.find_later(bytes, from)
+        self.check_records_after_cut(bytes, from)
     }
 
     /// Returns the number of the first write-ahead file that the manifest lists as needed.
@@ -118,16 +126,16 @@ impl Examiner {
     }
 
     /// Reads records up to the first incomplete one.
-    fn read_whole(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+    fn read_intact_records(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let mut at = 0;
-        while let Some(record) = record(bytes, at)? {
+        while let Some(record) = parse_record(bytes, at)? {
             at = record.end;
-            if self.kind == Kind::Files {
+            if self.kind == Kind::Manifest {
                 let needed = edit::first_needed(&record.head);
                 self.first_needed = needed.unwrap_or_default().max(self.first_needed);
                 continue;
             }
-            let Some(head) = Head::of(&record.head) else {
+            let Some(head) = Head::parse(&record.head) else {
                 continue;
             };
             // The previous file was truncated at a record boundary, and the missing records were not synced.
@@ -137,8 +145,8 @@ impl Examiner {
                     start: record.start,
                     at: record.start,
                     end: record.start,
-                    short: true,
-                    what: "the records before it are missing",
+                    is_truncated: true,
+                    description: "the records before it are missing",
                 });
             }
             self.last = self.last.max(head.last());
@@ -147,23 +155,27 @@ impl Examiner {
     }
 
     /// Fails if an intact record after the cut shows that the missing data had been synced.
-    fn find_later(&mut self, bytes: &[u8], from: usize) -> Result<(), Damage> {
+    fn check_records_after_cut(&mut self, bytes: &[u8], from: usize) -> Result<(), Damage> {
         let Some(Cut { file, at, .. }) = self.cut else {
             return Ok(());
         };
         let mut next = from;
         while next < bytes.len() {
-            match fragment(bytes, next) {
+            match parse_fragment(bytes, next) {
                 Ok(Some(fragment)) => {
                     next = fragment.end;
-                    self.later += usize::from(matches!(fragment.kind, FULL | FIRST));
+                    self.records_after_cut += usize::from(matches!(fragment.kind, FULL | FIRST));
                     let was_durable = match self.kind {
-                        Kind::Files => self.later >= self.group,
-                        Kind::Changes => head(bytes, &fragment).is_some_and(|head| head.durable() > self.last),
+                        Kind::Manifest => self.records_after_cut >= self.records_after_cut_max,
+                        Kind::WriteAheadLog => head(bytes, &fragment).is_some_and(|head| head.durable() > self.last),
                     };
                     if was_durable {
                         let what = "a record that had been synced is damaged or missing";
-                        return Err(Damage { file, at, what });
+                        return Err(Damage {
+                            file,
+                            at,
+                            description: what,
+                        });
                     }
                 }
                 Ok(None) => break,
@@ -180,9 +192,9 @@ impl Examiner {
 /// a partial mark would look like no mark.
 fn head(bytes: &[u8], fragment: &Fragment<'_>) -> Option<Head> {
     match fragment.kind {
-        FULL => Head::of(fragment.payload),
-        FIRST if fragment.payload.len() >= HEAD => Head::of(fragment.payload),
-        FIRST => Head::of(&record(bytes, fragment.at).ok()??.head),
+        FULL => Head::parse(fragment.payload),
+        FIRST if fragment.payload.len() >= HEAD => Head::parse(fragment.payload),
+        FIRST => Head::parse(&parse_record(bytes, fragment.at).ok()??.head),
         _ => None,
     }
 }

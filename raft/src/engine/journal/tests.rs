@@ -45,7 +45,7 @@ impl Journal {
 }
 
 fn examine(files: &[&[u8]]) -> Result<Option<Cut>, Damage> {
-    let mut examiner = Examiner::new(Kind::Changes);
+    let mut examiner = Examiner::new(Kind::WriteAheadLog);
     for file in files {
         examiner.read(file)?;
     }
@@ -225,7 +225,7 @@ fn manifest_is_cut_only_within_last_sync_group() {
         frame::append(&mut file, &[record as u8; 90]);
     }
     let examine = |file: &[u8]| {
-        let mut examiner = Examiner::new(Kind::Files);
+        let mut examiner = Examiner::new(Kind::Manifest);
         examiner.read(file)?;
         Ok::<_, Damage>(examiner.finish().map(|cut| cut.at))
     };

@@ -33,7 +33,7 @@ pub enum Fault {
 
 /// Numbers of writes lost in a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Lost {
+pub struct LostWrites {
     /// Logged, but not synced since.
     pub logged: usize,
     /// Unlogged, and not flushed since.
@@ -42,14 +42,14 @@ pub struct Lost {
 
 /// A write that is not durable yet.
 #[derive(Clone)]
-struct Pending {
+struct PendingWrite {
     batch: Batch,
     durability: Durability,
     /// Offset of its end in the journal; 0 if it is unlogged.
     end: usize,
 }
 
-impl Pending {
+impl PendingWrite {
     fn is_logged(&self) -> bool {
         self.durability != Durability::Unlogged
     }
@@ -62,15 +62,15 @@ static STEPS: AtomicU64 = AtomicU64::new(0);
 #[derive(Clone, Default)]
 pub(super) struct Device {
     /// Number of crashes. Engines opened before the last crash fail.
-    pub(super) life: u64,
+    pub(super) crashes: u64,
     /// The rows visible to reads.
     pub(super) current: Rows,
     /// The durable rows.
-    pub(super) safe: Rows,
+    pub(super) durable: Rows,
     /// Writes that are not durable yet, in order.
-    pending: Vec<Pending>,
+    pending: Vec<PendingWrite>,
     /// A slow logged write that has not returned yet.
-    pub(super) under_way: Option<Batch>,
+    pub(super) slow_write: Option<Batch>,
     /// Logged writes as bytes.
     pub(super) journal: Journal,
     /// The corruption that makes every engine on this device fail.
@@ -87,15 +87,15 @@ pub(super) struct Device {
 
 impl Device {
     /// Creates a device with these durable rows.
-    pub(super) fn holding(rows: Rows) -> Self {
+    pub(super) fn from_rows(rows: Rows) -> Self {
         Self {
             current: rows.clone(),
-            safe: rows,
+            durable: rows,
             ..Self::default()
         }
     }
 
-    fn step(&mut self) {
+    fn record_step(&mut self) {
         if let Some(mut steps) = self.steps.take() {
             steps.push((STEPS.fetch_add(1, Ordering::Relaxed), self.clone()));
             self.steps = Some(steps);
@@ -112,11 +112,11 @@ impl Device {
 
     /// Returns the number of writes that are not durable yet.
     pub(super) fn unsynced(&self) -> usize {
-        self.pending.len() + usize::from(self.under_way.is_some())
+        self.pending.len() + usize::from(self.slow_write.is_some())
     }
 
     /// Returns true, and counts it, if `fault` fires now.
-    pub(super) fn fires(&mut self, fault: Fault) -> bool {
+    pub(super) fn try_fire(&mut self, fault: Fault) -> bool {
         match self.faults.get_mut(&fault) {
             Some(left) if *left > 0 => {
                 *left -= 1;
@@ -132,34 +132,34 @@ impl Device {
     }
 
     /// Restarts with the durable rows and the first `keep` logged writes.
-    pub(super) fn restart(&mut self, keep: usize) -> Lost {
+    pub(super) fn restart(&mut self, keep: usize) -> LostWrites {
         let logged = self.pending_logged();
         let unlogged = self.pending.len() - logged;
         let pending = std::mem::take(&mut self.pending);
-        for write in pending.into_iter().filter(Pending::is_logged).take(keep) {
-            apply(&mut self.safe, &write.batch);
+        for write in pending.into_iter().filter(PendingWrite::is_logged).take(keep) {
+            apply(&mut self.durable, &write.batch);
         }
         self.journal.restart();
-        self.under_way = None;
-        self.current = self.safe.clone();
-        self.life += 1;
-        Lost {
+        self.slow_write = None;
+        self.current = self.durable.clone();
+        self.crashes += 1;
+        LostWrites {
             logged: logged.saturating_sub(keep),
             unlogged,
         }
     }
 
     /// Appends the write in progress to the journal.
-    pub(super) fn journal_under_way(&mut self) {
-        if let Some(batch) = self.under_way.take() {
+    pub(super) fn journal_slow_write(&mut self) {
+        if let Some(batch) = self.slow_write.take() {
             let end = self.journal.append(&batch);
             let durability = Durability::Logged;
-            self.pending.push(Pending { batch, durability, end });
+            self.pending.push(PendingWrite { batch, durability, end });
         }
     }
 
     /// Restarts after a torn write, with the durable rows and the logged writes before the journal's cut.
-    pub(super) fn restart_torn(&mut self) -> Lost {
+    pub(super) fn restart_torn(&mut self) -> LostWrites {
         let end = match self.journal.examine() {
             Ok(end) => end,
             Err(damage) => {
@@ -167,7 +167,7 @@ impl Device {
                 0
             }
         };
-        let whole = |write: &&Pending| write.is_logged() && write.end <= end;
+        let whole = |write: &&PendingWrite| write.is_logged() && write.end <= end;
         let keep = self.pending.iter().filter(whole).count();
         self.restart(keep)
     }
@@ -176,7 +176,7 @@ impl Device {
     pub(super) fn sync_log(&mut self) {
         // Unlogged writes are not covered. While there are any, logged writes stay queued behind
         // them so that a later flush replays all in order; `restart` counts them as survivors.
-        if self.pending.iter().all(Pending::is_logged) {
+        if self.pending.iter().all(PendingWrite::is_logged) {
             self.sync_all();
         } else {
             self.sync_logged_only();
@@ -187,57 +187,57 @@ impl Device {
         // Replaying a logged write both now and at the next flush is harmless: it is idempotent,
         // and the flush replays everything after it as well.
         for write in self.pending.iter().filter(|write| write.is_logged()) {
-            apply(&mut self.safe, &write.batch);
+            apply(&mut self.durable, &write.batch);
         }
         self.journal.sync();
     }
 
     pub(super) fn sync_all(&mut self) {
         for write in std::mem::take(&mut self.pending) {
-            apply(&mut self.safe, &write.batch);
+            apply(&mut self.durable, &write.batch);
         }
         self.journal.sync();
     }
 
     pub(super) fn write(&mut self, batch: Batch, durability: Durability) -> io::Result<()> {
-        if self.fires(Fault::WriteError) {
+        if self.try_fire(Fault::WriteError) {
             return Err(eio());
         }
-        if self.fires(Fault::NoSpace) {
+        if self.try_fire(Fault::NoSpace) {
             return Err(io::Error::from_raw_os_error(28));
         }
-        self.under_way = None;
+        self.slow_write = None;
         apply(&mut self.current, &batch);
         let end = match durability {
             Durability::Unlogged => 0,
             Durability::Logged | Durability::Synced => self.journal.append(&batch),
         };
-        self.pending.push(Pending { batch, durability, end });
+        self.pending.push(PendingWrite { batch, durability, end });
         self.writes += 1;
-        self.step();
+        self.record_step();
         if durability == Durability::Synced {
             self.sync(Self::sync_log)?;
         }
         Ok(())
     }
 
-    pub(super) fn sync(&mut self, how: fn(&mut Self)) -> io::Result<()> {
-        if self.fires(Fault::SyncError) {
+    pub(super) fn sync(&mut self, sync_fn: fn(&mut Self)) -> io::Result<()> {
+        if self.try_fire(Fault::SyncError) {
             return Err(eio());
         }
-        if !self.fires(Fault::LyingSync) {
-            how(self);
+        if !self.try_fire(Fault::LyingSync) {
+            sync_fn(self);
         }
-        self.journal.reported_synced();
+        self.journal.mark_reported_synced();
         self.syncs += 1;
-        self.step();
+        self.record_step();
         Ok(())
     }
 
     /// Resets the device to empty, keeping its faults.
     pub(super) fn replace(&mut self) {
         *self = Self {
-            life: self.life + 1,
+            crashes: self.crashes + 1,
             faults: std::mem::take(&mut self.faults),
             fired: std::mem::take(&mut self.fired),
             delay: self.delay,
@@ -263,8 +263,8 @@ fn apply(rows: &mut Rows, batch: &Batch) {
             Change::DeleteRange { table, from, to } => {
                 if from < to {
                     let range = (*table, from.clone())..(*table, to.clone());
-                    let doomed: Vec<_> = rows.range(range).map(|(k, _)| k.clone()).collect();
-                    for key in doomed {
+                    let keys: Vec<_> = rows.range(range).map(|(k, _)| k.clone()).collect();
+                    for key in keys {
                         rows.remove(&key);
                     }
                 }

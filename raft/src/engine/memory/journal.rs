@@ -57,7 +57,7 @@ impl Journal {
     }
 
     /// Records that the disk reported a successful sync, truthfully or not.
-    pub(super) fn reported_synced(&mut self) {
+    pub(super) fn mark_reported_synced(&mut self) {
         self.durable = self.last;
     }
 
@@ -78,13 +78,13 @@ impl Journal {
     /// # Errors
     /// A description of the corruption.
     pub(super) fn examine(&self) -> Result<usize, String> {
-        let mut examiner = Examiner::new(Kind::Changes);
+        let mut examiner = Examiner::new(Kind::WriteAheadLog);
         let damaged = |at, what| format!("the journal is damaged at byte {at}: {what}");
         examiner
             .read(&self.file)
-            .map_err(|damage| damaged(damage.at, damage.what))?;
+            .map_err(|damage| damaged(damage.at, damage.description))?;
         match examiner.finish() {
-            Some(cut) if self.refuses_torn => Err(damaged(cut.at, cut.what)),
+            Some(cut) if self.refuses_torn => Err(damaged(cut.at, cut.description)),
             Some(cut) => Ok(cut.at),
             None => Ok(self.file.len()),
         }

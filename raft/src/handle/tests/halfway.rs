@@ -100,7 +100,7 @@ async fn abandoned_voter_change_is_reported_and_completed() {
     // Simulates a node that dies right after the quorum check.
     let change = ChangeMembers::RemoveVoters(BTreeSet::from([gone.0]));
     let asked = first
-        .change(change, false, Instant::now() + Duration::from_secs(1))
+        .run_change(change, false, Instant::now() + Duration::from_secs(1))
         .await;
     match asked {
         Err(Error::Unavailable { reason, maybe_applied }) => {

@@ -23,9 +23,9 @@ async fn replaced_key_is_refused_on_new_and_open_connections() {
     let world = World::start(1, config()).await;
     let node = &world.nodes[&1];
     let shows = |key| {
-        world.network.vouch(PeerIdentity {
+        world.network.set_identity(PeerIdentity {
             key: Some(key),
-            ..PeerIdentity::stated(NODE_2)
+            ..PeerIdentity::without_certificate(NODE_2)
         });
     };
     let asks = async |line: &super::Line| line.ask(Message::ReadIndex, Vec::new()).await;

@@ -9,7 +9,7 @@ use crate::engine::{Engine, Table};
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::state::rebuild::Rebuilds;
-use crate::state::rows::{CURRENT, Current};
+use crate::state::rows::{CURRENT, CurrentRow};
 use crate::state::snapshot::{Scope, export};
 use crate::testing::{Disks, config, identity};
 use crate::types::VoteRow;
@@ -28,7 +28,7 @@ fn hidden() -> Endpoint {
 
 /// The snapshot of an idle node.
 struct Snapshot {
-    current: Current,
+    current: CurrentRow,
     chunks: Vec<Bytes>,
 }
 
@@ -36,14 +36,14 @@ impl Snapshot {
     /// Uses small chunks, so that there are enough to drop some.
     async fn of(engine: Arc<dyn Engine>) -> Self {
         let row = engine.get(Table::StateMeta, CURRENT).unwrap().unwrap();
-        let current = Current::decode(&row).unwrap();
+        let current = CurrentRow::decode(&row).unwrap();
         let hold = Arc::new(Rebuilds::default()).begin(0);
         let scope = Scope {
             generation: current.generation,
             floor: Revision(1),
             staging: None,
         };
-        let mut outgoing = export(engine, current.clone(), scope, hold, (300, Threads::Own))
+        let mut outgoing = export(engine, current.clone(), scope, hold, (300, Threads::Dedicated))
             .await
             .unwrap();
         let mut chunks = Vec::new();
@@ -273,5 +273,5 @@ async fn failed_snapshot_keeps_state_and_next_snapshot_is_installed() {
     // The state after a restart matches.
     pair.receiver.shutdown(super::SOON).await.unwrap();
     let row = pair.disks.state.open().get(Table::StateMeta, CURRENT).unwrap().unwrap();
-    assert_eq!(Current::decode(&row).unwrap().revision, last.current.revision);
+    assert_eq!(CurrentRow::decode(&row).unwrap().revision, last.current.revision);
 }

@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 use super::{Line, World, soon};
 use crate::env::{BoxStream, Purpose, Target};
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
-use crate::net::life::Life;
+use crate::net::life::IncarnationReport;
 use crate::net::message::{Lane, Message};
 use crate::testing::{Network, config, endpoint, identity};
 
@@ -63,7 +63,7 @@ async fn all_versions_are_accepted_and_unknown_messages_get_an_error() {
         assert_eq!(welcome.id, highest, "sent back as it came");
         // The first release reads one part, the life of the data directory, and refuses more.
         assert!(agreed > 1 || welcome.parts.len() == 1);
-        assert!(Life::of_parts(&welcome.parts[..1]).is_ok());
+        assert!(IncarnationReport::from_parts(&welcome.parts[..1]).is_ok());
         write_later(&mut stream, 41).await;
         let answer = frame::read(&mut stream, HELLO_BYTES_MAX).await.unwrap().unwrap();
         assert_eq!(answer.id, 41);
@@ -95,7 +95,7 @@ fn serve(network: &Network, highest: u32) -> tokio::task::JoinHandle<()> {
             message: Message::Welcome {
                 protocol: highest.min(hello.id as u32),
             },
-            parts: Life::default().to_parts(),
+            parts: IncarnationReport::default().to_parts(),
         };
         frame::write(&mut stream, &welcome).await.unwrap();
         stream.flush().await.unwrap();

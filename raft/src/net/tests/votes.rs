@@ -106,7 +106,7 @@ async fn no_message_of_a_leader_is_answered_while_a_vote_is_decided() {
         node.campaign.leader_contact.clone()
     });
     let heard: Vec<_> = heard.collect();
-    let ballots = futures::future::join_all(heard.iter().map(|heard| heard.ballot())).await;
+    let ballots = futures::future::join_all(heard.iter().map(|heard| heard.lock_votes())).await;
     until("the leader loses its quorum", || !leader.status().quorum.ok).await;
     drop(ballots);
     until("they answer again", || leader.status().quorum.ok).await;
@@ -140,7 +140,7 @@ async fn a_node_that_has_not_recovered_neither_votes_nor_campaigns() {
     does_nothing(&world, wiped, other, term).await;
 
     // Once the node reaches a leader with the acknowledged entries, it recovers and can vote.
-    world.network.mend(&endpoint(old).raft);
+    world.network.restore(&endpoint(old).raft);
     world.boot(old).await;
     world.boot(other).await;
     world.propose(register(100)).await;

@@ -10,11 +10,11 @@ use statemachine::{LoadError, Loader, MeshState, RECENT_MAX, Revision};
 use super::StepError;
 use crate::engine::{Batch, Durability, EngineError, KeyRange, Row, Table};
 use crate::runtime::safeguards::Safeguard;
-use crate::state::annex::{Annex, put_staging, tail_key, tail_range};
+use crate::state::annex::{SeedMetadata, put_staging, tail_key, tail_range};
 use crate::state::apply::Applier;
 use crate::state::generation::Generation;
 use crate::state::history::History;
-use crate::state::rows::{bare_key, full_key, generation_range, value};
+use crate::state::rows::{bare_key, checked_value, full_key, generation_range};
 
 /// Rows held in memory at once. A row has at most about 1 MiB.
 const PAGE_ROWS: usize = 64;
@@ -36,7 +36,7 @@ impl Applier {
         let partition = generation_range(Table::Cluster, self.generation.0);
         self.copy(partition, Table::Cluster, |key| full_key(staging.0, key))?;
 
-        self.annex = Arc::new(Annex {
+        self.annex = Arc::new(SeedMetadata {
             seeded_at: index,
             tails,
             seeding: None,
@@ -48,10 +48,10 @@ impl Applier {
         self.state.mesh = mesh;
 
         let position = self.state.mesh.position();
-        let cut_units = tail.as_ref().map_or(0, Tail::units);
+        let cut_units = tail.as_ref().map_or(0, Tail::unit_count);
         tracing::info!(revision = %position.revision, cut_units, "seeding finished");
         if let Some(evicted) = &evicted {
-            tracing::warn!(tail = %evicted.id, units = evicted.units(), limit = TAILS_MAX, "oldest tail evicted");
+            tracing::warn!(tail = %evicted.id, units = evicted.unit_count(), limit = TAILS_MAX, "oldest tail evicted");
         }
         Ok(Outcome::Switched(Box::new(SeedSummary {
             position,
@@ -71,8 +71,8 @@ impl Applier {
             let table = range.table;
             self.each_page(range, |page| {
                 for (key, sealed) in page {
-                    let bytes = value(table, key, sealed)?;
-                    loader.row(name, &bare_key(key), &bytes).map_err(damaged)?;
+                    let bytes = checked_value(table, key, sealed)?;
+                    loader.load_row(name, &bare_key(key), &bytes).map_err(damaged)?;
                 }
                 Ok(())
             })?;
@@ -95,7 +95,7 @@ impl Applier {
         let chain = |history: &History, revision| history.hashes(Revision(revision)).map(|at| at.map(|at| at.chain));
         // Rows below a floor are still present on some nodes, so they must not affect the result.
         let mut low = self.state.mesh.floor().max(seed.floor()).0;
-        let mut first_cut = seed::last_shared(&self.state.mesh, seed).next().0;
+        let mut first_cut = seed::last_shared_revision(&self.state.mesh, seed).next().0;
         while low < first_cut {
             let middle = low.midpoint(first_cut);
             if chain(&own, middle)? == chain(&staged, middle)? {

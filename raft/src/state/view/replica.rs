@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use statemachine::rows::index_revision;
 use statemachine::seed::Tail;
-use statemachine::{Hash, Recent, Recorded, Revision, cluster};
+use statemachine::{Hash, Recorded, Revision, RevisionHashes, cluster};
 
-use super::{View, failed};
+use super::{View, history_error};
 use crate::engine::{EngineError, KeyRange, Table};
 use crate::error::Error;
 use crate::state::annex::tail_range;
@@ -38,20 +38,20 @@ impl View {
         }
         let units = self.inner.history.raw_units(first..=last, units_max, bytes_max);
         self.check_not_compacted(first)?;
-        units.map_err(failed)
+        units.map_err(history_error)
     }
 
     /// Returns chain and digest after a revision, or `None` if the revision is compacted or in the future.
     ///
     /// # Errors
     /// [`Error::History`] if the row cannot be read.
-    pub fn hashes_at(&self, revision: Revision) -> Result<Option<Recent>, Error> {
+    pub fn hashes_at(&self, revision: Revision) -> Result<Option<RevisionHashes>, Error> {
         if !(self.oldest()..=self.position().revision).contains(&revision) {
             return Ok(None);
         }
         match self.state().mesh.recent_at(revision) {
             Some(recent) => Ok(Some(recent)),
-            None => self.inner.history.hashes(revision).map_err(failed),
+            None => self.inner.history.hashes(revision).map_err(history_error),
         }
     }
 
@@ -79,9 +79,9 @@ impl View {
     pub fn tail_units(&self, id: Hash, after: Revision, limit: usize) -> Result<Vec<Arc<Recorded>>, Error> {
         let history = &self.inner.history;
         let range = tail_range(history.generation.0, id, Revision(after.0.saturating_add(1)));
-        let rows = history.page(range, limit, PAGE_BYTES).map_err(failed)?;
+        let rows = history.page(range, limit, PAGE_BYTES).map_err(history_error)?;
         rows.iter()
-            .map(|(key, row)| decode(index_revision(key).unwrap_or_default(), row).map_err(failed))
+            .map(|(key, row)| decode(index_revision(key).unwrap_or_default(), row).map_err(history_error))
             .collect()
     }
 
@@ -98,8 +98,8 @@ impl View {
             to: history.key(&cluster::audit_key(last + 1)),
         };
         let mut entries = Vec::new();
-        for (sequence, (_, row)) in (first..).zip(history.page(range, limit, PAGE_BYTES).map_err(failed)?) {
-            let undecodable = |error| failed(EngineError::undecodable("table cluster", &error));
+        for (sequence, (_, row)) in (first..).zip(history.page(range, limit, PAGE_BYTES).map_err(history_error)?) {
+            let undecodable = |error| history_error(EngineError::undecodable("table cluster", &error));
             if let Some((command, chain)) = cluster::audit_entry(&row).map_err(undecodable)? {
                 entries.push(TrailEntry {
                     sequence,

@@ -200,7 +200,7 @@ async fn promotion_opens_the_gate_and_continues_mesh_time_from_the_last_unit() {
     let old = Region::active(1, config()).await.leader().await;
     let (new, planted) = (passive_of(&old).await, passive_of(&old).await);
     assert_refused(&new, &[], Inactivity::Passive).await;
-    testing::take_out(&planted, Safeguard::ActiveOnlyLeases);
+    testing::disable_safeguard(&planted, Safeguard::ActiveOnlyLeases);
     planted.confirm_active(soon()).await.unwrap().unwrap();
 
     let mesh_time = || new.view().state().mesh.stamp().mesh_time_ms;

@@ -55,7 +55,7 @@ async fn restore_fences_and_begins_no_timeline() {
         },
     );
     let mut restore = Restore::begin(disks.log.open(), disks.state.open(), &own).unwrap();
-    restore.rows(rows).unwrap();
+    restore.write_rows(rows).unwrap();
     let command = RestoreMesh {
         mesh: own.mesh,
         cluster: own.cluster,

@@ -247,7 +247,7 @@ async fn seed_that_must_not_replace_the_state_is_refused() {
     assert_eq!(passive.view().applied_index(), logged);
     describe(&passive, FEATURE_LEVEL).await;
 
-    let (mut overtaken, broadcast) = (passive.seeder(), passive.units());
+    let (mut overtaken, broadcast) = (passive.seeder(), passive.subscribe_units());
     overtaken.push(&early.parts().concat(), soon()).await.unwrap();
     stream(&active, &passive).await;
     assert_eq!((digest(&passive), broadcast.len()), (digest(&active), 10));

@@ -57,7 +57,7 @@ async fn long_tail_is_complete_after_a_restart_and_another_seeding() {
 
     let tail = Image::of(&new).await.seed(&old).await.unwrap().tail.unwrap();
     assert_eq!(
-        (tail.fork, tail.last, tail.units()),
+        (tail.fork, tail.last, tail.unit_count()),
         (fork, before.position(), RECENT_MAX as u64)
     );
     assert_eq!(Image::of(&new).await.seed(&old).await.unwrap().tail, None);
@@ -93,7 +93,7 @@ async fn tail_reports_units_that_were_compacted_before_the_seeding() {
     compact(&new).await;
     fence(&old, &new).await;
     let tail = Image::of(&new).await.seed(&old).await.unwrap().tail.unwrap();
-    assert_eq!((tail.fork, tail.first, tail.units()), (fork, floor, 3));
+    assert_eq!((tail.fork, tail.first, tail.unit_count()), (fork, floor, 3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +113,7 @@ async fn fork_within_one_timeline_is_found_by_the_chain() {
         .unwrap()
         .tail
         .unwrap();
-    assert_eq!((tail.fork, tail.units()), (fork, 3));
+    assert_eq!((tail.fork, tail.unit_count()), (fork, 3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,6 +134,6 @@ async fn tail_over_the_limit_evicts_the_oldest_and_reports_it() {
     assert_eq!(split().await.evicted.as_ref(), Some(&oldest));
     assert_eq!(loser.view().tails().len(), TAILS_MAX);
     assert!(loser.view().tail_units(oldest.id, Revision(0), 9).unwrap().is_empty());
-    testing::take_out(&loser, Safeguard::TailExport);
+    testing::disable_safeguard(&loser, Safeguard::TailExport);
     assert_eq!(split().await.tail, None);
 }

@@ -23,10 +23,10 @@ impl World {
         let (mut decoder, mut header) = (Decoder::new(), None);
         while let Some(piece) = backup.next().await.unwrap() {
             decoder.push(&piece);
-            while let Some(part) = decoder.part().unwrap() {
+            while let Some(part) = decoder.next_part().unwrap() {
                 match part {
                     Part::Header(found) => header = Some(found),
-                    Part::Rows(rows) => restore.rows(rows).unwrap(),
+                    Part::Rows(rows) => restore.write_rows(rows).unwrap(),
                     Part::End(_) => {}
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meshkit_replication::fencing::{Ballot, Bid, Claim, Knowledge, LEASE};
+use meshkit_replication::fencing::{Ballot, Bid, Claim, LEASE, VoterHardState};
 use statemachine::{Epoch, Term, next_epoch};
 
 use super::state::{Budget, Campaign, Fence, Flaw, NOW, PARTIES_MAX, Parties, Party, State, Unit, Voters, has};
@@ -149,7 +149,7 @@ impl Model {
             Step::Replace(witness) => {
                 spend(&mut state.left.replace)?;
                 let informed = !self.keeps(Rule::LostStateIsRelearned);
-                state.sites[witness].ballot = Ballot::start(Knowledge::default(), informed, NOW);
+                state.sites[witness].ballot = Ballot::start(VoterHardState::default(), informed, NOW);
             }
         }
         Some(())
@@ -367,9 +367,9 @@ impl Model {
         (site.lease, site.acknowledged, site.heard, site.campaign) = ([0; PARTIES_MAX], 0, 0, None);
         if party < self.clusters {
             site.deposed = (!self.keeps(Rule::LeadershipConfirmed)).then(|| site.ballot.clone().into());
-            let known = Knowledge {
+            let known = VoterHardState {
                 vote: site.stored_vote,
-                ..Knowledge::default()
+                ..VoterHardState::default()
             };
             site.ballot = Ballot::start(
                 known,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meshkit_replication::fencing::{Ballot, Bid, Claim, Knowledge};
+use meshkit_replication::fencing::{Ballot, Bid, Claim, VoterHardState};
 use statemachine::{Epoch, Revision, Term, record::VoterVersion};
 
 /// A cluster or a witness. Clusters come first.
@@ -97,7 +97,7 @@ impl Site {
             log,
             fence: None,
             stored_vote: Epoch(0),
-            ballot: Ballot::start(Knowledge::default(), true, NOW),
+            ballot: Ballot::start(VoterHardState::default(), true, NOW),
             heard: 0,
             lease: [0; PARTIES_MAX],
             acknowledged: 0,

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Effects, Handler, PeerId, Record, Rejection, View,
-    handlers::peer,
-    record::{Joined, Kind, Peer, Shard},
+    handlers::require_peer,
+    record::{JoinedProcess, Kind, Peer, Shard},
 };
 
 /// Maximum number of shards per batch.
@@ -34,7 +34,7 @@ impl Handler for FenceShards {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = peer(view, &self.id)?;
+        let before = require_peer(view, &self.id)?;
         Ok(match before.joined.as_deref() {
             Some(joined) if joined.fenced_through.is_some() => fence_batch(view, before.clone(), joined.clone()),
             Some(_) | None => Effects::unchanged(),
@@ -43,7 +43,7 @@ impl Handler for FenceShards {
 }
 
 /// Raises the tokens of the peer's next shards, and stores the peer with its progress. The peer is the first change.
-pub(super) fn fence_batch(view: &View<'_>, mut peer: Peer, mut joined: Joined) -> Effects {
+pub(super) fn fence_batch(view: &View<'_>, mut peer: Peer, mut joined: JoinedProcess) -> Effects {
     let owned = view.mesh.owned_after(&peer.id, joined.fenced_through.as_ref());
     let fenced = owned.take(BATCH_MAX).map(|shard| Shard {
         epoch: shard.epoch.saturating_add(1),

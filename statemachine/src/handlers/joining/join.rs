@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{fence::fence_batch, forget::forget};
 use crate::{
     Effects, Event, Handler, Hash, PeerId, Record, Rejection, Rule, ServiceId, View, check,
-    handlers::room,
-    record::{Health, Joined, Kind, Peer, PeerSpec},
+    handlers::check_quota,
+    record::{Health, JoinedProcess, Kind, Peer, PeerSpec},
 };
 
 /// Registers a process as a peer of a service, under a new name or one that is free again.
@@ -54,7 +54,7 @@ impl Handler for JoinPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_form(check::FORM, self.check_fields(view))?;
+        view.check_result(check::FORM, self.check_fields(view))?;
         let exists = view.mesh.has_service(&self.service);
         view.check(check::SERVICE_EXISTS, u8::from(exists), 1, exists, || {
             Rejection::ServiceUnknown {
@@ -64,7 +64,7 @@ impl Handler for JoinPeer {
         let Some(before) = view.mesh.peer(&self.id) else {
             let evicted = self.make_room(view)?;
             return Ok(self
-                .start(view, Peer::new(self.id.clone(), self.spec.clone()))
+                .assign_name(view, Peer::new(self.id.clone(), self.spec.clone()))
                 .and(evicted));
         };
         let holder = before.service().map_or("a registered peer", ServiceId::as_str);
@@ -82,11 +82,11 @@ impl Handler for JoinPeer {
             metadata: after.spec.metadata,
             ..self.spec.clone()
         };
-        let Some(joined) = self.same_process(before) else {
+        let Some(joined) = self.as_same_process(before) else {
             self.check_name_free(view, before)?;
-            return Ok(self.start(view, after));
+            return Ok(self.assign_name(view, after));
         };
-        after.joined = Some(Arc::new(Joined {
+        after.joined = Some(Arc::new(JoinedProcess {
             subject: view.origin.actor.clone(),
             credential_issued_s: self.credential_issued_s,
             ..joined.clone()
@@ -99,7 +99,7 @@ impl Handler for JoinPeer {
 }
 
 impl JoinPeer {
-    fn same_process<'a>(&self, peer: &'a Peer) -> Option<&'a Joined> {
+    fn as_same_process<'a>(&self, peer: &'a Peer) -> Option<&'a JoinedProcess> {
         peer.joined
             .as_deref()
             .filter(|joined| joined.secret_hash == Some(self.secret_hash))
@@ -116,7 +116,7 @@ impl JoinPeer {
             let why = format!("`{address}` is a listen address; give the address that routers connect to");
             return Err(Rejection::invalid("endpoints", why));
         }
-        let joined = view.mesh.peer(&self.id).and_then(|peer| self.same_process(peer));
+        let joined = view.mesh.peer(&self.id).and_then(|peer| self.as_same_process(peer));
         if joined.is_some_and(|joined| view.mesh.is_peer_revoked(&self.id, joined)) {
             return Err(Rejection::invalid(
                 "nonce",
@@ -157,7 +157,7 @@ impl JoinPeer {
                 limit,
             }
         })?;
-        room(
+        check_quota(
             view,
             check::PEERS_BELOW_LIMIT,
             "peers",
@@ -168,9 +168,9 @@ impl JoinPeer {
     }
 
     /// Gives the name to the new process. The peer's status stays, and its shards get new tokens.
-    fn start(&self, view: &View<'_>, mut peer: Peer) -> Effects {
+    fn assign_name(&self, view: &View<'_>, mut peer: Peer) -> Effects {
         (peer.health, peer.health_since_ms) = (Health::Unknown, view.stamp.mesh_time_ms);
-        let joined = Joined {
+        let joined = JoinedProcess {
             service: self.service.clone(),
             secret_hash: Some(self.secret_hash),
             subject: view.origin.actor.clone(),

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Effects, Event, Handler, Hash, PeerId, Record, Rejection, Rule, View, check,
-    handlers::peer,
-    record::{Health, Joined, Kind, Peer},
+    handlers::require_peer,
+    record::{Health, JoinedProcess, Kind, Peer},
 };
 
 /// Records that a joined peer has stopped serving. It is dead at once, so its shards and its name are free.
@@ -37,17 +37,17 @@ impl Handler for LeavePeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = peer(view, &self.id)?;
+        let before = require_peer(view, &self.id)?;
         let registered = || Rejection::invalid("id", "only a joined peer can leave; drain and deregister this one");
         let joined = before.joined.as_deref().ok_or_else(registered);
-        view.check_form(check::FORM, joined.clone().map(drop))?;
+        view.check_result(check::FORM, joined.clone().map(drop))?;
         let is_current = view.mesh.accepts_peer_secret(&self.id, self.secret_hash);
         let invalid = || Rejection::SecretInvalid { peer: self.id.clone() };
         view.check(check::SECRET_IS_CURRENT, is_current, true, is_current, invalid)?;
         let after = Peer {
             health: Health::Dead,
             health_since_ms: view.stamp.mesh_time_ms,
-            joined: Some(Arc::new(Joined {
+            joined: Some(Arc::new(JoinedProcess {
                 secret_hash: None,
                 ..joined?.clone()
             })),

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Effects, EndMoveStep, Handler, MeshState, Origin, PeerId, PlanId, Record, Rejection, Stamp, StepEnd, View,
-    handlers::move_shards::begin,
+    handlers::move_shards::begin_move,
     rebalance::{execute, lifecycle},
-    record::{Cause, Guardrail, Kind, MoveFailure, Plan, PlanEnd, PlanPurpose},
+    record::{Guardrail, Kind, MoveCause, MoveFailure, Plan, PlanEnd, PlanPurpose},
 };
 
 /// Begins the next moves of an executing plan.
@@ -73,7 +73,7 @@ impl Handler for AdvancePlan {
         };
         let mut effects = Effects::default();
         for (index, shard, to) in step.begin {
-            let mut begun = begin(&as_requester, shard, to, Cause::Balanced, None);
+            let mut begun = begin_move(&as_requester, shard, to, MoveCause::Balanced, None);
             // A move between peers that send no heartbeats switches at once.
             if has_ended(&begun) {
                 plan.execution.running.remove(&index);
@@ -81,8 +81,8 @@ impl Handler for AdvancePlan {
             }
             effects = effects.and(begun);
         }
-        plan.execution.width = execute::width(view.mesh, &plan);
-        execute::conclude(&mut plan, view.stamp);
+        plan.execution.width = execute::estimate_concurrency(view.mesh, &plan);
+        execute::finish_if_over(&mut plan, view.stamp);
         Ok(effects.and(lifecycle::store(view, vec![plan])))
     }
 }
@@ -109,11 +109,11 @@ pub(in crate::handlers) fn settle_move(view: &View<'_>, step: &EndMoveStep, mut 
         Some(failure) => drop(plan.execution.failed.insert(index, failure)),
         None => start_cooldown(view, &plan, &mut effects),
     }
-    execute::conclude(&mut plan, view.stamp);
+    execute::finish_if_over(&mut plan, view.stamp);
     effects.and(lifecycle::store(view, vec![plan]))
 }
 
-/// Returns true if the effects of one move leave its shard at rest.
+/// Returns true if the effects of one move leave its shard no longer moving.
 fn has_ended(effects: &Effects) -> bool {
     effects
         .puts
@@ -134,7 +134,7 @@ impl ExpirePlans {
     /// Returns true if the command would change anything at this time.
     #[must_use]
     pub fn is_due(&self, mesh: &MeshState, now: Stamp) -> bool {
-        expired(mesh, &self.unfit, now).next().is_some()
+        plans_to_expire(mesh, &self.unfit, now).next().is_some()
     }
 }
 
@@ -154,13 +154,13 @@ impl Handler for ExpirePlans {
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         Ok(lifecycle::store(
             view,
-            expired(view.mesh, &self.unfit, view.stamp).collect(),
+            plans_to_expire(view.mesh, &self.unfit, view.stamp).collect(),
         ))
     }
 }
 
 /// Returns the heads that [`ExpirePlans`] changes. Heads of started plans can be large, so it takes one of them at a time.
-fn expired(mesh: &MeshState, unfit: &BTreeSet<PeerId>, now: Stamp) -> impl Iterator<Item = Plan> {
+fn plans_to_expire(mesh: &MeshState, unfit: &BTreeSet<PeerId>, now: Stamp) -> impl Iterator<Item = Plan> {
     let stale = mesh.pending_plans().filter_map(move |plan| {
         let why = lifecycle::staleness(mesh, plan, unfit, now)?;
         let mut plan = plan.clone();
@@ -169,10 +169,10 @@ fn expired(mesh: &MeshState, unfit: &BTreeSet<PeerId>, now: Stamp) -> impl Itera
     });
     let mut unsettled = mesh
         .plans()
-        .find(|plan| plan.state.has_ended() && !execute::lost(mesh, plan).is_empty())
+        .find(|plan| plan.state.has_ended() && !execute::lost_moves(mesh, plan).is_empty())
         .cloned();
     if let Some(plan) = &mut unsettled {
-        execute::settle_lost(mesh, plan);
+        execute::cancel_lost_moves(mesh, plan);
     }
     stale.chain(unsettled)
 }

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{check_none_executes, plan_for};
+use super::{check_none_executes, require_plan};
 use crate::{
     Effects, Event, Handler, NamespaceId, PlanId, Record, Rejection, Rule, Stamp, View, check,
-    handlers::{namespace, room},
+    handlers::{check_quota, require_namespace},
     rebalance::{lifecycle, policy, rollback},
     record::{
         Approvers, Execution, Kind, Meta, Plan, PlanBody, PlanBodyRecord, PlanEnd, PlanPurpose, PlanState, PlanVerb,
@@ -67,15 +67,15 @@ impl Handler for CreatePlan {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         if let Some(id) = &self.namespace {
-            namespace(view, id)?;
+            require_namespace(view, id)?;
         }
-        view.check_form(
+        view.check_result(
             check::SETTINGS_KNOWN,
             policy::check_settings(view.mesh, view.mesh.settings()),
         )?;
-        view.check_form(check::FORM, self.check())?;
-        let plan = pending(view, self.purpose, self.namespace.clone(), &self.body);
-        create(view, plan, self.body.clone())
+        view.check_result(check::FORM, self.check())?;
+        let plan = new_pending_plan(view, self.purpose, self.namespace.clone(), &self.body);
+        store_new_plan(view, plan, self.body.clone())
     }
 }
 
@@ -119,7 +119,7 @@ impl Handler for RollbackPlan {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (original, body) = plan_for(view, &self.id, PlanVerb::Rollback)?;
+        let (original, body) = require_plan(view, &self.id, PlanVerb::Rollback)?;
         let body = rollback::inverse(view.mesh, original, body, view.stamp);
         view.check(
             check::PLAN_CAN_BE_UNDONE,
@@ -133,14 +133,14 @@ impl Handler for RollbackPlan {
         )?;
         let plan = Plan {
             rollback_of: Some(self.id.clone()),
-            ..pending(view, PlanPurpose::Rollback, original.namespace.clone(), &body)
+            ..new_pending_plan(view, PlanPurpose::Rollback, original.namespace.clone(), &body)
         };
-        create(view, plan, body)
+        store_new_plan(view, plan, body)
     }
 }
 
 /// Builds the head of a new plan.
-fn pending(view: &View<'_>, purpose: PlanPurpose, namespace: Option<NamespaceId>, body: &PlanBody) -> Plan {
+fn new_pending_plan(view: &View<'_>, purpose: PlanPurpose, namespace: Option<NamespaceId>, body: &PlanBody) -> Plan {
     let ttl_ms = view.mesh.settings().rebalance_plan_ttl_ms;
     Plan {
         id: PlanId::at(view.position),
@@ -170,7 +170,7 @@ fn pending(view: &View<'_>, purpose: PlanPurpose, namespace: Option<NamespaceId>
     }
 }
 
-fn create(view: &View<'_>, mut plan: Plan, body: PlanBody) -> Result<Effects, Rejection> {
+fn store_new_plan(view: &View<'_>, mut plan: Plan, body: PlanBody) -> Result<Effects, Rejection> {
     let id = plan.id.clone();
     let heads = if body.moves.is_empty() {
         let obstacle = body.not_moved.first().cloned();
@@ -184,7 +184,7 @@ fn create(view: &View<'_>, mut plan: Plan, body: PlanBody) -> Result<Effects, Re
         plan.approvers = lifecycle::approvers(view.mesh, &body);
         vec![plan]
     };
-    let effects = make_room(view)
+    let effects = prune_plans(view)
         .event(Event::PlanCreated(id.clone()))
         .and(lifecycle::store(view, heads));
     let meta = Meta::default();
@@ -201,7 +201,7 @@ fn check_pending_limit(view: &View<'_>, plan: &Plan) -> Result<(), Rejection> {
         true => (others.filter(|other| other.purpose == plan.purpose).count(), 1),
         false => (others.count(), PLANS_PENDING_MAX),
     };
-    room(
+    check_quota(
         view,
         check::PLANS_BELOW_LIMIT,
         "pending rebalance plans",
@@ -211,7 +211,7 @@ fn check_pending_limit(view: &View<'_>, plan: &Plan) -> Result<(), Rejection> {
 }
 
 /// Drops an ended plan if the limit is reached. Within the older half, fills and plans that moved nothing go first.
-fn make_room(view: &View<'_>) -> Effects {
+fn prune_plans(view: &View<'_>) -> Effects {
     if view.mesh.plans().count() < PLANS_KEPT {
         return Effects::default();
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{check_none_executes, plan_for};
+use super::{check_none_executes, require_plan};
 use crate::{
     ApprovalId, Effects, Event, Handler, PlanId, Rejection, Rule, View, check,
     handlers::approver::{check_another_person, check_not_counted, check_scope},
@@ -57,13 +57,13 @@ impl Handler for ApprovePlan {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (before, body) = plan_for(view, &self.id, PlanVerb::Approve)?;
+        let (before, body) = require_plan(view, &self.id, PlanVerb::Approve)?;
         let stale = lifecycle::staleness(view.mesh, before, &BTreeSet::new(), view.stamp);
         let stale = stale.map(|why| Rejection::PlanStale {
             plan: self.id.clone(),
             why,
         });
-        view.check_form(check::PLAN_FRESH, stale.map_or(Ok(()), Err))?;
+        view.check_result(check::PLAN_FRESH, stale.map_or(Ok(()), Err))?;
         let (mut plan, mut effects) = (before.clone(), Effects::default());
         if view.origin.is_internal() {
             // The mode may have changed since the controller looked.
@@ -83,7 +83,7 @@ impl Handler for ApprovePlan {
             plan.approvals.retain(|approval| approval.actor != actor);
             plan.approvals.push(PlanApproval { actor, scope });
         }
-        if counted(&plan).count() < plan.approvers.count() {
+        if counted_approvers(&plan).count() < plan.approvers.count() {
             return Ok(effects.and(lifecycle::store(view, vec![plan])));
         }
         check_none_executes(view)?;
@@ -101,17 +101,18 @@ impl ApprovePlan {
         let earlier = plan.approvals.iter().map(|approval| approval.actor.as_str());
         check_another_person(view, &id, requester, earlier)?;
         check_scope(view, plan.approvers, self.scope)?;
-        check_not_counted(view, &id, counted(plan))
+        check_not_counted(view, &id, counted_approvers(plan))
     }
 }
 
 /// Returns the approvers that count toward the plan's rule.
-fn counted(plan: &Plan) -> impl Iterator<Item = &str> {
-    let able = plan
+fn counted_approvers(plan: &Plan) -> impl Iterator<Item = &str> {
+    let qualified = plan
         .approvals
         .iter()
         .filter(|approval| approval.scope >= plan.approvers.scope());
-    able.map(|approval| approval.actor.as_str())
+    qualified
+        .map(|approval| approval.actor.as_str())
         .filter(|actor| Some(*actor) != plan.requester())
 }
 
@@ -133,7 +134,7 @@ impl Handler for RejectPlan {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let mut plan = plan_for(view, &self.id, PlanVerb::Reject)?.0.clone();
+        let mut plan = require_plan(view, &self.id, PlanVerb::Reject)?.0.clone();
         let (actor, reason) = (view.origin.actor.clone(), view.origin.reason.clone());
         if plan.requester().is_some_and(|requester| requester != actor) {
             check_scope(view, plan.approvers, self.scope)?;

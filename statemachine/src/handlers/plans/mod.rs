@@ -16,21 +16,21 @@ pub use self::{
     set_rebalancer::SetRebalancer,
     steer::{CancelPlan, PausePlan, ResumePlan},
 };
-use super::found;
+use super::require_found;
 use crate::{
     PlanId, Rejection, View, check,
     record::{Kind, Plan, PlanBody, PlanVerb},
 };
 
 /// Returns the plan if its state allows `verb`.
-fn plan_for<'a>(view: &View<'a>, id: &PlanId, verb: PlanVerb) -> Result<(&'a Plan, &'a PlanBody), Rejection> {
+fn require_plan<'a>(view: &View<'a>, id: &PlanId, verb: PlanVerb) -> Result<(&'a Plan, &'a PlanBody), Rejection> {
     let both = view.mesh.plan(id).zip(view.mesh.plan_body(id));
-    let (plan, body) = found(view, check::PLAN_EXISTS, both, Kind::Plan.word(), id.as_str())?;
+    let (plan, body) = require_found(view, check::PLAN_EXISTS, both, Kind::Plan.word(), id.as_str())?;
     let state = plan.state;
     view.check(
         check::PLAN_STEP_ALLOWED,
         state.word(),
-        verb.needs(),
+        verb.required_states(),
         verb.accepts(state),
         || Rejection::PlanTransition {
             plan: id.clone(),
@@ -47,5 +47,5 @@ fn check_none_executes(view: &View<'_>) -> Result<(), Rejection> {
         .mesh
         .executing_plan()
         .map(|other| Rejection::PlanRunning { plan: other.id.clone() });
-    view.check_form(check::NO_PLAN_EXECUTES, running.map_or(Ok(()), Err))
+    view.check_result(check::NO_PLAN_EXECUTES, running.map_or(Ok(()), Err))
 }

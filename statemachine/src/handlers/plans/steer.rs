@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::plan_for;
+use super::require_plan;
 use crate::{
     Effects, Event, Handler, PlanId, Rejection, Rule, View, check,
     rebalance::{execute::with_time_counted, lifecycle},
@@ -16,14 +16,14 @@ pub struct CancelPlan {
     pub id: PlanId,
 }
 
-/// Keeps an executing plan from beginning more moves.
+/// Stops an executing plan from beginning more moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PausePlan {
     /// The plan.
     pub id: PlanId,
 }
 
-/// Lets a paused plan go on.
+/// Resumes a paused plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResumePlan {
     /// The plan.
@@ -48,10 +48,10 @@ impl Handler for CancelPlan {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (before, _) = plan_for(view, &self.id, PlanVerb::Cancel)?;
+        let (before, _) = require_plan(view, &self.id, PlanVerb::Cancel)?;
         let end = match (view.origin.is_internal(), before.state) {
             (true, PlanState::Pending) => PlanEnd::Stale(Staleness::Withdrawn),
-            // An approval that overtakes the controller's withdrawal stands.
+            // If the plan was approved before the controller's withdrawal arrives, the approval wins.
             (true, _) | (false, PlanState::Cancelled) => return Ok(Effects::unchanged()),
             (false, _) => PlanEnd::Cancelled {
                 actor: view.origin.actor.clone(),
@@ -113,7 +113,7 @@ fn set_paused(view: &View<'_>, id: &PlanId, paused: bool) -> Result<Effects, Rej
         true => (PlanVerb::Pause, Event::PlanPaused(id.clone())),
         false => (PlanVerb::Resume, Event::PlanResumed(id.clone())),
     };
-    let (before, _) = plan_for(view, id, verb)?;
+    let (before, _) = require_plan(view, id, verb)?;
     if before.paused == paused {
         return Ok(Effects::unchanged());
     }

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEVEL, PLANNED_TIMELINES_MAX, active, check_unchanged, put_topology, topology};
+use super::{LEVEL, PLANNED_TIMELINES_MAX, active_cluster, check_unchanged, clone_topology, put_topology};
 use crate::{
     ClusterId, Effects, Event, Handler, MeshState, OperationId, Record, Rejection, Rule, View, check,
-    handlers::{cluster, drain_peer, room},
+    handlers::{check_quota, drain_peer, require_cluster},
     protection,
     record::{
         Approvers, ClusterPhase, Failover, FailoverStep, Kind, Meta, Operation, OperationKind, OperationState, Phase,
@@ -79,19 +79,19 @@ impl Handler for BeginFailover {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         check_successor(view, &self.to)?;
-        let mut topology = topology(view)?;
-        let running = topology.failover.take().map(Failover::in_progress);
-        view.check_form(check::NO_FAILOVER_RUNS, running.map_or(Ok(()), Err))?;
-        check_unchanged("the active cluster", active(view)?, &self.from)?;
+        let mut topology = clone_topology(view)?;
+        let running = topology.failover.take().map(Failover::into_rejection);
+        view.check_result(check::NO_FAILOVER_RUNS, running.map_or(Ok(()), Err))?;
+        check_unchanged("the active cluster", active_cluster(view)?, &self.from)?;
         let timelines = view.mesh.timelines().len() as u64;
-        room(
+        check_quota(
             view,
             check::TIMELINES_BELOW_LIMIT,
             "timelines",
             timelines,
             PLANNED_TIMELINES_MAX,
         )?;
-        let operation = self.operation(view);
+        let operation = self.new_operation(view);
         topology.failover = Some(Failover {
             operation: operation.id.clone(),
             from: self.from.clone(),
@@ -106,7 +106,7 @@ impl Handler for BeginFailover {
 }
 
 impl BeginFailover {
-    fn operation(&self, view: &View<'_>) -> Operation {
+    fn new_operation(&self, view: &View<'_>) -> Operation {
         let Self { from, to, cause: _ } = self;
         let steps = [
             (format!("check that {to} can take over"), Phase::Active),
@@ -132,13 +132,13 @@ impl BeginFailover {
             ticket: view.origin.ticket.clone(),
             finished_wall_ms: None,
             meta: Meta::default(),
-            terms: drain_peer::terms(view, Some(FAILOVER_DEADLINE_MS), false),
+            terms: drain_peer::operation_options(view, Some(FAILOVER_DEADLINE_MS), false),
         }
     }
 }
 
 impl Failover {
-    pub(super) fn in_progress(self) -> Rejection {
+    pub(super) fn into_rejection(self) -> Rejection {
         Rejection::FailoverInProgress {
             operation: self.operation,
             to: self.to,
@@ -148,7 +148,7 @@ impl Failover {
 
 /// Checks that a cluster is passive, enrolled and seeded.
 pub(super) fn check_successor(view: &View<'_>, id: &ClusterId) -> Result<(), Rejection> {
-    let from = cluster(view, id)?.state;
+    let from = require_cluster(view, id)?.state;
     view.check(
         check::CLUSTER_NOT_ACTIVE,
         from.word(),

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEVEL, active, put_topology, topology, topology_or_first, topology_target};
+use super::{LEVEL, active_cluster, clone_topology, put_topology, topology_or_new, topology_target};
 use crate::{
     ClusterId, Effects, Event, Handler, Rejection, Revision, View, check,
-    handlers::{cluster, room},
-    record::{Enrolled, Hold, Kind, Topology, Voter, check_endpoint},
+    handlers::{check_quota, require_cluster},
+    record::{EnrolledCluster, HistoryHold, Kind, Topology, Voter, check_endpoint},
     rejection::check_range,
     term::FIRST_RESTORED_SLOT,
 };
@@ -41,21 +41,24 @@ impl Handler for EnrollCluster {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        cluster(view, &self.id)?;
-        let mut topology = topology_or_first(view)?;
+        require_cluster(view, &self.id)?;
+        let mut topology = topology_or_new(view)?;
         let mut effects = Effects::default();
         if !topology.clusters.contains_key(&self.id) {
             let slot = assign_slot(view, &mut topology)?;
             topology.clusters.insert(
                 self.id.clone(),
-                Enrolled {
+                EnrolledCluster {
                     slot,
-                    ..Enrolled::default()
+                    ..EnrolledCluster::default()
                 },
             );
             effects = effects.event(Event::ClusterEnrolled(self.id.clone()));
         }
-        for (id, endpoints) in [(active(view)?, &self.active_endpoints), (&self.id, &self.api_endpoints)] {
+        for (id, endpoints) in [
+            (active_cluster(view)?, &self.active_endpoints),
+            (&self.id, &self.api_endpoints),
+        ] {
             check_range("apiEndpoints", endpoints.len() as u64, 0..=Self::ENDPOINTS_MAX as u64)?;
             for endpoint in endpoints {
                 check_endpoint("apiEndpoints", endpoint.strip_prefix("https://").unwrap_or(endpoint))?;
@@ -88,8 +91,8 @@ fn assign_slot(view: &View<'_>, topology: &mut Topology) -> Result<u16, Rejectio
             .retain(|id, _| !view.mesh.is_in_maintenance(id) || votes(id));
     }
     let (rule, count) = (check::CLUSTERS_BELOW_LIMIT, topology.clusters.len() as u64);
-    room(view, rule, "replicating clusters", count, Topology::CLUSTERS_MAX as u64)?;
-    room(view, rule, "epoch slots", slot.into(), FIRST_RESTORED_SLOT.into())?;
+    check_quota(view, rule, "replicating clusters", count, Topology::CLUSTERS_MAX as u64)?;
+    check_quota(view, rule, "epoch slots", slot.into(), FIRST_RESTORED_SLOT.into())?;
     Ok(slot)
 }
 
@@ -118,11 +121,11 @@ impl Handler for RecordProgress {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        if *active(view)? == self.id {
+        if *active_cluster(view)? == self.id {
             return Err(Rejection::outdated("the cluster's role", "active", "passive"));
         }
         check_range("hold", self.hold.unwrap_or_default().0, 0..=view.position.revision.0)?;
-        let mut topology = topology(view)?;
+        let mut topology = clone_topology(view)?;
         let Some(enrolled) = topology.clusters.get_mut(&self.id) else {
             return Err(Rejection::ReplicationNotConfigured {
                 cluster: self.id.clone(),
@@ -130,7 +133,7 @@ impl Handler for RecordProgress {
         };
         let mesh_ms = view.stamp.mesh_time_ms;
         enrolled.seeded = self.seeded;
-        enrolled.hold = self.hold.map(|revision| Hold { revision, mesh_ms });
+        enrolled.hold = self.hold.map(|revision| HistoryHold { revision, mesh_ms });
         Ok(put_topology(view, topology))
     }
 }

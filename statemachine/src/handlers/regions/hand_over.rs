@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEVEL, begin_failover::check_successor, check_unchanged, put_topology, swap_roles, topology};
+use super::{LEVEL, begin_failover::check_successor, check_unchanged, clone_topology, put_topology, swap_roles};
 use crate::{
     Effects, Event, Handler, Hash, OperationId, Origin, Record, Rejection, Revision, TimelineId, View,
-    handlers::{cluster, operation, restore_mesh::fork},
+    handlers::{require_cluster, require_operation, restore_mesh::fork},
     record::{Failover, FailoverStep, Kind, Operation, OperationState, Phase, Topology},
 };
 
@@ -35,7 +35,7 @@ impl Handler for Freeze {
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (mut topology, failover) = take_failover(view, &self.operation)?;
         check_unchanged(STEP, failover.step.word(), FailoverStep::Preflight.word())?;
-        let running = operation(view, &self.operation)?;
+        let running = require_operation(view, &self.operation)?;
         check_in_time(
             view,
             "the failover",
@@ -47,7 +47,7 @@ impl Handler for Freeze {
         let detail = format!("waits for {} to reach revision {revision}", failover.to);
         let step = FailoverStep::Frozen { revision, until_ms };
         topology.failover = Some(Failover { step, ..failover });
-        Ok(advance(running, detail).and(put_topology(view, topology)))
+        Ok(advance_step(running, detail).and(put_topology(view, topology)))
     }
 }
 
@@ -90,8 +90,8 @@ impl Handler for HandOver {
         check_unchanged("the successor's revision", self.revision, revision)?;
         check_unchanged("the successor's digest", self.digest, view.mesh.digest())?;
         let (mesh, timeline) = fork(view, &failover.to, self.timeline, view.mesh.epoch())?;
-        let running = operation(view, &self.operation)?;
-        let mut successor = cluster(view, &failover.to)?.clone();
+        let running = require_operation(view, &self.operation)?;
+        let mut successor = require_cluster(view, &failover.to)?.clone();
         successor.ticket.clone_from(&running.ticket);
         let roles = swap_roles(view, &mut topology, successor)?;
         let detail = format!("waits for {} to take writes", failover.to);
@@ -99,7 +99,7 @@ impl Handler for HandOver {
             step: FailoverStep::HandedOver,
             ..failover
         });
-        Ok(advance(running, detail)
+        Ok(advance_step(running, detail)
             .put(Record::Mesh(mesh.into()))
             .and(roles)
             .and(put_topology(view, topology))
@@ -159,7 +159,7 @@ impl Handler for FinishFailover {
         let (topology, failover) = take_failover(view, &self.operation)?;
         check_unchanged(STEP, failover.step.word(), FailoverStep::HandedOver.word())?;
         let detail = format!("{} is active", failover.to);
-        Ok(end(view, &failover, OperationState::Succeeded, detail)?.and(put_topology(view, topology)))
+        Ok(end_failover(view, &failover, OperationState::Succeeded, detail)?.and(put_topology(view, topology)))
     }
 }
 
@@ -178,14 +178,14 @@ pub(in crate::handlers) fn cancel_failover(view: &View<'_>, id: &OperationId) ->
 fn roll_back(view: &View<'_>, id: &OperationId, state: OperationState, why: String) -> Result<Effects, Rejection> {
     let (topology, failover) = take_failover(view, id)?;
     if failover.step == FailoverStep::HandedOver {
-        return Err(failover.in_progress());
+        return Err(failover.into_rejection());
     }
-    Ok(end(view, &failover, state, why)?.and(put_topology(view, topology)))
+    Ok(end_failover(view, &failover, state, why)?.and(put_topology(view, topology)))
 }
 
 /// Returns the topology without its failover, and that failover, which must belong to the operation.
 fn take_failover(view: &View<'_>, id: &OperationId) -> Result<(Topology, Failover), Rejection> {
-    let mut topology = topology(view)?;
+    let mut topology = clone_topology(view)?;
     match topology.failover.take() {
         Some(failover) if failover.operation == *id => Ok((topology, failover)),
         Some(other) => Err(Rejection::outdated("the running failover", other.operation, id)),
@@ -205,7 +205,7 @@ fn check_in_time(view: &View<'_>, what: &str, until_ms: u64) -> Result<(), Rejec
 }
 
 /// Finishes the operation's active step and begins the next.
-fn advance(before: &Operation, detail: String) -> Effects {
+fn advance_step(before: &Operation, detail: String) -> Effects {
     let mut after = Operation {
         detail,
         done: before.done + 1,
@@ -223,7 +223,7 @@ fn advance(before: &Operation, detail: String) -> Effects {
 }
 
 /// Ends a failover's operation.
-pub(super) fn end(
+pub(super) fn end_failover(
     view: &View<'_>,
     failover: &Failover,
     state: OperationState,
@@ -233,7 +233,7 @@ pub(super) fn end(
         state,
         detail,
         finished_wall_ms: Some(view.stamp.wall_ms),
-        ..operation(view, &failover.operation)?.clone()
+        ..require_operation(view, &failover.operation)?.clone()
     };
     let succeeded = state == OperationState::Succeeded;
     for step in after.steps.iter_mut().filter(|step| step.phase != Phase::Done) {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEVEL, put_topology, topology};
+use super::{LEVEL, clone_topology, put_topology};
 use crate::{
     Change, Command, CordonPeer, DeregisterPeer, Effects, Event, Handler, Origin, Outcome, PatchPeer, PatchPeerSpec,
     Record, RegisterPeer, Rejection, Revision, UncordonPeer, Unit, View,
-    idempotency::Verdict,
+    idempotency::KeyLookup,
     record::{Approvers, Attributes, Kind, Peer, TailImport},
     rejection::check_range,
 };
@@ -24,7 +24,7 @@ const ID_BYTES_MAX: usize = 160;
 pub struct ImportTail {
     /// The tail's id.
     pub tail: String,
-    /// The canonical bytes of units, in order. Those that [`ImportVerdict::without_state`] decides may be left out.
+    /// The canonical bytes of units, in order. Those that [`ImportVerdict::without_state`] decides may be omitted.
     pub units: Vec<Vec<u8>>,
     /// True for the last page.
     pub last: bool,
@@ -127,7 +127,7 @@ impl Handler for ImportTail {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let units = self.decode()?;
-        let (mut topology, tail) = (topology(view)?, self.tail.clone());
+        let (mut topology, tail) = (clone_topology(view)?, self.tail.clone());
         let earlier = topology.import(&tail);
         if let Some(revision) = earlier.and_then(|import| import.finished) {
             return Err(Rejection::TailAlreadyImported { tail, revision });
@@ -178,7 +178,7 @@ fn redo_page(view: &View<'_>, units: &[Unit], through: Revision) -> (Effects, Ve
             redone.as_ref().err().copied().unwrap_or(ImportVerdict::Redone),
         ));
         if let Ok(effects) = redone {
-            draft.draft(&effects);
+            draft.apply_draft(&effects);
             touched.extend(
                 effects
                     .puts
@@ -228,7 +228,7 @@ impl<'a> PeerWrite<'a> {
                 spec: after.spec.clone(),
             }
             .into(),
-            ("peers.patch", Some(before), Some(after)) => patch(before, after).into(),
+            ("peers.patch", Some(before), Some(after)) => patch_between(before, after).into(),
             ("peers.cordon", Some(_), Some(_)) => CordonPeer { id }.into(),
             ("peers.uncordon", Some(_), Some(_)) => UncordonPeer { id }.into(),
             ("peers.deregister", Some(_), None) => DeregisterPeer { id }.into(),
@@ -247,8 +247,8 @@ impl<'a> PeerWrite<'a> {
         let was_retried = unit.origin.idempotency.as_ref().is_some_and(|key| {
             let verdict = mesh
                 .idempotency
-                .judge(&unit.origin.actor, key, view.stamp.mesh_time_ms, mesh.settings());
-            matches!(verdict, Verdict::Duplicate(_))
+                .classify(&unit.origin.actor, key, view.stamp.mesh_time_ms, mesh.settings());
+            matches!(verdict, KeyLookup::Duplicate(_))
         });
         if mesh.contains(unit.position) || is_current(self.after) {
             return Err(ImportVerdict::AlreadyApplied);
@@ -266,7 +266,7 @@ impl<'a> PeerWrite<'a> {
 }
 
 /// Returns the patch that turns one peer's spec into the other's.
-fn patch(before: &Peer, after: &Peer) -> PatchPeerSpec {
+fn patch_between(before: &Peer, after: &Peer) -> PatchPeerSpec {
     let removed = |before: &Attributes, after: &Attributes| {
         let keys = before.iter().map(|(key, _)| key);
         keys.filter(|key| !after.contains_key(key)).map(str::to_owned).collect()

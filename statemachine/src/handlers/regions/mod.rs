@@ -21,7 +21,7 @@ pub use self::{
 };
 use crate::{
     ClusterId, Effects, Record, Rejection, View,
-    record::{Cluster, ClusterPhase, Enrolled, Hold, Kind, Topology},
+    record::{Cluster, ClusterPhase, EnrolledCluster, HistoryHold, Kind, Topology},
 };
 
 /// The feature level of these commands.
@@ -29,20 +29,20 @@ const LEVEL: u32 = 3;
 
 /// Maximum number of timelines. A unit holds the list twice, and must stay below [`crate::UNIT_BYTES_MAX`].
 const TIMELINES_MAX: u64 = 3_000;
-/// The number of timelines from which planned failovers are refused. The rest is kept for emergencies.
+/// Planned failovers are refused at this number of timelines. The remainder is reserved for emergencies.
 pub const PLANNED_TIMELINES_MAX: u64 = 2_000;
 
 fn topology_target() -> (Kind, String) {
     (Kind::Topology, Topology::ID.to_owned())
 }
 
-fn active<'a>(view: &View<'a>) -> Result<&'a ClusterId, Rejection> {
+fn active_cluster<'a>(view: &View<'a>) -> Result<&'a ClusterId, Rejection> {
     view.mesh.active_cluster().ok_or(Rejection::MeshNotInitialized)
 }
 
 /// Returns a copy of the topology, to be changed.
-fn topology(view: &View<'_>) -> Result<Topology, Rejection> {
-    let cluster = active(view)?.clone();
+fn clone_topology(view: &View<'_>) -> Result<Topology, Rejection> {
+    let cluster = active_cluster(view)?.clone();
     view.mesh
         .topology()
         .cloned()
@@ -50,14 +50,14 @@ fn topology(view: &View<'_>) -> Result<Topology, Rejection> {
 }
 
 /// Returns a copy of the topology, or a new one that holds the active cluster.
-pub(super) fn topology_or_first(view: &View<'_>) -> Result<Topology, Rejection> {
+pub(super) fn topology_or_new(view: &View<'_>) -> Result<Topology, Rejection> {
     let mut topology = view.mesh.topology().cloned().unwrap_or_default();
-    let first = Enrolled {
+    let first = EnrolledCluster {
         slot: 1,
         seeded: true,
-        ..Enrolled::default()
+        ..EnrolledCluster::default()
     };
-    topology.clusters.entry(active(view)?.clone()).or_insert(first);
+    topology.clusters.entry(active_cluster(view)?.clone()).or_insert(first);
     Ok(topology)
 }
 
@@ -79,12 +79,12 @@ fn check_unchanged<T: PartialEq + Display + Copy>(what: &str, found: T, expected
 
 /// Makes `successor` active and the active cluster passive, in descriptors and topology.
 fn swap_roles(view: &View<'_>, topology: &mut Topology, successor: Cluster) -> Result<Effects, Rejection> {
-    let predecessor = super::cluster(view, active(view)?)?.clone();
+    let predecessor = super::require_cluster(view, active_cluster(view)?)?.clone();
     if predecessor.id == successor.id {
         return Ok(Effects::unchanged());
     }
     if let Some(enrolled) = topology.clusters.get_mut(&predecessor.id) {
-        enrolled.hold = Some(Hold {
+        enrolled.hold = Some(HistoryHold {
             revision: view.mesh.position().revision,
             mesh_ms: view.stamp.mesh_time_ms,
         });

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    LEVEL, TIMELINES_MAX, active, check_unchanged, hand_over::end, put_topology, swap_roles, topology, topology_target,
-    voters::check_version,
+    LEVEL, TIMELINES_MAX, active_cluster, check_unchanged, clone_topology, hand_over::end_failover, put_topology,
+    swap_roles, topology_target, voters::check_version,
 };
 use crate::{
     ClusterId, Effects, Epoch, Event, Handler, MeshState, Record, Rejection, Term, TimelineId, View, check,
-    handlers::{cluster, restore_mesh::fork, room},
-    record::{Approvers, Cluster, ClusterPhase, Enrolled, Kind, OperationState, Voter, VoterConfig, VoterVersion},
+    handlers::{check_quota, require_cluster, restore_mesh::fork},
+    record::{
+        Approvers, Cluster, ClusterPhase, EnrolledCluster, Kind, OperationState, Voter, VoterConfig, VoterVersion,
+    },
     term::FIRST_RESTORED_SLOT,
 };
 
@@ -57,19 +59,19 @@ impl Handler for Seize {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let mut topology = topology(view)?;
+        let mut topology = clone_topology(view)?;
         check_new_epoch(view, &self.cluster, self.from, self.epoch)?;
         check_version(&topology, self.voters)?;
         let (mesh, timeline) = fork(view, &self.cluster, self.timeline, self.epoch)?;
-        let restored = Enrolled {
+        let restored = EnrolledCluster {
             slot: self.epoch.slot(),
-            ..Enrolled::default()
+            ..EnrolledCluster::default()
         };
         topology.clusters.entry(self.cluster.clone()).or_insert(restored);
         let mut effects = swap_roles(view, &mut topology, self.descriptor(view)?)?;
         if self.manual || topology.voters.sets().any(has_no_spare_voter) {
             topology.voters = VoterConfig::default();
-            let predecessor = active(view)?;
+            let predecessor = active_cluster(view)?;
             if let Some(enrolled) = topology.clusters.get_mut(predecessor) {
                 enrolled.seeded = *predecessor == self.cluster;
             }
@@ -85,7 +87,7 @@ impl Handler for Seize {
         topology.seized = Some(view.position.revision);
         if let Some(failover) = topology.failover.take() {
             let why = format!("ended by the emergency promotion of {}", self.cluster);
-            effects = effects.and(end(view, &failover, OperationState::Failed, why)?);
+            effects = effects.and(end_failover(view, &failover, OperationState::Failed, why)?);
         }
         Ok(effects
             .put(Record::Mesh(mesh.into()))
@@ -100,7 +102,7 @@ impl Seize {
         let mut descriptor = match view.mesh.cluster(&self.cluster) {
             Some(own) => own.clone(),
             None => {
-                let mut inherited = cluster(view, active(view)?)?.clone();
+                let mut inherited = require_cluster(view, active_cluster(view)?)?.clone();
                 inherited.id = self.cluster.clone();
                 inherited.spec.replication_endpoints.clear();
                 inherited
@@ -153,7 +155,7 @@ impl Handler for Reclaim {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (mut topology, cluster) = (topology(view)?, active(view)?);
+        let (mut topology, cluster) = (clone_topology(view)?, active_cluster(view)?);
         check_new_epoch(view, cluster, self.from, self.epoch)?;
         let (mesh, timeline) = fork(view, cluster, self.timeline, self.epoch)?;
         topology.reclaimed.insert(self.timeline);
@@ -169,7 +171,7 @@ impl Handler for Reclaim {
         // A hand-over must directly follow its freeze.
         if let Some(failover) = topology.failover.take_if(|_| view.mesh.is_frozen()) {
             let why = "interrupted by an abandoned emergency promotion".to_owned();
-            effects = effects.and(end(view, &failover, OperationState::Failed, why)?);
+            effects = effects.and(end_failover(view, &failover, OperationState::Failed, why)?);
         }
         Ok(effects
             .and(put_topology(view, topology))
@@ -197,7 +199,7 @@ fn check_new_epoch(view: &View<'_>, cluster: &ClusterId, from: Term, epoch: Epoc
             format!("cluster `{cluster}` cannot pick epoch {epoch}"),
         ));
     }
-    room(
+    check_quota(
         view,
         check::TIMELINES_BELOW_LIMIT,
         "timelines",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEVEL, check_unchanged, put_topology, topology, topology_target};
+use super::{LEVEL, check_unchanged, clone_topology, put_topology, topology_target};
 use crate::{
     Effects, Event, Handler, Rejection, View,
     record::{Kind, Topology, Voter, VoterVersion},
@@ -33,7 +33,7 @@ impl Handler for ChangeVoters {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let mut topology = topology(view)?;
+        let mut topology = clone_topology(view)?;
         check_version(&topology, self.version)?;
         if self.next != view.mesh.wanted_voters() {
             return Err(Rejection::outdated(
@@ -75,7 +75,7 @@ impl Handler for SettleVoters {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let mut topology = topology(view)?;
+        let mut topology = clone_topology(view)?;
         check_version(&topology, self.version)?;
         let Some(next) = topology.voters.next.take() else {
             return Ok(Effects::unchanged());

@@ -66,10 +66,13 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    fn update(&mut self, seen: &Observation<'_>, peer: &PeerLoad, limits: Thresholds) {
-        let (settings, now_ms) = (seen.mesh.settings(), seen.now_ms());
-        let smoothed = Deviation::of(seen.smoothed, peer);
-        let recent = seen.recent.peer(&peer.id).map(|peer| Deviation::of(seen.recent, peer));
+    fn update(&mut self, input: &Observation<'_>, peer: &PeerLoad, limits: Thresholds) {
+        let (settings, now_ms) = (input.mesh.settings(), input.now_ms());
+        let smoothed = Deviation::of(input.smoothed, peer);
+        let recent = input
+            .recent
+            .peer(&peer.id)
+            .map(|peer| Deviation::of(input.recent, peer));
         let recent = recent
             .filter(|recent| recent.is_above == smoothed.is_above)
             .unwrap_or_default();
@@ -84,36 +87,36 @@ impl Timers {
             && smoothed.is_above
             && smoothed.percent >= settings.rebalance_urgent_percent
             && recent.percent > limits.trigger;
-        run_timer(&mut self.outside_since, smoothed.percent > limits.band, seen.now);
+        run_timer(&mut self.outside_since, smoothed.percent > limits.band, input.now);
         run_timer(&mut self.inside_since_ms, smoothed.percent <= limits.band, now_ms);
         run_timer(&mut self.beyond_since_ms, is_beyond, now_ms);
         run_timer(&mut self.urgent_since_ms, is_urgent, now_ms);
         if is_beyond {
             self.last_beyond_ms = Some(now_ms);
         }
-        if is_beyond && self.is_confirmed && self.hold(seen).is_none() {
+        if is_beyond && self.is_confirmed && self.hold(input).is_none() {
             self.due_since_ms.get_or_insert(now_ms);
         }
         if self
             .inside_since_ms
-            .is_some_and(|since_ms| seen.elapsed_ms(since_ms) >= RECOVERY_MS)
+            .is_some_and(|since_ms| input.elapsed_ms(since_ms) >= RECOVERY_MS)
         {
             self.due_since_ms = None;
         }
     }
 
     /// Returns the hold time that ends first, or none if one is over. A hold time that has not begun counts from now.
-    fn hold(&self, seen: &Observation<'_>) -> Option<Guardrail> {
+    fn hold(&self, input: &Observation<'_>) -> Option<Guardrail> {
         let normal = (
-            self.beyond_since_ms.unwrap_or(seen.now_ms()),
-            seen.mesh.settings().rebalance_hold_ms,
+            self.beyond_since_ms.unwrap_or(input.now_ms()),
+            input.mesh.settings().rebalance_hold_ms,
         );
         let urgent = self.urgent_since_ms.map(|since_ms| (since_ms, URGENT_HOLD_MS));
         let (since_ms, length_ms) = urgent
             .into_iter()
             .chain([normal])
             .min_by_key(|(since_ms, length_ms)| since_ms + length_ms)?;
-        seen.wait(GuardrailRule::Hold, since_ms, length_ms)
+        input.wait_guardrail(GuardrailRule::Hold, since_ms, length_ms)
     }
 }
 
@@ -132,13 +135,14 @@ pub(super) struct Damping {
 
 impl Damping {
     /// Continues from the outliers that the previous leader stored.
-    pub fn resume(seen: &Observation<'_>, outside: &[Outlier]) -> Self {
+    pub fn resume(input: &Observation<'_>, outside: &[Outlier]) -> Self {
         let timers = |outlier: &Outlier| Timers {
             percent: outlier.percent,
             outside_since: Some(outlier.since),
             due_since_ms: outlier.due.then(|| {
-                seen.now_ms()
-                    .min(outlier.since.mesh_time_ms + seen.mesh.settings().rebalance_hold_ms)
+                input
+                    .now_ms()
+                    .min(outlier.since.mesh_time_ms + input.mesh.settings().rebalance_hold_ms)
             }),
             ..Timers::default()
         };
@@ -149,14 +153,14 @@ impl Damping {
         }
     }
 
-    /// Updates the timers of the peers that this leader has heard.
-    pub fn observe(&mut self, seen: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>) {
-        self.thresholds = pool_thresholds(seen);
+    /// Updates the timers of the peers that have reported to this leader.
+    pub fn observe(&mut self, input: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>) {
+        self.thresholds = pool_thresholds(input);
         let mut before = std::mem::take(&mut self.peers);
-        for peer in seen.smoothed.peers().iter().filter(|peer| peer.has_share()) {
+        for peer in input.smoothed.peers().iter().filter(|peer| peer.has_share()) {
             let mut timers = before.remove(&peer.id).unwrap_or_default();
             if peer.condition.is_some() && peer.pool.is_some_and(|pool| !unsettled.contains_key(&pool)) {
-                timers.update(seen, peer, self.thresholds(seen, peer));
+                timers.update(input, peer, self.thresholds(input, peer));
             }
             if timers.outside_since.is_some() || timers.due_since_ms.is_some() {
                 self.peers.insert(peer.id.clone(), timers);
@@ -164,8 +168,8 @@ impl Damping {
         }
     }
 
-    pub fn thresholds(&self, seen: &Observation<'_>, peer: &PeerLoad) -> Thresholds {
-        let settings = seen.mesh.settings();
+    pub fn thresholds(&self, input: &Observation<'_>, peer: &PeerLoad) -> Thresholds {
+        let settings = input.mesh.settings();
         let of_pool = peer.pool.and_then(|pool| self.thresholds.get(&pool).copied());
         of_pool.unwrap_or(Thresholds {
             band: settings.rebalance_band_percent,
@@ -184,8 +188,8 @@ impl Damping {
     }
 
     /// Returns true if a peer outside its band is due, or has been beyond the trigger lately.
-    pub fn is_investigating(&self, seen: &Observation<'_>) -> bool {
-        let is_recent = |beyond_ms| seen.elapsed_ms(beyond_ms) < INVESTIGATE_MS;
+    pub fn is_investigating(&self, input: &Observation<'_>) -> bool {
+        let is_recent = |beyond_ms| input.elapsed_ms(beyond_ms) < INVESTIGATE_MS;
         self.outside()
             .any(|(_, timers)| timers.due_since_ms.is_some() || timers.last_beyond_ms.is_some_and(is_recent))
     }
@@ -201,15 +205,15 @@ impl Damping {
     }
 
     /// Returns the rule that keeps a peer from being due; none if it is due.
-    pub fn guardrail(&self, seen: &Observation<'_>, id: &PeerId) -> Option<Guardrail> {
-        let peer = seen.recent.peer(id).filter(|_| !self.is_due(id))?;
+    pub fn guardrail(&self, input: &Observation<'_>, id: &PeerId) -> Option<Guardrail> {
+        let peer = input.recent.peer(id).filter(|_| !self.is_due(id))?;
         let timers = self.peers.get(id).cloned().unwrap_or_default();
         let (distance, trigger) = (
-            Deviation::of(seen.recent, peer).percent,
-            self.thresholds(seen, peer).trigger,
+            Deviation::of(input.recent, peer).percent,
+            self.thresholds(input, peer).trigger,
         );
         let hold = timers
-            .hold(seen)
+            .hold(input)
             .filter(|_| timers.beyond_since_ms.is_some() || distance > trigger);
         Some(
             hold.unwrap_or(Guardrail::new(GuardrailRule::Trigger, distance, trigger))
@@ -218,11 +222,11 @@ impl Damping {
     }
 }
 
-fn pool_thresholds(seen: &Observation<'_>) -> BTreeMap<usize, Thresholds> {
+fn pool_thresholds(input: &Observation<'_>) -> BTreeMap<usize, Thresholds> {
     let mut pools = BTreeMap::new();
-    for namespace in seen.mesh.namespaces_after(None) {
-        let policy = Policy::of(seen.mesh, namespace);
-        let Some(pool) = seen.smoothed.namespace_pool(&namespace.id).filter(|_| policy.enabled) else {
+    for namespace in input.mesh.namespaces_after(None) {
+        let policy = Policy::of(input.mesh, namespace);
+        let Some(pool) = input.smoothed.namespace_pool(&namespace.id).filter(|_| policy.enabled) else {
             continue;
         };
         let (band, trigger) = (policy.band_percent, policy.trigger_percent);

@@ -10,38 +10,38 @@ use crate::{
 };
 
 /// Returns the next step of the executing plan, if it would change anything.
-pub(super) fn advance(seen: &Observation<'_>, incidents: &Incidents, latencies: &Latencies) -> Option<AdvancePlan> {
-    let plan = seen.mesh.executing_plan()?;
-    let body = seen.mesh.plan_body(&plan.id)?;
+pub(super) fn advance(input: &Observation<'_>, incidents: &Incidents, latencies: &Latencies) -> Option<AdvancePlan> {
+    let plan = input.mesh.executing_plan()?;
+    let body = input.mesh.plan_body(&plan.id)?;
     let peers = body.peers();
     let remaining = body.moves.get(plan.execution.cursor as usize..).unwrap_or_default();
     let incident = remaining
         .iter()
-        .find_map(|planned| incidents.throttle(seen.recent.namespace_pool(&planned.shard.namespace)?));
+        .find_map(|planned| incidents.throttle(input.recent.namespace_pool(&planned.shard.namespace)?));
     let throttle = incident.or_else(|| peers.iter().find_map(|peer| latencies.rise(peer)));
     let advance = AdvancePlan {
         id: plan.id.clone(),
         throttle,
-        unfit: unfit(seen, peers),
+        unfit: unfit_peers(input, peers),
     };
-    advance.would_change(seen.mesh, seen.now).then_some(advance)
+    advance.would_change(input.mesh, input.now).then_some(advance)
 }
 
 /// Returns the command that ends stale plans, if there are any.
-pub(super) fn expire(seen: &Observation<'_>) -> Option<ExpirePlans> {
-    let bodies = seen
+pub(super) fn expire(input: &Observation<'_>) -> Option<ExpirePlans> {
+    let bodies = input
         .mesh
         .pending_plans()
-        .filter_map(|plan| seen.mesh.plan_body(&plan.id));
+        .filter_map(|plan| input.mesh.plan_body(&plan.id));
     let expire = ExpirePlans {
-        unfit: unfit(seen, bodies.flat_map(|body| body.peers())),
+        unfit: unfit_peers(input, bodies.flat_map(|body| body.peers())),
     };
-    expire.is_due(seen.mesh, seen.now).then_some(expire)
+    expire.is_due(input.mesh, input.now).then_some(expire)
 }
 
 /// Returns those of the peers that take no shards for a reason that only the leader knows.
-fn unfit<'a>(seen: &Observation<'_>, peers: impl IntoIterator<Item = &'a PeerId>) -> BTreeSet<PeerId> {
-    let exclusion = |id: &PeerId| seen.recent.peer(id)?.exclusion;
+fn unfit_peers<'a>(input: &Observation<'_>, peers: impl IntoIterator<Item = &'a PeerId>) -> BTreeSet<PeerId> {
+    let exclusion = |id: &PeerId| input.recent.peer(id)?.exclusion;
     peers
         .into_iter()
         .filter(|id| exclusion(id).is_some_and(is_unfit))
@@ -55,17 +55,17 @@ fn is_unfit(exclusion: Exclusion) -> bool {
         Exclusion::Draining
         | Exclusion::HandingOver
         | Exclusion::Leaving
-        | Exclusion::NeverHeard
+        | Exclusion::NoHeartbeat
         | Exclusion::Busy
         | Exclusion::Unfit
         | Exclusion::Implausible { .. } => true,
-        // Apply sees these in the peer's record. An unheard peer is heard or suspected soon.
-        Exclusion::Dead | Exclusion::Cordoned | Exclusion::Suspect | Exclusion::Unheard => false,
+        // Apply reads these from the peer's record. A peer without a report soon reports or becomes suspect.
+        Exclusion::Dead | Exclusion::Cordoned | Exclusion::Suspect | Exclusion::NoReport => false,
     }
 }
 
 /// Returns the rule that halts an executing plan, if any.
-pub(super) fn halt(plan: &Plan) -> Option<Guardrail> {
+pub(super) fn halt_reason(plan: &Plan) -> Option<Guardrail> {
     match plan.paused {
         true => Some(Guardrail::new(GuardrailRule::Paused, 0, 0)),
         false => plan.throttled.clone(),

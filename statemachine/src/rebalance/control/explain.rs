@@ -1,11 +1,11 @@
-//! Serves operators' requests: the reasons why shards move or stay, and a plan by hand. Both go by the latest reports.
+//! Serves operators' requests: explanations of why shards move or stay, and manual plans. Both use the latest reports.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{Control, Observation, damping::Deviation, execution, history, newcomers, relief, step::distinct};
+use super::{Control, Observation, damping::Deviation, execution, history, newcomers, relief, step::dedup_guardrails};
 use crate::{
     NamespaceId, PeerId, PlanId, Rejection,
     load::{Loads, PeerLoad},
@@ -42,13 +42,13 @@ pub struct Explanation {
     pub moves: u32,
 }
 
-/// Makes the plan that an operator asks for. It waits for neither the hold time nor a rest.
+/// Makes a manual plan. It ignores the hold time and the rest after earlier plans.
 ///
 /// # Errors
 /// [`Rejection::InvalidArgument`] if a scorer has a weight and is not registered.
-pub fn draft(seen: &Observation<'_>, namespace: Option<NamespaceId>) -> Result<PlanBody, Rejection> {
-    if let Some(name) = seen.unknown_scorers().first() {
-        let known = Vec::from_iter(seen.scorers.names()).join(", ");
+pub fn draft(input: &Observation<'_>, namespace: Option<NamespaceId>) -> Result<PlanBody, Rejection> {
+    if let Some(name) = input.unknown_scorers().first() {
+        let known = Vec::from_iter(input.scorers.names()).join(", ");
         let why = format!(
             "scorer `{name}` is not registered on the leader (registered: {known}); reset the setting, or run nodes that register it"
         );
@@ -56,41 +56,41 @@ pub fn draft(seen: &Observation<'_>, namespace: Option<NamespaceId>) -> Result<P
     }
     let request = PlanRequest {
         namespace,
-        ..seen.request(Goal::Outliers, history::avoided(seen, 0))
+        ..input.request(Goal::Outliers, history::avoided_targets(input, 0))
     };
-    Ok(planner::plan(seen.mesh, seen.recent, &request))
+    Ok(planner::plan(input.mesh, input.recent, &request))
 }
 
 impl Control {
-    /// Explains one peer, or all that are outside their band. It consumes a copy, so that a question changes no timer.
+    /// Explains one peer, or all that are outside their band. It consumes a copy, so that the request changes no timer.
     #[must_use]
-    pub fn explain(mut self, seen: &Observation<'_>, asked: Option<&PeerId>) -> Explanation {
-        self.observe(seen);
-        let peers = seen.recent.peers().iter();
+    pub fn explain(mut self, input: &Observation<'_>, requested: Option<&PeerId>) -> Explanation {
+        self.observe(input);
+        let peers = input.recent.peers().iter();
         let mut peers: Vec<&PeerLoad> = peers
-            .filter(|peer| asked.map_or(peer.has_share(), |id| *id == peer.id))
+            .filter(|peer| requested.map_or(peer.has_share(), |id| *id == peer.id))
             .collect();
-        peers.sort_by_cached_key(|peer| Reverse((self.needs_moves(seen, peer), peer.percent().abs_diff(100))));
-        let outside = peers.partition_point(|peer| self.needs_moves(seen, peer));
+        peers.sort_by_cached_key(|peer| Reverse((self.needs_moves(input, peer), peer.percent().abs_diff(100))));
+        let outside = peers.partition_point(|peer| self.needs_moves(input, peer));
         peers.truncate(PEERS_MAX);
-        let draft = draft(seen, None).unwrap_or_default();
-        let guardrails = self.obstacles(seen, &peers, &draft);
-        let subject = match (asked, peers.first()) {
+        let draft = draft(input, None).unwrap_or_default();
+        let guardrails = self.obstacles(input, &peers, &draft);
+        let subject = match (requested, peers.first()) {
             (Some(id), None) => format!("{id} is not registered"),
             (None, None) => "no peer may own shards".to_owned(),
             (None, Some(_)) if outside == 0 => "all peers are within their band".to_owned(),
             (None, Some(peer)) if outside > 1 => format!(
                 "{outside} peers are outside their band, and {}",
-                self.describe(seen, peer)
+                self.describe(input, peer)
             ),
-            (_, Some(peer)) => self.describe(seen, peer),
+            (_, Some(peer)) => self.describe(input, peer),
         };
         let pools: BTreeSet<usize> = peers.iter().filter_map(|peer| peer.pool).collect();
         let scorers = pools
             .into_iter()
-            .filter_map(|pool| seen.recent.pools().get(pool))
+            .filter_map(|pool| input.recent.pools().get(pool))
             .flat_map(|pool| &pool.scorers);
-        let (record, settings) = (seen.mesh.rebalancer(), seen.mesh.settings());
+        let (record, settings) = (input.mesh.rebalancer(), input.mesh.settings());
         Explanation {
             summary: match guardrails.first() {
                 Some(first) => format!("{subject}; {}", first.detail()),
@@ -99,24 +99,26 @@ impl Control {
             },
             state: record.map(|record| record.state).unwrap_or_default(),
             plan: record.and_then(|record| record.plan.clone()),
-            peers: peers.iter().map(|peer| share(seen.recent, peer)).collect(),
+            peers: peers.iter().map(|peer| share(input.recent, peer)).collect(),
             guardrails,
-            scorers: scorers.map(|(name, weight)| (name.clone(), narrow(*weight))).collect(),
-            band_percent: narrow(settings.rebalance_band_percent),
-            trigger_percent: narrow(settings.rebalance_trigger_percent),
-            moves: narrow(draft.moves.len() as u64),
+            scorers: scorers
+                .map(|(name, weight)| (name.clone(), saturate_u32(*weight)))
+                .collect(),
+            band_percent: saturate_u32(settings.rebalance_band_percent),
+            trigger_percent: saturate_u32(settings.rebalance_trigger_percent),
+            moves: saturate_u32(draft.moves.len() as u64),
         }
     }
 
-    fn is_outside_now(&self, seen: &Observation<'_>, peer: &PeerLoad) -> bool {
-        Deviation::of(seen.recent, peer).percent > self.damping.thresholds(seen, peer).band
+    fn is_outside_now(&self, input: &Observation<'_>, peer: &PeerLoad) -> bool {
+        Deviation::of(input.recent, peer).percent > self.damping.thresholds(input, peer).band
     }
 
-    fn needs_moves(&self, seen: &Observation<'_>, peer: &PeerLoad) -> bool {
-        self.is_outside_now(seen, peer) || self.damping.is_outside(&peer.id) || self.newcomers.contains(&peer.id)
+    fn needs_moves(&self, input: &Observation<'_>, peer: &PeerLoad) -> bool {
+        self.is_outside_now(input, peer) || self.damping.is_outside(&peer.id) || self.newcomers.contains(&peer.id)
     }
 
-    fn describe(&self, seen: &Observation<'_>, peer: &PeerLoad) -> String {
+    fn describe(&self, input: &Observation<'_>, peer: &PeerLoad) -> String {
         let (id, percent) = (&peer.id, peer.percent());
         if peer.pool.is_none() {
             format!("no namespace places shards on {id}")
@@ -127,9 +129,9 @@ impl Control {
                 "{id} is being filled and carries {}% of its full share",
                 newcomers::percent_filled(peer)
             )
-        } else if self.is_outside_now(seen, peer) {
+        } else if self.is_outside_now(input, peer) {
             format!("{id} carries {percent}% of its share")
-        } else if let Some(average) = seen.smoothed.peer(id).filter(|_| self.damping.is_outside(id)) {
+        } else if let Some(average) = input.smoothed.peer(id).filter(|_| self.damping.is_outside(id)) {
             format!(
                 "{id} carries {percent}% of its share now, and {}% on average",
                 average.percent()
@@ -139,56 +141,58 @@ impl Control {
         }
     }
 
-    /// Collects the rules for the shown peers. Rules that would stop even a plan by hand come before the controller's waits.
-    fn obstacles(&self, seen: &Observation<'_>, shown: &[&PeerLoad], draft: &PlanBody) -> Vec<Guardrail> {
+    /// Collects the guardrails for the shown peers. Those that would also stop a manual plan come before the
+    /// controller's waits.
+    fn obstacles(&self, input: &Observation<'_>, shown: &[&PeerLoad], draft: &PlanBody) -> Vec<Guardrail> {
         let mut guardrails = Vec::new();
-        if let Some(plan) = seen.mesh.executing_plan() {
+        if let Some(plan) = input.mesh.executing_plan() {
             let progress = plan.progress();
             let ended = progress.done + progress.skipped + progress.failed;
-            guardrails.extend(execution::halt(plan));
+            guardrails.extend(execution::halt_reason(plan));
             guardrails.push(Guardrail::new(
                 GuardrailRule::PlanRunning,
                 ended.into(),
                 progress.total.into(),
             ));
-            guardrails.extend(next_move_waits_for(seen.mesh, plan));
+            guardrails.extend(next_move_waits_for(input.mesh, plan));
         }
         // Without the scorer, an overloaded peer may seem to be within its band.
-        guardrails.extend(seen.scorer_failure());
+        guardrails.extend(input.scorer_failure());
         guardrails.extend(shown.iter().filter_map(|peer| self.throttle(peer.pool?)));
-        let (helped, for_all) = (draft.peers(), relief::mesh_guardrails(seen, &self.damping));
-        let unheard = seen
+        let (helped, for_all) = (draft.peers(), relief::mesh_guardrails(input, &self.damping));
+        let unheard = input
             .recent
             .peers()
             .iter()
             .filter(|peer| peer.has_share() && peer.condition.is_none())
             .count();
-        for peer in shown.iter().filter(|peer| self.needs_moves(seen, peer)) {
+        for peer in shown.iter().filter(|peer| self.needs_moves(input, peer)) {
             let id = &peer.id;
             let is_own = |guardrail: &&Guardrail| guardrail.peer.as_ref() == Some(id);
             if self.newcomers.contains(id) {
-                guardrails.extend(self.fill_guardrail(seen, id));
+                guardrails.extend(self.fill_guardrail(input, id));
                 guardrails.extend(self.fills.obstacles.iter().filter(is_own).cloned());
-                guardrails.extend(self.newcomers.ramp(seen, id));
+                guardrails.extend(self.newcomers.ramp(input, id));
                 continue;
             }
             let not_moved = draft.not_moved.iter().filter(is_own).cloned();
             guardrails.extend(not_moved.clone().filter(|_| !helped.contains(id)));
             guardrails.extend(
-                seen.mesh
+                input
+                    .mesh
                     .pending_plans()
                     .last()
-                    .filter(|plan| history::touches(seen.mesh, plan, |other| other == id))
+                    .filter(|plan| history::touches(input.mesh, plan, |other| other == id))
                     .map(history::awaiting_approval),
             );
             if peer.condition.is_none() {
                 guardrails.push(Guardrail::new(GuardrailRule::NotHeard, unheard as u64, 0));
             } else {
-                let is_unfilled = peer.shards == 0 && newcomers::mode(seen) == RebalanceMode::Off;
+                let is_unfilled = peer.shards == 0 && newcomers::mode(input) == RebalanceMode::Off;
                 guardrails.extend(is_unfilled.then(|| Guardrail::new(GuardrailRule::NewcomersOff, 0, 0).for_peer(id)));
                 guardrails.extend_from_slice(&for_all);
-                guardrails.extend(self.damping.guardrail(seen, id).or_else(|| self.warm_up(seen)));
-                guardrails.extend(self.pool_guardrail(seen, id));
+                guardrails.extend(self.damping.guardrail(input, id).or_else(|| self.warm_up(input)));
+                guardrails.extend(self.pool_guardrail(input, id));
             }
             guardrails.extend(
                 not_moved.chain(
@@ -201,12 +205,12 @@ impl Control {
             );
         }
         guardrails.extend(shown.iter().filter_map(|peer| planner::exclusion_guardrail(peer)));
-        guardrails.extend(shown.iter().filter_map(|peer| load_not_reported(seen.recent, peer)));
-        if relief::mode(seen) == RebalanceMode::Off {
-            // A hold time would promise a plan that never comes.
+        guardrails.extend(shown.iter().filter_map(|peer| load_not_reported(input.recent, peer)));
+        if relief::mode(input) == RebalanceMode::Off {
+            // With the mode off, no plan follows the hold time, so showing it would mislead.
             guardrails.retain(|guardrail| guardrail.rule != GuardrailRule::Hold);
         }
-        distinct(guardrails)
+        dedup_guardrails(guardrails)
     }
 }
 
@@ -222,6 +226,6 @@ fn share(loads: &Loads, peer: &PeerLoad) -> PeerShare {
     planner::peer_share(&pool, peer)
 }
 
-fn narrow(value: u64) -> u32 {
+fn saturate_u32(value: u64) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Observation, history,
-    newcomers::{Newcomers, is_short},
+    newcomers::{Newcomers, is_underfilled},
 };
 use crate::{
     PeerId,
@@ -30,42 +30,46 @@ pub(super) struct Fills {
 
 impl Fills {
     /// Returns the next fill for the `ready` newcomers, if it is time for one. Removes those that are as full as they can be.
-    pub fn next(
+    pub fn next_plan(
         &mut self,
-        seen: &Observation<'_>,
+        input: &Observation<'_>,
         newcomers: &mut Newcomers,
         ready: BTreeSet<PeerId>,
     ) -> Option<PlanBody> {
-        let ramp_ms = seen.mesh.settings().rebalance_ramp_ms;
+        let ramp_ms = input.mesh.settings().rebalance_ramp_ms;
         let ramp_ends_ms = ready
             .iter()
             .filter_map(|peer| Some(newcomers.ramp_since_ms(peer)? + ramp_ms));
-        let next_ms = ramp_ends_ms.map(|end_ms| self.next_attempt_ms(seen, end_ms)).min()?;
-        if seen.now_ms() < next_ms && ready.is_subset(&self.attempted) {
+        let next_ms = ramp_ends_ms.map(|end_ms| self.next_attempt_ms(input, end_ms)).min()?;
+        if input.now_ms() < next_ms && ready.is_subset(&self.attempted) {
             return None;
         }
-        let request = seen.request(Goal::Newcomers(ready.clone()), history::avoided(seen, 0));
-        let mut body = planner::plan(seen.mesh, seen.smoothed, &request);
+        let request = input.request(Goal::Newcomers(ready.clone()), history::avoided_targets(input, 0));
+        let mut body = planner::plan(input.mesh, input.smoothed, &request);
         // The average lags behind a change of load, and may show a newcomer as full too early.
-        let short: BTreeSet<PeerId> = ready.iter().filter(|peer| is_short(seen, peer)).cloned().collect();
+        let short: BTreeSet<PeerId> = ready
+            .iter()
+            .filter(|peer| is_underfilled(input, peer))
+            .cloned()
+            .collect();
         if body.moves.is_empty() && body.not_moved.is_empty() && !short.is_empty() {
             body = planner::plan(
-                seen.mesh,
-                seen.recent,
-                &seen.request(Goal::Newcomers(short), request.avoided),
+                input.mesh,
+                input.recent,
+                &input.request(Goal::Newcomers(short), request.avoided),
             );
         }
-        limit_by_count(seen, &ready, &mut body);
+        limit_by_count(input, &ready, &mut body);
         // During a ramp, a share that is too small for the next shard is no obstacle: it still grows.
         body.not_moved.retain(|obstacle| {
-            let ramp = obstacle.peer.as_ref().and_then(|peer| newcomers.ramp(seen, peer));
+            let ramp = obstacle.peer.as_ref().and_then(|peer| newcomers.ramp(input, peer));
             ramp.is_none() || !matches!(obstacle.rule, GuardrailRule::NoRoom | GuardrailRule::Gain)
         });
         if body.moves.is_empty() {
             for peer in &ready {
                 let is_ramped = newcomers
                     .ramp_since_ms(peer)
-                    .is_some_and(|since_ms| seen.elapsed_ms(since_ms) >= ramp_ms);
+                    .is_some_and(|since_ms| input.elapsed_ms(since_ms) >= ramp_ms);
                 let mut obstacles = body
                     .not_moved
                     .iter()
@@ -82,19 +86,19 @@ impl Fills {
         };
         *self = Self {
             attempted: ready,
-            attempted_ms: seen.now_ms(),
+            attempted_ms: input.now_ms(),
             obstacles,
         };
         Some(body).filter(|body| !body.moves.is_empty())
     }
 
     /// Returns the time of the next attempt for a newcomer whose ramp ends at `ramp_end_ms`.
-    fn next_attempt_ms(&self, seen: &Observation<'_>, ramp_end_ms: u64) -> u64 {
+    fn next_attempt_ms(&self, input: &Observation<'_>, ramp_end_ms: u64) -> u64 {
         if self.attempted_ms < ramp_end_ms {
-            return ramp_end_ms.min(self.attempted_ms + seen.mesh.settings().rebalance_ramp_ms / RAMP_STEPS);
+            return ramp_end_ms.min(self.attempted_ms + input.mesh.settings().rebalance_ramp_ms / RAMP_STEPS);
         }
         // A fill that was cut short by the size of a plan continues at once.
-        let mut since_attempt = seen
+        let mut since_attempt = input
             .mesh
             .plans_before(None)
             .take_while(|plan| plan.created_ms >= self.attempted_ms);
@@ -108,10 +112,10 @@ impl Fills {
 /// Limits a newcomer to its ramped number of shards if it reports less than half the load that its shards suggest.
 ///
 /// Its traffic or its figures lag behind the moves. By load alone, every step would fill it from zero again.
-fn limit_by_count(seen: &Observation<'_>, newcomers: &BTreeSet<PeerId>, body: &mut PlanBody) {
+fn limit_by_count(input: &Observation<'_>, newcomers: &BTreeSet<PeerId>, body: &mut PlanBody) {
     let lagging = newcomers
         .iter()
-        .filter_map(|id| seen.recent.peer(id))
+        .filter_map(|id| input.recent.peer(id))
         .filter(|peer| peer.load < peer.shards * MEAN_SHARD_POINTS / 2);
     let slots = lagging.map(|peer| {
         (

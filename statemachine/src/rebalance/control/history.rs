@@ -19,8 +19,8 @@ const FAILURES_KEPT_MS: u64 = 3_600_000;
 const RELIEFS_KEPT_MS: u64 = 86_400_000;
 
 /// Returns the rest that follows an ended plan, while it lasts.
-pub(super) fn rest_after(seen: &Observation<'_>, plan: &Plan) -> Option<Guardrail> {
-    let rest_ms = seen.mesh.settings().rebalance_rest_ms;
+pub(super) fn rest_after(input: &Observation<'_>, plan: &Plan) -> Option<Guardrail> {
+    let rest_ms = input.mesh.settings().rebalance_rest_ms;
     let rest_ms = match plan.state {
         // All moves were skipped, so no load has to settle.
         PlanState::Completed if plan.total > 0 && plan.progress().done == 0 => rest_ms.min(REST_AFTER_STOP_MS),
@@ -28,46 +28,46 @@ pub(super) fn rest_after(seen: &Observation<'_>, plan: &Plan) -> Option<Guardrai
         PlanState::Failed | PlanState::Cancelled | PlanState::Rejected => rest_ms.max(REST_AFTER_STOP_MS),
         PlanState::Pending | PlanState::Executing | PlanState::Stale => return None,
     };
-    seen.wait(GuardrailRule::Rest, plan.finished?.mesh_time_ms, rest_ms)
+    input.wait_guardrail(GuardrailRule::Rest, plan.finished?.mesh_time_ms, rest_ms)
 }
 
 /// Returns the rest before the next plan for load. Fills, and operators' plans that never started, cause none.
-pub(super) fn rest(seen: &Observation<'_>) -> Option<Guardrail> {
+pub(super) fn rest_guardrail(input: &Observation<'_>) -> Option<Guardrail> {
     let counts =
         |plan: &&Plan| plan.purpose != PlanPurpose::Newcomers && (plan.by_controller || plan.started.is_some());
-    let rests = seen
+    let rests = input
         .mesh
         .plans()
         .filter(counts)
-        .filter_map(|plan| rest_after(seen, plan));
+        .filter_map(|plan| rest_after(input, plan));
     rests.max_by_key(|rest| rest.retry_wall_ms)
 }
 
 /// Returns the targets of failed moves, each with the mesh time at which it may receive shards again.
 ///
 /// The backoff begins `delay_ms` after the plan's end. A peer that has been down since starts afresh.
-pub(super) fn avoided(seen: &Observation<'_>, delay_ms: u64) -> BTreeMap<PeerId, u64> {
-    let mut strikes: BTreeMap<&PeerId, (u32, u64)> = BTreeMap::new();
-    for plan in seen.mesh.plans().filter(|plan| !plan.execution.failed.is_empty()) {
-        let ended_ms = plan.finished.unwrap_or(seen.now).mesh_time_ms;
-        if seen.elapsed_ms(ended_ms + delay_ms) >= FAILURES_KEPT_MS {
+pub(super) fn avoided_targets(input: &Observation<'_>, delay_ms: u64) -> BTreeMap<PeerId, u64> {
+    let mut failures: BTreeMap<&PeerId, (u32, u64)> = BTreeMap::new();
+    for plan in input.mesh.plans().filter(|plan| !plan.execution.failed.is_empty()) {
+        let ended_ms = plan.finished.unwrap_or(input.now).mesh_time_ms;
+        if input.elapsed_ms(ended_ms + delay_ms) >= FAILURES_KEPT_MS {
             continue;
         }
-        for target in failed_targets(seen.mesh, plan) {
-            if seen
+        for target in failed_targets(input.mesh, plan) {
+            if input
                 .mesh
                 .peer(target)
                 .is_some_and(|peer| peer.health_since_ms <= ended_ms)
             {
-                let (count, until_ms) = strikes.entry(target).or_default();
+                let (count, until_ms) = failures.entry(target).or_default();
                 *until_ms = ended_ms + delay_ms + (BACKOFF_MS << BACKOFF_DOUBLINGS_MAX.min(*count));
                 *count += 1;
             }
         }
     }
-    let current = strikes
+    let current = failures
         .into_iter()
-        .filter(|(_, (_, until_ms))| *until_ms > seen.now_ms());
+        .filter(|(_, (_, until_ms))| *until_ms > input.now_ms());
     current.map(|(peer, (_, until_ms))| (peer.clone(), until_ms)).collect()
 }
 
@@ -83,24 +83,24 @@ fn failed_targets<'a>(mesh: &'a MeshState, plan: &Plan) -> BTreeSet<&'a PeerId> 
 }
 
 /// Finds peers whose urgent overload stayed when a plan moved shards away. Their load may not come from their shards.
-pub(super) fn unrelieved(seen: &Observation<'_>) -> Vec<Guardrail> {
-    let urgent = 100 + seen.mesh.settings().rebalance_urgent_percent;
+pub(super) fn unrelieved_peers(input: &Observation<'_>) -> Vec<Guardrail> {
+    let urgent = 100 + input.mesh.settings().rebalance_urgent_percent;
     let mut found = BTreeMap::new();
-    for plan in seen.mesh.plans() {
+    for plan in input.mesh.plans() {
         let is_relief = plan.purpose == PlanPurpose::Load
             && plan.state == PlanState::Completed
             && plan.progress().done == plan.total;
-        let is_recent = seen.elapsed_ms(plan.created_ms) < RELIEFS_KEPT_MS;
-        let Some(body) = seen.mesh.plan_body(&plan.id).filter(|_| is_relief && is_recent) else {
+        let is_recent = input.elapsed_ms(plan.created_ms) < RELIEFS_KEPT_MS;
+        let Some(body) = input.mesh.plan_body(&plan.id).filter(|_| is_relief && is_recent) else {
             continue;
         };
         for (before, after) in body
             .before
             .iter()
-            .zip(body.after())
+            .zip(body.shares_after())
             .filter(|(before, after)| after.load < before.load)
         {
-            let percent = seen
+            let percent = input
                 .smoothed
                 .peer(&before.peer)
                 .map_or(0, |peer| u64::from(peer.percent()));
@@ -117,7 +117,7 @@ pub(super) fn unrelieved(seen: &Observation<'_>) -> Vec<Guardrail> {
 }
 
 /// Returns the controller's pending plan of a purpose. There is at most one.
-pub(super) fn proposal(mesh: &MeshState, purpose: PlanPurpose) -> Option<&Plan> {
+pub(super) fn pending_proposal(mesh: &MeshState, purpose: PlanPurpose) -> Option<&Plan> {
     mesh.pending_plans()
         .find(|plan| plan.by_controller && plan.purpose == purpose)
 }

@@ -32,16 +32,16 @@ pub(super) fn is_incident(rule: GuardrailRule) -> bool {
 
 impl Incidents {
     /// Continues the rest that the previous leader stored. The record does not name the pool, so all pools rest.
-    pub fn resume(seen: &Observation<'_>, guardrails: &[Guardrail]) -> Self {
+    pub fn resume(input: &Observation<'_>, guardrails: &[Guardrail]) -> Self {
         let ends = guardrails.iter().filter_map(|guardrail| match guardrail.rule {
             GuardrailRule::IncidentRest => {
-                let left_ms = guardrail.retry_wall_ms?.saturating_sub(seen.now.wall_ms);
-                Some(seen.now_ms().saturating_sub(guardrail.limit.saturating_sub(left_ms)))
+                let left_ms = guardrail.retry_wall_ms?.saturating_sub(input.now.wall_ms);
+                Some(input.now_ms().saturating_sub(guardrail.limit.saturating_sub(left_ms)))
             }
-            rule => is_incident(rule).then_some(seen.now_ms()),
+            rule => is_incident(rule).then_some(input.now_ms()),
         });
         let end_ms = ends.max();
-        let last_ms = seen
+        let last_ms = input
             .mesh
             .namespaces_after(None)
             .filter_map(|namespace| Some((namespace.id.clone(), end_ms?)));
@@ -51,31 +51,31 @@ impl Incidents {
         }
     }
 
-    pub fn observe(&mut self, seen: &Observation<'_>) {
-        let mesh = seen.mesh;
+    pub fn observe(&mut self, input: &Observation<'_>) {
+        let mesh = input.mesh;
         let peers = || mesh.peers_after(None);
         let leaving = peers()
-            .filter(|peer| is_leaving(seen, peer))
+            .filter(|peer| is_leaving(input, peer))
             .flat_map(|peer| mesh.owned_by(&peer.id));
         let dead = peers()
             .filter(|peer| peer.health == Health::Dead)
             .flat_map(|peer| mesh.owned_by(&peer.id));
-        self.throttles = count_shards_to_place(seen, GuardrailRule::RepairFirst, leaving);
+        self.throttles = count_shards_to_place(input, GuardrailRule::RepairFirst, leaving);
         self.throttles.extend(count_shards_to_place(
-            seen,
+            input,
             GuardrailRule::Unowned,
-            dead.chain(mesh.unowned()),
+            dead.chain(mesh.unowned_shards()),
         ));
-        self.throttles.extend(silence(seen));
+        self.throttles.extend(silence_throttles(input));
 
         self.last_ms.retain(|id, _| mesh.namespace(id).is_some());
         self.pool_last_ms.clear();
         for namespace in mesh.namespaces_after(None) {
-            let Some(pool) = seen.smoothed.namespace_pool(&namespace.id) else {
+            let Some(pool) = input.smoothed.namespace_pool(&namespace.id) else {
                 continue;
             };
             if self.throttle(pool).is_some_and(|throttle| is_incident(throttle.rule)) {
-                self.last_ms.insert(namespace.id.clone(), seen.now_ms());
+                self.last_ms.insert(namespace.id.clone(), input.now_ms());
             }
             if let Some(last_ms) = self.last_ms.get(&namespace.id) {
                 let latest_ms = self.pool_last_ms.entry(pool).or_default();
@@ -90,38 +90,44 @@ impl Incidents {
     }
 
     /// Returns the rest after a pool's last incident, while it lasts.
-    pub fn rest(&self, seen: &Observation<'_>, pool: usize) -> Option<Guardrail> {
-        let rest_ms = seen.mesh.settings().rebalance_incident_rest_ms;
-        seen.wait(GuardrailRule::IncidentRest, *self.pool_last_ms.get(&pool)?, rest_ms)
+    pub fn rest_guardrail(&self, input: &Observation<'_>, pool: usize) -> Option<Guardrail> {
+        let rest_ms = input.mesh.settings().rebalance_incident_rest_ms;
+        input.wait_guardrail(GuardrailRule::IncidentRest, *self.pool_last_ms.get(&pool)?, rest_ms)
     }
 }
 
 /// Returns true if a peer is dead, draining, drained or stopping.
-pub(super) fn is_leaving(seen: &Observation<'_>, peer: &Peer) -> bool {
-    let condition = seen.reports.get(&peer.id).map(|heard| heard.report.condition);
+pub(super) fn is_leaving(input: &Observation<'_>, peer: &Peer) -> bool {
+    let condition = input.reports.get(&peer.id).map(|state| state.report.condition);
     placement_status(peer) == PlacementStatus::MustEvacuate
         || matches!(condition, Some(Condition::HandingOver | Condition::Leaving))
 }
 
 /// Counts shards that need a new owner, by pool. Shards that cannot move are left out: they would block plans forever.
 fn count_shards_to_place<'a>(
-    seen: &Observation<'_>,
+    input: &Observation<'_>,
     rule: GuardrailRule,
     shards: impl Iterator<Item = &'a ShardId>,
 ) -> BTreeMap<usize, Guardrail> {
     let mut counts: BTreeMap<&NamespaceId, u64> = BTreeMap::new();
-    for shard in shards.filter_map(|id| seen.mesh.shard(id)) {
+    for shard in shards.filter_map(|id| input.mesh.shard(id)) {
         if matches!(shard.status, ShardStatus::Active | ShardStatus::Moving) {
             *counts.entry(&shard.id.namespace).or_default() += 1;
         }
     }
     let mut pools = BTreeMap::new();
     for (id, count) in counts {
-        let (Some(namespace), Some(pool)) = (seen.mesh.namespace(id), seen.recent.namespace_pool(id)) else {
+        let (Some(namespace), Some(pool)) = (input.mesh.namespace(id), input.recent.namespace_pool(id)) else {
             continue;
         };
-        let takes = |index: usize| seen.recent.peers().get(index).is_some_and(|peer| peer.takes());
-        if pools.contains_key(&pool) || eligible_owners(seen.mesh, namespace).into_iter().any(takes) {
+        let accepts = |index: usize| {
+            input
+                .recent
+                .peers()
+                .get(index)
+                .is_some_and(|peer| peer.accepts_shards())
+        };
+        if pools.contains_key(&pool) || eligible_owners(input.mesh, namespace).into_iter().any(accepts) {
             pools.entry(pool).or_insert(Guardrail::new(rule, 0, 0)).measured += count;
         }
     }
@@ -129,14 +135,14 @@ fn count_shards_to_place<'a>(
 }
 
 /// Finds the pools with a suspect peer that owns shards. Mass silence points to the network, so it throttles all pools.
-fn silence(seen: &Observation<'_>) -> BTreeMap<usize, Guardrail> {
-    let mesh = seen.mesh;
+fn silence_throttles(input: &Observation<'_>) -> BTreeMap<usize, Guardrail> {
+    let mesh = input.mesh;
     let mut pools = BTreeMap::new();
     for peer in mesh
         .peers_after(None)
-        .filter(|peer| peer.health == Health::Suspect && mesh.shards_owned(&peer.id) > 0)
+        .filter(|peer| peer.health == Health::Suspect && mesh.owned_count(&peer.id) > 0)
     {
-        if let Some(pool) = seen.pool_of(&peer.id) {
+        if let Some(pool) = input.pool_of(&peer.id) {
             let first = || Guardrail::new(GuardrailRule::Suspect, 0, 0).for_peer(&peer.id);
             pools.entry(pool).or_insert_with(first).measured += 1;
         }
@@ -144,13 +150,13 @@ fn silence(seen: &Observation<'_>) -> BTreeMap<usize, Guardrail> {
     if !pools.is_empty()
         && let Some(mass) = Census::of(mesh).mass_silence
     {
-        let percent = (mass.silent * 100).div_ceil(mass.of.max(1));
+        let percent = (mass.silent * 100).div_ceil(mass.total.max(1));
         let guardrail = Guardrail::new(
             GuardrailRule::MassSilence,
             percent,
             mesh.settings().presence_silent_percent_max,
         );
-        return (0..seen.smoothed.pools().len())
+        return (0..input.smoothed.pools().len())
             .map(|pool| (pool, guardrail.clone()))
             .collect();
     }

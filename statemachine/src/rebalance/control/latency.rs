@@ -52,11 +52,11 @@ impl Latencies {
     }
 
     /// Samples the reports. Newcomers are watched between their fills too, because one fill may be over in a moment.
-    pub fn observe<'a>(&mut self, seen: &Observation<'a>, newcomers: impl Iterator<Item = &'a PeerId>) {
-        let body = seen
+    pub fn observe<'a>(&mut self, input: &Observation<'a>, newcomers: impl Iterator<Item = &'a PeerId>) {
+        let body = input
             .mesh
             .executing_plan()
-            .and_then(|plan| seen.mesh.plan_body(&plan.id));
+            .and_then(|plan| input.mesh.plan_body(&plan.id));
         let moves = body.iter().flat_map(|body| &body.moves);
         let mut watched: BTreeMap<&PeerId, u64> =
             moves.clone().map(|planned| (&planned.from, SOURCE_RISE_MS)).collect();
@@ -66,8 +66,8 @@ impl Latencies {
                 .chain(newcomers)
                 .map(|peer| (peer, TARGET_RISE_MS)),
         );
-        self.fix_limits(seen, &watched);
-        self.sample(seen);
+        self.set_limits(input, &watched);
+        self.sample(input);
         self.rises.clear();
         for (id, peer) in &mut self.peers {
             let (Some(limit), Some(rise_ms)) = (peer.limit, watched.get(id)) else {
@@ -80,9 +80,9 @@ impl Latencies {
             } else {
                 limit
             };
-            run_timer(&mut peer.high_since_ms, peer.samples[0] >= threshold, seen.now_ms());
+            run_timer(&mut peer.high_since_ms, peer.samples[0] >= threshold, input.now_ms());
             // Without a throttle, moves to an unfit target would be skipped for good.
-            let is_unfit = seen
+            let is_unfit = input
                 .recent
                 .peer(id)
                 .is_some_and(|peer| peer.exclusion == Some(Exclusion::Unfit));
@@ -93,7 +93,7 @@ impl Latencies {
             };
             if peer
                 .high_since_ms
-                .is_some_and(|since_ms| seen.elapsed_ms(since_ms) >= rise_ms)
+                .is_some_and(|since_ms| input.elapsed_ms(since_ms) >= rise_ms)
             {
                 let rise = Guardrail::new(GuardrailRule::LatencyRise, peer.highest(), limit);
                 self.rises.insert(id.clone(), rise.for_peer(id));
@@ -109,15 +109,15 @@ impl Latencies {
     /// Sets the limit of newly watched peers to twice their earlier latency.
     ///
     /// An idle peer is fast, and slows down to its pool's level as it is filled. So the pool's median bounds the limit.
-    fn fix_limits(&mut self, seen: &Observation<'_>, watched: &BTreeMap<&PeerId, u64>) {
+    fn set_limits(&mut self, input: &Observation<'_>, watched: &BTreeMap<&PeerId, u64>) {
         let mut medians = BTreeMap::new();
         for &id in watched.keys() {
             let known = self.peers.get(id);
-            if known.is_some_and(|peer| peer.limit.is_some()) || (known.is_none() && seen.mesh.shards_owned(id) > 0) {
+            if known.is_some_and(|peer| peer.limit.is_some()) || (known.is_none() && input.mesh.owned_count(id) > 0) {
                 continue;
             }
-            let pool = seen.pool_of(id);
-            let median = *medians.entry(pool).or_insert_with(|| self.median(seen, pool));
+            let pool = input.pool_of(id);
+            let median = *medians.entry(pool).or_insert_with(|| self.median(input, pool));
             let own = known.map_or(0, PeerLatency::highest);
             let baseline = own.max(if own == 0 { median } else { median - median / 4 });
             if baseline > 0 {
@@ -127,8 +127,8 @@ impl Latencies {
     }
 
     /// Returns the median latency of a pool's peers that own shards; 0 if none reports it.
-    fn median(&self, seen: &Observation<'_>, pool: Option<usize>) -> u64 {
-        let serving = seen
+    fn median(&self, input: &Observation<'_>, pool: Option<usize>) -> u64 {
+        let serving = input
             .recent
             .peers()
             .iter()
@@ -143,21 +143,26 @@ impl Latencies {
             .unwrap_or_default()
     }
 
-    fn sample(&mut self, seen: &Observation<'_>) {
-        for (id, heard) in seen.reports {
-            let latency = heard.report.telemetry.get(LATENCY_P99_US).copied().unwrap_or_default();
+    fn sample(&mut self, input: &Observation<'_>) {
+        for (id, heartbeat) in input.reports {
+            let latency = heartbeat
+                .report
+                .telemetry
+                .get(LATENCY_P99_US)
+                .copied()
+                .unwrap_or_default();
             if latency == 0 && !self.peers.contains_key(id) {
                 continue;
             }
             let peer = self.peers.entry(id.clone()).or_default();
-            if peer.sampled_ms != heard.last_ms {
+            if peer.sampled_ms != heartbeat.last_ms {
                 peer.samples.rotate_right(1);
-                (peer.samples[0], peer.sampled_ms) = (latency, heard.last_ms);
+                (peer.samples[0], peer.sampled_ms) = (latency, heartbeat.last_ms);
             }
         }
         // The last report of a dead or stopped peer must not throttle a plan forever.
         self.peers
-            .retain(|id, _| seen.recent.peer(id).is_some_and(|peer| peer.has_share()));
+            .retain(|id, _| input.recent.peer(id).is_some_and(|peer| peer.has_share()));
     }
 }
 

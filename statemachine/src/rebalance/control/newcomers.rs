@@ -60,7 +60,7 @@ pub(super) struct Newcomers {
 
 impl Newcomers {
     /// Continues from the newcomers that the previous leader stored.
-    pub fn resume(seen: &Observation<'_>, stored: &[Newcomer]) -> Self {
+    pub fn resume(input: &Observation<'_>, stored: &[Newcomer]) -> Self {
         let inherited = Attendance {
             is_inherited: true,
             ..Attendance::default()
@@ -70,7 +70,7 @@ impl Newcomers {
             ramp_since_ms: newcomer.since_ms,
         };
         Self {
-            attendance: seen
+            attendance: input
                 .mesh
                 .peers_after(None)
                 .map(|peer| (peer.id.clone(), inherited))
@@ -83,37 +83,37 @@ impl Newcomers {
     }
 
     /// Adds the peers that arrived, and removes those that need no further fill.
-    pub fn observe(&mut self, seen: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>, incidents: &Incidents) {
-        self.attendance.retain(|id, _| seen.mesh.peer(id).is_some());
-        self.arrivals.retain(|id, _| seen.mesh.peer(id).is_some());
+    pub fn observe(&mut self, input: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>, incidents: &Incidents) {
+        self.attendance.retain(|id, _| input.mesh.peer(id).is_some());
+        self.arrivals.retain(|id, _| input.mesh.peer(id).is_some());
         let mut counts = BTreeMap::new();
-        for (peer, load) in seen.mesh.peers_after(None).zip(seen.smoothed.peers()) {
+        for (peer, load) in input.mesh.peers_after(None).zip(input.smoothed.peers()) {
             let attendance = self.attendance.entry(peer.id.clone()).or_default();
             let is_present =
-                peer.status == PeerStatus::Active && peer.health != Health::Unknown && !is_leaving(seen, peer);
+                peer.status == PeerStatus::Active && peer.health != Health::Unknown && !is_leaving(input, peer);
             let Some(pool) = load.pool.filter(|_| is_present) else {
                 attendance.mark_absent(peer, load);
                 self.arrivals.remove(&peer.id);
                 continue;
             };
-            let Some(heard) = seen.reports.get(&peer.id).filter(|_| !unsettled.contains_key(&pool)) else {
+            let Some(heartbeat) = input.reports.get(&peer.id).filter(|_| !unsettled.contains_key(&pool)) else {
                 continue;
             };
             if self
                 .arrivals
                 .get(&peer.id)
-                .is_some_and(|arrival| is_finished(seen, load, *arrival))
+                .is_some_and(|arrival| is_finished(input, load, *arrival))
             {
                 self.arrivals.remove(&peer.id);
             }
             let joined_ms = peer.joined.as_ref().map(|joined| joined.at.mesh_time_ms);
-            let restarted_ms = heard.returned.then_some(heard.ready_since_ms).or(joined_ms);
+            let restarted_ms = heartbeat.returned.then_some(heartbeat.ready_since_ms).or(joined_ms);
             let has_arrived = !attendance.is_present || attendance.restarted_ms != restarted_ms;
             if has_arrived
                 && counts
                     .entry(pool)
-                    .or_insert_with(|| PoolCounts::of(seen, pool))
-                    .needs_fill(seen, peer, load, *attendance)
+                    .or_insert_with(|| PoolCounts::of(input, pool))
+                    .needs_fill(input, peer, load, *attendance)
             {
                 if self.arrivals.len() >= Findings::NEWCOMERS_MAX {
                     // It is judged again when the list has room.
@@ -122,11 +122,11 @@ impl Newcomers {
                 let at_ms = if attendance.is_inherited {
                     peer.health_since_ms
                 } else {
-                    seen.now_ms()
+                    input.now_ms()
                 };
                 self.arrivals.entry(peer.id.clone()).or_insert(Arrival {
                     at_ms,
-                    ramp_since_ms: ramp_start_ms(seen),
+                    ramp_since_ms: ramp_start_ms(input),
                 });
             } else if has_arrived && joined_ms.is_some() && incidents.throttle(pool).is_some() {
                 // Repairs that began without this peer may still leave it short. It is judged again after them.
@@ -140,39 +140,40 @@ impl Newcomers {
                 was_excluded: false,
             };
         }
-        self.follow_plans(seen);
-        if mode(seen) == RebalanceMode::Off {
+        self.follow_plans(input);
+        if mode(input) == RebalanceMode::Off {
             self.arrivals.clear();
         }
     }
 
     /// Removes the newcomers whose last fill is complete, or whose fill an operator stopped or undid.
-    fn follow_plans(&mut self, seen: &Observation<'_>) {
+    fn follow_plans(&mut self, input: &Observation<'_>) {
         let Some(earliest_ms) = self.arrivals.values().map(|arrival| arrival.at_ms).min() else {
             return;
         };
-        let ramp_ms = seen.mesh.settings().rebalance_ramp_ms;
-        for plan in seen.mesh.plans().filter(|plan| plan.created_ms >= earliest_ms) {
-            let Some(body) = seen.mesh.plan_body(&plan.id) else {
+        let ramp_ms = input.mesh.settings().rebalance_ramp_ms;
+        for plan in input.mesh.plans().filter(|plan| plan.created_ms >= earliest_ms) {
+            let Some(body) = input.mesh.plan_body(&plan.id) else {
                 continue;
             };
             let is_whole =
-                body.not_moved.is_empty() && u64::from(plan.total) < seen.mesh.settings().rebalance_plan_moves;
+                body.not_moved.is_empty() && u64::from(plan.total) < input.mesh.settings().rebalance_plan_moves;
             let targets = body.moves.iter().map(|planned| &planned.to);
             let (peers, ramp_ms): (BTreeSet<&PeerId>, u64) = match (plan.purpose, plan.state) {
                 (PlanPurpose::Rollback, _) if plan.started.is_some() => {
                     (body.moves.iter().map(|planned| &planned.from).collect(), 0)
                 }
                 (PlanPurpose::Newcomers, PlanState::Cancelled | PlanState::Rejected) => (targets.collect(), 0),
-                // Going by reports instead would fill a peer without end if its figures do not follow its shards.
+                // Use the plan's outcome. Relying on reports would fill a peer forever if its reported load ignores its
+                // shards.
                 (PlanPurpose::Newcomers, PlanState::Completed) if is_whole && plan.progress().done == plan.total => {
                     (targets.collect(), ramp_ms)
                 }
                 _ => continue,
             };
             self.arrivals.retain(|id, arrival| {
-                let fell_short =
-                    (plan.purpose, plan.state) == (PlanPurpose::Newcomers, PlanState::Completed) && is_short(seen, id);
+                let fell_short = (plan.purpose, plan.state) == (PlanPurpose::Newcomers, PlanState::Completed)
+                    && is_underfilled(input, id);
                 let is_in_ramp = ramp_ms > 0 && plan.created_ms < arrival.ramp_since_ms + ramp_ms;
                 !peers.contains(id) || plan.created_ms < arrival.at_ms || is_in_ramp || fell_short
             });
@@ -189,20 +190,20 @@ impl Newcomers {
     }
 
     /// Returns the guardrail of a newcomer's ramp, while it lasts.
-    pub fn ramp(&self, seen: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
-        let ramp = seen.wait(
+    pub fn ramp(&self, input: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
+        let ramp = input.wait_guardrail(
             GuardrailRule::Ramp,
             self.ramp_since_ms(peer)?,
-            seen.mesh.settings().rebalance_ramp_ms,
+            input.mesh.settings().rebalance_ramp_ms,
         )?;
         Some(ramp.for_peer(peer))
     }
 
     /// Returns a running ramp of a pool, if ramps are short enough to wait for.
-    pub fn short_ramp(&self, seen: &Observation<'_>, pool: usize) -> Option<Guardrail> {
-        let mut peers = self.peers().filter(|peer| seen.pool_of(peer) == Some(pool));
+    pub fn short_ramp(&self, input: &Observation<'_>, pool: usize) -> Option<Guardrail> {
+        let mut peers = self.peers().filter(|peer| input.pool_of(peer) == Some(pool));
         peers
-            .find_map(|peer| self.ramp(seen, peer))
+            .find_map(|peer| self.ramp(input, peer))
             .filter(|ramp| ramp.limit <= SHORT_RAMP_MS)
     }
 
@@ -227,8 +228,8 @@ impl Newcomers {
 }
 
 /// Returns the setting `rebalance.newcomers`.
-pub(super) fn mode(seen: &Observation<'_>) -> RebalanceMode {
-    RebalanceMode::of(seen.mesh.settings().rebalance_newcomers)
+pub(super) fn mode(input: &Observation<'_>) -> RebalanceMode {
+    RebalanceMode::from_setting(input.mesh.settings().rebalance_newcomers)
 }
 
 /// Returns a peer's load in percent of the share that it has after its ramp.
@@ -241,26 +242,28 @@ pub(super) fn percent_filled(peer: &PeerLoad) -> u32 {
 }
 
 /// Returns true if both its latest report and its number of shards put a peer below its band, whatever the average is.
-pub(super) fn is_short(seen: &Observation<'_>, peer: &PeerId) -> bool {
-    let least = 100 - seen.mesh.settings().rebalance_band_percent;
-    seen.recent
+pub(super) fn is_underfilled(input: &Observation<'_>, peer: &PeerId) -> bool {
+    let min = 100 - input.mesh.settings().rebalance_band_percent;
+    input
+        .recent
         .peer(peer)
-        .is_some_and(|peer| u64::from(percent_filled(peer)) < least && peer.shards * 100 < peer.count_share * least)
+        .is_some_and(|peer| u64::from(percent_filled(peer)) < min && peer.shards * 100 < peer.count_share * min)
 }
 
 /// Returns the start of a new ramp. A proposed fill skips the ramp, so that an operator approves one plan and not six.
-fn ramp_start_ms(seen: &Observation<'_>) -> u64 {
-    match mode(seen) {
-        RebalanceMode::Propose => seen.now_ms().saturating_sub(seen.mesh.settings().rebalance_ramp_ms),
-        RebalanceMode::Auto | RebalanceMode::Off => seen.now_ms(),
+fn ramp_start_ms(input: &Observation<'_>) -> u64 {
+    match mode(input) {
+        RebalanceMode::Propose => input.now_ms().saturating_sub(input.mesh.settings().rebalance_ramp_ms),
+        RebalanceMode::Auto | RebalanceMode::Off => input.now_ms(),
     }
 }
 
 /// Returns true if a newcomer has its share, or if further fills would be in vain.
-fn is_finished(seen: &Observation<'_>, peer: &PeerLoad, arrival: Arrival) -> bool {
-    let is_overdue = seen.elapsed_ms(arrival.ramp_since_ms) >= seen.mesh.settings().rebalance_ramp_ms + FILL_WITHIN_MS;
-    (peer.load >= peer.full_share && !is_short(seen, &peer.id))
-        || (is_overdue && history::proposal(seen.mesh, PlanPurpose::Newcomers).is_none())
+fn is_finished(input: &Observation<'_>, peer: &PeerLoad, arrival: Arrival) -> bool {
+    let is_overdue =
+        input.elapsed_ms(arrival.ramp_since_ms) >= input.mesh.settings().rebalance_ramp_ms + FILL_WITHIN_MS;
+    (peer.load >= peer.full_share && !is_underfilled(input, &peer.id))
+        || (is_overdue && history::pending_proposal(input.mesh, PlanPurpose::Newcomers).is_none())
 }
 
 /// The shard counts of a pool's sharing peers.
@@ -269,17 +272,17 @@ struct PoolCounts {
     shards: u64,
     weight: u64,
     /// The most shards on one peer.
-    most: u64,
+    shards_max: u64,
 }
 
 impl PoolCounts {
-    fn of(seen: &Observation<'_>, pool: usize) -> Self {
+    fn of(input: &Observation<'_>, pool: usize) -> Self {
         let mut counts = Self::default();
-        for (peer, load) in seen.mesh.peers_after(None).zip(seen.smoothed.peers()) {
+        for (peer, load) in input.mesh.peers_after(None).zip(input.smoothed.peers()) {
             if load.pool == Some(pool) && load.has_share() {
                 counts.shards += load.shards;
                 counts.weight += u64::from(peer.spec.weight);
-                counts.most = counts.most.max(load.shards);
+                counts.shards_max = counts.shards_max.max(load.shards);
             }
         }
         counts
@@ -287,8 +290,9 @@ impl PoolCounts {
 
     /// Returns true if a peer that has just arrived lacks shards.
     ///
-    /// Low load is not enough. A peer that was placed evenly and carries little is a case for `rebalance.mode`.
-    fn needs_fill(&self, seen: &Observation<'_>, peer: &Peer, load: &PeerLoad, before: Attendance) -> bool {
+    /// Low load alone is not enough. If a peer has its number of shards but little load, `rebalance.mode` applies
+    /// instead.
+    fn needs_fill(&self, input: &Observation<'_>, peer: &Peer, load: &PeerLoad, before: Attendance) -> bool {
         let lacks_shards = match before.is_inherited {
             // The previous leader may have failed before it stored the arrival.
             true => load.shards == 0,
@@ -300,7 +304,7 @@ impl PoolCounts {
             }
         };
         let is_below_band =
-            load.load < load.full_share - load.full_share / 100 * seen.mesh.settings().rebalance_band_percent;
-        lacks_shards && is_below_band && self.most > load.shards + 1
+            load.load < load.full_share - load.full_share / 100 * input.mesh.settings().rebalance_band_percent;
+        lacks_shards && is_below_band && self.shards_max > load.shards + 1
     }
 }

@@ -45,7 +45,7 @@ impl Observation<'_> {
     }
 
     /// Returns the guardrail of a wait that began at `since_ms`, or none if the wait is over.
-    pub(super) fn wait(&self, rule: GuardrailRule, since_ms: u64, length_ms: u64) -> Option<Guardrail> {
+    pub(super) fn wait_guardrail(&self, rule: GuardrailRule, since_ms: u64, length_ms: u64) -> Option<Guardrail> {
         let elapsed_ms = self.elapsed_ms(since_ms);
         let until_ms = self.wall_ms(since_ms.saturating_add(length_ms));
         (elapsed_ms < length_ms).then(|| Guardrail::new(rule, elapsed_ms, length_ms).until(until_ms))
@@ -62,9 +62,13 @@ impl Observation<'_> {
             .pools()
             .iter()
             .enumerate()
-            .filter(|(_, pool)| pool.unheard > 0);
-        let unheard =
-            unheard.map(|(index, pool)| (index, Guardrail::new(GuardrailRule::NotHeard, pool.unheard.into(), 0)));
+            .filter(|(_, pool)| pool.unreported > 0);
+        let unheard = unheard.map(|(index, pool)| {
+            (
+                index,
+                Guardrail::new(GuardrailRule::NotHeard, pool.unreported.into(), 0),
+            )
+        });
         let namespaces = self.mesh.namespaces_after(None);
         let partial = namespaces
             .filter(|namespace| matches!(namespace.phase, NamespacePhase::Creating | NamespacePhase::Deleting));

@@ -44,17 +44,17 @@ pub(super) struct Publisher {
 
 impl Publisher {
     /// Returns true if the record is to be replaced now. Changes that noise cannot cause are never delayed.
-    pub fn admits(&mut self, stored: &Rebalancer, state: RebalancerState, new: &Findings, now_ms: u64) -> bool {
+    pub fn should_write(&mut self, stored: &Rebalancer, state: RebalancerState, new: &Findings, now_ms: u64) -> bool {
         let old = &stored.findings;
         let is_quiet = |state| matches!(state, RebalancerState::Steady | RebalancerState::Investigating);
         let is_step = state != stored.state && !(is_quiet(state) && is_quiet(stored.state));
         // Load shifts with every move of a plan, and the plan's own progress shows that.
         let is_executing = state == RebalancerState::Executing;
         let hits_differ = |test: fn(GuardrailRule) -> bool| hits(old, test) != hits(new, test);
-        let admits = if is_step || old.newcomers != new.newcomers || hits_differ(is_resumed) {
+        let should_write = if is_step || old.newcomers != new.newcomers || hits_differ(is_resumed) {
             true
         } else if state != stored.state
-            || (!is_executing && due(old) != due(new))
+            || (!is_executing && due_peers(old) != due_peers(new))
             || hits_differ(|rule| rule != GuardrailRule::Hold)
         {
             self.status.take(now_ms, STATUS_EVERY_MS)
@@ -65,10 +65,10 @@ impl Publisher {
             let gap_ms = if is_executing { STATUS_EVERY_MS } else { OUTLIERS_GAP_MS };
             has_changed && now_ms >= self.written_ms + gap_ms && self.outliers.take(now_ms, OUTLIERS_EVERY_MS)
         };
-        if admits {
+        if should_write {
             self.written_ms = now_ms;
         }
-        admits
+        should_write
     }
 }
 
@@ -84,7 +84,7 @@ fn hits(findings: &Findings, test: fn(GuardrailRule) -> bool) -> BTreeSet<(Guard
         .collect()
 }
 
-fn due(findings: &Findings) -> BTreeSet<&PeerId> {
+fn due_peers(findings: &Findings) -> BTreeSet<&PeerId> {
     findings
         .outside
         .iter()

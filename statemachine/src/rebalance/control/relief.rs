@@ -24,14 +24,19 @@ pub(super) struct Relief {
 
 impl Relief {
     /// Returns a plan for the `ready` peers, if their running moves have ended and a move would help.
-    pub fn next(&mut self, seen: &Observation<'_>, damping: &Damping, ready: BTreeSet<PeerId>) -> Option<PlanBody> {
+    pub fn next_plan(
+        &mut self,
+        input: &Observation<'_>,
+        damping: &Damping,
+        ready: BTreeSet<PeerId>,
+    ) -> Option<PlanBody> {
         if ready.is_empty() {
             self.draining_since_ms = None;
             self.obstacles.clear();
             return None;
         }
-        if let Some(settling) = self.settling(seen, &ready) {
-            self.draining_since_ms.get_or_insert(seen.now_ms());
+        if let Some(settling) = self.settling_guardrail(input, &ready) {
+            self.draining_since_ms.get_or_insert(input.now_ms());
             self.obstacles = vec![settling];
             return None;
         }
@@ -39,31 +44,31 @@ impl Relief {
         let is_confirmed = damping
             .due()
             .any(|(peer, timers)| timers.is_confirmed && ready.contains(peer));
-        if seen.now_ms() < self.next_attempt_ms || !is_confirmed {
+        if input.now_ms() < self.next_attempt_ms || !is_confirmed {
             return None;
         }
         // A backoff that ended during the rest would let the next plan fail on the same target.
-        let avoided = history::avoided(
-            seen,
-            seen.mesh.settings().rebalance_rest_ms.max(history::REST_AFTER_STOP_MS),
+        let avoided = history::avoided_targets(
+            input,
+            input.mesh.settings().rebalance_rest_ms.max(history::REST_AFTER_STOP_MS),
         );
-        let mut body = planner::plan(seen.mesh, seen.smoothed, &seen.request(Goal::Due(ready), avoided));
-        contain_unrelieved(seen, damping, &mut body);
-        self.next_attempt_ms = seen.now_ms() + RETRY_MS;
+        let mut body = planner::plan(input.mesh, input.smoothed, &input.request(Goal::Due(ready), avoided));
+        contain_unrelieved(input, damping, &mut body);
+        self.next_attempt_ms = input.now_ms() + RETRY_MS;
         if body.moves.is_empty() {
             (self.draining_since_ms, self.obstacles) = (None, body.not_moved);
             return None;
         }
-        self.draining_since_ms.get_or_insert(seen.now_ms());
+        self.draining_since_ms.get_or_insert(input.now_ms());
         self.obstacles.clear();
         Some(body)
     }
 
     /// Returns the guardrail of a due peer with running moves. The wait ends after the two steps that a move may take.
-    fn settling(&self, seen: &Observation<'_>, due: &BTreeSet<PeerId>) -> Option<Guardrail> {
-        let waited_ms = self.draining_since_ms.map_or(0, |since_ms| seen.elapsed_ms(since_ms));
-        let mut peers = seen.mesh.moving().filter_map(|shard| {
-            let step_ms = seen.mesh.namespace(&shard.id.namespace)?.spec.policy.step_ms;
+    fn settling_guardrail(&self, input: &Observation<'_>, due: &BTreeSet<PeerId>) -> Option<Guardrail> {
+        let waited_ms = self.draining_since_ms.map_or(0, |since_ms| input.elapsed_ms(since_ms));
+        let mut peers = input.mesh.moving_shards().filter_map(|shard| {
+            let step_ms = input.mesh.namespace(&shard.id.namespace)?.spec.policy.step_ms;
             let mut ends = shard.owner.iter().chain([&shard.moving.as_ref()?.to]);
             ends.find(|peer| waited_ms < 2 * step_ms && due.contains(*peer))
         });
@@ -76,17 +81,17 @@ impl Relief {
 /// Ends a pool's moves at the first one that relieves no overloaded peer, if the pool has an unrelieved peer.
 ///
 /// Such moves make room for load that may never arrive. One peer with wrong figures would unbalance all others.
-fn contain_unrelieved(seen: &Observation<'_>, damping: &Damping, body: &mut PlanBody) {
+fn contain_unrelieved(input: &Observation<'_>, damping: &Damping, body: &mut PlanBody) {
     let overloaded: BTreeSet<&PeerId> = damping
         .due()
         .filter(|(_, timers)| timers.percent > 100)
         .map(|(peer, _)| peer)
         .collect();
-    for guardrail in history::unrelieved(seen) {
-        let pool = guardrail.peer.as_ref().and_then(|peer| seen.pool_of(peer));
+    for guardrail in history::unrelieved_peers(input) {
+        let pool = guardrail.peer.as_ref().and_then(|peer| input.pool_of(peer));
         let mut is_cut = false;
         body.moves.retain(|planned| {
-            let is_in_pool = seen.pool_of(&planned.from) == pool;
+            let is_in_pool = input.pool_of(&planned.from) == pool;
             is_cut |= is_in_pool && planned.reason != MoveReason::SwapBack && !overloaded.contains(&planned.from);
             !(is_in_pool && is_cut)
         });
@@ -98,29 +103,29 @@ fn contain_unrelieved(seen: &Observation<'_>, damping: &Damping, body: &mut Plan
 }
 
 /// Returns the setting `rebalance.mode`.
-pub(super) fn mode(seen: &Observation<'_>) -> RebalanceMode {
-    RebalanceMode::of(seen.mesh.settings().rebalance_mode)
+pub(super) fn mode(input: &Observation<'_>) -> RebalanceMode {
+    RebalanceMode::from_setting(input.mesh.settings().rebalance_mode)
 }
 
 /// Returns the rules that keep the controller from making a plan for load in any pool.
-pub(super) fn mesh_guardrails(seen: &Observation<'_>, damping: &Damping) -> Vec<Guardrail> {
-    if mode(seen) == RebalanceMode::Off {
+pub(super) fn mesh_guardrails(input: &Observation<'_>, damping: &Damping) -> Vec<Guardrail> {
+    if mode(input) == RebalanceMode::Off {
         return vec![Guardrail::new(GuardrailRule::ModeOff, 0, 0)];
     }
     // A second proposal for the same peers would only confuse. In mode `auto`, a forgotten plan must not delay relief.
-    let mut others = seen
+    let mut others = input
         .mesh
         .pending_plans()
-        .filter(|_| mode(seen) == RebalanceMode::Propose);
-    let pending = history::proposal(seen.mesh, PlanPurpose::Load)
-        .or_else(|| others.find(|plan| history::touches(seen.mesh, plan, |peer| damping.is_due(peer))));
-    let unknown = seen.unknown_scorers().len() as u64;
+        .filter(|_| mode(input) == RebalanceMode::Propose);
+    let pending = history::pending_proposal(input.mesh, PlanPurpose::Load)
+        .or_else(|| others.find(|plan| history::touches(input.mesh, plan, |peer| damping.is_due(peer))));
+    let unknown = input.unknown_scorers().len() as u64;
     let unknown = (unknown > 0).then(|| Guardrail::new(GuardrailRule::UnknownScorer, unknown, 0));
     [
         unknown,
-        seen.scorer_failure(),
+        input.scorer_failure(),
         pending.map(history::awaiting_approval),
-        history::rest(seen),
+        history::rest_guardrail(input),
     ]
     .into_iter()
     .flatten()

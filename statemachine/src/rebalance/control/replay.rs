@@ -10,10 +10,12 @@ use crate::{
 };
 
 /// Returns true if a plan would still even out load, by the averages or by the latest reports.
-pub(super) fn still_helps(seen: &Observation<'_>, plan: &Plan) -> bool {
-    let band_percent = seen.mesh.settings().rebalance_band_percent;
-    let body = seen.mesh.plan_body(&plan.id);
-    body.is_some_and(|body| evens_out(seen.smoothed, body, band_percent) || evens_out(seen.recent, body, band_percent))
+pub(super) fn still_helps(input: &Observation<'_>, plan: &Plan) -> bool {
+    let band_percent = input.mesh.settings().rebalance_band_percent;
+    let body = input.mesh.plan_body(&plan.id);
+    body.is_some_and(|body| {
+        evens_out(input.smoothed, body, band_percent) || evens_out(input.recent, body, band_percent)
+    })
 }
 
 /// Returns true if the moves lower either measure of [`Spread`].

@@ -28,9 +28,9 @@ use crate::{
 };
 
 /// The feature level that brought the rebalancer's commands.
-const LEVEL: u32 = 3;
+const FEATURE_LEVEL_MIN: u32 = 3;
 /// A new leader waits this long for the first heartbeats before it continues a plan without them.
-const LISTEN_MS: u64 = 5_000;
+const HEARTBEAT_WAIT_MS: u64 = 5_000;
 /// A new leader averages reports for this long before it plans for load or withdraws a proposal.
 const WARM_UP_MS: u64 = 30_000;
 
@@ -65,19 +65,19 @@ pub struct Imbalance {
 impl Control {
     /// Creates the controller of a new leader from the replicated state.
     #[must_use]
-    pub fn resume(seen: &Observation<'_>) -> Self {
+    pub fn resume(input: &Observation<'_>) -> Self {
         let Rebalancer {
             state, since, findings, ..
-        } = seen.mesh.rebalancer().cloned().unwrap_or_default();
-        let throttled = seen.mesh.executing_plan().and_then(|plan| plan.throttled.as_ref());
+        } = input.mesh.rebalancer().cloned().unwrap_or_default();
+        let throttled = input.mesh.executing_plan().and_then(|plan| plan.throttled.as_ref());
         let mut relief = Relief::default();
         relief.draining_since_ms = (state == RebalancerState::Draining).then_some(since.mesh_time_ms);
         Self {
-            since_ms: seen.now_ms(),
+            since_ms: input.now_ms(),
             unsettled: BTreeMap::new(),
-            damping: Damping::resume(seen, &findings.outside),
-            incidents: Incidents::resume(seen, &findings.guardrails),
-            newcomers: Newcomers::resume(seen, &findings.newcomers),
+            damping: Damping::resume(input, &findings.outside),
+            incidents: Incidents::resume(input, &findings.guardrails),
+            newcomers: Newcomers::resume(input, &findings.newcomers),
             fills: Fills::default(),
             relief,
             latencies: Latencies::resume(findings.guardrails.iter().chain(throttled)),
@@ -88,34 +88,34 @@ impl Control {
     /// Returns the commands to propose, in order. Any of them may be lost or refused: the next step starts from the state.
     ///
     /// Call it about once a second, and whenever the executing plan or the controller's record has changed.
-    pub fn step(&mut self, seen: &Observation<'_>) -> Vec<Command> {
-        if seen.mesh.feature_level() < LEVEL {
+    pub fn step(&mut self, input: &Observation<'_>) -> Vec<Command> {
+        if input.mesh.feature_level() < FEATURE_LEVEL_MIN {
             return Vec::new();
         }
-        self.observe(seen);
-        if let Some(expire) = execution::expire(seen) {
+        self.observe(input);
+        if let Some(expire) = execution::expire(input) {
             return vec![expire.into()];
         }
-        if !seen.smoothed.is_complete() && seen.elapsed_ms(self.since_ms) < LISTEN_MS {
+        if !input.smoothed.is_complete() && input.elapsed_ms(self.since_ms) < HEARTBEAT_WAIT_MS {
             return Vec::new();
         }
         let steady = Rebalancer::default();
-        let stored = seen.mesh.rebalancer().unwrap_or(&steady);
-        let action = if seen.mesh.executing_plan().is_some() {
+        let stored = input.mesh.rebalancer().unwrap_or(&steady);
+        let action = if input.mesh.executing_plan().is_some() {
             self.relief.draining_since_ms = None;
-            execution::advance(seen, &self.incidents, &self.latencies).map(Command::from)
+            execution::advance(input, &self.incidents, &self.latencies).map(Command::from)
         } else if stored.findings.newcomers != self.newcomers.records() {
             // The loads take the ramps from the record, so only listed newcomers can be planned for.
             // They do not wait for the rest: during a scale-out, the list changes with every step.
-            self.fill(seen, &stored.findings)
+            self.plan_fill(input, &stored.findings)
         } else {
-            self.decide_proposal(seen)
-                .or_else(|| self.fill(seen, &stored.findings))
-                .or_else(|| self.relieve(seen))
+            self.decide_proposal(input)
+                .or_else(|| self.plan_fill(input, &stored.findings))
+                .or_else(|| self.plan_relief(input))
         };
-        let (state, findings) = (self.state(seen, stored), self.findings(seen));
-        let is_news = self.publisher.admits(stored, state, &findings, seen.now_ms());
-        let record = is_news.then(|| {
+        let (state, findings) = (self.state(input, stored), self.findings(input));
+        let should_write = self.publisher.should_write(stored, state, &findings, input.now_ms());
+        let record = should_write.then(|| {
             SetRebalancer {
                 version: stored.meta.version,
                 state,
@@ -128,17 +128,17 @@ impl Control {
 
     /// Returns the figures for metrics, as of the last step.
     #[must_use]
-    pub fn imbalance(&self, seen: &Observation<'_>) -> Imbalance {
-        let outliers = self.outliers(seen);
-        let running = seen
+    pub fn imbalance(&self, input: &Observation<'_>) -> Imbalance {
+        let outliers = self.outliers(input);
+        let running = input
             .mesh
             .executing_plan()
-            .filter(|plan| execution::halt(plan).is_none());
+            .filter(|plan| execution::halt_reason(plan).is_none());
         let helped = running
-            .and_then(|plan| seen.mesh.plan_body(&plan.id))
+            .and_then(|plan| input.mesh.plan_body(&plan.id))
             .map(|body| body.peers())
             .unwrap_or_default();
-        let age_ms = |since_ms: Option<u64>| since_ms.map_or(0, |since_ms| seen.elapsed_ms(since_ms));
+        let age_ms = |since_ms: Option<u64>| since_ms.map_or(0, |since_ms| input.elapsed_ms(since_ms));
         Imbalance {
             outside: outliers.len() as u64,
             outside_ms: age_ms(outliers.iter().map(|outlier| outlier.since.mesh_time_ms).min()),
@@ -147,31 +147,32 @@ impl Control {
         }
     }
 
-    pub(super) fn observe(&mut self, seen: &Observation<'_>) {
-        self.unsettled = seen.unsettled_pools();
-        self.damping.observe(seen, &self.unsettled);
-        self.incidents.observe(seen);
-        self.newcomers.observe(seen, &self.unsettled, &self.incidents);
-        self.latencies.observe(seen, self.newcomers.peers());
+    pub(super) fn observe(&mut self, input: &Observation<'_>) {
+        self.unsettled = input.unsettled_pools();
+        self.damping.observe(input, &self.unsettled);
+        self.incidents.observe(input);
+        self.newcomers.observe(input, &self.unsettled, &self.incidents);
+        self.latencies.observe(input, self.newcomers.peers());
     }
 
     /// Withdraws a proposal that is no longer needed, or starts one whose mode has become `auto`.
-    fn decide_proposal(&self, seen: &Observation<'_>) -> Option<Command> {
+    fn decide_proposal(&self, input: &Observation<'_>) -> Option<Command> {
         let is_needed = |plan: &Plan| match plan.purpose {
-            PlanPurpose::Newcomers => history::touches(seen.mesh, plan, |peer| self.newcomers.contains(peer)),
+            PlanPurpose::Newcomers => history::touches(input.mesh, plan, |peer| self.newcomers.contains(peer)),
             PlanPurpose::Load | PlanPurpose::Rollback => {
-                let helps = history::touches(seen.mesh, plan, |peer| self.damping.is_due(peer))
-                    && replay::still_helps(seen, plan);
-                relief::mode(seen) != RebalanceMode::Off && (helps || self.warm_up(seen).is_some())
+                let helps = history::touches(input.mesh, plan, |peer| self.damping.is_due(peer))
+                    && replay::still_helps(input, plan);
+                relief::mode(input) != RebalanceMode::Off && (helps || self.warm_up(input).is_some())
             }
         };
-        seen.mesh
+        input
+            .mesh
             .pending_plans()
             .filter(|plan| plan.by_controller)
             .find_map(|plan| {
                 let id = plan.id.clone();
                 match is_needed(plan) {
-                    true => starts_unattended(seen.mesh, plan).then(|| {
+                    true => starts_unattended(input.mesh, plan).then(|| {
                         ApprovePlan {
                             id,
                             scope: Scope::Operate,
@@ -183,15 +184,15 @@ impl Control {
             })
     }
 
-    fn fill(&mut self, seen: &Observation<'_>, stored: &Findings) -> Option<Command> {
+    fn plan_fill(&mut self, input: &Observation<'_>, stored: &Findings) -> Option<Command> {
         let ready = stored
             .newcomers
             .iter()
             .filter(|listed| self.newcomers.ramp_since_ms(&listed.peer) == Some(listed.since_ms))
             .map(|listed| &listed.peer)
-            .filter(|peer| self.fill_guardrail(seen, peer).is_none());
+            .filter(|peer| self.fill_guardrail(input, peer).is_none());
         let ready = ready.cloned().collect();
-        let body = self.fills.next(seen, &mut self.newcomers, ready)?;
+        let body = self.fills.next_plan(input, &mut self.newcomers, ready)?;
         Some(
             CreatePlan {
                 purpose: PlanPurpose::Newcomers,
@@ -202,19 +203,19 @@ impl Control {
         )
     }
 
-    fn relieve(&mut self, seen: &Observation<'_>) -> Option<Command> {
-        if self.warm_up(seen).is_some() {
+    fn plan_relief(&mut self, input: &Observation<'_>) -> Option<Command> {
+        if self.warm_up(input).is_some() {
             return None;
         }
         let due = self.damping.due().map(|(peer, _)| peer);
         let mut ready: BTreeSet<PeerId> = due
-            .filter(|peer| !self.newcomers.contains(peer) && self.pool_guardrail(seen, peer).is_none())
+            .filter(|peer| !self.newcomers.contains(peer) && self.pool_guardrail(input, peer).is_none())
             .cloned()
             .collect();
-        if !ready.is_empty() && !relief::mesh_guardrails(seen, &self.damping).is_empty() {
+        if !ready.is_empty() && !relief::mesh_guardrails(input, &self.damping).is_empty() {
             ready.clear();
         }
-        let body = self.relief.next(seen, &self.damping, ready)?;
+        let body = self.relief.next_plan(input, &self.damping, ready)?;
         Some(
             CreatePlan {
                 purpose: PlanPurpose::Load,
@@ -225,30 +226,30 @@ impl Control {
         )
     }
 
-    pub(super) fn warm_up(&self, seen: &Observation<'_>) -> Option<Guardrail> {
-        seen.wait(GuardrailRule::WarmUp, self.since_ms, WARM_UP_MS)
+    pub(super) fn warm_up(&self, input: &Observation<'_>) -> Option<Guardrail> {
+        input.wait_guardrail(GuardrailRule::WarmUp, self.since_ms, WARM_UP_MS)
     }
 
     /// Returns the rule that keeps the controller from planning for load in a peer's pool.
-    pub(super) fn pool_guardrail(&self, seen: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
-        let pool = seen.pool_of(peer)?;
+    pub(super) fn pool_guardrail(&self, input: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
+        let pool = input.pool_of(peer)?;
         // Each step of a fill would make a proposal stale before an operator has read it.
         let ramp = || {
             self.newcomers
-                .short_ramp(seen, pool)
-                .filter(|_| relief::mode(seen) == RebalanceMode::Propose)
+                .short_ramp(input, pool)
+                .filter(|_| relief::mode(input) == RebalanceMode::Propose)
         };
         self.throttle(pool)
-            .or_else(|| self.incidents.rest(seen, pool))
+            .or_else(|| self.incidents.rest_guardrail(input, pool))
             .or_else(ramp)
     }
 
     /// Returns the rule that keeps the controller from planning a newcomer's next fill.
-    pub(super) fn fill_guardrail(&self, seen: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
-        let pending = history::proposal(seen.mesh, PlanPurpose::Newcomers).map(history::awaiting_approval);
+    pub(super) fn fill_guardrail(&self, input: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
+        let pending = history::pending_proposal(input.mesh, PlanPurpose::Newcomers).map(history::awaiting_approval);
         pending
             .or_else(|| self.latencies.rise(peer))
-            .or_else(|| self.throttle(seen.pool_of(peer)?))
+            .or_else(|| self.throttle(input.pool_of(peer)?))
     }
 
     pub(super) fn throttle(&self, pool: usize) -> Option<Guardrail> {
@@ -257,34 +258,34 @@ impl Control {
             .or_else(|| self.unsettled.get(&pool).cloned())
     }
 
-    fn state(&self, seen: &Observation<'_>, stored: &Rebalancer) -> RebalancerState {
-        if let Some((state, _)) = lifecycle::open_plan(seen.mesh, &[]) {
+    fn state(&self, input: &Observation<'_>, stored: &Rebalancer) -> RebalancerState {
+        if let Some((state, _)) = lifecycle::open_plan(input.mesh, &[]) {
             return state;
         }
         let is_filling = self.newcomers.peers().next().is_some();
-        let ended = stored.plan.as_ref().and_then(|id| seen.mesh.plan(id));
+        let ended = stored.plan.as_ref().and_then(|id| input.mesh.plan(id));
         let shows_result = ended.is_some_and(|plan| match (plan.purpose, stored.state) {
             (PlanPurpose::Newcomers, RebalancerState::Completed) => is_filling,
-            _ => history::rest_after(seen, plan).is_some(),
+            _ => history::rest_after(input, plan).is_some(),
         });
         if self.relief.draining_since_ms.is_some() {
             RebalancerState::Draining
         } else if shows_result {
             stored.state
-        } else if is_filling || self.damping.is_investigating(seen) {
+        } else if is_filling || self.damping.is_investigating(input) {
             RebalancerState::Investigating
         } else {
             RebalancerState::Steady
         }
     }
 
-    fn findings(&self, seen: &Observation<'_>) -> Findings {
-        let mut outside = self.outliers(seen);
+    fn findings(&self, input: &Observation<'_>) -> Findings {
+        let mut outside = self.outliers(input);
         let outside_count = u32::try_from(outside.len()).unwrap_or(u32::MAX);
         outside.truncate(Findings::OUTSIDE_MAX);
-        let mut guardrails = match seen.mesh.executing_plan() {
-            Some(plan) => Vec::from_iter(execution::halt(plan)),
-            None => distinct(self.guardrails(seen)),
+        let mut guardrails = match input.mesh.executing_plan() {
+            Some(plan) => Vec::from_iter(execution::halt_reason(plan)),
+            None => dedup_guardrails(self.guardrails(input)),
         };
         guardrails.truncate(Findings::GUARDRAILS_MAX);
         Findings {
@@ -296,28 +297,28 @@ impl Control {
     }
 
     /// Returns the rules that make newcomers and peers beyond the trigger wait.
-    fn guardrails(&self, seen: &Observation<'_>) -> Vec<Guardrail> {
+    fn guardrails(&self, input: &Observation<'_>) -> Vec<Guardrail> {
         let mut guardrails = Vec::new();
         if self.damping.due().next().is_some() {
-            guardrails.extend(relief::mesh_guardrails(seen, &self.damping));
+            guardrails.extend(relief::mesh_guardrails(input, &self.damping));
             guardrails.extend(
                 self.damping
                     .due()
-                    .filter_map(|(peer, _)| self.pool_guardrail(seen, peer)),
+                    .filter_map(|(peer, _)| self.pool_guardrail(input, peer)),
             );
             guardrails.extend_from_slice(&self.relief.obstacles);
         }
         guardrails.extend(
             self.newcomers
                 .peers()
-                .filter_map(|peer| self.fill_guardrail(seen, peer)),
+                .filter_map(|peer| self.fill_guardrail(input, peer)),
         );
         let is_current =
             |obstacle: &&Guardrail| obstacle.peer.as_ref().is_some_and(|peer| self.newcomers.contains(peer));
         guardrails.extend(self.fills.obstacles.iter().filter(is_current).cloned());
-        // A hold time would promise a plan that never comes.
-        if relief::mode(seen) == RebalanceMode::Off {
-            let waits = self.damping.is_investigating(seen)
+        // With the mode off, no plan follows the hold time, so showing it would mislead.
+        if relief::mode(input) == RebalanceMode::Off {
+            let waits = self.damping.is_investigating(input)
                 && self.damping.outside().any(|(peer, _)| !self.newcomers.contains(peer));
             guardrails.extend(waits.then(|| Guardrail::new(GuardrailRule::ModeOff, 0, 0)));
             return guardrails;
@@ -326,13 +327,13 @@ impl Control {
             .damping
             .outside()
             .filter(|(peer, timers)| timers.beyond_since_ms.is_some() && !self.newcomers.contains(peer));
-        let holds = holding.filter_map(|(peer, _)| self.damping.guardrail(seen, peer));
+        let holds = holding.filter_map(|(peer, _)| self.damping.guardrail(input, peer));
         guardrails.extend(holds.filter(|guardrail| guardrail.rule == GuardrailRule::Hold));
         guardrails
     }
 
     /// Returns the peers outside their band: due peers first, then the farthest. A newcomer counts against its full share.
-    fn outliers(&self, seen: &Observation<'_>) -> Vec<Outlier> {
+    fn outliers(&self, input: &Observation<'_>) -> Vec<Outlier> {
         let outside = self.damping.outside().filter_map(|(peer, timers)| {
             Some(Outlier {
                 peer: peer.clone(),
@@ -346,13 +347,13 @@ impl Control {
             .peers()
             .filter(|peer| !self.damping.is_outside(peer))
             .filter_map(|peer| {
-                let (load, mesh_time_ms) = (seen.smoothed.peer(peer)?, self.newcomers.ramp_since_ms(peer)?);
+                let (load, mesh_time_ms) = (input.smoothed.peer(peer)?, self.newcomers.ramp_since_ms(peer)?);
                 let percent = percent_filled(load);
                 let since = Stamp {
                     mesh_time_ms,
-                    wall_ms: seen.wall_ms(mesh_time_ms),
+                    wall_ms: input.wall_ms(mesh_time_ms),
                 };
-                let is_outside = u64::from(percent) + self.damping.thresholds(seen, load).band < 100;
+                let is_outside = u64::from(percent) + self.damping.thresholds(input, load).band < 100;
                 is_outside.then(|| Outlier {
                     peer: peer.clone(),
                     percent,
@@ -367,7 +368,7 @@ impl Control {
 }
 
 /// Keeps the first guardrail of each rule, peer and namespace.
-pub(super) fn distinct(mut guardrails: Vec<Guardrail>) -> Vec<Guardrail> {
+pub(super) fn dedup_guardrails(mut guardrails: Vec<Guardrail>) -> Vec<Guardrail> {
     let mut hits = BTreeSet::new();
     guardrails.retain(|guardrail| hits.insert((guardrail.rule, guardrail.peer.clone(), guardrail.namespace.clone())));
     guardrails

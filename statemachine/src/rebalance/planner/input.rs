@@ -113,7 +113,7 @@ impl<'a> Input<'a> {
                 zone,
                 share: estimate.share,
                 count_max: (estimate.count_share * count_max_percent / 100).max(1),
-                takes: estimate.takes()
+                accepts_shards: estimate.accepts_shards()
                     && placement_status(entry.record) == PlacementStatus::AcceptsShards
                     && !self.request.avoided.contains_key(id),
                 due: false,
@@ -183,7 +183,7 @@ impl<'a> Input<'a> {
     pub fn pin(&self, group: usize, shard: &Shard, copies: &[usize]) -> Option<Pin> {
         let NamespaceEntry { policy, pin, .. } = &self.namespaces[group];
         // A peer that takes shards is healthy. That spares nearly every shard the lookup of its copies' records.
-        let all_take = copies.iter().all(|copy| self.problem.peers[*copy].takes);
+        let all_take = copies.iter().all(|copy| self.problem.peers[*copy].accepts_shards);
         let healthy = if all_take {
             copies.len() as u64
         } else {
@@ -232,7 +232,7 @@ impl<'a> Input<'a> {
         let (trigger, band) = (self.problem.trigger_percent, self.problem.band_percent);
         // An underloaded peer that takes nothing cannot be helped, so it must not hide the other outliers.
         let triggered = self.peers.iter().zip(&self.problem.peers).filter(|(entry, peer)| {
-            is_beyond(entry.load, peer.share, trigger) && (peer.takes || entry.load > peer.share)
+            is_beyond(entry.load, peer.share, trigger) && (peer.accepts_shards || entry.load > peer.share)
         });
         let triggered_pools: BTreeSet<usize> = triggered.filter_map(|(_, peer)| peer.pool).collect();
         for (entry, peer) in self.peers.iter().zip(&mut self.problem.peers) {

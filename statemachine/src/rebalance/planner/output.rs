@@ -21,7 +21,7 @@ pub fn body(input: &Input, solution: &Solution) -> PlanBody {
             .iter()
             .filter(|guardrail| guardrail.rule == Rule::ShardHeld)
             .count();
-        // Of several pinned shards, the one that is free first tells when the peer can be helped.
+        // If several shards are pinned, report the one that becomes movable first.
         let mut first = guardrails.into_iter().min_by_key(|guardrail| {
             (
                 guardrail.retry_wall_ms.unwrap_or(u64::MAX),
@@ -99,7 +99,7 @@ fn guardrail(input: &Input, peer: usize, obstacle: Obstacle) -> Option<Guardrail
         Guardrail::new(rule, measured, limit).in_namespace(&input.namespaces[group].record.id)
     };
     Some(match obstacle {
-        Obstacle::TakesNothing => takes_nothing(input, input.peers[peer].estimate?),
+        Obstacle::TakesNothing => refusal_guardrail(input, input.peers[peer].estimate?),
         Obstacle::HotShard { percent } => Guardrail::new(Rule::HotShard, percent, HOT_SHARD_PERCENT),
         Obstacle::PlanFull { moves } => Guardrail::new(Rule::PlanMoves, moves as u64, settings.rebalance_plan_moves),
         Obstacle::GroupFull { group, moves } => {
@@ -110,7 +110,7 @@ fn guardrail(input: &Input, peer: usize, obstacle: Obstacle) -> Option<Guardrail
             let percent = (100 * (count + 1)).div_ceil(input.peers[target].estimate?.count_share.max(1));
             Guardrail::new(Rule::CountMax, percent, settings.rebalance_count_max_percent)
         }
-        Obstacle::Pinned { shard } => pinned(input, shard)?,
+        Obstacle::Pinned { shard } => pin_guardrail(input, shard)?,
         Obstacle::ExtraMoves { group } => {
             let spec = &input.namespaces[group].record.spec;
             let permille = ratio(problem.groups[group].extra_moves_max + 1, 1_000, spec.shards.into());
@@ -131,7 +131,7 @@ fn guardrail(input: &Input, peer: usize, obstacle: Obstacle) -> Option<Guardrail
     })
 }
 
-fn pinned(input: &Input, shard: usize) -> Option<Guardrail> {
+fn pin_guardrail(input: &Input, shard: usize) -> Option<Guardrail> {
     let group = input.problem.shards[shard].group;
     let namespace = &input.namespaces[group];
     let policy = &namespace.policy;
@@ -150,7 +150,7 @@ fn pinned(input: &Input, shard: usize) -> Option<Guardrail> {
     Some(guardrail.in_namespace(&namespace.record.id))
 }
 
-fn takes_nothing(input: &Input, peer: &PeerLoad) -> Guardrail {
+fn refusal_guardrail(input: &Input, peer: &PeerLoad) -> Guardrail {
     let request = input.request;
     let avoided = request.avoided.get(&peer.id).map(|until_ms| {
         let left_ms = until_ms.saturating_sub(request.now_ms);
@@ -172,7 +172,7 @@ pub fn exclusion_guardrail(peer: &PeerLoad) -> Option<Guardrail> {
         Exclusion::Busy => Guardrail::new(Rule::Busy, 0, 1),
         Exclusion::Unfit => Guardrail::new(Rule::Fitness, peer.fitness, FITNESS_MIN),
         Exclusion::Implausible { figure, limit } => Guardrail::new(Rule::Implausible, figure, limit),
-        Exclusion::NeverHeard | Exclusion::Unheard => Guardrail::new(Rule::NotHeard, 1, 0),
+        Exclusion::NoHeartbeat | Exclusion::NoReport => Guardrail::new(Rule::NotHeard, 1, 0),
         Exclusion::Dead
         | Exclusion::Draining
         | Exclusion::HandingOver

@@ -1,7 +1,7 @@
 //! Incidents, drains and rising latency throttle plans.
 
 use meshkit_statemachine::{
-    DrainPeer, Hold, HoldShard,
+    DrainPeer, HoldAction, HoldShard,
     presence::Condition,
     record::{GuardrailRule, Health, PlanEnd, RebalancerState::*},
 };
@@ -110,7 +110,10 @@ fn drain_goes_first_and_its_peer_receives_nothing() {
     // A paused shard never leaves. It must not block the plan.
     let id = sim.mesh().owned_by(&peer_id(2)).last().unwrap().clone();
     sim.operate(DrainPeer { id: peer_id(2) });
-    sim.operate(HoldShard { id, hold: Hold::Pause });
+    sim.operate(HoldShard {
+        id,
+        hold: HoldAction::Pause,
+    });
     assert_throttled(&mut sim, SECOND, GuardrailRule::RepairFirst, MINUTE);
     sim.until_state(6 * MINUTE, Completed);
     assert_eq!(sim.owned(2), 1);
@@ -119,7 +122,7 @@ fn drain_goes_first_and_its_peer_receives_nothing() {
 #[test]
 fn moves_to_a_peer_that_turns_busy_are_skipped() {
     let mut sim = executing();
-    let assigned = sim.mesh().shards_assigned(&peer_id(2));
+    let assigned = sim.mesh().assigned_count(&peer_id(2));
     sim.peer(2).condition = Condition::Busy;
     sim.until_state(3 * MINUTE, Completed);
     assert!(sim.owned(2) == assigned && sim.plan().progress().skipped > 0);

@@ -185,7 +185,7 @@ impl Simulation {
     }
 
     pub fn owned(&self, peer: u8) -> u64 {
-        self.mesh().shards_owned(&peer_id(peer))
+        self.mesh().owned_count(&peer_id(peer))
     }
 
     /// Returns a peer's true load in percent of the mean.
@@ -314,7 +314,7 @@ impl Simulation {
         let (mesh, leader) = (&self.world.state.mesh, &mut self.leader);
         leader.avoid.update_backoffs(mesh, self.world.now_ms);
         let round = reconcile::round(mesh, self.world.now_ms, &leader.avoid, &leader.loads.smoothed);
-        let begin = round.moves(mesh, usize::MAX).into_iter().map(Command::from);
+        let begin = round.move_commands(mesh, usize::MAX).into_iter().map(Command::from);
         for command in round.end.into_iter().map(Command::from).chain(begin) {
             self.commit(command).unwrap();
         }
@@ -385,7 +385,7 @@ impl Simulation {
     }
 
     fn acknowledge(&mut self) {
-        let steps = self.mesh().moving().filter_map(|shard| {
+        let steps = self.mesh().moving_shards().filter_map(|shard| {
             let moving = shard.moving.as_ref()?;
             let is_preparing = moving.step == MoveStep::Preparing;
             let peer = if is_preparing {
@@ -421,12 +421,12 @@ impl Simulation {
                 self.report(&id, &actor),
                 ReplicatedHealth::of(self.mesh().peer(&id).unwrap()),
             );
-            self.leader.table.beat(&id, known, now_ms, report);
-            let heard = Arc::new(self.leader.table.heard(&id).unwrap().clone());
+            self.leader.table.record_heartbeat(&id, known, now_ms, report);
+            let heard = Arc::new(self.leader.table.state_of(&id).unwrap().clone());
             self.leader.reports.insert(id, heard);
         }
         let known = ReplicatedHealth::all(&self.world.state.mesh);
-        let seen = self.leader.table.evaluate(now_ms, known).seen;
+        let seen = self.leader.table.evaluate(now_ms, known).transitions;
         if !seen.is_empty() {
             self.commit(ObservePeers { seen }.into()).unwrap();
         }

@@ -81,7 +81,7 @@ fn only_empty_dead_joined_peers_are_forgotten() {
     world.now_ms += 1;
     assert_eq!(run(world, ForgetPeers {}), 1);
     assert!(!accepts(world, 1, 1));
-    world.state.mesh.recount(&mut |_| true).unwrap();
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn repair(world: &mut World) {
         &MoveBackoff::default(),
         &Loads::default(),
     );
-    for moves in round.moves(&world.state.mesh, usize::MAX) {
+    for moves in round.move_commands(&world.state.mesh, usize::MAX) {
         run(world, moves);
     }
     for end in round.end {

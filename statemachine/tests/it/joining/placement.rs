@@ -5,7 +5,7 @@ use statemachine::{
     load::{Estimator, Scorers, eligible_owners},
     plan::{reshape, shards::Members},
     presence::Reports,
-    record::{Cause, Target},
+    record::{MoveCause, ReshapeTarget},
 };
 
 use super::*;
@@ -26,10 +26,10 @@ fn peers_that_start_together_share_owners_and_replicas_without_moves() {
     assert_eq!(world.state.mesh.unowned_count(), 0);
     repair(world);
     assert_eq!(
-        [0, 1, 2].map(|peer| world.state.mesh.shards_assigned(&peer_id(peer))),
+        [0, 1, 2].map(|peer| world.state.mesh.assigned_count(&peer_id(peer))),
         [100, 100, 0]
     );
-    assert!((45..=55).contains(&world.state.mesh.shards_owned(&peer_id(0))));
+    assert!((45..=55).contains(&world.state.mesh.owned_count(&peer_id(0))));
 }
 
 #[test]
@@ -72,14 +72,14 @@ fn no_path_places_a_shard_outside_its_service() {
     assert_eq!(refusal(world, DrainPeer { id: peer_id(0) }), "no_eligible_peer");
     for stranger in [1, 2].map(peer_id) {
         assert_eq!(refusal(world, move_to(0, &stranger)), "target_unfit");
-        let moves = vec![(shard_id(0), before.epoch, stranger.clone(), Cause::Died)];
+        let moves = vec![(shard_id(0), before.epoch, stranger.clone(), MoveCause::Died)];
         assert_eq!(run(world, BeginMoves { moves, operation: None }), 0);
         let copies = vec![(shard_id(0), before.meta.version, vec![stranger.clone()])];
         assert_eq!(run(world, PlaceCopies { copies }), 0);
         let reshape = ReshapeNamespace {
             id: orders(),
             spec: namespace.spec.clone(),
-            target: Target {
+            target: ReshapeTarget {
                 peers: vec![stranger],
                 ..target.clone()
             },
@@ -93,7 +93,7 @@ fn no_path_places_a_shard_outside_its_service() {
 fn services_with_equal_selectors_are_repaired_and_pooled_apart() {
     let world = &mut shop(4, 0);
     create_carts(world);
-    let operation = world.state.mesh.running().next().unwrap().id.clone();
+    let operation = world.state.mesh.running_operations().next().unwrap().id.clone();
     let placements = vec![Placement {
         owner: None,
         replicas: Vec::new(),
@@ -111,7 +111,7 @@ fn services_with_equal_selectors_are_repaired_and_pooled_apart() {
     set_health(world, 1, Health::Alive);
     repair(world);
     let mesh = &world.state.mesh;
-    assert_eq!([0, 1].map(|peer| mesh.shards_owned(&peer_id(peer))), [4, 1]);
+    assert_eq!([0, 1].map(|peer| mesh.owned_count(&peer_id(peer))), [4, 1]);
     let loads = Estimator::default().observe(mesh, &Reports::new(), &Scorers::default(), world.now_ms);
     assert_eq!(loads.recent.pools().len(), 2);
 }

@@ -13,7 +13,7 @@ use crate::shards::{end, move_to, shard};
 fn evaluate(world: &mut World, table: &mut Table) {
     let seen = table
         .evaluate(world.now_ms, ReplicatedHealth::all(&world.state.mesh))
-        .seen;
+        .transitions;
     let count = seen.len();
     assert_eq!(
         run(world, ObservePeers { seen }),
@@ -89,11 +89,11 @@ fn joiner_without_heartbeats_of_its_own_dies() {
     for _ in 0..5 {
         assert_eq!(peer(world, 0).health, Health::Unknown);
         world.now_ms += 1_000;
-        table.beat(&peer_id(0), old, world.now_ms, Report::default());
+        table.record_heartbeat(&peer_id(0), old, world.now_ms, Report::default());
         evaluate(world, table);
     }
     assert_eq!(peer(world, 0).health, Health::Dead);
-    table.beat(
+    table.record_heartbeat(
         &peer_id(0),
         ReplicatedHealth::of(peer(world, 0)),
         world.now_ms,
@@ -103,8 +103,8 @@ fn joiner_without_heartbeats_of_its_own_dies() {
         condition: Condition::Leaving,
         ..Report::default()
     };
-    table.beat(&peer_id(0), old, world.now_ms, late);
-    assert_eq!(table.heard(&peer_id(0)).unwrap().report.condition, Condition::Ready);
+    table.record_heartbeat(&peer_id(0), old, world.now_ms, late);
+    assert_eq!(table.state_of(&peer_id(0)).unwrap().report.condition, Condition::Ready);
 }
 
 proptest! {
@@ -134,7 +134,7 @@ proptest! {
                 7..12 => evaluate(world, &mut table),
                 _ if accepts(world, 0, process) => {
                     prop_assert!(lease_end_ms[other] <= now_ms);
-                    let lease_ms = table.beat(&id, known, now_ms, Report::default());
+                    let lease_ms = table.record_heartbeat(&id, known, now_ms, Report::default());
                     if lease_ms > 0 {
                         (lease_end_ms[own], token[own]) = (now_ms + lease_ms, shard(world, 0).epoch);
                         prop_assert!(token[own] > token[other]);

@@ -36,7 +36,7 @@ fn absurd_load_or_capacity_changes_no_share_and_excludes_the_peer() {
             loads.peers()[2].exclusion,
             Some(Exclusion::Implausible { .. })
         ));
-        assert!(leader.report(&[100; 3]).recent.peers()[2].takes());
+        assert!(leader.report(&[100; 3]).recent.peers()[2].accepts_shards());
     }
 }
 
@@ -63,12 +63,12 @@ fn load_that_swings_to_extremes_is_ignored_until_it_is_calm() {
     for beat in 0..40 {
         let loads = leader.report(&[beat % 2 * 900_000, 500, 500, 500]);
         for loads in [loads.recent, loads.smoothed] {
-            assert_eq!(loads.peers()[0].takes(), beat < 4, "beat {beat}");
+            assert_eq!(loads.peers()[0].accepts_shards(), beat < 4, "beat {beat}");
             assert!(beat < 4 || peer_loads(&loads) == [500; 4], "beat {beat}");
         }
     }
     let mut reports = (0..1_000).map(|_| leader.report(&[800, 500, 500, 500]).smoothed);
-    let calm = reports.find(|loads| loads.peers()[0].takes()).unwrap();
+    let calm = reports.find(|loads| loads.peers()[0].accepts_shards()).unwrap();
     assert_eq!(peer_loads(&calm), [800, 500, 500, 500]);
 }
 

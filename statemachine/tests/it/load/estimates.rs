@@ -62,7 +62,7 @@ fn new_leader_assumes_average_shards_for_a_peer_it_has_not_heard() {
     let loads = leader.report(&[300, 100]).recent;
     assert!(!loads.is_complete());
     assert_eq!(peer_loads(&loads), [300, 100, 400]);
-    assert_eq!(loads.peers()[2].exclusion, Some(Exclusion::Unheard));
+    assert_eq!(loads.peers()[2].exclusion, Some(Exclusion::NoReport));
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn long_running_estimator_agrees_with_a_fresh_one_after_peers_and_namespaces_cha
         id: orders(),
         forced: true,
     });
-    let operation = leader.mesh().running().next().unwrap().id.clone();
+    let operation = leader.mesh().running_operations().next().unwrap().id.clone();
     leader.run(ShapeNamespace {
         operation,
         done: 0,

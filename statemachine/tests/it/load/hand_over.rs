@@ -1,11 +1,11 @@
 //! The leader's side of a hand-over.
 
 use meshkit_statemachine::{
-    DrainPeer, Hold, HoldShard,
+    DrainPeer, HoldAction, HoldShard,
     load::ERRORS_PERMILLE,
     plan::hand_over::is_stuck,
     presence::{Condition, ReplicatedHealth, Table, Terms},
-    record::{Cause, StrategyKind},
+    record::{MoveCause, StrategyKind},
 };
 
 use super::*;
@@ -44,7 +44,7 @@ fn hand_over_spreads_shards_evenly_at_levels_2_and_3() {
         leader.report(loads);
         assert!(leader.round().is_idle());
         leader.report_condition(2, Condition::HandingOver);
-        assert_eq!(leader.round().begin[0].3, Cause::Drained);
+        assert_eq!(leader.round().begin[0].3, MoveCause::Drained);
         assert_eq!(leader.run_until_idle(), [80, 80, 0, 80, 80]);
     }
 }
@@ -54,7 +54,7 @@ fn hand_over_is_stuck_if_no_peer_is_ready_or_the_remaining_shards_are_paused() {
     let mut leader = Leader::owning(&[3, 3]);
     leader.run(HoldShard {
         id: shard_id(0),
-        hold: Hold::Pause,
+        hold: HoldAction::Pause,
     });
     leader.report_condition(0, Condition::HandingOver);
     for condition in [Condition::Busy, Condition::HandingOver, Condition::Leaving] {
@@ -134,13 +134,13 @@ fn peer_keeps_its_lease_while_handing_over_and_only_a_later_heartbeat_is_a_retur
     let known = ReplicatedHealth {
         health: Health::Alive,
         since_ms: 0,
-        going: false,
+        departing: false,
         joined: None,
         may_serve: true,
     };
     let mut beat = |at_ms, condition| {
         assert_eq!(
-            table.beat(
+            table.record_heartbeat(
                 &peer,
                 known,
                 at_ms,
@@ -151,7 +151,7 @@ fn peer_keeps_its_lease_while_handing_over_and_only_a_later_heartbeat_is_a_retur
             ),
             terms.lease_ms
         );
-        let heard = table.heard(&peer).unwrap();
+        let heard = table.state_of(&peer).unwrap();
         (heard.report.condition, heard.returned.then_some(heard.ready_since_ms))
     };
     assert_eq!(beat(200, Condition::HandingOver), (Condition::HandingOver, None));

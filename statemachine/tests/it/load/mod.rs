@@ -150,7 +150,7 @@ impl Leader {
     }
 
     fn finish_moves(&mut self) {
-        let next = |leader: &Self| leader.mesh().moving().next().map(|shard| shard.id.index);
+        let next = |leader: &Self| leader.mesh().moving_shards().next().map(|shard| shard.id.index);
         while let Some(index) = next(self) {
             self.run(end(&self.world, index, StepEnd::Acknowledged));
         }
@@ -162,9 +162,9 @@ impl Leader {
             let round = self.round();
             if round.is_idle() {
                 let peers = self.mesh().peers_after(None);
-                return peers.map(|peer| self.mesh().shards_owned(&peer.id)).collect();
+                return peers.map(|peer| self.mesh().owned_count(&peer.id)).collect();
             }
-            for begin in round.moves(self.mesh(), usize::MAX) {
+            for begin in round.move_commands(self.mesh(), usize::MAX) {
                 self.run(begin);
             }
             self.run(PlaceCopies { copies: round.copies });

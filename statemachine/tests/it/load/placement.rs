@@ -5,7 +5,7 @@ use meshkit_statemachine::{
     plan::{
         by_load::first_layout,
         reshape,
-        simulate::{Node, Scenario, Simulation, Stage},
+        simulate::{Node, Scenario, Simulation, Simulator},
     },
     presence::Condition,
     rebalance::planner::{PlanRequest, plan},
@@ -18,9 +18,9 @@ use crate::shards::orders;
 impl Leader {
     fn simulate(&mut self, scenario: &Scenario) -> Simulation {
         let loads = self.loads().smoothed;
-        let mut stage = Stage::new(self.mesh(), scenario, &loads).unwrap();
+        let mut stage = Simulator::new(self.mesh(), scenario, &loads).unwrap();
         stage
-            .play(self.mesh(), self.mesh().namespace(&orders()).unwrap(), &|| true)
+            .simulate(self.mesh(), self.mesh().namespace(&orders()).unwrap(), &|| true)
             .unwrap()
             .unwrap()
     }

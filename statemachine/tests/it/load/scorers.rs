@@ -84,7 +84,14 @@ fn third_party_scorer_needs_a_valid_free_name_and_a_weight() {
         Err(RegisterError::InvalidName("a b".into()))
     );
     leader.scorers.register(Veto("veto")).unwrap();
-    let accepts_shards = |loads: Snapshots| loads.recent.peers().iter().map(PeerLoad::takes).collect::<Vec<_>>();
+    let accepts_shards = |loads: Snapshots| {
+        loads
+            .recent
+            .peers()
+            .iter()
+            .map(PeerLoad::accepts_shards)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(accepts_shards(leader.report_telemetry("veto", &[1])), [true, true]);
     leader.set("rebalance.weight.veto", 100);
     assert_eq!(accepts_shards(leader.loads()), [false, true]);

@@ -80,7 +80,7 @@ pub fn violations(mesh: &MeshState, loads: &Loads, goal: &Goal, plan: &PlanBody)
         // The planner allows a thousandth of a percent for rounding.
         band: mesh.settings().rebalance_band_percent as f64 / 100.0 + 1e-5,
     };
-    for shard in mesh.moving() {
+    for shard in mesh.moving_shards() {
         balance.shift(
             shard.owner.as_ref().unwrap(),
             &shard.moving.as_ref().unwrap().to,
@@ -95,9 +95,12 @@ pub fn violations(mesh: &MeshState, loads: &Loads, goal: &Goal, plan: &PlanBody)
     require(plan.check().is_ok(), Violation::Malformed);
     for planned in &plan.moves {
         let shard = mesh.shard(&planned.shard).unwrap();
-        require(loads.peer(&planned.to).unwrap().takes(), Violation::UnfitTarget);
         require(
-            zone_count(mesh, &shard.handed_to(planned.to.clone())) >= zone_count(mesh, shard),
+            loads.peer(&planned.to).unwrap().accepts_shards(),
+            Violation::UnfitTarget,
+        );
+        require(
+            zone_count(mesh, &shard.with_owner(planned.to.clone())) >= zone_count(mesh, shard),
             Violation::FewerZones,
         );
         balance.shift(&planned.from, &planned.to, loads.shard(&planned.shard));

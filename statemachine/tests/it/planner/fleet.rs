@@ -36,7 +36,7 @@ pub fn newcomers(peers: impl IntoIterator<Item = u8>) -> Goal {
 
 /// Returns a peer's load after the plan, in percent of its share.
 pub fn percent_after(plan: &PlanBody, peer: u8) -> u32 {
-    plan.after()
+    plan.shares_after()
         .iter()
         .find(|share| share.peer == peer_id(peer))
         .unwrap()
@@ -223,7 +223,7 @@ impl Fleet {
             scope: Scope::Admin,
         });
         for _ in 0..3 * plan.moves.len() {
-            let moving = self.mesh().moving().next().cloned();
+            let moving = self.mesh().moving_shards().next().cloned();
             if let Some(shard) = moving {
                 let moving = shard.moving.unwrap();
                 self.run(EndMoveStep {

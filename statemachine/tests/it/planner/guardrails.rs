@@ -1,7 +1,7 @@
 //! Each rule keeps shards in place, and is reported with its measured value, its limit and its retry time.
 
 use meshkit_statemachine::{
-    CordonPeer, Hold, HoldShard, NamespaceId,
+    CordonPeer, HoldAction, HoldShard, NamespaceId,
     presence::Condition,
     rebalance::planner::Goal,
     record::{Guardrail, GuardrailRule as Rule, Health, MoveReason, NamespaceSpec, PlanBody, StrategyKind},
@@ -94,7 +94,7 @@ fn paused_shards_stay() {
     for index in 2..30 {
         fleet.run(HoldShard {
             id: shard_id(index),
-            hold: Hold::Pause,
+            hold: HoldAction::Pause,
         });
     }
     assert_stops(fleet.plan(due([0])), 2, orders_hit(Rule::ShardHeld, 28, 0));

@@ -26,7 +26,7 @@ fn planner_settles_95_percent_of_cases_within_115_percent_of_the_optimum() {
         let plan = fleet.plan(due(due_peers.iter().map(|peer| *peer as u8)));
         // The solver may not push a helping peer out of its band, so a plan that does has not settled the case.
         let harms_none =
-            plan.before.iter().zip(plan.after()).all(|(before, after)| {
+            plan.before.iter().zip(plan.shares_after()).all(|(before, after)| {
                 (before.percent().min(90)..=before.percent().max(110)).contains(&after.percent())
             });
         cases += 1;

@@ -1,6 +1,6 @@
 //! Random fleets. [`Fleet::plan`] applies the checkers of prefix safety, zones, targets and guardrails to every plan.
 
-use meshkit_statemachine::{Hold, HoldShard, presence::Condition, rebalance::planner::Goal};
+use meshkit_statemachine::{HoldAction, HoldShard, presence::Condition, rebalance::planner::Goal};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{
@@ -71,7 +71,7 @@ impl Case {
         if (self.paused as usize) < orders.len() {
             fleet.run(HoldShard {
                 id: shard_id(self.paused),
-                hold: Hold::Pause,
+                hold: HoldAction::Pause,
             });
         }
         fleet

@@ -147,7 +147,7 @@ fn fill_spreads_shards_that_are_too_few_for_the_band() {
     for (shards, expected) in [(3, [0, 1, 1, 1]), (5, [1, 1, 1, 2]), (7, [1, 2, 2, 2])] {
         let mut fleet = Fleet::new(&[0; 4], &runs([(0, shards, 0)]));
         let plan = fleet.plan(newcomers(1..4));
-        let mut counts: Vec<u32> = plan.after().iter().map(|share| share.shards).collect();
+        let mut counts: Vec<u32> = plan.shares_after().iter().map(|share| share.shards).collect();
         counts.sort_unstable();
         assert_eq!(counts, expected);
         fleet.execute(&plan);
@@ -163,7 +163,7 @@ fn hot_shards_move_rather_than_many_light_ones() {
     let plan = Fleet::new(&[100; 30], &runs(shards)).plan(Goal::Outliers);
     assert!(plan.moves.len() <= 8, "{}", plan.moves.len());
     assert!(percent_after(&plan, 0) <= 110);
-    assert!(plan.after().iter().all(|share| share.percent() < 120));
+    assert!(plan.shares_after().iter().all(|share| share.percent() < 120));
 }
 
 #[test]
@@ -181,7 +181,11 @@ fn oversized_shard_goes_to_a_larger_peer_that_then_makes_room() {
     let fleet = Fleet::new(&[100, 400], &runs([(0, 1, 2_000), (0, 1, 100), (1, 10, 290)]));
     let plan = fleet.plan(due([0]));
     assert_eq!(plan.moves[0].shard, shard_id(0));
-    assert!(plan.after().iter().all(|share| share.percent().abs_diff(100) <= 10));
+    assert!(
+        plan.shares_after()
+            .iter()
+            .all(|share| share.percent().abs_diff(100) <= 10)
+    );
 }
 
 #[test]

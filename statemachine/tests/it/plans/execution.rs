@@ -45,7 +45,7 @@ fn restarts_and_repeated_commands_move_exactly_the_listed_shards_once() {
             (Some(peer_id(owner)), epoch + u64::from(index < 200))
         );
     }
-    let predicted = world.state.mesh.plan_body(&id).unwrap().after();
+    let predicted = world.state.mesh.plan_body(&id).unwrap().shares_after();
     assert!(
         predicted
             .iter()
@@ -220,7 +220,7 @@ fn plan_fails_if_over_a_fifth_of_its_trial_or_its_moves_is_refused_or_times_out(
     let mesh = &world.state.mesh;
     let by_operator = EndMoveStep {
         by: None,
-        ..end_step(mesh, mesh.moving().next().unwrap(), StepEnd::Cancelled)
+        ..end_step(mesh, mesh.moving_shards().next().unwrap(), StepEnd::Cancelled)
     };
     world.must(by_operator);
     assert_eq!(world.head(&id).state, PlanState::Executing);

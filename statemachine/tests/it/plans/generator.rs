@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meshkit_statemachine::{
     CancelPlan, ExpirePlans, PausePlan, RejectPlan, ResumePlan, RollbackPlan, SetRebalancer,
-    record::{Cause, Findings, GuardrailRule, MoveState},
+    record::{Findings, GuardrailRule, MoveCause, MoveState},
 };
 use proptest::prelude::*;
 
@@ -65,7 +65,7 @@ pub fn command(step: PlanStep, world: &World) -> Option<Command> {
     let Some(plan) = mesh.executing_plan().or(mesh.plans().last()) else {
         return Some(create());
     };
-    let (id, moving) = (plan.id.clone(), mesh.moving().next());
+    let (id, moving) = (plan.id.clone(), mesh.moving_shards().next());
     Some(match step {
         PlanStep::Proceed if moving.is_some() => end_step(mesh, moving?, StepEnd::Acknowledged).into(),
         PlanStep::Proceed if plan.paused => ResumePlan { id }.into(),
@@ -112,8 +112,11 @@ fn assert_heads_match_shards(mesh: &MeshState) {
             }
         }
     }
-    let balancing = mesh.moving().filter_map(|shard| {
-        let moving = shard.moving.as_ref().filter(|moving| moving.cause == Cause::Balanced)?;
+    let balancing = mesh.moving_shards().filter_map(|shard| {
+        let moving = shard
+            .moving
+            .as_ref()
+            .filter(|moving| moving.cause == MoveCause::Balanced)?;
         Some((&shard.id, &moving.to))
     });
     assert_eq!(in_flight, balancing.collect());

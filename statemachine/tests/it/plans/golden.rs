@@ -122,7 +122,7 @@ fn plans_survive_a_backup_and_pass_the_scrub() {
     let restored = backup::check(&backup::save(&world)).unwrap().state.mesh;
     assert!(restored.plans().eq(world.state.mesh.plans()));
     assert_eq!(restored.rebalancer(), world.state.mesh.rebalancer());
-    assert_eq!(restored.recount(&mut |_| true), Ok(()));
+    assert_eq!(restored.scrub_memory(&mut |_| true), Ok(()));
 }
 
 /// The file also fixes the order of the rules, which is part of their encoding.
@@ -132,7 +132,7 @@ fn sentences_of_plans_and_guardrails() {
     for plan in mesh.plans() {
         writeln!(text, "{}: {}", plan.state.word(), plan.outcome()).unwrap();
         let body = mesh.plan_body(&plan.id).unwrap();
-        for ((index, planned), why) in (0..).zip(&body.moves).zip(body.whys()) {
+        for ((index, planned), why) in (0..).zip(&body.moves).zip(body.move_reasons()) {
             writeln!(text, "  {why} [{}]", plan.move_state(index).detail(planned)).unwrap();
         }
     }

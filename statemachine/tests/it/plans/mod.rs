@@ -56,9 +56,9 @@ fn place_on_p0(mesh: &MeshState, copies: &[u8]) -> ShapeNamespace {
 /// Returns a plan that moves each shard to a peer. Every shard has a load of 10.
 fn draft(mesh: &MeshState, moves: impl IntoIterator<Item = (u32, u8)>) -> CreatePlan {
     let before = (0..4).map(peer_id).map(|peer| PeerShare {
-        load: mesh.shards_owned(&peer) * 10,
+        load: mesh.owned_count(&peer) * 10,
         share: mesh.shard_count() * 10 / 4,
-        shards: mesh.shards_owned(&peer) as u32,
+        shards: mesh.owned_count(&peer) as u32,
         unit: LoadUnit::Load,
         scale: 1,
         peer,
@@ -193,7 +193,7 @@ impl World {
     /// Ends one step of the first move in flight. Returns false if there is none.
     fn end_one_step(&mut self, end: StepEnd) -> bool {
         let mesh = &self.state.mesh;
-        let step = mesh.moving().next().map(|shard| end_step(mesh, shard, end));
+        let step = mesh.moving_shards().next().map(|shard| end_step(mesh, shard, end));
         step.map(|step| self.must(step)).is_some()
     }
 
@@ -214,6 +214,6 @@ impl World {
     }
 
     fn owned_counts(&self) -> [u64; 4] {
-        [0, 1, 2, 3].map(|peer| self.state.mesh.shards_owned(&peer_id(peer)))
+        [0, 1, 2, 3].map(|peer| self.state.mesh.owned_count(&peer_id(peer)))
     }
 }

@@ -1,7 +1,7 @@
 //! Settings and namespace policies: their ranges, their protection, and their effect on a running plan.
 
 use meshkit_statemachine::{
-    CreateNamespace, CreateNamespaceWithRebalance, Hold, HoldShard, SetNamespacePolicy,
+    CreateNamespace, CreateNamespaceWithRebalance, HoldAction, HoldShard, SetNamespacePolicy,
     rebalance::Policy,
     record::{Approvers, EXTRA_WEIGHTS_MAX, MoveState, Settings, SkipReason, StrategyKind},
 };
@@ -159,7 +159,7 @@ fn guardrails_are_checked_again_when_a_move_begins() {
         (
             HoldShard {
                 id: shard_id(0),
-                hold: Hold::Pause,
+                hold: HoldAction::Pause,
             }
             .into(),
             SkipReason::ShardHeld,

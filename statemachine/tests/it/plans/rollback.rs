@@ -21,7 +21,7 @@ fn rollback_right_after_a_cancel_also_undoes_the_moves_in_flight() {
     );
     let mesh = &world.state.mesh;
     assert_eq!(
-        mesh.plan_body(&back).unwrap().after(),
+        mesh.plan_body(&back).unwrap().shares_after(),
         mesh.plan_body(&id).unwrap().before
     );
     world.must(approve(&back));

@@ -174,7 +174,7 @@ fn seize_voids_sessions_pending_approvals_and_permits() {
         Outcome::Rejected(Rejection::ApprovalStale { .. })
     ));
     applied(&mut b, EndStaged {});
-    assert_eq!(b.state.mesh.approvals_pending(), 0);
+    assert_eq!(b.state.mesh.pending_approval_count(), 0);
     applied(&mut a, add(5));
     stage(&mut b, add(5));
     applied(&mut b, session(2));

@@ -104,7 +104,7 @@ proptest! {
                 prop_assert!(active.rows[&table] == passive.rows[&table]);
             }
             prop_assert!(active.state.mesh.version_vector().eq(passive.state.mesh.version_vector()));
-            prop_assert_eq!(active.state.mesh.recount(&mut |_| true), Ok(()));
+            prop_assert_eq!(active.state.mesh.scrub_memory(&mut |_| true), Ok(()));
         }
     }
 }

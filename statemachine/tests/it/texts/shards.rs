@@ -3,12 +3,12 @@
 
 use meshkit_statemachine::{
     AdvanceDrain, AdvanceReshape, ApproveStaged, BeginMoves, CancelOperation, CordonPeer, CreateNamespace,
-    DeleteNamespace, DeregisterPeer, DrainPeer, DrainPeerWithTerms, EndMoveStep, ExpireDrain, Hold, HoldShard,
+    DeleteNamespace, DeregisterPeer, DrainPeer, DrainPeerWithTerms, EndMoveStep, ExpireDrain, HoldAction, HoldShard,
     MoveShard, NamespaceId, ObservePeers, OperationId, Outcome, PatchPeer, PeerId, PlaceCopies, Placement,
     ReshapeNamespace, Revision, SetNamespacePolicy, ShapeNamespace, StepEnd, UncordonPeer, UndrainPeer,
     record::{
-        Attributes, Cause, FencingToken, Health, MoveStep, NamespacePolicy, NamespaceSpec, Scope, Shard, ShardId,
-        StrategyKind, Target,
+        Attributes, FencingToken, Health, MoveCause, MoveStep, NamespacePolicy, NamespaceSpec, ReshapeTarget, Scope,
+        Shard, ShardId, StrategyKind,
     },
 };
 
@@ -91,7 +91,7 @@ fn send(script: &mut Script, index: u32, to: u8) -> Outcome {
     })
 }
 
-fn hold(script: &mut Script, index: u32, hold: Hold) {
+fn hold(script: &mut Script, index: u32, hold: HoldAction) {
     let id = shard_id(index);
     script.run(HoldShard { id, hold });
 }
@@ -179,16 +179,16 @@ pub(super) fn namespaces(script: &mut Script) {
 pub(super) fn moves(script: &mut Script) {
     script.title("shards and moves");
     orders(script);
-    hold(script, 0, Hold::Disable);
-    for refused in [Hold::Pause, Hold::Resume] {
+    hold(script, 0, HoldAction::Disable);
+    for refused in [HoldAction::Pause, HoldAction::Resume] {
         hold(script, 0, refused);
     }
     send(script, 0, 4);
-    hold(script, 0, Hold::Enable);
-    hold(script, 0, Hold::Pause);
-    hold(script, 0, Hold::Enable);
-    hold(script, 0, Hold::Resume);
-    hold(script, 9, Hold::Pause);
+    hold(script, 0, HoldAction::Enable);
+    hold(script, 0, HoldAction::Pause);
+    hold(script, 0, HoldAction::Enable);
+    hold(script, 0, HoldAction::Resume);
+    hold(script, 9, HoldAction::Pause);
     send(script, 0, 1);
     script.run(CordonPeer { id: peer_id(4) });
     send(script, 0, 4);
@@ -218,7 +218,7 @@ pub(super) fn moves(script: &mut Script) {
     let stale = FencingToken { shard: 0, ..token };
     end(script, 0, StepEnd::Acknowledged, Some((peer_id(1), token)));
     end(script, 0, StepEnd::Acknowledged, Some((peer_id(4), stale)));
-    hold(script, 0, Hold::Pause);
+    hold(script, 0, HoldAction::Pause);
     for (index, begun) in [(0, 1), (1, 0)] {
         script.run(EndMoveStep {
             id: shard_id(index),
@@ -230,7 +230,7 @@ pub(super) fn moves(script: &mut Script) {
     }
     let epoch = shard(script, 1).epoch;
     script.run(BeginMoves {
-        moves: vec![(shard_id(1), epoch, peer_id(4), Cause::Died); 501],
+        moves: vec![(shard_id(1), epoch, peer_id(4), MoveCause::Died); 501],
         operation: None,
     });
     script.run(PlaceCopies {
@@ -258,7 +258,7 @@ pub(super) fn moves(script: &mut Script) {
 pub(super) fn reshapes(script: &mut Script) {
     script.title("namespaces that are described anew");
     orders(script);
-    let owners = |owners: &[u16]| Target {
+    let owners = |owners: &[u16]| ReshapeTarget {
         before: spec(4, 1),
         peers: vec![peer_id(1), peer_id(2), peer_id(4)],
         owners: owners.to_vec(),
@@ -276,7 +276,7 @@ pub(super) fn reshapes(script: &mut Script) {
     script.run(reshape(spec(5, 1), owners(&[0; 5]), None));
     script.run(reshape(ring(), owners(&[0; 3]), None));
     script.run(reshape(ring(), owners(&[9; 4]), None));
-    script.run(reshape(ring(), owners(&[Target::NO_OWNER; 4]), None));
+    script.run(reshape(ring(), owners(&[ReshapeTarget::NO_OWNER; 4]), None));
     script.run(reshape(ring(), owners(&[1, 1, 0, 0]), Some(10)));
     script.run(CordonPeer { id: peer_id(4) });
     script.run(reshape(ring(), owners(&[2; 4]), Some(1_000)));
@@ -308,7 +308,7 @@ pub(super) fn drains(script: &mut Script) {
         forced,
     };
     script.run(DeregisterPeer { id: peer_id(1) });
-    hold(script, 0, Hold::Pause);
+    hold(script, 0, HoldAction::Pause);
     script.run(drain(1, Some(900_000), false));
     let first = drain_of(script, 1);
     let advance = |operation: &OperationId, step| AdvanceDrain {
@@ -319,7 +319,7 @@ pub(super) fn drains(script: &mut Script) {
     send(script, 1, 4);
     end(script, 1, StepEnd::Acknowledged, None);
     end(script, 1, StepEnd::Acknowledged, None);
-    hold(script, 0, Hold::Resume);
+    hold(script, 0, HoldAction::Resume);
     send(script, 0, 4);
     end(script, 0, StepEnd::TimedOut, None);
     // Remove the last peers that could take shards.

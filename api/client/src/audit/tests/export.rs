@@ -11,7 +11,7 @@ use proto::v1::{
 use super::{
     super::{
         Report, Result,
-        export::{CHECKPOINT, Frame, RECORD, frame, line},
+        export::{CHECKPOINT, Frame, RECORD, encode_frame, write_line},
         verify_export,
     },
     AuditCheckpoint, AuditRecord, Authority, ok, trail,
@@ -19,12 +19,12 @@ use super::{
 
 fn file(records: &[AuditRecord], checkpoints: &[AuditCheckpoint]) -> String {
     let mesh = "m1".to_owned();
-    let mut text = ok(frame(&Frame::Export { format: 1, mesh }));
+    let mut text = ok(encode_frame(&Frame::Export { format: 1, mesh }));
     for record in records {
-        ok(line(RECORD, record, &mut text));
+        ok(write_line(RECORD, record, &mut text));
     }
     for checkpoint in checkpoints {
-        ok(line(CHECKPOINT, checkpoint, &mut text));
+        ok(write_line(CHECKPOINT, checkpoint, &mut text));
     }
     text + &end(records)
 }
@@ -33,7 +33,7 @@ fn end(records: &[AuditRecord]) -> String {
     let (Some(first), Some(last)) = (records.first(), records.last()) else {
         panic!("no records");
     };
-    ok(frame(&Frame::End {
+    ok(encode_frame(&Frame::End {
         records: records.len() as u64,
         first_revision: first.revision,
         last_revision: last.revision,

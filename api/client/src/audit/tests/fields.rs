@@ -70,7 +70,7 @@ fn trail() -> Vec<AuditRecord> {
             hash: recorded.chain.to_string(),
             previous_hash: previous.to_string(),
             canonical: recorded.bytes.to_vec(),
-            ..api_records::of_unit(&recorded.unit)
+            ..api_records::unit_record(&recorded.unit)
         });
         previous = recorded.chain;
         state.mesh.peer(&peer("p1")).and_then(|peer| peer.operation.clone())
@@ -130,7 +130,7 @@ fn trail() -> Vec<AuditRecord> {
 fn verify(records: &[AuditRecord]) -> super::Result<super::Report> {
     let mut verification = ok(Verification::new("m1".into(), None, Vec::new(), &[]));
     for record in records {
-        verification.record(record)?;
+        verification.verify_record(record)?;
     }
     verification.finish(records.len() as u64)
 }

@@ -8,8 +8,8 @@ impl Core {
         self.affinity.contains(shard)
     }
 
-    /// Returns true if the lease was valid and the view current at the last event.
-    /// If not, the peer serves only affinity shards, and merely believes that it owns them.
+    /// Returns true if the lease was valid and the view current at the last event. If not, the peer serves only
+    /// affinity shards, and its ownership is unconfirmed.
     pub fn is_confirmed(&self) -> bool {
         self.gate.is_open()
     }
@@ -21,17 +21,17 @@ impl Core {
 
     /// Returns true if a shard that is being served under `token` stays served.
     pub(super) fn keeps_serving(&self, gate: Gate, shard: &ShardKey, token: Token) -> bool {
-        let Some(seen) = self.view.get(shard) else {
+        let Some(state) = self.view.get(shard) else {
             return false;
         };
         // The policy differs only if the namespace was deleted and created again.
-        if !seen.is_served_by_owner() || seen.affinity != self.has_affinity(shard) {
+        if !state.is_served_by_owner() || state.affinity != self.has_affinity(shard) {
             return false;
         }
         if gate.is_open() {
-            return self.token(seen) == token;
+            return self.token(state) == token;
         }
-        // A new mesh epoch alone does not stop it: it restarts under the new token once the gate opens.
-        seen.affinity && !gate.leaving && !gate.denied && seen.token.shard_epoch == token.shard_epoch
+        // A new mesh epoch alone does not stop the shard. It restarts under the new token once the gate opens.
+        state.affinity && !gate.leaving && !gate.denied && state.token.shard_epoch == token.shard_epoch
     }
 }

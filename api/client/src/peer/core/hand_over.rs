@@ -7,7 +7,7 @@ use proto::v1::presence::Condition;
 use super::{Core, Leaving, Position};
 
 /// The longest pause between heartbeats during a hand-over, so that a new leader learns of it quickly.
-const BEAT_EVERY: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The stage of a hand-over.
 #[derive(Debug, Clone, Copy)]
@@ -40,24 +40,24 @@ impl Core {
     pub(super) fn begin_hand_over(&mut self, now: Duration) {
         if self.condition().is_none() {
             self.hand_over = Some(HandOver::Announced(now));
-            self.beat_due = Some(now);
+            self.heartbeat_due = Some(now);
         }
     }
 
     /// Handles the response to a heartbeat that was sent at `sent`.
-    pub(super) fn hand_over_answered(&mut self, now: Duration, sent: Duration, at: Position) {
+    pub(super) fn on_hand_over_response(&mut self, now: Duration, sent: Duration, position: Position) {
         match self.hand_over {
             None => return,
-            Some(HandOver::Announced(since)) if sent >= since => self.hand_over = Some(HandOver::Accepted(at)),
-            // Such a leader moves nothing away from a busy peer, so waiting is useless.
+            Some(HandOver::Announced(since)) if sent >= since => self.hand_over = Some(HandOver::Accepted(position)),
+            // A leader without hand-over support does not move a busy peer's shards, so the peer leaves at once.
             Some(HandOver::Unsupported(since)) if sent >= since => self.leave(now),
             Some(HandOver::Announced(_) | HandOver::Accepted(_) | HandOver::Unsupported(_)) => {}
         }
-        self.beat_due = self.beat_due.map(|due| due.min(now + BEAT_EVERY));
+        self.heartbeat_due = self.heartbeat_due.map(|due| due.min(now + HEARTBEAT_INTERVAL_MAX));
     }
 
     /// Handles a failed heartbeat. The peer waits for a leader only while it can still serve a shard.
-    pub(super) fn hand_over_unanswered(&mut self, now: Duration) {
+    pub(super) fn on_hand_over_failure(&mut self, now: Duration) {
         let waits = match self.hand_over {
             None => return,
             Some(HandOver::Announced(_) | HandOver::Accepted(_)) => self.has_lease(now) && self.has_shards(),
@@ -68,16 +68,16 @@ impl Core {
         }
     }
 
-    pub(super) fn hand_over_unsupported(&mut self, now: Duration) {
+    pub(super) fn on_hand_over_unsupported(&mut self, now: Duration) {
         if let Some(HandOver::Announced(_) | HandOver::Accepted(_)) = self.hand_over {
             self.hand_over = Some(HandOver::Unsupported(now));
-            self.beat_due = Some(now);
+            self.heartbeat_due = Some(now);
         }
     }
 
     pub(super) fn leave_if_handed_over(&mut self, now: Duration) {
-        if let Some(HandOver::Accepted(at)) = self.hand_over
-            && self.seen >= Some(at)
+        if let Some(HandOver::Accepted(position)) = self.hand_over
+            && self.view_position >= Some(position)
             && !self.has_shards()
         {
             self.leave(now);
@@ -85,15 +85,15 @@ impl Core {
     }
 
     pub(super) fn leave(&mut self, now: Duration) {
-        let (since, told) = (now, false);
-        self.leaving.get_or_insert(Leaving { since, told });
+        let (since, is_announced) = (now, false);
+        self.leaving.get_or_insert(Leaving { since, is_announced });
         self.hand_over = None;
-        self.beat_due = Some(now);
+        self.heartbeat_due = Some(now);
     }
 
     /// Returns true if the peer owns a shard or is the target of a move.
     fn has_shards(&self) -> bool {
         let mut shards = self.view.values();
-        shards.any(|seen| seen.mine || seen.moving.is_some_and(|moving| moving.to_me))
+        shards.any(|shard| shard.is_owner || shard.moving.is_some_and(|moving| moving.is_incoming))
     }
 }

@@ -6,7 +6,7 @@ use proto::v1::shard::r#move::Step;
 
 use super::{
     super::event::{Acknowledgement, Action, ShardKey},
-    Ack, AckState, Core, Gate, Moving, Preparation, Token, Touched,
+    Ack, AckState, Core, DirtyShards, Gate, Moving, Preparation, Token,
 };
 
 impl Core {
@@ -21,27 +21,27 @@ impl Core {
     }
 
     /// Returns all actions that the current state requires.
-    pub(super) fn settle(&mut self, now: Duration) -> Vec<Action> {
+    pub(super) fn reconcile(&mut self, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
-        if self.beat_due.is_some_and(|due| due <= now) {
-            self.beat_due = None;
-            let (seen_revision, leaving) = (self.seen.unwrap_or_default().revision, self.leaving.is_some());
+        if self.heartbeat_due.is_some_and(|due| due <= now) {
+            self.heartbeat_due = None;
+            let (seen_revision, leaving) = (self.view_position.unwrap_or_default().revision, self.leaving.is_some());
             actions.push(Action::Beat { seen_revision, leaving });
         }
-        if self.stream.is_some_and(|stream| stream < self.known.epoch) {
+        if self.watch_epoch.is_some_and(|stream| stream < self.known.epoch) {
             // A node that was left behind may never report the new epoch, so replace the watch.
-            self.stream = None;
+            self.watch_epoch = None;
             actions.push(Action::Follow(self.known.clone()));
         }
         let gate = self.gate(now);
-        let touched = std::mem::replace(&mut self.touched, Touched::Some(BTreeSet::new()));
+        let touched = std::mem::replace(&mut self.dirty, DirtyShards::Some(BTreeSet::new()));
         let shards = match touched {
-            Touched::Some(mut shards) if gate == self.gate => {
+            DirtyShards::Some(mut shards) if gate == self.gate => {
                 let due = self.acks.iter().filter(|(_, ack)| ack.is_due(now));
                 shards.extend(due.map(|(shard, _)| shard.clone()));
                 shards
             }
-            Touched::Some(_) | Touched::All => self.all(),
+            DirtyShards::Some(_) | DirtyShards::All => self.all_shards(),
         };
         self.gate = gate;
         self.stop_and_start(now, gate, &shards, &mut actions);
@@ -51,7 +51,7 @@ impl Core {
     }
 
     /// Returns every shard for which the core has any state.
-    fn all(&self) -> BTreeSet<ShardKey> {
+    fn all_shards(&self) -> BTreeSet<ShardKey> {
         let known = self.view.keys().chain(self.serving.keys()).chain(&self.stop_failed);
         known
             .chain(self.preparing.keys())
@@ -76,7 +76,7 @@ impl Core {
             actions.push(Action::Stop { shard, token, why });
         }
         for shard in shards {
-            let Some(token) = self.may_serve(gate, shard) else {
+            let Some(token) = self.serving_token(gate, shard) else {
                 continue;
             };
             if self.serving.contains_key(shard) || !self.is_free(shard) {
@@ -86,7 +86,7 @@ impl Core {
             self.preparing.remove(shard);
             self.stop_failed.remove(shard);
             self.serving.insert(shard.clone(), token);
-            if self.view.get(shard).is_some_and(|seen| seen.affinity) {
+            if self.view.get(shard).is_some_and(|state| state.affinity) {
                 self.affinity.insert(shard.clone());
             }
             let shard = shard.clone();
@@ -96,11 +96,14 @@ impl Core {
 
     fn prepare(&mut self, shards: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
         for shard in shards {
-            let seen = self.view.get(shard);
-            if let Some((of, _)) = self.preparing.get(shard) {
+            let state = self.view.get(shard);
+            if let Some((move_begun, _)) = self.preparing.get(shard) {
                 // Keep it if the peer already owns the shard, which starts as soon as there is a lease.
-                let keep = seen.is_some_and(|seen| {
-                    seen.mine || seen.moving.is_some_and(|moving| moving.to_me && moving.begun == *of)
+                let keep = state.is_some_and(|state| {
+                    state.is_owner
+                        || state
+                            .moving
+                            .is_some_and(|moving| moving.is_incoming && moving.begun == *move_begun)
                 });
                 if !keep {
                     self.preparing.remove(shard);
@@ -110,8 +113,8 @@ impl Core {
             let Some(Moving {
                 begun,
                 step: Step::Preparing,
-                to_me: true,
-            }) = seen.and_then(|seen| seen.moving)
+                is_incoming: true,
+            }) = state.and_then(|state| state.moving)
             else {
                 continue;
             };
@@ -125,36 +128,45 @@ impl Core {
     }
 
     /// Returns the acknowledgement that a shard needs: its move, step and token, and whether the step failed.
-    fn owed(&self, shard: &ShardKey) -> Option<(u64, Step, Token, bool)> {
+    fn required_ack(&self, shard: &ShardKey) -> Option<(u64, Step, Token, bool)> {
         // Tokens contain the mesh epoch, so one from an earlier epoch would be rejected.
-        let seen = self.view.get(shard).filter(|_| self.is_of_this_epoch())?;
-        let Moving { begun, step, to_me } = seen.moving?;
+        let state = self.view.get(shard).filter(|_| self.has_current_view())?;
+        let Moving {
+            begun,
+            step,
+            is_incoming: to_me,
+        } = state.moving?;
         let failed = match step {
-            Step::Preparing if to_me => match self.preparing.get(shard).filter(|(of, _)| *of == begun)? {
+            Step::Preparing if to_me => match self
+                .preparing
+                .get(shard)
+                .filter(|(move_begun, _)| *move_begun == begun)?
+            {
                 (_, Preparation::Ready) => false,
                 (_, Preparation::Failed) => true,
                 (_, Preparation::Running) => return None,
             },
-            Step::Stopping if seen.mine && self.has_stopped(shard) => false,
+            Step::Stopping if state.is_owner && self.has_stopped(shard) => false,
             Step::Unspecified | Step::Preparing | Step::Stopping => return None,
         };
-        Some((begun, step, self.token(seen), failed))
+        Some((begun, step, self.token(state), failed))
     }
 
     fn acknowledge(&mut self, now: Duration, shards: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
         for shard in shards {
-            if !self.view.get(shard).is_some_and(|seen| seen.mine) {
+            if !self.view.get(shard).is_some_and(|state| state.is_owner) {
                 self.stop_failed.remove(shard);
             }
-            let Some((begun, step, token, failed)) = self.owed(shard) else {
+            let Some((begun, step, token, failed)) = self.required_ack(shard) else {
                 self.acks.remove(shard);
                 continue;
             };
-            let before = self.acks.get(shard);
-            let before = before.filter(|ack| (ack.begun, ack.step) == (begun, step));
-            // A takeover of the owner's name raises the token in mid-move, and the mesh refuses the older one.
-            let is_outdated = |ack: &Ack| ack.sent == AckState::Done && ack.token != token;
-            if before.is_some_and(|ack| !ack.is_due(now) && !is_outdated(ack)) {
+            let previous = self.acks.get(shard);
+            let previous = previous.filter(|ack| (ack.begun, ack.step) == (begun, step));
+            // If another process takes over the owner's name during a move, the token rises and the mesh rejects the
+            // old one.
+            let is_outdated = |ack: &Ack| ack.state == AckState::Done && ack.token != token;
+            if previous.is_some_and(|ack| !ack.is_due(now) && !is_outdated(ack)) {
                 continue;
             }
             let sent = AckState::InFlight;
@@ -164,7 +176,7 @@ impl Core {
                     begun,
                     step,
                     token,
-                    sent,
+                    state: sent,
                 },
             );
             actions.push(Action::Acknowledge(Acknowledgement {
@@ -181,6 +193,6 @@ impl Core {
 impl Ack {
     /// Returns true if a retry is due.
     fn is_due(&self, now: Duration) -> bool {
-        matches!(self.sent, AckState::Again(at) if at <= now)
+        matches!(self.state, AckState::RetryAt(at) if at <= now)
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::v1::{self, namespace::Ownership, shard::r#move::Cause};
 
-use super::{Core, Moving, Owner, Position, ShardKey, ShardView, Touched};
+use super::{Core, DirtyShards, Moving, Owner, Position, ShardKey, ShardView};
 use crate::shards::{Change, Token, Update};
 
 impl Core {
@@ -19,36 +19,36 @@ impl Core {
     }
 
     /// Returns the position of a revision in the current watch.
-    fn at(&self, revision: u64) -> Position {
-        let epoch = self.stream.unwrap_or_default();
+    fn position_at(&self, revision: u64) -> Position {
+        let epoch = self.watch_epoch.unwrap_or_default();
         Position { epoch, revision }
     }
 
-    pub(super) fn take(&mut self, update: Update) {
+    pub(super) fn apply_update(&mut self, update: Update) {
         match update {
             Update::Whole { revision, shards } => {
                 self.view.clear();
-                self.touched = Touched::All;
+                self.dirty = DirtyShards::All;
                 shards.into_iter().for_each(|shard| self.put(shard));
-                self.seen = Some(self.at(revision));
+                self.view_position = Some(self.position_at(revision));
             }
             Update::Revision { revision, changes } => {
                 for change in changes {
                     match change {
                         Change::Is(shard) => self.put(shard),
-                        // The start of a move carries the only endpoints that a peer needs.
+                        // A peer needs only the source's endpoints, and the update that starts the move carries them.
                         Change::Endpoints { .. } => {}
                         Change::Gone { namespace, shard } => {
                             let namespace = Arc::from(namespace);
                             let key = ShardKey { namespace, shard };
-                            self.touched.add(&key);
+                            self.dirty.add(&key);
                             self.view.remove(&key);
                         }
                     }
                 }
-                self.reached(revision);
+                self.advance_view(revision);
             }
-            Update::Reached { revision } => self.reached(revision),
+            Update::Reached { revision } => self.advance_view(revision),
         }
     }
 
@@ -56,9 +56,9 @@ impl Core {
     ///
     /// If a watch of a later epoch resumes without a snapshot, the view is part of that epoch's history. A watch cannot
     /// resume from revisions that were cut off.
-    fn reached(&mut self, revision: u64) {
-        let at = self.at(revision);
-        self.seen = self.seen.map(|seen| seen.max(at));
+    fn advance_view(&mut self, revision: u64) {
+        let position = self.position_at(revision);
+        self.view_position = self.view_position.map(|seen| seen.max(position));
     }
 
     fn put(&mut self, shard: v1::Shard) {
@@ -73,13 +73,13 @@ impl Core {
         let moving = shard.moving.map(|moving| Moving {
             begun: moving.begun,
             step: moving.step(),
-            to_me: moving.to == self.id,
+            is_incoming: moving.to == self.id,
         });
         let token = Token::from(shard.token);
         // The mesh may have reached a later epoch while the watch was running.
-        self.stream = self.stream.max(Some(token.mesh_epoch));
-        let seen = ShardView {
-            mine: shard.owner == self.id,
+        self.watch_epoch = self.watch_epoch.max(Some(token.mesh_epoch));
+        let state = ShardView {
+            is_owner: shard.owner == self.id,
             affinity,
             shard_count: shard.shard_count,
             status,
@@ -90,7 +90,7 @@ impl Core {
                 endpoints: shard.owner_endpoints,
             }),
         };
-        self.touched.add(&key);
-        self.view.insert(key, seen);
+        self.dirty.add(&key);
+        self.view.insert(key, state);
     }
 }

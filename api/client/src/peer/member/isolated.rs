@@ -65,11 +65,11 @@ impl ThreadBudget {
 }
 
 #[derive(Clone)]
-pub(super) struct Isolated {
+pub(super) struct IsolatedDuty {
     duty: Arc<dyn Duty>,
     timeout: Duration,
     spawn: Spawn,
-    /// The budget of `prepare` and `abandon`. The member outlives their hung calls.
+    /// The budget of `prepare` and `abandon`. If they hang, the member keeps running.
     preparation: ThreadBudget,
     /// The budget of `start` and `stop`, which hung preparations must not starve.
     ownership: ThreadBudget,
@@ -79,7 +79,7 @@ pub(super) struct Isolated {
     failure: watch::Sender<Option<Error>>,
 }
 
-impl Isolated {
+impl IsolatedDuty {
     pub(super) fn new(
         duty: Arc<dyn Duty>,
         timeout: Duration,
@@ -105,7 +105,8 @@ impl Isolated {
         }
     }
 
-    /// Queues a call for a shard. Returns the end of the previous call, and a sender to drop at the end of this one.
+    /// Queues a call for a shard. Returns a future that resolves when the previous call ends, and a sender to drop when
+    /// this one ends.
     fn enqueue(&self, shard: &ShardKey) -> (impl Future<Output = bool> + use<>, oneshot::Sender<bool>) {
         let (end, ended) = oneshot::channel();
         let previous = self.latest_calls.lock().insert(shard.clone(), ended);
@@ -173,7 +174,7 @@ impl Isolated {
     }
 }
 
-impl Callbacks for Isolated {
+impl Callbacks for IsolatedDuty {
     fn prepare(&self, shard: &ShardKey, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>> {
         let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
         Box::pin(async move {
@@ -234,7 +235,7 @@ impl Callbacks for Isolated {
             let result = this
                 .call(&this.ownership, move |duty| duty.stop(&key, token, why))
                 .await;
-            // The shard could neither move nor start again beside a hung call.
+            // While `stop` hangs, the shard can neither move nor restart, so the member fails.
             if let Err(fault @ (Fault::Timeout(_) | Fault::NoThread(_))) = &result {
                 this.end_member("stop", &shard, fault);
             }
@@ -286,10 +287,10 @@ mod tests {
         }
     }
 
-    fn isolated_duty() -> (Arc<GatedDuty>, Isolated) {
+    fn isolated_duty() -> (Arc<GatedDuty>, IsolatedDuty) {
         let duty = Arc::new(GatedDuty::default());
         let failure = watch::Sender::new(None);
-        let isolated = Isolated::new(duty.clone(), Duration::from_secs(60), spawn_thread, failure);
+        let isolated = IsolatedDuty::new(duty.clone(), Duration::from_secs(60), spawn_thread, failure);
         (duty, isolated)
     }
 

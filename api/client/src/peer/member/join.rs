@@ -8,7 +8,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{
     Member,
-    isolated::{Isolated, Spawn, spawn_thread},
+    isolated::{IsolatedDuty, Spawn, spawn_thread},
     registrar::Registrar,
     supervisor::Supervisor,
     task_lost,
@@ -52,7 +52,7 @@ impl Join {
         }
     }
 
-    /// Calls `duty` when shards come and go. Without one, a move does not wait for requests that are in progress.
+    /// Calls `duty` when the peer gains or loses a shard. Without one, a move does not wait for requests in progress.
     ///
     /// Each call begins on a thread of its own and may block there. The futures that it returns must not block.
     /// A shard can be claimed once [`Duty::start`] has returned.
@@ -123,7 +123,7 @@ impl Join {
     }
 
     /// Joins through `registrar`. If this future is dropped, the member's task leaves again.
-    pub(in crate::peer) async fn through(
+    pub(in crate::peer) async fn join_with(
         mut self,
         registrar: Arc<dyn Registrar>,
         environment: &Environment,
@@ -141,7 +141,7 @@ impl Join {
         let (report_outcome, outcome) = watch::channel(None);
         let (report_join, joined) = oneshot::channel();
         let failure = watch::Sender::new(None);
-        let isolate = |duty| Isolated::new(duty, self.callback_timeout, spawn, failure.clone());
+        let isolate = |duty| IsolatedDuty::new(duty, self.callback_timeout, spawn, failure.clone());
         let supervisor = Supervisor {
             registrar,
             request: self.request,
@@ -176,7 +176,7 @@ impl IntoFuture for Join {
                 Some(client) => client,
                 None => Client::new(&Context::load(&Flags::default(), &environment)?)?,
             };
-            self.through(Arc::new(client), &environment, spawn_thread).await
+            self.join_with(Arc::new(client), &environment, spawn_thread).await
         })
     }
 }

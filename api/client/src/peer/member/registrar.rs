@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The time limit of `LeavePeer`. If the call fails, the name is free once the lease has expired.
-const LEAVE_WITHIN: Duration = Duration::from_secs(3);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of a successful join.
 pub(in crate::peer) struct Admission {
@@ -31,7 +31,10 @@ impl Registrar for Client {
     fn join(&self, request: JoinPeerRequest, within: Duration) -> BoxFuture<'_, Result<Admission>> {
         Box::pin(async move {
             // Each call gets a new idempotency key, and reads the token file again if the token is refused.
-            let response = self.call::<methods::JoinPeer>(request, limit(within)).await?.message;
+            let response = self
+                .call::<methods::JoinPeer>(request, with_timeout(within))
+                .await?
+                .message;
             let id = response.peer.unwrap_or_default().id;
             // Nodes prefer a bearer token to the connection's client certificate.
             let client = self.with_token(&response.secret.into())?;
@@ -41,7 +44,7 @@ impl Registrar for Client {
                 ..LeavePeerRequest::default()
             };
             let leave = Box::pin(async move {
-                let left = client.call::<methods::LeavePeer>(request, limit(LEAVE_WITHIN));
+                let left = client.call::<methods::LeavePeer>(request, with_timeout(LEAVE_TIMEOUT));
                 left.await.map(drop)
             });
             Ok(Admission { id, wire, leave })
@@ -49,7 +52,7 @@ impl Registrar for Client {
     }
 }
 
-fn limit(timeout: Duration) -> CallOptions {
+fn with_timeout(timeout: Duration) -> CallOptions {
     CallOptions {
         timeout: Some(timeout),
         ..CallOptions::default()

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    isolated::Isolated,
+    isolated::IsolatedDuty,
     registrar::{Admission, Registrar},
 };
 use crate::{
@@ -25,12 +25,12 @@ use crate::{
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The time limit of one `JoinPeer` call. A stop waits for the call, because leaving needs the secret that it returns.
-const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Supervisor {
     pub(super) registrar: Arc<dyn Registrar>,
     pub(super) request: JoinPeerRequest,
-    pub(super) duty: Option<Isolated>,
+    pub(super) duty: Option<IsolatedDuty>,
     pub(super) serving: Serving,
     pub(super) report: Arc<dyn Fn() -> Report + Send + Sync>,
     pub(super) timeout: Duration,
@@ -39,14 +39,14 @@ pub(super) struct Supervisor {
     pub(super) stop: watch::Receiver<bool>,
     /// The error that ends the member without a hand-over.
     pub(super) failure: watch::Sender<Option<Error>>,
-    /// Takes the peer's name or the error to the caller of the join; `None` once the join has returned.
+    /// Sends the peer's name or the error to the caller of the join; `None` once the join has returned.
     pub(super) pending_join: Option<oneshot::Sender<Result<String>>>,
 }
 
 impl Supervisor {
     pub(super) async fn run(mut self) -> Result<()> {
         let mut leave = None;
-        let result = self.take_part(&mut leave).await;
+        let result = self.run_membership(&mut leave).await;
         // An invalid secret means that an earlier attempt succeeded, or that the mesh has dropped the peer.
         if let Some(leave) = leave
             && let Err(error) = leave.await
@@ -67,7 +67,7 @@ impl Supervisor {
     }
 
     /// Runs until the member stops or fails. Sets `leave` only while it is safe to free the name.
-    async fn take_part(&mut self, leave: &mut Option<BoxFuture<'static, Result<()>>>) -> Result<()> {
+    async fn run_membership(&mut self, leave: &mut Option<BoxFuture<'static, Result<()>>>) -> Result<()> {
         let deadline = Instant::now() + self.timeout;
         let contact = watch::Sender::default();
         while let Some(admission) = self.register(deadline).await? {
@@ -83,11 +83,11 @@ impl Supervisor {
                 let hint = "end the process; its shards move once its lease has expired";
                 return Err(Error::local("internal", tonic::Code::Internal, detail, hint));
             }
-            if self.stops_during(jitter(BACKOFF_MAX)).await {
+            if self.sleep_or_stop(jitter(BACKOFF_MAX)).await {
                 break;
             }
             if self.pending_join.is_some() && Instant::now() >= deadline {
-                return Err(self.no_contact(&contact.borrow()));
+                return Err(self.no_contact_error(&contact.borrow()));
             }
             tracing::warn!(peer = self.request.id, "heartbeat refused: joining again");
         }
@@ -96,14 +96,15 @@ impl Supervisor {
 
     /// Calls `JoinPeer` until it succeeds. Returns `None` if the member is stopped first.
     ///
-    /// The first join ends at `first_deadline`. A later one outwaits any outage, but not another process with its name.
+    /// The first join gives up at `first_deadline`. A rejoin retries through any outage, but times out if another
+    /// process holds its name.
     async fn register(&self, first_deadline: Instant) -> Result<Option<Admission>> {
         let mut deadline = self.pending_join.is_some().then_some(first_deadline);
         let mut backoff = BACKOFF_MIN;
         let mut previous: Option<Error> = None;
         loop {
-            let left = deadline.map_or(ATTEMPT_MAX, |deadline| deadline - Instant::now());
-            let within = left.clamp(BACKOFF_MIN, ATTEMPT_MAX);
+            let remaining = deadline.map_or(ATTEMPT_TIMEOUT, |deadline| deadline - Instant::now());
+            let within = remaining.clamp(BACKOFF_MIN, ATTEMPT_TIMEOUT);
             let error = match self.registrar.join(self.request.clone(), within).await {
                 Ok(admission) => return Ok(Some(admission)),
                 Err(error) if is_transient(&error) => error,
@@ -123,7 +124,7 @@ impl Supervisor {
             let retry_after = Duration::from_millis(error.problem().retry_after_ms.into());
             let pause = jitter(backoff).max(retry_after.min(self.timeout));
             let pause = deadline.map_or(pause, |deadline| pause.min(deadline - Instant::now()));
-            if self.stops_during(pause).await {
+            if self.sleep_or_stop(pause).await {
                 return Ok(None);
             }
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
@@ -148,18 +149,18 @@ impl Supervisor {
             stop_within: self.stop_within,
             hands_over: true,
         };
-        let stop = until(self.stop.clone(), |stop| *stop);
-        let abort = until(self.failure.subscribe(), Option::is_some);
+        let stop = wait_until(self.stop.clone(), |stop| *stop);
+        let abort = wait_until(self.failure.subscribe(), Option::is_some);
         let mut running = pin!(run::run(peer, stop, abort, Some(contact.clone())));
         if self.pending_join.is_some() {
             let failure = tokio::select! {
                 biased;
-                () = until(self.stop.clone(), |stop| *stop) => {
+                () = wait_until(self.stop.clone(), |stop| *stop) => {
                     Some(Error::local("interrupted", tonic::Code::Cancelled, "the join was cancelled", ""))
                 }
-                () = until(contact.subscribe(), Contact::is_complete) => None,
+                () = wait_until(contact.subscribe(), Contact::is_complete) => None,
                 has_stopped_all = &mut running => return has_stopped_all,
-                () = sleep_until(deadline) => Some(self.no_contact(&contact.borrow())),
+                () = sleep_until(deadline) => Some(self.no_contact_error(&contact.borrow())),
             };
             if failure.is_some() {
                 self.failure.send_replace(failure);
@@ -171,11 +172,13 @@ impl Supervisor {
     }
 
     /// Sleeps for `pause`, or returns true as soon as the member is stopped.
-    async fn stops_during(&self, pause: Duration) -> bool {
-        timeout(pause, until(self.stop.clone(), |stop| *stop)).await.is_ok()
+    async fn sleep_or_stop(&self, pause: Duration) -> bool {
+        timeout(pause, wait_until(self.stop.clone(), |stop| *stop))
+            .await
+            .is_ok()
     }
 
-    fn no_contact(&self, contact: &Contact) -> Error {
+    fn no_contact_error(&self, contact: &Contact) -> Error {
         let missing = if contact.has_heartbeat {
             "view of its shards"
         } else {
@@ -192,7 +195,7 @@ impl Supervisor {
 }
 
 /// Resolves when the value meets the condition, or the channel is closed.
-async fn until<T>(mut receiver: watch::Receiver<T>, condition: fn(&T) -> bool) {
+async fn wait_until<T>(mut receiver: watch::Receiver<T>, condition: fn(&T) -> bool) {
     receiver.wait_for(condition).await.ok();
 }
 

@@ -67,7 +67,7 @@ impl FakeMesh {
 
     pub(super) async fn join_with(self, join: Join, environment: &Environment) -> Result<Member> {
         // Paused time does not advance by itself while Tokio's blocking pool is busy.
-        join.through(Arc::new(self), environment, |call| {
+        join.join_with(Arc::new(self), environment, |call| {
             tokio::task::spawn_blocking(call);
             Ok(())
         })

@@ -63,7 +63,7 @@ impl Node {
     }
 
     fn tell(&mut self, now: Duration, event: Event) {
-        self.thorough.touch_all();
+        self.thorough.mark_all_dirty();
         let actions = self.core.on(now, event.clone());
         assert_eq!(
             actions,

@@ -10,9 +10,9 @@ fn served_at(index: u32, owner: &str, endpoint: &str, revision: u64) -> Update {
 
 fn three_shards() -> View {
     let mut view = view(3);
-    view.take(served_at(0, "a", "a:1", 21));
-    view.take(served_at(1, "b", "b:1", 22));
-    view.take(served_at(2, "a", "a:1", 23));
+    view.apply_update(served_at(0, "a", "a:1", 21));
+    view.apply_update(served_at(1, "b", "b:1", 22));
+    view.apply_update(served_at(2, "a", "a:1", 23));
     view
 }
 
@@ -27,10 +27,10 @@ fn endpoints_follow_moves_and_changes_of_the_owner() {
         peer: "a".to_owned(),
         endpoints: vec!["a:2".to_owned(), "a:3".to_owned()],
     }];
-    view.take(Update::Revision { revision: 24, changes });
+    view.apply_update(Update::Revision { revision: 24, changes });
     assert_eq!(endpoints(&view), ["a:2,a:3", "b:1", "a:2,a:3"]);
-    view.take(served_at(0, "b", "b:1", 25));
-    view.reach_epoch(2);
+    view.apply_update(served_at(0, "b", "b:1", 25));
+    view.raise_epoch(2);
     assert_eq!(endpoints(&view), ["b:1", "b:1", "a:2,a:3"]);
 }
 
@@ -40,13 +40,16 @@ fn a_disabled_shard_has_no_endpoints() {
     disabled.owner_endpoints = vec!["a:1".to_owned()];
     disabled.set_status(Status::Disabled);
     let mut view = three_shards();
-    view.take(is(disabled, 30));
+    view.apply_update(is(disabled, 30));
     assert_eq!(endpoints(&view), ["", "b:1", "a:1"]);
 }
 
 #[test]
 fn the_file_stores_endpoints_once_per_owner() {
-    let bytes = Saved::of(&three_shards(), "mesh", "", "token", 1).encode();
+    let bytes = Saved::from_view(&three_shards(), "mesh", "", "token", 1).encode();
     assert_eq!(bytes.windows(3).filter(|text| text == b"a:1").count(), 1);
-    assert_eq!(endpoints(&Saved::decode(&bytes).unwrap().view()), ["a:1", "b:1", "a:1"]);
+    assert_eq!(
+        endpoints(&Saved::decode(&bytes).unwrap().to_view()),
+        ["a:1", "b:1", "a:1"]
+    );
 }

@@ -27,14 +27,14 @@ use crate::{Error, Result};
 
 /// Scripted shard counts, and a disk that reports every write and can hang.
 struct World {
-    counts: BTreeMap<&'static str, Count>,
+    counts: BTreeMap<&'static str, ShardCount>,
     wrote: mpsc::UnboundedSender<Saved>,
     /// If set, every write waits for a message or for the sender to be dropped.
     hangs: Option<Mutex<std::sync::mpsc::Receiver<()>>>,
 }
 
 impl KeeperIo for World {
-    fn count(&self, namespace: &str) -> BoxFuture<'static, Result<Count>> {
+    fn count(&self, namespace: &str) -> BoxFuture<'static, Result<ShardCount>> {
         let count = self.counts.get(namespace).copied();
         async move { count.ok_or_else(|| Error::deadline("it is being deleted", "")) }.boxed()
     }
@@ -63,7 +63,7 @@ impl RunningKeeper {
     fn start(hangs: Option<std::sync::mpsc::Receiver<()>>, start: Start, view: View) -> Self {
         let (wrote, written) = mpsc::unbounded_channel();
         let world = World {
-            counts: BTreeMap::from([("orders", Count { shards: 4, created: 9 })]),
+            counts: BTreeMap::from([("orders", ShardCount { shards: 4, created: 9 })]),
             wrote,
             hangs: hangs.map(Mutex::new),
         };
@@ -89,8 +89,8 @@ impl RunningKeeper {
     }
 
     pub(super) fn map(&self) -> ShardMap {
-        let kept = super::super::keep::MapHandle::reading(Arc::clone(&self.shared));
-        ShardMap { kept }
+        let kept = super::super::keep::MapHandle::from_shared(Arc::clone(&self.shared));
+        ShardMap { handle: kept }
     }
 
     /// Delivers an event. The paused clock advances only after the keeper has handled it.
@@ -110,7 +110,7 @@ impl RunningKeeper {
     }
 
     async fn reaches(&self, revision: u64) {
-        let mut reached = self.shared.reached.subscribe();
+        let mut reached = self.shared.confirmed_revision.subscribe();
         let there = reached.wait_for(|reached| reached.is_some_and(|reached| reached >= revision));
         there.await.unwrap();
     }
@@ -178,7 +178,7 @@ async fn a_namespace_that_cannot_be_counted_holds_up_no_other() {
         }
     };
     tokio::time::timeout(Duration::from_secs(1), located).await.unwrap();
-    assert!(kept.shared.about.lock().trouble.is_some());
+    assert!(kept.shared.status.lock().last_error.is_some());
     // Once those namespaces are gone, the map is complete.
     let gone = |namespace: &str| Change::Gone {
         namespace: namespace.to_owned(),
@@ -190,10 +190,10 @@ async fn a_namespace_that_cannot_be_counted_holds_up_no_other() {
 }
 
 /// Returns scripted shard counts after a delay.
-struct Slow(Mutex<VecDeque<Count>>);
+struct Slow(Mutex<VecDeque<ShardCount>>);
 
 impl KeeperIo for Slow {
-    fn count(&self, _: &str) -> BoxFuture<'static, Result<Count>> {
+    fn count(&self, _: &str) -> BoxFuture<'static, Result<ShardCount>> {
         let count = self.0.lock().pop_front();
         async move {
             tokio::time::sleep(Duration::from_secs(5)).await;
@@ -209,8 +209,8 @@ impl KeeperIo for Slow {
 
 #[tokio::test(start_paused = true)]
 async fn late_count_is_ignored_for_a_recreated_namespace() {
-    let old = Count { shards: 4, created: 9 };
-    let new = Count { shards: 8, created: 39 };
+    let old = ShardCount { shards: 4, created: 9 };
+    let new = ShardCount { shards: 8, created: 39 };
     let slow = Slow(Mutex::new(VecDeque::from([old, new])));
     let (tell, heard) = mpsc::channel(8);
     let (_stop, stopped) = watch::channel(false);
@@ -257,7 +257,7 @@ async fn late_count_is_ignored_for_a_recreated_namespace() {
 #[tokio::test(start_paused = true)]
 async fn cache_file_of_another_mesh_is_replaced() {
     let mut view = View::restored(3, 100);
-    view.take(Update::Whole {
+    view.apply_update(Update::Whole {
         revision: 100,
         shards: vec![v1::Shard {
             token: Some(v1::FencingToken {
@@ -279,7 +279,7 @@ async fn cache_file_of_another_mesh_is_replaced() {
     let view = kept.shared.view.load_full();
     assert_eq!((view.epoch(), view.revision()), (1, 20));
     assert_eq!(owner(&view, 0).as_deref(), Some("a"));
-    assert!(kept.shared.about.lock().cache_refused.is_some());
+    assert!(kept.shared.status.lock().cache_refused.is_some());
     let saved = kept.written.recv().await.unwrap();
     assert_eq!((saved.mesh.as_str(), saved.epoch), ("mesh", 1));
 }

@@ -96,10 +96,10 @@ async fn call_ends_at_its_deadline_or_when_the_namespace_is_deleted() {
 #[test]
 fn a_namespace_is_whole_only_with_its_count_and_every_shard() {
     let mut view = View::default();
-    view.take(is(shard("orders", 1, "a", 1, 11), 11));
-    assert!(!view.is_whole("orders"));
-    view.learn("orders", Count { shards: 2, created: 9 });
-    assert!(!view.is_whole("orders"));
-    view.take(is(shard("orders", 0, "a", 1, 12), 12));
-    assert!(view.is_whole("orders"));
+    view.apply_update(is(shard("orders", 1, "a", 1, 11), 11));
+    assert!(!view.is_complete("orders"));
+    view.set_count("orders", ShardCount { shards: 2, created: 9 });
+    assert!(!view.is_complete("orders"));
+    view.apply_update(is(shard("orders", 0, "a", 1, 12), 12));
+    assert!(view.is_complete("orders"));
 }

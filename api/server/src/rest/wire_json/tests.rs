@@ -133,7 +133,7 @@ fn times_are_written_as_prost_shows_them() {
     fn written(time: prost_types::Timestamp) -> Option<String> {
         let mut out = Vec::new();
         let mut writer = super::Writer {
-            found: Vec::new(),
+            stack: Vec::new(),
             out: &mut out,
         };
         let shape = super::SHAPES.by_name["google.protobuf.Timestamp"];

@@ -16,7 +16,7 @@ use crate::{
     read::{cursor::Filter, paging::Page},
     services::{
         Api, ServiceRequest,
-        namespaces::{existing, namespace_id},
+        namespaces::{namespace_id, require_namespace},
     },
     wire::convert,
 };
@@ -35,12 +35,12 @@ impl LoadSplit {
     /// Returns `None` if the owner reports no load.
     fn new(mesh: &MeshState, owner: &PeerId, report: Report) -> Option<Self> {
         let mut hottest = report.hottest;
-        let rest = hottest
+        let remainder = hottest
             .iter()
-            .fold(report.load, |rest, hot| rest.saturating_sub(hot.load));
+            .fold(report.load, |remainder, hot| remainder.saturating_sub(hot.load));
         hottest::remove_not_owned(&mut hottest, mesh, owner);
-        let others = mesh.shards_owned(owner).saturating_sub(hottest.len() as u64).max(1);
-        let other = rest.saturating_add(others / 2) / others;
+        let others = mesh.owned_count(owner).saturating_sub(hottest.len() as u64).max(1);
+        let other = remainder.saturating_add(others / 2) / others;
         (report.capacity > 0).then_some(Self { hottest, other })
     }
 }
@@ -48,9 +48,9 @@ impl LoadSplit {
 impl Api {
     pub(super) async fn shard_loads_page(
         &self,
-        received: ServiceRequest<v1::ListShardLoadsRequest>,
+        rpc: ServiceRequest<v1::ListShardLoadsRequest>,
     ) -> Result<Response<v1::ListShardLoadsResponse>, Error> {
-        let request = &received.message;
+        let request = &rpc.message;
         if request.shards.len() > NUMBERS_MAX {
             let why = format!("{} numbers are over the limit of {NUMBERS_MAX}", request.shards.len());
             return Err(Error::invalid("shards", why));
@@ -60,9 +60,9 @@ impl Api {
         }
         let numbers: Vec<String> = request.shards.iter().map(u32::to_string).collect();
         let filter = Filter::new("ListShardLoads", &[&request.namespace, &numbers.join(",")]);
-        let view = self.core.handle.confirm_active(received.call.deadline).await??;
+        let view = self.core.handle.confirm_active(rpc.call.deadline).await??;
         let page = Page::begin(&self.core.pager, view, request.limit, &request.cursor, filter)?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let shards = select(&mesh, request, &page)?;
         let splits = self.load_splits(&mesh, &shards);
         let items = shards.iter().map(|shard| item(shard, &splits));
@@ -75,15 +75,15 @@ impl Api {
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        Ok(self.at(page.revision(), response))
+        Ok(self.respond_at(page.revision(), response))
     }
 
     fn load_splits(&self, mesh: &MeshState, shards: &[&Shard]) -> BTreeMap<PeerId, LoadSplit> {
         let owners: BTreeSet<&PeerId> = shards.iter().filter_map(|shard| shard.owner.as_ref()).collect();
         let owners: Vec<PeerId> = owners.into_iter().cloned().collect();
-        let heard = self.core.presence.heard(&owners);
-        let splits = owners.into_iter().zip(heard).filter_map(|(owner, heard)| {
-            let split = LoadSplit::new(mesh, &owner, heard?.report)?;
+        let heartbeats = self.core.presence.heard(&owners);
+        let splits = owners.into_iter().zip(heartbeats).filter_map(|(owner, heartbeat)| {
+            let split = LoadSplit::new(mesh, &owner, heartbeat?.report)?;
             Some((owner, split))
         });
         splits.collect()
@@ -94,22 +94,22 @@ impl Api {
 fn select<'a>(mesh: &'a MeshState, request: &v1::ListShardLoadsRequest, page: &Page) -> Result<Vec<&'a Shard>, Error> {
     let after = page.after.as_deref().map(str::parse::<ShardId>).transpose();
     let after = after.map_err(|_| Error::invalid("cursor", "does not name a shard"))?;
-    let most = page.limit.saturating_add(1);
+    let max = page.limit.saturating_add(1);
     if request.namespace.is_empty() {
         let shards = mesh.shards_after(after.as_ref());
-        return Ok(shards.map(|shard| &**shard).take(most).collect());
+        return Ok(shards.map(|shard| &**shard).take(max).collect());
     }
-    let namespace = existing(mesh, &namespace_id("namespace", &request.namespace)?)?;
+    let namespace = require_namespace(mesh, &namespace_id("namespace", &request.namespace)?)?;
     let first = after.map_or(0, |id| id.index.saturating_add(1));
     let numbers: BTreeSet<u32> = match request.shards.as_slice() {
-        [] => (first..namespace.spec.shards).take(most).collect(),
+        [] => (first..namespace.spec.shards).take(max).collect(),
         numbers => numbers.iter().copied().collect(),
     };
     let shards = numbers.range(first..).filter_map(|&index| {
         let namespace = namespace.id.clone();
         mesh.shard(&ShardId { namespace, index })
     });
-    Ok(shards.take(most).collect())
+    Ok(shards.take(max).collect())
 }
 
 fn item(shard: &Shard, splits: &BTreeMap<PeerId, LoadSplit>) -> Item {

@@ -12,7 +12,7 @@ use statemachine::{
 };
 use tonic::Response;
 
-use super::{bounded, namespace_id, revision, selected_namespaces};
+use super::{namespace_id, resolve_revision, selected_namespaces, truncate_changes};
 use crate::{
     Error,
     read::history::{self, ReadCancellation},
@@ -31,13 +31,13 @@ struct ShardComparison {
 impl Api {
     pub(super) async fn shards_diff(
         &self,
-        received: ServiceRequest<v1::DiffShardsRequest>,
+        rpc: ServiceRequest<v1::DiffShardsRequest>,
     ) -> Result<Response<v1::DiffShardsResponse>, Error> {
         let v1::DiffShardsRequest {
             namespace,
             from_revision,
             to_revision,
-        } = &received.message;
+        } = &rpc.message;
         let namespace = match namespace.as_str() {
             "" => None,
             given => Some(namespace_id("namespace", given)?),
@@ -45,9 +45,12 @@ impl Api {
         if *from_revision == 0 {
             return Err(Error::invalid("fromRevision", "name the earlier revision, from 1 on"));
         }
-        let view = self.view(&received).await?;
-        let of = |field: &str, asked: u64| revision(&view, &received.headers, field, asked);
-        let (from, to) = (of("fromRevision", *from_revision)?, of("toRevision", *to_revision)?);
+        let view = self.view(&rpc).await?;
+        let check_revision = |field: &str, requested: u64| resolve_revision(&view, &rpc.headers, field, requested);
+        let (from, to) = (
+            check_revision("fromRevision", *from_revision)?,
+            check_revision("toRevision", *to_revision)?,
+        );
         if from > to {
             let why = format!("revision {from} is after {to}: name the earlier one first");
             return Err(Error::invalid("fromRevision", why));
@@ -57,21 +60,21 @@ impl Api {
             let before = history::rewind(&view, after.clone(), from, cancellation)?;
             compare(&before, &after, namespace.as_ref(), cancellation)
         };
-        let call = &received.call;
-        let found = self.core.history.read(&call.request_id, call.deadline, read).await?;
-        let (changes, truncated) = bounded(found.changes);
-        let permille = (u64::from(found.moved) * 1_000).div_ceil(u64::from(found.shards.max(1)));
-        let answer = v1::DiffShardsResponse {
+        let call = &rpc.call;
+        let comparison = self.core.history.read(&call.request_id, call.deadline, read).await?;
+        let (changes, truncated) = truncate_changes(comparison.changes);
+        let permille = (u64::from(comparison.moved) * 1_000).div_ceil(u64::from(comparison.shards.max(1)));
+        let response = v1::DiffShardsResponse {
             changes,
-            loads: found.loads.into_values().collect(),
-            shards: found.shards,
-            moved: found.moved,
+            loads: comparison.loads.into_values().collect(),
+            shards: comparison.shards,
+            moved: comparison.moved,
             moved_permille: u32::try_from(permille).unwrap_or(u32::MAX),
             from_revision: from.0,
             to_revision: to.0,
             truncated,
         };
-        Ok(self.at(to, answer))
+        Ok(self.respond_at(to, response))
     }
 }
 
@@ -93,7 +96,7 @@ fn compare(
     }
     let mut compared = ShardComparison::default();
     for id in &namespaces {
-        if cancellation.is_over() {
+        if cancellation.is_cancelled() {
             return Err(history::deadline_error());
         }
         compared.add(before, after, id);
@@ -126,8 +129,8 @@ impl ShardComparison {
         };
         for changed in simulate::diff(before, after, id) {
             let (old, new) = (changed.before.unwrap_or_default(), changed.after.unwrap_or_default());
-            let there = old.1 != 0 && new.1 != 0;
-            let moved = there && old.0 != new.0;
+            let exists_in_both = old.1 != 0 && new.1 != 0;
+            let moved = exists_in_both && old.0 != new.0;
             self.moved += u32::from(moved);
             self.changes.push(v1::ShardChange {
                 namespace: id.to_string(),

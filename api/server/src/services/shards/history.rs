@@ -6,16 +6,16 @@ use proto::v1::{self, list_shard_history_response::Entry};
 use raft::View;
 use statemachine::{
     MeshState, OperationId, Record, Recorded, Revision,
-    record::{Cause, Kind, Plan, Shard, ShardId},
+    record::{Kind, MoveCause, Plan, Shard, ShardId},
 };
 use tonic::Response;
 
-use super::{missing, shard_id};
+use super::{missing_shard_error, shard_id};
 use crate::{
     Error,
     read::{
         cursor::Filter,
-        history::{ReadCancellation, changed},
+        history::{ReadCancellation, changed_record},
         paging::Page,
     },
     services::{Api, ServiceRequest},
@@ -28,17 +28,17 @@ const MOVE_CHANGES_MAX: usize = 16;
 impl Api {
     pub(super) async fn shard_history_page(
         &self,
-        received: ServiceRequest<v1::ListShardHistoryRequest>,
+        rpc: ServiceRequest<v1::ListShardHistoryRequest>,
     ) -> Result<Response<v1::ListShardHistoryResponse>, Error> {
         let v1::ListShardHistoryRequest {
             namespace,
             shard,
             limit,
             cursor,
-        } = &received.message;
+        } = &rpc.message;
         let shard = shard_id(namespace, *shard)?;
         let id = shard.to_string();
-        let view = self.view(&received).await?;
+        let view = self.view(&rpc).await?;
         let page = Page::begin(
             &self.core.pager,
             view,
@@ -53,12 +53,12 @@ impl Api {
                     .map_err(|_| Error::invalid("cursor", "not a cursor of this list"))?,
             ),
         };
-        let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
+        let (view, max) = (page.view.clone(), page.limit.saturating_add(1));
         let wanted = shard.clone();
         let read = move |cancellation: &ReadCancellation| {
             let mut entries = Vec::new();
-            for revision in view.changes_before(Kind::Shard, &id, below, most)? {
-                if cancellation.is_over() {
+            for revision in view.changes_before(Kind::Shard, &id, below, max)? {
+                if cancellation.is_cancelled() {
                     return Err(crate::read::history::deadline_error());
                 }
                 let Some(recorded) = view.unit(revision)? else { continue };
@@ -66,41 +66,41 @@ impl Api {
                     continue;
                 };
                 if let Some(plan) = plan_of(&view, &recorded, &id)? {
-                    name_plan(&mut entry, &plan, &wanted, &view.state().mesh);
+                    attribute_to_plan(&mut entry, &plan, &wanted, &view.state().mesh);
                 }
                 entries.push(entry);
             }
             Ok(entries)
         };
-        let call = &received.call;
+        let call = &rpc.call;
         let mut found: Vec<Entry> = self.core.history.read(&call.request_id, call.deadline, read).await?;
         let mesh = &page.view.state().mesh;
         for entry in &mut found {
-            explain(entry, mesh);
+            attribute_to_operation(entry, mesh);
             if let Some(shard) = &mut entry.shard {
                 convert::add_routing(shard, mesh);
             }
         }
         // A deleted shard still has a history until it is compacted.
         if found.is_empty() && page.after.is_none() && mesh.shard(&shard).is_none() {
-            return Err(missing(mesh, &shard));
+            return Err(missing_shard_error(mesh, &shard));
         }
         let (items, next_cursor) = page.fill(&self.core.pager, None, found.into_iter(), |last| {
             last.revision.to_string()
         });
-        let answer = v1::ListShardHistoryResponse {
+        let response = v1::ListShardHistoryResponse {
             items,
             next_cursor,
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(mesh),
         };
-        Ok(self.page(&page, answer))
+        Ok(self.respond_page(&page, response))
     }
 }
 
 /// Adds the requester and reason to a change that a controller made for an operation.
-fn explain(entry: &mut Entry, mesh: &MeshState) {
+fn attribute_to_operation(entry: &mut Entry, mesh: &MeshState) {
     let id = entry.operation.parse::<OperationId>().ok();
     let Some(operation) = id.and_then(|id| mesh.operation(&id)) else {
         return;
@@ -118,7 +118,7 @@ fn attribute(entry: &mut Entry, requester: &str, reason: &str, ticket: &str) {
     }
 }
 
-fn name_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &MeshState) {
+fn attribute_to_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &MeshState) {
     entry.plan = plan.id.to_string();
     attribute(
         entry,
@@ -130,7 +130,7 @@ fn name_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &MeshState) 
         let found = body
             .moves
             .iter()
-            .zip(body.whys())
+            .zip(body.move_reasons())
             .find(|(planned, _)| planned.shard == *shard);
         entry.why = found.map(|(_, why)| why).unwrap_or_default();
     }
@@ -138,14 +138,15 @@ fn name_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &MeshState) 
 
 /// Returns the plan whose move of a shard began, advanced or ended in a unit.
 ///
-/// A move does not store its plan. The unit that began it holds the plan's head, also after the plan was dropped.
+/// A move does not store its plan id. The unit that began the move contains the plan record, even if the plan was
+/// deleted since.
 fn plan_of(view: &View, recorded: &Recorded, id: &str) -> Result<Option<Arc<Plan>>, Error> {
     if let Some(plan) = advanced_plan(recorded) {
         return Ok(Some(plan));
     }
     let (before, after) = shard_change(recorded, id).unwrap_or_default();
     let moving = after.into_iter().chain(before).find_map(|shard| shard.moving.as_ref());
-    if moving.is_none_or(|moving| moving.cause != Cause::Balanced) {
+    if moving.is_none_or(|moving| moving.cause != MoveCause::Balanced) {
         return Ok(None);
     }
     for revision in view.changes_before(Kind::Shard, id, recorded.unit.position.revision, MOVE_CHANGES_MAX)? {
@@ -159,7 +160,7 @@ fn plan_of(view: &View, recorded: &Recorded, id: &str) -> Result<Option<Arc<Plan
 /// Returns the plan whose next moves a unit began.
 fn advanced_plan(recorded: &Recorded) -> Option<Arc<Plan>> {
     let (_, id) = recorded.unit.target.split_once('/')?;
-    match changed(recorded, Kind::Plan, id)? {
+    match changed_record(recorded, Kind::Plan, id)? {
         Record::Plan(plan) => Some(plan),
         _ => None,
     }
@@ -168,7 +169,7 @@ fn advanced_plan(recorded: &Recorded) -> Option<Arc<Plan>> {
 /// Returns a shard before and after a unit, or `None` if the unit did not change it.
 fn shard_change<'a>(recorded: &'a Recorded, id: &str) -> Option<(Option<&'a Shard>, Option<&'a Shard>)> {
     let mut all = recorded.unit.changes().iter();
-    let change = all.find(|change| change.key().is_some_and(|(kind, of)| kind == Kind::Shard && of == id))?;
+    let change = all.find(|change| change.key().is_some_and(|(kind, key)| kind == Kind::Shard && key == id))?;
     Some((shard(change.before.as_ref()), shard(change.after.as_ref())))
 }
 
@@ -177,16 +178,18 @@ fn entry(recorded: &Recorded, id: &str) -> Option<Entry> {
     let unit = &recorded.unit;
     let (before, after) = shard_change(recorded, id)?;
     let owner = before.and_then(|before| before.owner.as_ref());
-    let of = |shard: Option<&Shard>| {
+    let operation_of = |shard: Option<&Shard>| {
         let moving = shard?.moving.as_ref()?;
         moving.operation.as_ref().map(ToString::to_string)
     };
     // A move that waits for no peer ends in the unit that begins it. Only the unit's target then names the operation.
-    let begun = || match unit.action.as_str() {
+    let unit_operation = || match unit.action.as_str() {
         "shards.begin_moves" => unit.target.strip_prefix("operation/").map(str::to_owned),
         _ => None,
     };
-    let operation = of(after).or_else(|| of(before)).or_else(begun);
+    let operation = operation_of(after)
+        .or_else(|| operation_of(before))
+        .or_else(unit_operation);
     Some(Entry {
         revision: unit.position.revision.0,
         action: unit.action.clone(),

@@ -25,14 +25,14 @@ use super::{
 use crate::{
     Error,
     read::{cursor::Filter, paging::Page},
-    services::{Api, ServiceRequest, namespaces::existing},
+    services::{Api, ServiceRequest, namespaces::require_namespace},
     telemetry::metrics::PageLabels,
     wire::{convert, encoded::EncodedResponse},
 };
 
 /// If more than one in this many peers is selected, scanning all shards fills a page faster than merging per-owner
 /// indexes.
-const WALK_FROM: usize = 16;
+const FULL_SCAN_RATIO: usize = 16;
 
 /// The filter and sort order of a list request.
 struct Query {
@@ -87,7 +87,7 @@ impl Query {
     /// `not_found`: there is no such peer, or no such namespace.
     fn owners(&self, mesh: &MeshState) -> Result<Option<BTreeSet<PeerId>>, Error> {
         if let Some(id) = &self.namespace {
-            existing(mesh, id)?;
+            require_namespace(mesh, id)?;
         }
         if self.owner.is_none() && self.zone.is_empty() && self.selector.is_none() {
             return Ok(None);
@@ -95,7 +95,7 @@ impl Query {
         if let Some(id) = self.owner.as_ref().filter(|id| mesh.peer(id).is_none()) {
             return Err(Error::not_found("peer", id.as_str()));
         }
-        let fits = |peer: &&Arc<statemachine::record::Peer>| {
+        let is_selected = |peer: &&Arc<statemachine::record::Peer>| {
             self.owner.as_ref().is_none_or(|owner| *owner == peer.id)
                 && (self.zone.is_empty() || peer.spec.zone == self.zone)
                 && self
@@ -103,7 +103,7 @@ impl Query {
                     .as_ref()
                     .is_none_or(|selector| selector.matches(&peer.spec.labels))
         };
-        let owners = mesh.peers_after(None).filter(fits);
+        let owners = mesh.peers_after(None).filter(is_selected);
         Ok(Some(owners.map(|peer| peer.id.clone()).collect()))
     }
 
@@ -116,10 +116,10 @@ impl Query {
 impl Api {
     pub(super) async fn list_shards_page(
         &self,
-        received: ServiceRequest<v1::ListShardsRequest>,
+        rpc: ServiceRequest<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsResponse>, Error> {
-        let request = &received.message;
-        let view = self.view(&received).await?;
+        let request = &rpc.message;
+        let view = self.view(&rpc).await?;
         let query = Query::of(request, view.state().mesh.feature_level())?;
         let page = Page::begin(
             &self.core.pager,
@@ -128,58 +128,58 @@ impl Api {
             &request.cursor,
             Query::filter(request),
         )?;
-        let before = self.pages.get(&page.page_query());
-        if let Some(before) = before.as_ref().filter(|before| before.position == page.position) {
-            self.count("kept");
-            return Ok(self.encoded_page(&page, Arc::clone(&before.encoded)));
+        let cached = self.pages.get(&page.page_query());
+        if let Some(cached) = cached.as_ref().filter(|cached| cached.position == page.position) {
+            self.count_page("kept");
+            return Ok(self.encoded_page(&page, Arc::clone(&cached.encoded)));
         }
         let after = page.after.as_deref().map(str::parse::<ShardId>).transpose();
         let after = after.map_err(|_| Error::invalid("cursor", "not a cursor of this list"))?;
-        let mesh = page.mesh(&self.core.pager, &received.call).await?;
-        let found = found(&mesh, &query, after.as_ref(), page.limit.saturating_add(1))?;
+        let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
+        let found = select_shards(&mesh, &query, after.as_ref(), page.limit.saturating_add(1))?;
         let epoch = mesh.epoch();
         let shown = items_hash(&found, epoch);
-        let before = before.filter(|before| before.shown == shown);
-        self.count(if before.is_some() { "items" } else { "anew" });
-        let anew;
-        let (items, last) = match &before {
-            Some(before) => (before.items(), before.last.clone()),
+        let cached = cached.filter(|cached| cached.items_hash == shown);
+        self.count_page(if cached.is_some() { "items" } else { "anew" });
+        let fresh_items;
+        let (items, last) = match &cached {
+            Some(cached) => (cached.items(), cached.last.clone()),
             None => {
                 let last;
-                (anew, last) = encode_items(&page, &found, epoch);
-                (&*anew, last)
+                (fresh_items, last) = encode_items(&page, &found, epoch);
+                (&*fresh_items, last)
             }
         };
-        let rest = v1::ListShardsResponse {
+        let trailer = v1::ListShardsResponse {
             items: Vec::new(),
             next_cursor: match &last {
-                Some(last) => page.next(&self.core.pager, Some(&mesh), last.clone()),
+                Some(last) => page.next_cursor(&self.core.pager, Some(&mesh), last.clone()),
                 None => String::new(),
             },
             revision: page.revision().0,
             epoch: epoch.0,
             version_vector: convert::version_vector(&mesh),
         };
-        let encoded = EncodedResponse::new(&[items, &rest.to_wire()])?;
+        let encoded = EncodedResponse::new(&[items, &trailer.to_wire()])?;
         self.pages.put(Arc::new(CachedPage {
             page_query: page.page_query(),
             position: page.position,
-            shown,
+            items_hash: shown,
             last,
-            items: items.len(),
+            items_len: items.len(),
             encoded: Arc::clone(&encoded),
         }));
         Ok(self.encoded_page(&page, encoded))
     }
 
-    fn count(&self, made: &'static str) {
+    fn count_page(&self, made: &'static str) {
         let pages = &self.core.metrics.shard_pages;
         pages.get_or_create(&PageLabels { made }).inc();
     }
 
     /// Builds a response from an already encoded page.
     fn encoded_page(&self, page: &Page, encoded: Arc<EncodedResponse>) -> Response<v1::ListShardsResponse> {
-        let mut response = self.page(page, v1::ListShardsResponse::default());
+        let mut response = self.respond_page(page, v1::ListShardsResponse::default());
         response.extensions_mut().insert(encoded);
         response
     }
@@ -187,8 +187,8 @@ impl Api {
 
 /// Encodes a page's items as a message without other fields. Also returns the last item's name if more remain.
 fn encode_items(page: &Page, found: &[Arc<Shard>], epoch: Epoch) -> (Bytes, Option<String>) {
-    let shards = found.iter().map(|shard| convert::shard_in(shard, epoch));
-    let (items, last) = page.fit(shards, |last| format!("{}/{}", last.namespace, last.shard));
+    let shards = found.iter().map(|shard| convert::shard_in_epoch(shard, epoch));
+    let (items, last) = page.take_items(shards, |last| format!("{}/{}", last.namespace, last.shard));
     let items = v1::ListShardsResponse {
         items,
         ..v1::ListShardsResponse::default()
@@ -196,8 +196,13 @@ fn encode_items(page: &Page, found: &[Arc<Shard>], epoch: Epoch) -> (Bytes, Opti
     (items.to_wire(), last)
 }
 
-/// Returns the next shards of a list, at most `most`.
-fn found(mesh: &MeshState, query: &Query, after: Option<&ShardId>, most: usize) -> Result<Vec<Arc<Shard>>, Error> {
+/// Returns the next shards of a list, at most `max`.
+fn select_shards(
+    mesh: &MeshState,
+    query: &Query,
+    after: Option<&ShardId>,
+    max: usize,
+) -> Result<Vec<Arc<Shard>>, Error> {
     let owners = query.owners(mesh)?;
     let last = match after {
         None => None,
@@ -208,9 +213,9 @@ fn found(mesh: &MeshState, query: &Query, after: Option<&ShardId>, most: usize) 
         ),
     };
     let shards = match query.sort {
-        Sort::Unspecified | Sort::Id => by_id(mesh, query, owners.as_ref(), after, most),
-        Sort::Owner => by_owner(mesh, query, owners.as_ref(), last, most),
-        Sort::Changed => by_change(mesh, query, owners.as_ref(), last, most),
+        Sort::Unspecified | Sort::Id => by_id(mesh, query, owners.as_ref(), after, max),
+        Sort::Owner => by_owner(mesh, query, owners.as_ref(), last, max),
+        Sort::Changed => by_change(mesh, query, owners.as_ref(), last, max),
     };
     Ok(shards)
 }
@@ -220,23 +225,23 @@ fn by_id(
     query: &Query,
     owners: Option<&BTreeSet<PeerId>>,
     after: Option<&ShardId>,
-    most: usize,
+    max: usize,
 ) -> Vec<Arc<Shard>> {
     let Some(owners) = owners else {
         let shards = walk(mesh, query, after).filter(|shard| query.selects(shard));
-        return shards.take(most).cloned().collect();
+        return shards.take(max).cloned().collect();
     };
-    if owners.len() > 1 && owners.len() * WALK_FROM > mesh.peers_after(None).count() {
+    if owners.len() > 1 && owners.len() * FULL_SCAN_RATIO > mesh.peers_after(None).count() {
         let shards = walk(mesh, query, after).filter(|shard| query.selects(shard) && is_owned(shard, owners));
-        return shards.take(most).cloned().collect();
+        return shards.take(max).cloned().collect();
     }
-    let of = |owner| {
+    let owned_by = |owner| {
         let shards = mesh.owned_after(owner, after);
-        shards.filter(|shard| query.selects(shard)).take(most)
+        shards.filter(|shard| query.selects(shard)).take(max)
     };
-    let mut shards: Vec<_> = owners.iter().flat_map(of).cloned().collect();
+    let mut shards: Vec<_> = owners.iter().flat_map(owned_by).cloned().collect();
     shards.sort_by(|a, b| a.id.cmp(&b.id));
-    shards.truncate(most);
+    shards.truncate(max);
     shards
 }
 
@@ -245,34 +250,34 @@ fn by_owner(
     query: &Query,
     owners: Option<&BTreeSet<PeerId>>,
     last: Option<&Shard>,
-    most: usize,
+    max: usize,
 ) -> Vec<Arc<Shard>> {
     let Some(owners) = owners else {
         let shards = mesh.shards_by_owner(last).filter(|shard| query.selects(shard));
-        return shards.take(most).cloned().collect();
+        return shards.take(max).cloned().collect();
     };
-    let reached = last.and_then(|shard| shard.owner.as_ref());
-    let left = owners
+    let last_owner = last.and_then(|shard| shard.owner.as_ref());
+    let remaining = owners
         .iter()
-        .filter(|owner| reached.is_none_or(|reached| *owner >= reached));
-    let of = |owner| {
-        let within = last.filter(|_| reached == Some(owner)).map(|shard| &shard.id);
+        .filter(|owner| last_owner.is_none_or(|last_owner| *owner >= last_owner));
+    let owned_by = |owner| {
+        let within = last.filter(|_| last_owner == Some(owner)).map(|shard| &shard.id);
         mesh.owned_after(owner, within)
     };
-    let shards = left.flat_map(of).filter(|shard| query.selects(shard));
-    shards.take(most).cloned().collect()
+    let shards = remaining.flat_map(owned_by).filter(|shard| query.selects(shard));
+    shards.take(max).cloned().collect()
 }
 
 /// Sorts by last change, newest first, then by id. No index has this order, so it scans all selected shards and keeps
-/// the first `most`.
+/// the first `max`.
 fn by_change(
     mesh: &MeshState,
     query: &Query,
     owners: Option<&BTreeSet<PeerId>>,
     last: Option<&Shard>,
-    most: usize,
+    max: usize,
 ) -> Vec<Arc<Shard>> {
-    fn place(shard: &Shard) -> (Reverse<Revision>, &ShardId) {
+    fn sort_key(shard: &Shard) -> (Reverse<Revision>, &ShardId) {
         (Reverse(shard.meta.changed.revision), &shard.id)
     }
     let mut first = BTreeMap::new();
@@ -281,14 +286,14 @@ fn by_change(
         Some(owners) => Box::new(owners.iter().flat_map(|owner| mesh.owned_after(owner, None))),
     };
     for shard in all.filter(|shard| query.selects(shard)) {
-        let at = place(shard);
-        let shown = last.is_some_and(|last| at <= place(last));
-        let full = first.len() >= most;
-        let too_far = full && first.last_key_value().is_some_and(|(farthest, _)| *farthest < at);
-        if shown || too_far {
+        let key = sort_key(shard);
+        let already_returned = last.is_some_and(|last| key <= sort_key(last));
+        let full = first.len() >= max;
+        let too_far = full && first.last_key_value().is_some_and(|(farthest, _)| *farthest < key);
+        if already_returned || too_far {
             continue;
         }
-        first.insert(at, shard);
+        first.insert(key, shard);
         if full {
             first.pop_last();
         }

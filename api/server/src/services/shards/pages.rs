@@ -14,11 +14,11 @@ use crate::{read::paging::PageQuery, wire::encoded::EncodedResponse};
 /// Maximum number of cached pages, regardless of their size.
 const PAGES_MAX: usize = 256;
 /// Lifetime of a cached page.
-const KEEP: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_secs(60);
 
 /// LRU cache of pages, most recently used last.
 pub(crate) struct PageCache {
-    kept: Mutex<VecDeque<(Instant, Arc<CachedPage>)>>,
+    entries: Mutex<VecDeque<(Instant, Arc<CachedPage>)>>,
     bytes_max: usize,
 }
 
@@ -27,11 +27,11 @@ pub(crate) struct CachedPage {
     pub(crate) page_query: PageQuery,
     pub(crate) position: Position,
     /// Hash of its items: see [`items_hash`].
-    pub(crate) shown: Hash,
+    pub(crate) items_hash: Hash,
     /// The name of its last item, if more remain.
     pub(crate) last: Option<String>,
     /// The encoded length of its items, which come first in the message.
-    pub(crate) items: usize,
+    pub(crate) items_len: usize,
     /// The encoded response.
     pub(crate) encoded: Arc<EncodedResponse>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct CachedPage {
 impl CachedPage {
     /// Returns the encoded items.
     pub(crate) fn items(&self) -> &[u8] {
-        self.encoded.message().get(..self.items).unwrap_or_default()
+        self.encoded.message().get(..self.items_len).unwrap_or_default()
     }
 }
 
@@ -61,14 +61,14 @@ pub(crate) fn items_hash(found: &[Arc<Shard>], epoch: Epoch) -> Hash {
 impl PageCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
-            kept: Mutex::default(),
+            entries: Mutex::default(),
             bytes_max,
         }
     }
 
     /// Returns the latest page cached for this query.
     pub(crate) fn get(&self, page_query: &PageQuery) -> Option<Arc<CachedPage>> {
-        let mut kept = self.kept.lock();
+        let mut kept = self.entries.lock();
         // Trims first, because entries expire, and grow when their JSON form is added.
         self.trim(&mut kept);
         let at = kept.iter().position(|(_, page)| page.page_query == *page_query)?;
@@ -80,9 +80,9 @@ impl PageCache {
 
     /// Caches a page, and replaces any earlier page for its query.
     pub(crate) fn put(&self, page: Arc<CachedPage>) {
-        let mut kept = self.kept.lock();
+        let mut kept = self.entries.lock();
         kept.retain(|(_, other)| other.page_query != page.page_query);
-        kept.push_back((Instant::now() + KEEP, page));
+        kept.push_back((Instant::now() + TTL, page));
         self.trim(&mut kept);
     }
 
@@ -112,9 +112,9 @@ mod tests {
                 timeline: TimelineId(1),
                 revision: Revision(1),
             },
-            shown: items_hash(&[], Epoch(1)),
+            items_hash: items_hash(&[], Epoch(1)),
             last: None,
-            items: 0,
+            items_len: 0,
             encoded: EncodedResponse::new(&[&vec![0; bytes]]).unwrap(),
         })
     }
@@ -151,7 +151,7 @@ mod tests {
             .text(|| Ok(vec![b'x'; 500]));
         assert_eq!(text.unwrap().len(), 500);
         assert_eq!(["e", "f"].map(kept), [false, true]);
-        tokio::time::advance(KEEP).await;
+        tokio::time::advance(TTL).await;
         assert!(!kept("f"));
     }
 
@@ -161,7 +161,7 @@ mod tests {
         for bytes in [100, 200] {
             pages.put(page("a", bytes));
         }
-        assert_eq!(pages.kept.lock().len(), 1);
+        assert_eq!(pages.entries.lock().len(), 1);
         assert_eq!(pages.get(&page_query("a")).unwrap().encoded.message().len(), 200);
     }
 }

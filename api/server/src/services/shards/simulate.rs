@@ -20,15 +20,15 @@ use statemachine::{
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Response;
 
-use super::{bounded, namespace_id, selected_namespaces};
+use super::{namespace_id, selected_namespaces, truncate_changes};
 use crate::{
     Error,
     call::Call,
     limits::permits::QuotaPermit,
     read::history::ReadCancellation,
     services::{
-        Api, ServiceRequest, length_ms,
-        namespaces::{existing, strategy},
+        Api, ServiceRequest, duration_ms,
+        namespaces::{require_namespace, strategy},
     },
     wire::convert,
 };
@@ -65,9 +65,9 @@ impl SimulationRequest {
         });
         let nodes = nodes.collect::<Result<Vec<_>, Error>>()?;
         let without = message.without.iter().map(|id| peer("without", id));
-        let move_time_ms = length_ms("moveTime", message.move_time)?.unwrap_or(MOVE_TIME_MS);
+        let move_time_ms = duration_ms("moveTime", message.move_time)?.unwrap_or(MOVE_TIME_MS);
         if !MOVE_TIMES_MS.contains(&move_time_ms) {
-            let [min, max] = [*MOVE_TIMES_MS.start(), *MOVE_TIMES_MS.end()].map(api_input::duration::spell_ms);
+            let [min, max] = [*MOVE_TIMES_MS.start(), *MOVE_TIMES_MS.end()].map(api_input::duration::humanize_ms);
             let why = format!("must be between {min} and {max}");
             return Err(Error::invalid("moveTime", why));
         }
@@ -95,7 +95,10 @@ impl SimulationRequest {
 /// Validates a request's `moved_permille_max`.
 pub(in crate::services) fn check_ceiling(moved_permille_max: Option<u32>) -> Result<(), Error> {
     match moved_permille_max {
-        Some(1_001..) => Err(Error::invalid("movedPermilleMax", "tenths of a percent: 0 to 1000")),
+        Some(1_001..) => Err(Error::invalid(
+            "movedPermilleMax",
+            "must be 0 to 1000, in tenths of a percent",
+        )),
         Some(_) | None => Ok(()),
     }
 }
@@ -125,7 +128,7 @@ struct ScenarioResult {
 /// Permit for one simulation, within the node's limit and the caller's quota.
 struct SimulationPermit {
     _share: QuotaPermit<String>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Returns the error for a computation that missed its deadline.
@@ -148,29 +151,29 @@ impl Api {
         call: &Call,
         work: impl FnOnce(&ReadCancellation) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let place = self.simulation(call).await?;
+        let permit = self.acquire_simulation_permit(call).await?;
         let work = move |cancellation: &ReadCancellation| {
             // Released when the computation ends, even if the caller has stopped waiting.
-            let _place = place;
+            let _place = permit;
             work(cancellation)
         };
-        let done = self.core.history.read(&call.request_id, call.deadline, work).await;
-        done.map_err(|error| match error.code() {
+        let result = self.core.history.read(&call.request_id, call.deadline, work).await;
+        result.map_err(|error| match error.code() {
             Code::DeadlineExceeded => deadline_error(),
             _ => error,
         })
     }
 
     /// Waits for a permit for a CPU-heavy computation.
-    async fn simulation(&self, call: &Call) -> Result<SimulationPermit, Error> {
-        let share = self
-            .simulated_for
-            .take_of(&call.principal.subject, "simulations and reshapings", 1_000)?;
-        let place = std::sync::Arc::clone(&self.simulations).acquire_owned();
-        match tokio::time::timeout_at(call.deadline, place).await {
-            Ok(Ok(place)) => Ok(SimulationPermit {
+    async fn acquire_simulation_permit(&self, call: &Call) -> Result<SimulationPermit, Error> {
+        let share =
+            self.simulation_quota
+                .take_for_principal(&call.principal.subject, "simulations and reshapings", 1_000)?;
+        let permit = std::sync::Arc::clone(&self.simulations).acquire_owned();
+        match tokio::time::timeout_at(call.deadline, permit).await {
+            Ok(Ok(permit)) => Ok(SimulationPermit {
                 _share: share,
-                _place: place,
+                _permit: permit,
             }),
             Ok(Err(_)) | Err(_) => Err(deadline_error()),
         }
@@ -178,42 +181,43 @@ impl Api {
 
     pub(super) async fn handle_simulation(
         &self,
-        received: ServiceRequest<v1::SimulateShardsRequest>,
+        rpc: ServiceRequest<v1::SimulateShardsRequest>,
     ) -> Result<Response<v1::SimulateShardsResponse>, Error> {
-        let ServiceRequest { call, headers, message } = received;
+        let ServiceRequest { call, headers, message } = rpc;
         // Parses first, so that a large message is not held while waiting.
-        let asked = SimulationRequest::of(message)?;
+        let request = SimulationRequest::of(message)?;
         let view = self.read_view(&headers, &call).await?;
         let revision = view.position().revision;
         let loads = self.core.rebalancer.loads().smoothed;
-        let play = move |cancellation: &ReadCancellation| play(&view.state().mesh, &loads, &asked, cancellation);
-        let answer = v1::SimulateShardsResponse {
+        let play =
+            move |cancellation: &ReadCancellation| run_scenario(&view.state().mesh, &loads, &request, cancellation);
+        let response = v1::SimulateShardsResponse {
             revision: revision.0,
             ..self.run_computation(&call, play).await?
         };
-        Ok(self.at(revision, answer))
+        Ok(self.respond_at(revision, response))
     }
 }
 
-fn play(
+fn run_scenario(
     mesh: &MeshState,
     loads: &Loads,
-    asked: &SimulationRequest,
+    request: &SimulationRequest,
     cancellation: &ReadCancellation,
 ) -> Result<v1::SimulateShardsResponse, Error> {
-    if let Some(id) = &asked.namespace {
-        existing(mesh, id)?;
+    if let Some(id) = &request.namespace {
+        require_namespace(mesh, id)?;
     }
-    let mut played = ScenarioResult::default();
-    let mut stage = simulate::Stage::new(mesh, &asked.scenario, loads)?;
-    for id in selected_namespaces(mesh, asked.namespace.as_ref()) {
-        let namespace = existing(mesh, &id)?;
+    let mut result = ScenarioResult::default();
+    let mut stage = simulate::Simulator::new(mesh, &request.scenario, loads)?;
+    for id in selected_namespaces(mesh, request.namespace.as_ref()) {
+        let namespace = require_namespace(mesh, &id)?;
         let simulation = stage
-            .play(mesh, namespace, &|| !cancellation.is_over())?
+            .simulate(mesh, namespace, &|| !cancellation.is_cancelled())?
             .ok_or_else(deadline_error)?;
-        played.add(mesh, namespace, &simulation, asked.moved_permille_max);
+        result.add(mesh, namespace, &simulation, request.moved_permille_max);
     }
-    Ok(played.answer(mesh, asked))
+    Ok(result.into_response(mesh, request))
 }
 
 impl ScenarioResult {
@@ -225,26 +229,26 @@ impl ScenarioResult {
         ceiling: Option<u32>,
     ) {
         let (id, policy) = (&namespace.id, &namespace.spec.policy);
-        let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+        let to_u32 = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
         self.shards += simulation.shards;
-        self.unavoidable += small(simulation.unavoidable());
-        self.copied += small(simulation.copied);
-        self.unowned += small(simulation.unowned);
-        self.held += small(simulation.held);
+        self.unavoidable += to_u32(simulation.unavoidable());
+        self.copied += to_u32(simulation.copied);
+        self.unowned += to_u32(simulation.unowned);
+        self.held += to_u32(simulation.held);
         if simulation.unowned > 0
             && self
                 .most_unowned
                 .as_ref()
-                .is_none_or(|(most, _)| u64::from(*most) < simulation.unowned)
+                .is_none_or(|(max, _)| u64::from(*max) < simulation.unowned)
         {
-            self.most_unowned = Some((small(simulation.unowned), id.clone()));
+            self.most_unowned = Some((to_u32(simulation.unowned), id.clone()));
         }
         let (share, limit) = (
-            small(simulation.avoidable_permille()),
+            to_u32(simulation.avoidable_permille()),
             ceiling.unwrap_or(policy.moved_permille_max),
         );
-        let nearer = |(other, most, _): &(u32, u32, NamespaceId)| {
-            i64::from(*most) - i64::from(*other) > i64::from(limit) - i64::from(share)
+        let nearer = |(other, max, _): &(u32, u32, NamespaceId)| {
+            i64::from(*max) - i64::from(*other) > i64::from(limit) - i64::from(share)
         };
         if self.closest_to_limit.as_ref().is_none_or(nearer) {
             self.closest_to_limit = Some((share, limit, id.clone()));
@@ -283,23 +287,23 @@ impl ScenarioResult {
                 peer: peer.to_string(),
                 ..v1::ShardLoad::default()
             });
-            load.owned_before += small(before.owned);
-            load.owned_after += small(after.owned);
-            load.replicas_before += small(before.copies);
-            load.replicas_after += small(after.copies);
+            load.owned_before += to_u32(before.owned);
+            load.owned_after += to_u32(after.owned);
+            load.replicas_before += to_u32(before.copies);
+            load.replicas_after += to_u32(after.copies);
         }
     }
 
-    fn answer(self, mesh: &MeshState, asked: &SimulationRequest) -> v1::SimulateShardsResponse {
+    fn into_response(self, mesh: &MeshState, request: &SimulationRequest) -> v1::SimulateShardsResponse {
         let moved = u32::try_from(self.changes.len()).unwrap_or(u32::MAX);
         let permille = (u64::from(moved) * 1_000).div_ceil(u64::from(self.shards.max(1)));
         let settings = mesh.settings();
-        let of_all = u64::from(moved).div_ceil(settings.moves_max.max(1));
-        let of_peer = self.peers.values().max().copied().unwrap_or_default();
-        let of_peer = of_peer.div_ceil(settings.moves_per_peer_max.max(1));
-        let rounds = self.rounds.max(of_all).max(of_peer);
-        let guardrails = self.guardrails(mesh, &asked.scenario);
-        let (changes, truncated) = bounded(self.changes);
+        let mesh_rounds = u64::from(moved).div_ceil(settings.moves_max.max(1));
+        let peer_rounds = self.peers.values().max().copied().unwrap_or_default();
+        let peer_rounds = peer_rounds.div_ceil(settings.moves_per_peer_max.max(1));
+        let rounds = self.rounds.max(mesh_rounds).max(peer_rounds);
+        let guardrails = self.guardrails(mesh, &request.scenario);
+        let (changes, truncated) = truncate_changes(self.changes);
         v1::SimulateShardsResponse {
             changes,
             loads: self.loads.into_values().collect(),
@@ -312,7 +316,7 @@ impl ScenarioResult {
             guardrails,
             revision: 0,
             rounds: u32::try_from(rounds).unwrap_or(u32::MAX),
-            estimated: Some(convert::duration(rounds.saturating_mul(asked.move_time_ms))),
+            estimated: Some(convert::duration(rounds.saturating_mul(request.move_time_ms))),
             at_most: Some(convert::duration(rounds.saturating_mul(self.move_ms_max))),
             truncated,
         }
@@ -343,7 +347,7 @@ impl ScenarioResult {
             all.push(Guardrail {
                 rule: "peer_owns_shards".to_owned(),
                 measured: format!(
-                    "{} paused or disabled shards on peers that go: a drain waits until they are resumed, enabled or left behind",
+                    "{} paused or disabled shards on leaving peers: a drain waits until they are resumed, enabled or left behind",
                     self.held
                 ),
                 limit: "any number".to_owned(),
@@ -352,15 +356,15 @@ impl ScenarioResult {
         }
         let zones: BTreeSet<&str> = scenario.without_zones.iter().map(String::as_str).collect();
         let named: BTreeSet<&PeerId> = scenario.without.iter().collect();
-        let going = mesh.peers_after(None).map(|peer| &**peer);
-        let going = going.filter(|peer| named.contains(&peer.id) || zones.contains(peer.spec.zone.as_str()));
-        let going: BTreeSet<&PeerId> = going.map(|peer| &peer.id).collect();
+        let leaving = mesh.peers_after(None).map(|peer| &**peer);
+        let leaving = leaving.filter(|peer| named.contains(&peer.id) || zones.contains(peer.spec.zone.as_str()));
+        let leaving: BTreeSet<&PeerId> = leaving.map(|peer| &peer.id).collect();
         // Uses the drain's own rule, which differs for one named peer and for several.
-        let needed = match going.len() {
+        let needed = match leaving.len() {
             0 | 1 if zones.is_empty() => mesh.settings().peers_active_min,
-            _ => drain_peers::needed(mesh),
+            _ => drain_peers::active_peers_min(mesh),
         };
-        if let Some(worst) = drain_peers::active_left(mesh, &going, needed) {
+        if let Some(worst) = drain_peers::fewest_active_left(mesh, &leaving, needed) {
             all.push(Guardrail {
                 rule: "active_peers_low".to_owned(),
                 measured: format!("{} in cluster {}", worst.left, worst.cluster),

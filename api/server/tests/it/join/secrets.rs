@@ -123,7 +123,7 @@ async fn partitioned_follower_and_empty_cluster_return_a_retryable_error() {
     let world = World::with_partitions().await;
     let pod = orders(&world).await;
     let follower = world.follower_number();
-    (1..=3).for_each(|node| world.network.part(follower, node));
+    (1..=3).for_each(|node| world.network.partition(follower, node));
     let mut peer = pod.join("orders", "a", 1).await;
     peer.node = follower;
     let empty = world.second_region(1).await;

@@ -20,21 +20,21 @@ pub struct Args {
 /// Shows the plan before it asks. A plan's moves never change, so its id pins what is approved.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let mut asks = !args.mutation.yes && !args.mutation.dry_run;
-    if asks && app.streams.can_ask {
+    let mut needs_prompt = !args.mutation.yes && !args.mutation.dry_run;
+    if needs_prompt && app.streams.can_prompt {
         let plan = super::fetch(&client, &args.plan).await?;
         // A plan never becomes pending again. The mesh refuses the request, with the reason.
-        asks = plan.state() == State::Pending;
-        if asks {
-            report::for_prompt(app, &plan);
+        needs_prompt = plan.state() == State::Pending;
+        if needs_prompt {
+            report::show_before_prompt(app, &plan);
         }
     }
-    prompt::confirm(app, !asks, &format!("Approve plan {}?", args.plan)).await?;
+    prompt::confirm(app, !needs_prompt, &format!("Approve plan {}?", args.plan)).await?;
     let mut request = ApproveRebalancePlanRequest {
         id: args.plan,
         ..Default::default()
     };
     args.mutation.apply(&mut request);
-    let answer = client.approve_rebalance_plan(request).await?;
-    report::changed(app, answer, &args.mutation, args.wait.limit()).await
+    let response = client.approve_rebalance_plan(request).await?;
+    report::show_change(app, response, &args.mutation, args.wait.limit()).await
 }

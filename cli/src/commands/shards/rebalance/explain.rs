@@ -17,7 +17,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         peer: args.peer.unwrap_or_default(),
     };
     let explanation = app.client()?.explain_rebalancer(request).await?.message;
-    listing::response(app, &explanation, controller::NAME, |look| {
-        controller::explanation(&explanation, look)
+    listing::show_response(app, &explanation, controller::NAME, |display| {
+        controller::explanation(&explanation, display)
     })
 }

@@ -15,8 +15,8 @@ use crate::{
     failure::Failure,
     listing,
     output::{
-        clean,
         rebalance::{self, events, progress},
+        sanitize,
     },
     progress::Spinner,
     values,
@@ -42,18 +42,18 @@ impl WaitArgs {
 }
 
 /// Prints a version of a plan. Takes the previous version, if any, and the new one.
-pub type Print = fn(&mut App<'_>, Option<&RebalancePlan>, &RebalancePlan) -> Result<(), Failure>;
+pub type PlanPrinter = fn(&mut App<'_>, Option<&RebalancePlan>, &RebalancePlan) -> Result<(), Failure>;
 
 /// Follows a plan until its last move has ended, or `limit` has passed. Returns its latest version.
-pub async fn until_settled(
+pub async fn wait_until_settled(
     app: &mut App<'_>,
     mut plan: RebalancePlan,
     limit: Duration,
-    print: Print,
+    print: PlanPrinter,
 ) -> Result<RebalancePlan, Failure> {
     let deadline = Instant::now() + limit;
     let resume = format!("follow it with `mesh shards rebalance watch {}`", plan.id);
-    app.on_interrupt(
+    app.set_interrupt_message(
         "detached; the plan continues",
         format!("{resume}, or stop it with `cancel`"),
     );
@@ -78,7 +78,7 @@ pub async fn until_settled(
                     spinner.suspend(|| print(app, Some(&plan), &newer))?;
                     plan = newer;
                 }
-                spinner.show(&progress::summary(&plan, app.look()));
+                spinner.show(&progress::summary(&plan, app.display_options()));
             }
         }
     }
@@ -97,19 +97,19 @@ fn plan_in(message: WatchMessage) -> Option<RebalancePlan> {
     }
 }
 
-/// Prints a line of progress for people. The other formats get only the result.
+/// Prints a progress line in table formats. The other formats print only the result.
 pub fn print_milestone(
     app: &mut App<'_>,
     before: Option<&RebalancePlan>,
     after: &RebalancePlan,
 ) -> Result<(), Failure> {
     if app.format().is_table() {
-        app.text(&events::plan(before, after, app.look()))?;
+        app.print(&events::plan_line(before, after, app.display_options()))?;
     }
     Ok(app.streams.flush()?)
 }
 
-/// Prints the whole plan for programs. People get the moves that did not go as planned.
+/// Prints the result. Table formats list only skipped and failed moves; other formats print the whole plan.
 pub async fn print_result(app: &mut App<'_>, last: &RebalancePlan) -> Result<(), Failure> {
     let moves = last.progress.unwrap_or_default();
     if app.format().is_table() && moves.skipped == 0 && moves.failed == 0 {
@@ -118,22 +118,22 @@ pub async fn print_result(app: &mut App<'_>, last: &RebalancePlan) -> Result<(),
     // Watches leave out the moves.
     let plan = super::fetch(&app.client()?, &last.id).await?;
     if !app.format().is_table() {
-        return listing::one(app, &plan);
+        return listing::show_record(app, &plan);
     }
-    match rebalance::plan::exceptions(&plan, app.look()).as_str() {
+    match rebalance::plan::render_exceptions(&plan, app.display_options()).as_str() {
         "" => Ok(()),
-        table => Ok(app.text(&format!("\n{table}"))?),
+        table => Ok(app.print(&format!("\n{table}"))?),
     }
 }
 
 /// Fails unless the plan has completed. `limit` is the time for which it was followed.
 pub fn require_completed(app: &App<'_>, plan: &RebalancePlan, limit: Duration) -> Result<(), Failure> {
-    let (id, summary) = (clean(&plan.id), progress::summary(plan, app.look()));
+    let (id, summary) = (sanitize(&plan.id), progress::summary(plan, app.display_options()));
     let code = match plan.state() {
         State::Completed => return Ok(()),
         State::Pending | State::Executing => {
             let waited = api_client::duration::format(limit);
-            return Err(Failure::found(
+            return Err(Failure::new(
                 "deadline_exceeded",
                 format!("after {waited}, plan {id} is still {summary}"),
                 format!("only the wait has ended; {}", next_step(app, plan).unwrap_or_default()),
@@ -146,5 +146,5 @@ pub fn require_completed(app: &App<'_>, plan: &RebalancePlan, limit: Duration) -
         0 => "no shard moved; make a new plan with `mesh shards rebalance plan`".to_owned(),
         _ => format!("make a new plan, or undo this one with `mesh shards rebalance rollback {id}`"),
     };
-    Err(Failure::found(code, format!("plan {id} {summary}"), hint))
+    Err(Failure::new(code, format!("plan {id} {summary}"), hint))
 }

@@ -18,9 +18,11 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let plan = super::fetch(&app.client()?, &args.plan).await?;
-    listing::response(app, &plan, &plan.name(), |look| rebalance::plan::full(&plan, look))?;
+    listing::show_response(app, &plan, &plan.name(), |display| {
+        rebalance::plan::render(&plan, display)
+    })?;
     match next_step(app, &plan) {
-        Some(step) if app.format().is_table() => Ok(app.line(&format!("\n{step}"))?),
+        Some(step) if app.format().is_table() => Ok(app.print_line(&format!("\n{step}"))?),
         Some(_) | None => Ok(()),
     }
 }

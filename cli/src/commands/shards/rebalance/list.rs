@@ -18,7 +18,7 @@ pub struct Args {
     #[arg(long, value_name = "STATE", value_parser = state)]
     state: Option<State>,
     #[command(flatten)]
-    page: listing::Page,
+    page: listing::PageArgs,
     #[command(flatten)]
     watch: ListWatch,
 }
@@ -33,7 +33,7 @@ fn state(text: &str) -> Result<State, String> {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let state = args.state.unwrap_or_default().into();
     if args.watch.watch {
-        args.page.unwatched()?;
+        args.page.reject_for_watch()?;
         let request = WatchRebalancePlansRequest {
             snapshot: true,
             state,

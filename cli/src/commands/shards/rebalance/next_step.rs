@@ -4,13 +4,13 @@ use proto::v1::{RebalancePlan, rebalance_plan::State};
 
 use crate::{
     app::App,
-    output::{clean, rebalance::progress},
+    output::{rebalance::progress, sanitize},
 };
 
 /// Returns a sentence with the next command for a plan; none if the plan needs nothing more.
 pub fn next_step(app: &App<'_>, plan: &RebalancePlan) -> Option<String> {
-    let command = |verb: &str| format!("mesh shards rebalance {verb} {}", clean(&plan.id));
-    let yes = if app.streams.can_ask { "" } else { " --yes" };
+    let command = |verb: &str| format!("mesh shards rebalance {verb} {}", sanitize(&plan.id));
+    let yes = if app.streams.can_prompt { "" } else { " --yes" };
     let moves = plan.progress.unwrap_or_default();
     Some(match plan.state() {
         State::Pending if plan.needs_approval.is_empty() => format!("start it with `{}{yes}`", command("approve")),
@@ -19,7 +19,7 @@ pub fn next_step(app: &App<'_>, plan: &RebalancePlan) -> Option<String> {
             format!(
                 "approve it with `{}`; it then needs approval by {}",
                 command("approve"),
-                clean(progress::approvers(plan))
+                sanitize(progress::approvers(plan))
             )
         }
         State::Pending => format!("another person has to approve it with `{}`", command("approve")),

@@ -12,78 +12,79 @@ use crate::{
     listing,
     mutation::MutationArgs,
     output::{
-        DisplayOptions, clean,
+        DisplayOptions,
         rebalance::{self, progress},
+        sanitize,
     },
     preview,
 };
 
-/// Shows a plan on standard error, where the question about it follows.
-pub fn for_prompt(app: &mut App<'_>, plan: &RebalancePlan) {
-    let look = DisplayOptions {
+/// Prints a plan to standard error, before the prompt that asks about it.
+pub fn show_before_prompt(app: &mut App<'_>, plan: &RebalancePlan) {
+    let display = DisplayOptions {
         colour: app.streams.err_colour,
-        ..app.look()
+        ..app.display_options()
     };
-    app.streams.note(&rebalance::plan::full(plan, look));
+    app.streams.eprint(&rebalance::plan::render(plan, display));
 }
 
-/// Shows the response to a dry run with its checks. People get `text` in place of the plan.
-pub fn dry_run(app: &mut App<'_>, answer: &Answer<RebalancePlan>, text: &str) -> Result<(), Failure> {
+/// Prints the response to a dry run with its checks. Table formats print `text` instead of the plan.
+pub fn show_dry_run(app: &mut App<'_>, response: &Answer<RebalancePlan>, text: &str) -> Result<(), Failure> {
     if app.format().is_table() {
-        app.text(text)?;
-        return preview::checks(app, &answer.meta);
+        app.print(text)?;
+        return preview::print_checks(app, &response.meta);
     }
-    match preview::document(app, &answer.message, &answer.meta)? {
+    match preview::try_print_document(app, &response.message, &response.meta)? {
         true => Ok(()),
-        false => listing::one(app, &answer.message),
+        false => listing::show_record(app, &response.message),
     }
 }
 
 /// Shows the response to a change of an existing plan. Follows the plan for up to `wait`, if that is given.
-pub async fn changed(
+pub async fn show_change(
     app: &mut App<'_>,
-    answer: Answer<RebalancePlan>,
+    response: Answer<RebalancePlan>,
     args: &MutationArgs,
     wait: Option<Duration>,
 ) -> Result<(), Failure> {
     if args.dry_run {
-        let summary = progress::summary(&answer.message, app.look());
+        let summary = progress::summary(&response.message, app.display_options());
         let line = format!(
             "plan {} would be {summary} (dry run, nothing was changed)",
-            answer.message.id
+            response.message.id
         );
-        return dry_run(app, &answer, &format!("{}\n", clean(&line)));
+        return show_dry_run(app, &response, &format!("{}\n", sanitize(&line)));
     }
-    if answer.meta.replayed {
-        app.remark("note: already applied by an earlier attempt with this key");
+    if response.meta.replayed {
+        app.eprint_unless_json("note: already applied by an earlier attempt with this key");
     }
-    conclude(app, answer.message, wait).await
+    show_and_wait(app, response.message, wait).await
 }
 
 /// Ends a command with the plan's state and the next step. Follows the plan for up to `wait`, if that is given.
-pub async fn conclude(app: &mut App<'_>, plan: RebalancePlan, wait: Option<Duration>) -> Result<(), Failure> {
+pub async fn show_and_wait(app: &mut App<'_>, plan: RebalancePlan, wait: Option<Duration>) -> Result<(), Failure> {
     let is_table = app.format().is_table();
     match wait {
         Some(_) => {}
-        None if is_table => app.line(&clean(&format!(
+        None if is_table => app.print_line(&sanitize(&format!(
             "plan {} {}",
             plan.id,
-            progress::summary(&plan, app.look())
+            progress::summary(&plan, app.display_options())
         )))?,
-        None => listing::one(app, &plan)?,
+        None => listing::show_record(app, &plan)?,
     }
     let is_pending = plan.state() == State::Pending;
     match next_step(app, &plan) {
-        Some(step) if is_table && (is_pending || wait.is_none()) => app.line(&step)?,
+        Some(step) if is_table && (is_pending || wait.is_none()) => app.print_line(&step)?,
         // A wait may end with a problem document, which programs expect alone on standard error.
-        Some(step) if is_pending && wait.is_some() => app.note_if_terminal(&step),
-        Some(step) if is_pending => app.streams.note(&step),
+        Some(step) if is_pending && wait.is_some() => app.eprint_if_terminal(&step),
+        Some(step) if is_pending => app.streams.eprint(&step),
         Some(_) | None => {}
     }
     let Some(limit) = wait else {
         return Ok(());
     };
-    let last = follow::until_settled(app, plan, limit, follow::print_milestone).await?;
+    let last = follow::wait_until_settled(app, plan, limit, follow::print_milestone).await?;
     follow::print_result(app, &last).await?;
     follow::require_completed(app, &last, limit)
 }

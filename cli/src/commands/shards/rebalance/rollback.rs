@@ -24,5 +24,5 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let created = app.client()?.rollback_rebalance_plan(request).await?;
-    start::offer(app, created, &args.mutation, &args.wait).await
+    start::confirm_and_start(app, created, &args.mutation, &args.wait).await
 }

@@ -9,8 +9,8 @@ use crate::{
     failure::Failure,
     mutation::MutationArgs,
     output::{
-        clean,
         rebalance::{self, progress},
+        sanitize,
     },
     prompt,
 };
@@ -20,15 +20,15 @@ pub const HELP: &str = "The plan is stored as pending and shown. If you confirm,
     there is neither a terminal nor --yes; --wait then waits for the approval too. --dry-run stores nothing.";
 
 /// Shows the plan that was `created`, and starts it if the user agrees and needs no other approver.
-pub async fn offer(
+pub async fn confirm_and_start(
     app: &mut App<'_>,
     created: Answer<RebalancePlan>,
     args: &MutationArgs,
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
     if args.dry_run {
-        let text = draft(app, &created.message);
-        return report::dry_run(app, &created, &text);
+        let text = describe_dry_run(app, &created.message);
+        return report::show_dry_run(app, &created, &text);
     }
     let client = app.client()?;
     let mut plan = match created.meta.replayed {
@@ -36,39 +36,39 @@ pub async fn offer(
         true => super::fetch(&client, &created.message.id).await?,
         false => created.message,
     };
-    app.on_interrupt(
+    app.set_interrupt_message(
         "interrupted; the plan is stored",
         format!("see `mesh shards rebalance get {}`", plan.id),
     );
     // With `--yes`, a reader that closes the pipe early must not keep the plan from starting.
     let printed = match app.format().is_table() {
-        true => app.line(&rebalance::plan::full(&plan, app.look())),
+        true => app.print_line(&rebalance::plan::render(&plan, app.display_options())),
         false => Ok(()),
     };
     let may_start = plan.state() == State::Pending && plan.needs_approval.is_empty();
-    if may_start && (args.yes || app.streams.can_ask) {
+    if may_start && (args.yes || app.streams.can_prompt) {
         if !args.yes {
             confirm(app, &client, &plan, args).await?;
         }
         plan = approve(&client, &plan.id, args).await?;
     }
     printed?;
-    report::conclude(app, plan, wait.limit()).await
+    report::show_and_wait(app, plan, wait.limit()).await
 }
 
 /// Describes the plan of a dry run. Its id is left out, because no such plan exists.
-fn draft(app: &App<'_>, plan: &RebalancePlan) -> String {
+fn describe_dry_run(app: &App<'_>, plan: &RebalancePlan) -> String {
     let mut text = format!(
         "the plan would have {} (dry run, nothing was stored)\n",
-        progress::total(plan)
+        progress::format_total(plan)
     );
     if !plan.needs_approval.is_empty() && !plan.moves.is_empty() {
         text.push_str(&format!(
             "it would need approval by {}\n",
-            clean(progress::approvers(plan))
+            sanitize(progress::approvers(plan))
         ));
     }
-    match rebalance::plan::body(plan, app.look()).as_str() {
+    match rebalance::plan::body(plan, app.display_options()).as_str() {
         "" => text,
         body => format!("{text}\n{body}\n"),
     }
@@ -78,10 +78,10 @@ fn draft(app: &App<'_>, plan: &RebalancePlan) -> String {
 async fn confirm(app: &mut App<'_>, client: &Client, plan: &RebalancePlan, args: &MutationArgs) -> Result<(), Failure> {
     app.streams.flush()?;
     if !(app.format().is_table() && app.streams.out_is_terminal) {
-        report::for_prompt(app, plan);
+        report::show_before_prompt(app, plan);
     }
-    let id = clean(&plan.id);
-    if prompt::ask(app, &format!("Start plan {id} with {}?", progress::total(plan))).await? {
+    let id = sanitize(&plan.id);
+    if prompt::ask(app, &format!("Start plan {id} with {}?", progress::format_total(plan))).await? {
         return Ok(());
     }
     let request = CancelRebalancePlanRequest {
@@ -93,12 +93,12 @@ async fn confirm(app: &mut App<'_>, client: &Client, plan: &RebalancePlan, args:
         ..Default::default()
     };
     Err(match client.cancel_rebalance_plan(request).await {
-        Ok(_) => Failure::found(
+        Ok(_) => Failure::new(
             "declined",
             format!("not confirmed; plan {id} is cancelled, and no shard moved"),
             "",
         ),
-        Err(error) => Failure::found(
+        Err(error) => Failure::new(
             "declined",
             format!("not confirmed; cannot cancel plan {id}: {}", error.detail()),
             format!("see `mesh shards rebalance get {id}`"),
@@ -115,7 +115,7 @@ async fn approve(client: &Client, id: &str, args: &MutationArgs) -> Result<Rebal
         ..Default::default()
     };
     match client.approve_rebalance_plan(request).await {
-        Ok(answer) => Ok(answer.message),
+        Ok(response) => Ok(response.message),
         Err(error) => {
             let step =
                 format!(" (the new plan is stored; the step that failed is `mesh shards rebalance approve {id}`)");

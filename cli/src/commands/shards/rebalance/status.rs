@@ -12,7 +12,7 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
         true => super::fetch(&client, &rebalancer.plan).await.ok(),
         false => None,
     };
-    listing::response(app, &rebalancer, controller::NAME, |look| {
-        controller::status(&rebalancer, plan.as_ref(), look)
+    listing::show_response(app, &rebalancer, controller::NAME, |display| {
+        controller::status(&rebalancer, plan.as_ref(), display)
     })
 }

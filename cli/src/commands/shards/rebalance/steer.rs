@@ -32,8 +32,8 @@ pub async fn reject(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..Default::default()
     };
     args.mutation.apply(&mut request);
-    let answer = app.client()?.reject_rebalance_plan(request).await?;
-    report::changed(app, answer, &args.mutation, None).await
+    let response = app.client()?.reject_rebalance_plan(request).await?;
+    report::show_change(app, response, &args.mutation, None).await
 }
 
 pub async fn cancel(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
@@ -42,8 +42,8 @@ pub async fn cancel(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..Default::default()
     };
     args.mutation.apply(&mut request);
-    let answer = app.client()?.cancel_rebalance_plan(request).await?;
-    report::changed(app, answer, &args.mutation, None).await
+    let response = app.client()?.cancel_rebalance_plan(request).await?;
+    report::show_change(app, response, &args.mutation, None).await
 }
 
 pub async fn pause(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
@@ -52,8 +52,8 @@ pub async fn pause(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..Default::default()
     };
     args.mutation.apply(&mut request);
-    let answer = app.client()?.pause_rebalance_plan(request).await?;
-    report::changed(app, answer, &args.mutation, None).await
+    let response = app.client()?.pause_rebalance_plan(request).await?;
+    report::show_change(app, response, &args.mutation, None).await
 }
 
 pub async fn resume(app: &mut App<'_>, ResumeArgs { args, wait }: ResumeArgs) -> Result<(), Failure> {
@@ -62,6 +62,6 @@ pub async fn resume(app: &mut App<'_>, ResumeArgs { args, wait }: ResumeArgs) ->
         ..Default::default()
     };
     args.mutation.apply(&mut request);
-    let answer = app.client()?.resume_rebalance_plan(request).await?;
-    report::changed(app, answer, &args.mutation, wait.limit()).await
+    let response = app.client()?.resume_rebalance_plan(request).await?;
+    report::show_change(app, response, &args.mutation, wait.limit()).await
 }

@@ -18,7 +18,7 @@ use crate::{
     watching::{self, WatchArgs},
 };
 
-/// The subject and the duration of the watch.
+/// Arguments of `mesh shards rebalance watch`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_long_help = "Tables have a line for each tenth of a plan; -o wide and -o jsonl have one for every change. \
@@ -44,14 +44,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         };
         let mut log = events::EventLog::default();
         return watching::follow_with::<WatchMesh>(app, request, &args.watch, |message, app| {
-            Ok(log.lines(message, app.look()))
+            Ok(log.lines(message, app.display_options()))
         })
         .await;
     };
-    app.end_with_reader();
+    app.exit_on_closed_stdout();
     let plan = super::fetch(&app.client()?, id).await?;
     let limit = args.watch.limit.unwrap_or(args.timeout);
-    let last = follow::until_settled(app, plan, limit, print_version).await?;
+    let last = follow::wait_until_settled(app, plan, limit, print_version).await?;
     if app.format() != Format::Jsonl {
         follow::print_result(app, &last).await?;
     }
@@ -63,7 +63,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
 
 fn print_version(app: &mut App<'_>, before: Option<&RebalancePlan>, after: &RebalancePlan) -> Result<(), Failure> {
     if app.format() == Format::Jsonl {
-        listing::one(app, after)?;
+        listing::show_record(app, after)?;
     }
     follow::print_milestone(app, before, after)
 }

@@ -241,12 +241,12 @@ fn named(mesh: &Mesh) {
         fs::write(&bad, &good[..keep]).unwrap();
         let said = verify();
         assert!(
-            said.contains("breaks off") && said.contains("at byte "),
+            said.contains("is truncated") && said.contains("at byte "),
             "cut to {keep}: {said}"
         );
     }
     fs::write(&bad, b"-----BEGIN SOMETHING ELSE-----").unwrap();
-    assert!(verify().contains("this is no backup"));
+    assert!(verify().contains("not a backup file"));
     mesh.mesh(["backup", "verify", "/nowhere/at-all"])
         .expect_code(2)
         .unwrap();
@@ -557,7 +557,7 @@ fn unfit_backups_are_refused(mesh: &Mesh, restored: &Restored) {
     fs::write(dev(mesh).join("flipped.backup"), &flipped).unwrap();
     refused(restore(&config, "flipped.backup", confirm), 4, "at byte ");
     fs::write(dev(mesh).join("cut.backup"), &good[..good.len() / 2]).unwrap();
-    refused(restore(&config, "cut.backup", confirm), 4, "breaks off");
+    refused(restore(&config, "cut.backup", confirm), 4, "is truncated");
 
     let text = fs::read_to_string(&config).unwrap();
     let other = |from: &str, to: &str| {
@@ -768,11 +768,11 @@ fn one_node_recovers_from_a_lost_quorum_and_the_cluster_grows_again() {
     mesh.restart(left).unwrap();
     let gone = others.clone();
     for node in &gone {
-        mesh.wait_ended(*node, SOON).unwrap();
+        mesh.wait_for_exit(*node, SOON).unwrap();
     }
     let returning = mesh.node(gone[0]).unwrap().clone();
     for node in &gone {
-        mesh.forget(*node).unwrap();
+        mesh.remove_node(*node).unwrap();
     }
     mesh.wait_ready(left, SOON).unwrap();
     play(&mesh, LOST, "Check", &variables);

@@ -22,7 +22,7 @@ fn copy(from: &Path, to: &Path) {
 
 fn end(mesh: &mut Mesh, node: u64) {
     mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_ended(node, SOON).unwrap();
+    mesh.wait_for_exit(node, SOON).unwrap();
 }
 
 fn start(mesh: &mut Mesh, node: u64) {
@@ -34,7 +34,7 @@ fn start(mesh: &mut Mesh, node: u64) {
 fn is_refused(mesh: &mut Mesh, node: u64) {
     let before = agreed_by_the_others(mesh, node);
     mesh.restart(node).unwrap();
-    let ended = mesh.wait_ended(node, SOON).unwrap().unwrap();
+    let ended = mesh.wait_for_exit(node, SOON).unwrap().unwrap();
     assert_eq!(ended.code(), Some(3), "{}", mesh.logs());
     let said = fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
     let last = said.lines().last().unwrap();

@@ -159,7 +159,7 @@ fn refuses(mesh: &mut Mesh, file: &Path) -> Result<(), String> {
     let log = mesh.node(VICTIM).unwrap().log.clone();
     let before = fs::metadata(&log).map_or(0, |meta| meta.len());
     mesh.restart(VICTIM).unwrap();
-    let ended = mesh.wait_ended(VICTIM, Duration::from_secs(8));
+    let ended = mesh.wait_for_exit(VICTIM, Duration::from_secs(8));
     if ended.is_err() {
         mesh.kill(VICTIM).unwrap();
     }
@@ -211,7 +211,7 @@ fn a_directory_in_use_and_a_foreign_one_are_refused() {
     mesh.mesh(["peers", "get", "p1"]).ok().unwrap();
 
     mesh.signal(1, Signal::TERM).unwrap();
-    mesh.wait_ended(1, SOON).unwrap();
+    mesh.wait_for_exit(1, SOON).unwrap();
     let before = fs::read(node.data.join("IDENTITY")).unwrap();
     for (variable, what) in [
         ("MESHKIT_MESH__ID", "mesh"),
@@ -296,7 +296,7 @@ fn write(mesh: &Mesh, id: &str) {
 
 fn stop(mesh: &mut Mesh) {
     mesh.signal(VICTIM, Signal::TERM).unwrap();
-    mesh.wait_ended(VICTIM, SOON).unwrap();
+    mesh.wait_for_exit(VICTIM, SOON).unwrap();
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -108,7 +108,7 @@ fn log_level_changes_temporarily_and_every_line_names_its_request() {
     );
 
     // The level reverts automatically.
-    let back = "the log level is the configured one again";
+    let back = "configured log level restored";
     wait_until(SOON, back, || audited(back).len() == 1).unwrap();
     quiet(&mesh, at);
 

@@ -31,15 +31,15 @@ fn round_trip(mesh: &Mesh, node: u64) -> Duration {
 #[test]
 fn distant_voters_serve_with_default_settings() {
     let name = "e2e::distance::distant_voters_serve_with_default_settings";
-    if let Some(why) = Network::cannot_delay() {
+    if let Some(why) = Network::latency_skip_reason() {
         eprintln!("left out: {why}");
         return;
     }
     let Some(network) = Network::enter(name, 3).unwrap() else {
         return;
     };
-    let _wires = network.move_apart(TO_SWITCH).unwrap();
-    let mut mesh = Mesh::start_apart(network, Options::default()).unwrap();
+    let _wires = network.add_latency(TO_SWITCH).unwrap();
+    let mut mesh = Mesh::start_in_network(network, Options::default()).unwrap();
     wait_until(SOON, "the latency to be measured", || {
         mesh.ids()
             .into_iter()

@@ -59,7 +59,7 @@ fn removal_right_after_a_voter_dies_keeps_the_quorum() {
     // The dead voter can be removed, and the remaining two serve.
     let done = remove(&mesh, others[0], &[]).ok().unwrap();
     assert!(done.stdout.contains("2 voting"), "{done:?}");
-    mesh.forget(others[0]).unwrap();
+    mesh.remove_node(others[0]).unwrap();
     register(&mesh, &unique("by-two"));
 
     // With one of two voters dead, nothing can commit, so the removal does not start.
@@ -91,7 +91,10 @@ fn join_survives_the_death_of_the_leader() {
         let token = invite(&mesh, node);
         let led = leader(&mesh);
         mesh.join(node, &token).unwrap();
-        wait_until(SOON, "it to ask", || mesh.joining(node).contains("asks to join")).unwrap();
+        wait_until(SOON, "it to ask", || {
+            mesh.join_output(node).contains("is sending a join request")
+        })
+        .unwrap();
         thread::sleep(Duration::from_millis(delay));
         mesh.kill(led).unwrap();
         if joiner_too {
@@ -131,7 +134,7 @@ fn lost_nodes_that_return_together_after_a_recovery_exit() {
     // The two accept each other, but are not a quorum of their five members. One node's report of their removal stops
     // them.
     for node in [2, 3] {
-        let ended = mesh.wait_ended(node, SOON).unwrap().unwrap();
+        let ended = mesh.wait_for_exit(node, SOON).unwrap().unwrap();
         assert_eq!(ended.code(), Some(6), "{}", mesh.logs());
         let said = fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
         let last = said.lines().last().unwrap();
@@ -141,7 +144,7 @@ fn lost_nodes_that_return_together_after_a_recovery_exit() {
         );
     }
     for node in [2, 3, 4, 5] {
-        mesh.forget(node).unwrap();
+        mesh.remove_node(node).unwrap();
     }
     mesh.wait_ready(1, SOON).unwrap();
     register(&mesh, &unique("undisturbed"));

@@ -136,7 +136,7 @@ fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
 fn move_to_small_disk(mesh: &mut Mesh, node: u64, bytes: u64) {
     let data = mesh.node(node).unwrap().data.clone();
     mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_ended(node, SOON).unwrap();
+    mesh.wait_for_exit(node, SOON).unwrap();
     let kept = mesh.scratch().join("kept");
     fs::rename(&data, &kept).unwrap();
     fs::create_dir(&data).unwrap();
@@ -217,7 +217,7 @@ fn one_full_disk_does_not_stop_the_mesh() {
         !mesh.is_running(full).unwrap()
     })
     .unwrap();
-    let ended = mesh.wait_ended(full, SOON).unwrap().unwrap();
+    let ended = mesh.wait_for_exit(full, SOON).unwrap().unwrap();
     assert_eq!(ended.code(), Some(5));
     for file in [rest, more, filler] {
         fs::remove_file(file).unwrap();

@@ -385,7 +385,7 @@ fn load_follows_shards_through_a_hand_over_and_the_returned_peer_is_filled() {
     let refusal = fleet.answer("load heavy", SOON);
     assert_eq!(
         refusal["error"],
-        "cannot play load `heavy`: use one of steady, shifting, zipf, hot-peer"
+        "cannot simulate load `heavy`: use one of steady, shifting, zipf, hot-peer"
     );
     fleet.ends_well();
 }
@@ -454,7 +454,7 @@ fn no_lease_is_granted_after_a_recovery_until_old_leases_expire() {
     let began = Instant::now();
     mesh.restart(1).unwrap();
     for node in [2, 3] {
-        mesh.forget(node).unwrap();
+        mesh.remove_node(node).unwrap();
     }
     mesh.wait_ready(1, SOON).unwrap();
     wait_until(Duration::from_secs(60), "a lease is given", || {

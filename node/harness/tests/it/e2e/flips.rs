@@ -35,7 +35,7 @@ fn scrub_finds_a_flip_on_disk_although_the_data_is_cached() {
     let victim = follower(&mesh);
     // A restart flushes the state to disk, then reads and caches it.
     mesh.signal(victim, Signal::TERM).unwrap();
-    mesh.wait_ended(victim, SOON).unwrap();
+    mesh.wait_for_exit(victim, SOON).unwrap();
     mesh.restart(victim).unwrap();
     mesh.wait_ready(victim, SOON).unwrap();
     agreed(&mesh);

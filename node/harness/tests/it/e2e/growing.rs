@@ -89,12 +89,12 @@ pub fn caught_up(mesh: &mut Mesh, node: u64) {
     let mut ended = false;
     let waited = wait_until(JOINED, "the new node to catch up", || {
         ended = !mesh.is_running(node).unwrap();
-        ended || mesh.joining(node).contains("has caught up")
+        ended || mesh.join_output(node).contains("has caught up")
     });
     assert!(
         waited.is_ok() && !ended,
         "node {node}: {}\n{}",
-        mesh.joining(node),
+        mesh.join_output(node),
         mesh.logs()
     );
 }
@@ -124,7 +124,7 @@ pub fn shrink(mesh: &mut Mesh, node: u64) {
     mesh.mesh(["members", "remove", &node.to_string(), "--yes", "--reason", "a test"])
         .ok()
         .unwrap();
-    let ended = mesh.wait_ended(node, SOON).unwrap();
+    let ended = mesh.wait_for_exit(node, SOON).unwrap();
     assert!(ended.is_none_or(|status| status.code() == Some(6)), "{ended:?}");
 }
 
@@ -166,7 +166,7 @@ fn three_grow_to_five_and_shrink_again_under_load() {
     }
     for node in [5, 4] {
         shrink(&mut mesh, node);
-        mesh.forget(node).unwrap();
+        mesh.remove_node(node).unwrap();
     }
     voters(&mesh, 3);
     load.goes_on("writes after");
@@ -196,10 +196,10 @@ fn every_node_is_replaced_without_a_failed_write() {
         assert!(!ran.success() && ran.stderr.contains("node_removed"), "{ran:?}");
     }
     mesh.restart(2).unwrap();
-    let ended = mesh.wait_ended(2, SOON).unwrap().unwrap();
+    let ended = mesh.wait_for_exit(2, SOON).unwrap().unwrap();
     assert_eq!(ended.code(), Some(6), "{}", mesh.logs());
     for old in [1, 2, 3] {
-        mesh.forget(old).unwrap();
+        mesh.remove_node(old).unwrap();
     }
     voters(&mesh, 3);
     assert!(agreed(&mesh).0 > written);
@@ -300,12 +300,12 @@ fn the_runbooks_of_members_work() {
     play(&mut mesh, "grow-a-cluster.md");
     voters(&mesh, 4);
     play(&mut mesh, "replace-a-node.md");
-    mesh.wait_ended(2, SOON).unwrap();
-    mesh.forget(2).unwrap();
+    mesh.wait_for_exit(2, SOON).unwrap();
+    mesh.remove_node(2).unwrap();
     voters(&mesh, 4);
     play(&mut mesh, "decommission-a-node.md");
-    mesh.wait_ended(5, SOON).unwrap();
-    mesh.forget(5).unwrap();
+    mesh.wait_for_exit(5, SOON).unwrap();
+    mesh.remove_node(5).unwrap();
     voters(&mesh, 3);
     load.goes_on("writes after all");
     load.end();

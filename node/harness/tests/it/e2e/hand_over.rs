@@ -236,7 +236,7 @@ fn start_map(mesh: &Mesh) -> ShardMap {
 
 #[test]
 fn peer_and_router_work_with_a_released_leader_and_gain_endpoints_after_its_upgrade() {
-    Programs::find().unwrap().released().unwrap();
+    Programs::find().unwrap().check_released().unwrap();
     let mut mesh = Mesh::start_as(one_node(), Programs::RELEASED_NODE).unwrap();
     let mut fleet = Fleet::new(&mesh, &["p1"], 8);
     fleet.stop(&["p1"]);

@@ -45,7 +45,7 @@ fn service(mesh: &mut Mesh, node: u64, verb: &str) {
             if mesh.is_running(node).unwrap() {
                 mesh.signal(node, Signal::TERM).unwrap();
             }
-            mesh.wait_ended(node, SOON).unwrap();
+            mesh.wait_for_exit(node, SOON).unwrap();
         }
         "start meshkit-node" => {
             mesh.restart(node).unwrap();

@@ -676,7 +676,7 @@ fn requests_in_flight_complete_when_a_node_stops() {
     })
     .unwrap();
     mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_ended(node, SOON).unwrap();
+    mesh.wait_for_exit(node, SOON).unwrap();
     let outcomes = runtime().block_on(soon(busy)).unwrap();
     assert!(outcomes.len() > 3, "hardly anything was under way: {outcomes:?}");
     // The last request was not processed, and may be sent elsewhere. No request broke off halfway.

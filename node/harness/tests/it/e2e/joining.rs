@@ -43,7 +43,7 @@ fn join_token_is_valid_once_for_one_node_until_it_expires() {
     let mut place = 0;
     let mut elsewhere = |mesh: &Mesh, id: u64| {
         place += 1;
-        mesh.prepare(id, &mesh.scratch().join(format!("elsewhere-{place}")))
+        mesh.prepare_node(id, &mesh.scratch().join(format!("elsewhere-{place}")))
             .unwrap()
     };
 
@@ -110,7 +110,7 @@ fn join_token_is_valid_once_for_one_node_until_it_expires() {
     mesh.kill(4).unwrap();
     mesh.join(4, &second).unwrap();
     wait_until(SOON, "a member to say so", || {
-        mesh.joining(4).contains("is a member already")
+        mesh.join_output(4).contains("is a member already")
     })
     .unwrap();
     caught_up(&mut mesh, 4);
@@ -176,8 +176,8 @@ fn unsafe_promotions_and_removals_are_refused() {
     let removed = admin(&mesh).call("ListMembers", json!({})).ok().json["removed"][0]
         .as_u64()
         .unwrap();
-    mesh.wait_ended(removed, SOON).unwrap();
-    mesh.forget(removed).unwrap();
+    mesh.wait_for_exit(removed, SOON).unwrap();
+    mesh.remove_node(removed).unwrap();
     let led = leader(&mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != led).collect();
     mesh.kill(others[0]).unwrap();

@@ -29,7 +29,7 @@ fn connected_majority_elects_a_leader_while_the_old_one_reaches_only_one_of_it()
     let Some(network) = Network::enter(name, 5).unwrap() else {
         return;
     };
-    let mut mesh = Mesh::start_apart(network, Options::default()).unwrap();
+    let mut mesh = Mesh::start_in_network(network, Options::default()).unwrap();
     register(&mesh, &unique("before"));
     let old = leader(&mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != old).collect();
@@ -38,13 +38,13 @@ fn connected_majority_elects_a_leader_while_the_old_one_reaches_only_one_of_it()
     };
     mesh.kill(dead).unwrap();
     for other in [far, farther] {
-        mesh.network().unwrap().part_two(old, other).unwrap();
+        mesh.network().unwrap().partition_pair(old, other).unwrap();
     }
     led_by_one_of(&mesh, &[near, far, farther]);
     register(&mesh, &unique("meanwhile"));
 
     // The old leader has stepped down. Once isolated, it reports that in its status, its readiness and its log.
-    mesh.network().unwrap().part_two(old, near).unwrap();
+    mesh.network().unwrap().partition_pair(old, near).unwrap();
     let sdk = client(&mesh, "read");
     wait_until(SOON, "the old leader to be on its own", || {
         status_of(&mesh, &sdk, old).is_some_and(|status| status.unhealthy_reason.contains("reaches no other"))
@@ -60,7 +60,7 @@ fn connected_majority_elects_a_leader_while_the_old_one_reaches_only_one_of_it()
     assert!(log.contains("this node steps down as leader"), "{log}");
 
     for other in [near, far, farther] {
-        mesh.network().unwrap().join_two(old, other).unwrap();
+        mesh.network().unwrap().reconnect_pair(old, other).unwrap();
     }
     wait_until(SOON, "the old leader to follow", || {
         status_of(&mesh, &sdk, old).is_some_and(|status| status.quorum && status.unhealthy_reason.is_empty())

@@ -258,13 +258,13 @@ fn a_removed_node_stays_out(mesh: &mut Mesh) {
     assert_eq!(removed.json["items"].as_array().unwrap().len(), 2, "{removed:?}");
 
     // It exits with code 6, and does so again after a restart.
-    mesh.wait_ended(3, SOON).unwrap();
+    mesh.wait_for_exit(3, SOON).unwrap();
     let told = wait_until(SOON, "dev to report it", || {
         mesh.logs().contains("ended with exit code 6")
     });
     told.unwrap_or_else(|error| panic!("{error}: {}", mesh.logs()));
     mesh.restart(3).unwrap();
-    let status = mesh.wait_ended(3, SOON).unwrap().unwrap();
+    let status = mesh.wait_for_exit(3, SOON).unwrap().unwrap();
     assert_eq!(status.code(), Some(6), "{}", mesh.logs());
     for node in [1, 2] {
         match send_hello(mesh, node, Some(&own(mesh, 3)), 3, node) {

@@ -58,11 +58,11 @@ impl Partitioned {
         let network = mesh.network().unwrap();
         let others: Vec<u64> = mesh.ids().into_iter().filter(|other| *other != node).collect();
         for other in &others {
-            assert!(network.reaches(node, *other) && network.reaches(*other, node));
+            assert!(network.can_reach(node, *other) && network.can_reach(*other, node));
         }
-        network.part(node).unwrap();
+        network.isolate(node).unwrap();
         for other in &others {
-            assert!(!network.reaches(node, *other) && !network.reaches(*other, node));
+            assert!(!network.can_reach(node, *other) && !network.can_reach(*other, node));
         }
         let sdk = client(&mesh, "read");
         // It loses its leader, but still serves local reads.
@@ -124,7 +124,7 @@ impl Partitioned {
     /// Heals the partition. Returns the mesh once the node has received a snapshot and caught up.
     fn healed(self) -> Mesh {
         self.stands_still();
-        self.mesh.network().unwrap().join(self.node).unwrap();
+        self.mesh.network().unwrap().reconnect(self.node).unwrap();
         wait_until(SOON, "a snapshot", || snapshots(&self.mesh, self.node) > self.snapshots).unwrap();
         agreed(&self.mesh);
         self.mesh
@@ -181,7 +181,7 @@ fn watchers_of_a_partitioned_node_miss_nothing() {
     let Some(network) = Network::enter(name, 3).unwrap() else {
         return;
     };
-    let mesh = Mesh::start_apart(network, options("100")).unwrap();
+    let mesh = Mesh::start_in_network(network, options("100")).unwrap();
     let node = follower(&mesh);
     let elsewhere = mesh.ids().into_iter().find(|other| *other != node).unwrap();
     let attached = [Form::Sse1, Form::Sse2, Form::Sse3, Form::Grpc].map(|form| Watcher::stays(&mesh, node, form));
@@ -244,7 +244,7 @@ fn watchers_of_a_partitioned_node_restart_after_compaction() {
     let Some(network) = Network::enter(name, 3).unwrap() else {
         return;
     };
-    let mesh = Mesh::start_apart(network, options("400")).unwrap();
+    let mesh = Mesh::start_in_network(network, options("400")).unwrap();
     let setting = json!({ "settings": { "retention.idempotency_key": HISTORY_IS_NEEDED.as_millis() as u64 } });
     admin(&mesh).call("PatchConfig", setting).ok();
     let node = follower(&mesh);

@@ -266,7 +266,7 @@ fn data_directory_is_readable_only_by_its_owner() {
     private(&data);
     // The node also tightens the permissions of an existing directory, and of new files.
     mesh.signal(1, Signal::TERM).unwrap();
-    mesh.wait_ended(1, SOON).unwrap();
+    mesh.wait_for_exit(1, SOON).unwrap();
     fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).unwrap();
     mesh.restart(1).unwrap();
     mesh.wait_ready(1, SOON).unwrap();

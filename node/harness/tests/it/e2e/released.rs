@@ -97,7 +97,7 @@ fn start(mesh: &mut Mesh) {
 
 fn stop(mesh: &mut Mesh) {
     mesh.signal(1, Signal::TERM).unwrap();
-    mesh.wait_ended(1, SOON).unwrap();
+    mesh.wait_for_exit(1, SOON).unwrap();
 }
 
 /// Returns the history rows of a backup by key. Each has a revision's canonical bytes, chain hash and digest.
@@ -105,7 +105,7 @@ fn history(backup: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut decoder = Decoder::new();
     decoder.push(backup);
     let mut history = BTreeMap::new();
-    while let Some(part) = decoder.part().unwrap() {
+    while let Some(part) = decoder.next_part().unwrap() {
         if let Part::Rows(rows) = part {
             let rows = rows.into_iter().filter(|row| row.table() == Some(Table::History));
             history.extend(rows.map(|row| (row.key, row.value)));
@@ -325,7 +325,7 @@ fn a_backup_is_verified_and_restored() {
 /// A mesh at feature level 1. The released program does not create such a mesh, but can run one.
 #[test]
 fn a_mesh_of_level_1_is_opened_and_raised() {
-    Programs::find().unwrap().released().unwrap();
+    Programs::find().unwrap().check_released().unwrap();
     let mut mesh = restored(Programs::RELEASED_NODE, &made(1, Overrides::new()));
     let level = |mesh: &Mesh| {
         let status = mesh.mesh(["upgrade", "status", "-o", "json"]).ok().unwrap();
@@ -431,9 +431,9 @@ fn made(feature_level: u32, settings: Overrides) -> Vec<u8> {
     for table in TABLES {
         let rows = rows.iter().filter(|((of, _), _)| *of == table);
         let rows = rows.map(|((_, key), value)| Row::new(table, key.clone(), value.clone()).unwrap());
-        backup.extend(encoder.rows(rows.collect()));
+        backup.extend(encoder.encode_rows(rows.collect()));
     }
-    backup.extend(encoder.end().1);
+    backup.extend(encoder.finish().1);
     backup
 }
 

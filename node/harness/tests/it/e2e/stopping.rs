@@ -71,7 +71,7 @@ pub fn stop_before_leader_responds(mesh: &mut Mesh, led: u64, via: u64) {
 }
 
 pub fn start_again(mesh: &mut Mesh, node: u64) {
-    mesh.wait_ended(node, SOON).unwrap();
+    mesh.wait_for_exit(node, SOON).unwrap();
     mesh.restart(node).unwrap();
     mesh.wait_ready(node, SOON).unwrap();
 }
@@ -146,7 +146,7 @@ fn a_change_that_a_stopping_follower_cannot_finish_is_retryable_only_with_a_key(
         let pushback = if keyed || wire.is_rest() { "" } else { "-1" };
         assert_eq!(refused.header("grpc-retry-pushback-ms"), pushback, "{refused:?}");
     }
-    mesh.wait_ended(via, SOON).unwrap();
+    mesh.wait_for_exit(via, SOON).unwrap();
     mesh.signal(led, Signal::CONT).unwrap();
     mesh.stop().unwrap();
 }
@@ -178,7 +178,7 @@ fn first_http2_request_is_served_or_cleanly_refused_while_node_stops() {
     };
     assert!(is_known, "{answer:?}");
     // The other client stays silent. The node does not wait for it until the deadline.
-    mesh.wait_ended(1, SOON).unwrap();
+    mesh.wait_for_exit(1, SOON).unwrap();
     mesh.stop().unwrap();
 }
 

@@ -140,7 +140,7 @@ fn torn_end_of_log_is_cut_off_and_damage_to_acknowledged_entries_stops_the_node(
         fs::write(&path, file).unwrap();
         let said = said_since(&mesh, 0).len();
         mesh.restart(VICTIM).unwrap();
-        let ended = mesh.wait_ended(VICTIM, SOON).unwrap();
+        let ended = mesh.wait_for_exit(VICTIM, SOON).unwrap();
         let said = said_since(&mesh, said);
         assert_eq!(ended.and_then(|status| status.code()), Some(4), "{said}");
         assert!(said.contains(path.file_name().unwrap().to_str().unwrap()), "{said}");

@@ -130,7 +130,7 @@ fn change_of_settings_shows_parsed_values_and_deleted_history() {
     mesh.mesh(["config", "set", "--reset", "retention.history"])
         .ok()
         .unwrap();
-    mesh.programs().released().unwrap();
+    mesh.programs().check_released().unwrap();
     let mut released = mesh.programs().command(Programs::RELEASED_MESH);
     released.env("MESH_CONTEXT", mesh.context("admin"));
     released.args(["config", "set", "retention.history=1500"]);

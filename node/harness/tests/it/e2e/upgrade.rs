@@ -103,7 +103,7 @@ fn replaced(mesh: &mut Mesh, node: u64, program: &str) {
 
 fn stopped(mesh: &mut Mesh, node: u64) {
     mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_ended(node, SOON).unwrap();
+    mesh.wait_for_exit(node, SOON).unwrap();
 }
 
 /// Starts a node with the released program, which must exit with code 3 and log `why`. Returns its log.
@@ -111,7 +111,7 @@ fn refuses_to_run(mesh: &mut Mesh, node: u64, why: &str) -> String {
     let log = mesh.node(node).unwrap().log.clone();
     let before = fs::read_to_string(&log).unwrap().len();
     mesh.restart_as(node, Programs::RELEASED_NODE).unwrap();
-    let status = mesh.wait_ended(node, SOON).unwrap().unwrap();
+    let status = mesh.wait_for_exit(node, SOON).unwrap().unwrap();
     let said = fs::read_to_string(&log).unwrap()[before..].to_owned();
     assert_eq!(status.code(), Some(3), "{said}");
     assert!(
@@ -474,7 +474,7 @@ fn joins_and_leaves(mesh: &mut Mesh, load: &Load, node: u64, program: &str) {
     load.goes_on(5);
     same(mesh, load);
     shrink(mesh, node);
-    mesh.forget(node).unwrap();
+    mesh.remove_node(node).unwrap();
 }
 
 /// Upgrades one node at a time by the runbook, the leader last.
@@ -598,7 +598,7 @@ fn the_released_program_stays_out(mesh: &mut Mesh, load: &Load, away: u64) {
 #[test]
 fn released_programs_report_their_version() {
     let programs = Programs::find().unwrap();
-    programs.released().unwrap();
+    programs.check_released().unwrap();
     for (program, says) in [
         (TODAY, format!("meshkit-node {NEW}")),
         (MESH, format!("mesh {NEW}")),
@@ -609,6 +609,9 @@ fn released_programs_report_their_version() {
         assert_eq!(told.stdout.trim(), says);
     }
     let empty = tempfile::tempdir().unwrap();
-    let missing = Programs::within(empty.path()).released().unwrap_err().to_string();
+    let missing = Programs::in_directory(empty.path())
+        .check_released()
+        .unwrap_err()
+        .to_string();
     assert!(missing.contains("scripts/released.sh"), "{missing}");
 }

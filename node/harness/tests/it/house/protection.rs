@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use statemachine::protection::{FREE, is_protected};
+use statemachine::protection::{UNPROTECTED, is_protected};
 
 fn actions() -> BTreeSet<String> {
     let methods = proto::methods::all().iter().filter(|method| method.mutation);
@@ -11,7 +11,7 @@ fn actions() -> BTreeSet<String> {
 
 /// Actions that are neither protected nor free, or both.
 fn undecided(actions: &BTreeSet<String>) -> Vec<&String> {
-    let is_free = |action: &str| FREE.iter().any(|(free, _)| *free == action);
+    let is_free = |action: &str| UNPROTECTED.iter().any(|(free, _)| *free == action);
     actions
         .iter()
         .filter(|action| is_protected(action) == is_free(action))

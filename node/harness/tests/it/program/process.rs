@@ -25,7 +25,7 @@ fn start_dev(lone: &Lone, nodes: u16) -> Running {
         &format!("dev --nodes {nodes} --data-dir=~/mesh --base-port {port}"),
     );
     wait_until(PATIENCE, "dev.json", || {
-        assert_eq!(dev.ended().unwrap(), None);
+        assert_eq!(dev.exit_status().unwrap(), None);
         Path::new(&lone.path("mesh/dev.json")).exists()
     })
     .unwrap();

@@ -67,7 +67,7 @@ impl<'a> Assignment<'a> {
             .map(|peer| Bin::new(peer, problem.band_percent))
             .collect();
         for (index, shard) in problem.shards.iter().enumerate() {
-            bins[shard.owner].stock(index, shard);
+            bins[shard.owner].add_initial(index, shard);
         }
         let last_pool = problem.peers.iter().filter_map(|peer| peer.pool).max();
         let mut pools = vec![Pool::default(); last_pool.map_or(0, |last| last + 1)];
@@ -147,7 +147,7 @@ impl<'a> Assignment<'a> {
     /// Returns true if the peer may receive another shard.
     pub fn has_slot(&self, peer: usize) -> bool {
         let rules = &self.problem.peers[peer];
-        rules.takes && self.bins[peer].count < rules.count_max
+        rules.accepts_shards && self.bins[peer].count < rules.count_max
     }
 
     pub fn holds_copy(&self, peer: usize, item: Item) -> bool {
@@ -221,13 +221,13 @@ impl<'a> Assignment<'a> {
     }
 
     /// Appends a move.
-    pub fn shift(&mut self, route: Route, item: Item, reason: Reason) {
+    pub fn push_move(&mut self, route: Route, item: Item, reason: Reason) {
         let group = self.problem.shards[item.shard].group;
 
         if let Some(pool) = self.problem.peers[route.from].pool {
             self.pools[pool].outside = self.objective_after(route, item.load);
         }
-        self.bins[route.from].give(item, group);
+        self.bins[route.from].remove(item, group);
         self.bins[route.to].receive(item, group);
         for peer in [route.from, route.to] {
             self.partners.update(peer, self.bins[peer].fullness());
@@ -245,7 +245,7 @@ impl<'a> Assignment<'a> {
     pub fn routes_from(&self, due: usize, filter: impl Fn(usize) -> bool) -> Vec<Route> {
         let targets = self
             .partners
-            .emptiest(due, |to| self.problem.peers[to].takes && filter(to));
+            .emptiest(due, |to| self.problem.peers[to].accepts_shards && filter(to));
         targets.into_iter().map(|to| Route { from: due, to, due }).collect()
     }
 

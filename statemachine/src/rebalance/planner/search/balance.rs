@@ -41,23 +41,23 @@ pub fn step(assignment: &mut Assignment, due: usize, tactic: Tactic) -> bool {
     }
     let routes = routes(assignment, due);
     let bold_routes = routes.iter().filter(|_| tactic == Tactic::Overshoot);
-    let overshooting = bold_routes.filter_map(|route| overshooting(assignment, *route));
-    let fitting = routes.iter().flat_map(|route| fitting(assignment, *route));
-    let direct = best(assignment, fitting.chain(overshooting));
+    let overshooting = bold_routes.filter_map(|route| overshooting_move(assignment, *route));
+    let fitting = routes.iter().flat_map(|route| fitting_moves(assignment, *route));
+    let direct = best_move(assignment, fitting.chain(overshooting));
     let gain = direct.map_or(0, |candidate| candidate.gain);
     if (direct.is_none() || tactic != Tactic::Plain) && swap::step(assignment, due, 2 * gain) {
         return true;
     }
-    let spilling = best(
+    let spilling = best_move(
         assignment,
-        routes.iter().filter_map(|route| spilling(assignment, *route)),
+        routes.iter().filter_map(|route| spilling_move(assignment, *route)),
     );
     let spilling = spilling.filter(|candidate| candidate.gain / SPILL_FACTOR >= gain);
     let chosen = spilling.or(direct).or_else(|| last_resort(assignment, &routes));
     let Some(Candidate { route, item, .. }) = chosen else {
         return false;
     };
-    let equals = assignment.sample(route, assignment.bins[route.from].offers(item.load, item.load));
+    let equals = assignment.sample(route, assignment.bins[route.from].movable_in(item.load, item.load));
     let preferred = equals.chain([item]).min_by_key(|item| {
         (
             !assignment.holds_copy(route.to, *item),
@@ -70,7 +70,7 @@ pub fn step(assignment: &mut Assignment, due: usize, tactic: Tactic) -> bool {
     } else {
         Reason::Feed
     };
-    assignment.shift(route, preferred.unwrap_or(item), reason);
+    assignment.push_move(route, preferred.unwrap_or(item), reason);
     true
 }
 
@@ -87,7 +87,7 @@ pub fn routes(assignment: &Assignment, due: usize) -> Vec<Route> {
         .map(|route| bins[route.to].room())
         .max()
         .unwrap_or_default();
-    let heaviest = bins[due].offers(0, room).iter().rev().take(COPY_SHARDS_MAX);
+    let heaviest = bins[due].movable_in(0, room).iter().rev().take(COPY_SHARDS_MAX);
     let peers = &assignment.problem.peers;
     for &to in heaviest.flat_map(|item| assignment.problem.copies_of(item.shard)) {
         let route = Route { from: due, to, due };
@@ -106,13 +106,13 @@ fn sources(assignment: &Assignment, due: usize) -> Vec<Route> {
     let room = assignment.bins[due].room();
     assignment.routes_to(due, |from| {
         let source = &assignment.bins[from];
-        let most = if source.excess() > 0 { u64::MAX } else { room };
-        assignment.partners.may_trade(from, due) && !source.is_dominated() && !source.offers(0, most).is_empty()
+        let max_load = if source.excess() > 0 { u64::MAX } else { room };
+        assignment.partners.may_trade(from, due) && !source.is_dominated() && !source.movable_in(0, max_load).is_empty()
     })
 }
 
 /// Returns the accepted move with the highest gain. Among equals, a copy holder goes first, then the earlier route.
-fn best(assignment: &Assignment, moves: impl Iterator<Item = (Route, Item)>) -> Option<Candidate> {
+fn best_move(assignment: &Assignment, moves: impl Iterator<Item = (Route, Item)>) -> Option<Candidate> {
     moves
         .map(|(route, item)| Candidate {
             route,
@@ -129,16 +129,16 @@ fn best(assignment: &Assignment, moves: impl Iterator<Item = (Route, Item)>) -> 
 }
 
 /// Returns moves that take neither end out of its band: the lightest shard that settles both, and the heaviest below.
-fn fitting(assignment: &Assignment, route: Route) -> impl Iterator<Item = (Route, Item)> {
+fn fitting_moves(assignment: &Assignment, route: Route) -> impl Iterator<Item = (Route, Item)> {
     let (from, to) = assignment.ends(route);
-    let items = from.offers(0, from.spare().min(to.room()));
+    let items = from.movable_in(0, from.spare().min(to.room()));
     assignment
         .nearest(route, items, from.excess().max(to.deficit()))
         .map(move |item| (route, item))
 }
 
 /// Returns the lightest move that does not fit, if each end that it takes out of its band is due.
-fn overshooting(assignment: &Assignment, route: Route) -> Option<(Route, Item)> {
+fn overshooting_move(assignment: &Assignment, route: Route) -> Option<(Route, Item)> {
     let (from, to) = assignment.ends(route);
     let gives_max = if from.due { u64::MAX } else { from.spare() };
     let takes_max = if to.due {
@@ -146,19 +146,19 @@ fn overshooting(assignment: &Assignment, route: Route) -> Option<(Route, Item)> 
     } else {
         to.room()
     };
-    let items = from.offers(from.spare().min(to.room()) + 1, gives_max.min(takes_max));
+    let items = from.movable_in(from.spare().min(to.room()) + 1, gives_max.min(takes_max));
     let item = assignment.nearest(route, items, 0).next()?;
     assignment.is_safe(route, item.load).then_some((route, item))
 }
 
 /// Returns the lightest move that lifts a helping peer above its band but not to its trigger, if it gains more than that.
-fn spilling(assignment: &Assignment, route: Route) -> Option<(Route, Item)> {
+fn spilling_move(assignment: &Assignment, route: Route) -> Option<(Route, Item)> {
     let (from, to) = assignment.ends(route);
     if to.due || from.is_dominated() {
         return None;
     }
     let trigger = ratio(to.share, 100 + assignment.problem.trigger_percent, 100);
-    let items = from.offers(to.room() + 1, from.spare().min(trigger.saturating_sub(to.load + 1)));
+    let items = from.movable_in(to.room() + 1, from.spare().min(trigger.saturating_sub(to.load + 1)));
     let item = assignment.nearest(route, items, 0).next()?;
     let is_worth_it = assignment.gain(route, item.load) >= item.load - to.room();
     (is_worth_it && to.fullness_at(to.load + item.load) < from.fullness()).then_some((route, item))
@@ -170,13 +170,13 @@ pub fn last_resort(assignment: &Assignment, routes: &[Route]) -> Option<Candidat
         let (from, to) = assignment.ends(route);
         // The target has to end emptier than the source is now.
         let gap = ratio(from.load, to.share, from.share).saturating_sub(to.load + 1);
-        let items = from.offers(from.spare().min(to.room()) + 1, if from.excess() > 0 { gap } else { 0 });
+        let items = from.movable_in(from.spare().min(to.room()) + 1, if from.excess() > 0 { gap } else { 0 });
         let nearest = assignment.nearest(route, items, gap / 2);
         nearest
             .filter(move |item| spreads_overload(assignment, route, item.load))
             .map(move |item| (route, item))
     });
-    best(assignment, moves)
+    best_move(assignment, moves)
 }
 
 /// Returns false if the move would only pass the overload on to the target.

@@ -52,7 +52,7 @@ impl Bin {
     }
 
     /// Adds a shard that the peer starts with. The caller adds them in order of group, and sorts `movable` afterwards.
-    pub fn stock(&mut self, index: usize, shard: &Shard) {
+    pub fn add_initial(&mut self, index: usize, shard: &Shard) {
         let item = Item {
             load: shard.load,
             shard: index,
@@ -73,7 +73,7 @@ impl Bin {
         }
     }
 
-    pub fn give(&mut self, item: Item, group: usize) {
+    pub fn remove(&mut self, item: Item, group: usize) {
         if let Ok(position) = self.movable.binary_search(&item) {
             self.movable.remove(position);
         }
@@ -159,11 +159,11 @@ impl Bin {
         heaviest > self.high && heaviest > ratio(self.load, HOT_SHARD_PERCENT, 100)
     }
 
-    /// Returns the shards that may leave and whose load is within `least..=most`, lightest first.
+    /// Returns the shards that may leave and whose load is within `min..=max`, lightest first.
     /// Shards without load, and light shards beside a dominating one, are left out: moving them relieves nothing.
-    pub fn offers(&self, least: u64, most: u64) -> &[Item] {
-        let least = least.max(if self.is_dominated() { self.heaviest() } else { 1 });
-        let rest = &self.movable[self.movable.partition_point(|item| item.load < least)..];
-        &rest[..rest.partition_point(|item| item.load <= most)]
+    pub fn movable_in(&self, min: u64, max: u64) -> &[Item] {
+        let min = min.max(if self.is_dominated() { self.heaviest() } else { 1 });
+        let rest = &self.movable[self.movable.partition_point(|item| item.load < min)..];
+        &rest[..rest.partition_point(|item| item.load <= max)]
     }
 }

@@ -17,7 +17,7 @@ pub fn obstacles(assignment: &Assignment, due: usize) -> Vec<Obstacle> {
     let (bins, bin) = (&assignment.bins, &assignment.bins[due]);
     let routes = if bin.excess() > 0 {
         assignment.routes_from(due, |_| true)
-    } else if assignment.problem.peers[due].takes {
+    } else if assignment.problem.peers[due].accepts_shards {
         let sources = |dominated| assignment.routes_to(due, |from| bins[from].is_dominated() == dominated);
         let ordinary = sources(false);
         if ordinary.is_empty() { sources(true) } else { ordinary }
@@ -49,7 +49,7 @@ pub fn obstacles(assignment: &Assignment, due: usize) -> Vec<Obstacle> {
         Obstacle::NoPartner => vec![
             routes
                 .iter()
-                .find_map(|route| misfit(assignment, *route))
+                .find_map(|route| size_obstacle(assignment, *route))
                 .unwrap_or(first),
         ],
         _ => vec![first],
@@ -60,17 +60,17 @@ pub fn obstacles(assignment: &Assignment, due: usize) -> Vec<Obstacle> {
 fn blocked_moves(assignment: &Assignment, route: Route) -> impl Iterator<Item = Obstacle> {
     let (from, to) = assignment.ends(route);
     let fills = assignment.problem.fills;
-    let most = if fills {
+    let max_load = if fills {
         fill::load_max(assignment, route)
     } else {
         from.spare().min(to.room())
     };
     let gain_min = assignment.gain_min(route);
     let helps = move |item: &&Item| {
-        (gain_min..=most).contains(&item.load)
+        (gain_min..=max_load).contains(&item.load)
             || assignment.gain(route, item.load) >= gain_min && balance::spreads_overload(assignment, route, item.load)
     };
-    let movable = from.offers(0, u64::MAX).iter().rev().filter(helps).take(SHARDS_MAX);
+    let movable = from.movable_in(0, u64::MAX).iter().rev().filter(helps).take(SHARDS_MAX);
     let items = movable.chain(from.pinned.iter().filter(helps).take(SHARDS_MAX));
     items.filter_map(move |item| {
         let is_pinned = assignment.problem.shards[item.shard].mobility == Mobility::Pinned;
@@ -108,10 +108,10 @@ fn blocked_swap(assignment: &Assignment, due: usize) -> Option<Obstacle> {
 }
 
 /// Describes a route whose shards are all too light or too heavy.
-fn misfit(assignment: &Assignment, route: Route) -> Option<Obstacle> {
+fn size_obstacle(assignment: &Assignment, route: Route) -> Option<Obstacle> {
     let (from, to) = assignment.ends(route);
-    let most = from.spare().min(to.room());
-    if let Some(item) = from.offers(0, most).last() {
+    let max_load = from.spare().min(to.room());
+    if let Some(item) = from.movable_in(0, max_load).last() {
         let (gain, gain_min) = (assignment.gain(route, item.load), assignment.gain_min(route));
         if gain < gain_min {
             let limit = ratio(gain_min, 1_000_000, from.share).div_ceil(1_000);
@@ -127,7 +127,7 @@ fn misfit(assignment: &Assignment, route: Route) -> Option<Obstacle> {
         .chain(&from.pinned)
         .map(|item| item.load)
         .chain([from.heaviest()]);
-    let load = loads.filter(|load| *load > most).min()?;
+    let load = loads.filter(|load| *load > max_load).min()?;
     // Both round away from the band, so that the value never reads as within its limit.
     let percent = if load > to.room() {
         ratio(to.load + load - 1, 100, to.share).saturating_add(1)

@@ -23,7 +23,7 @@ pub fn step(assignment: &mut Assignment, newcomer: usize) -> bool {
     let Some((route, item)) = fitting.or_else(oversized) else {
         return false;
     };
-    assignment.shift(route, item, Reason::Fill);
+    assignment.push_move(route, item, Reason::Fill);
     true
 }
 
@@ -46,12 +46,12 @@ fn choose(assignment: &Assignment, route: Route) -> Option<Item> {
     let shards_missing = ratio(to.share, pool.count, pool.load).saturating_sub(to.count);
     let ideal = (to.share - to.load) / shards_missing.max(1);
     // Inside its band, a newcomer is not topped up with shards that hardly count.
-    let least = if to.deficit() > 0 {
+    let min_load = if to.deficit() > 0 {
         assignment.gain_min(route)
     } else {
         pool.load / pool.count.max(1) / 2
     };
-    let most = load_max(assignment, route);
+    let max_load = load_max(assignment, route);
     let preference = |item: &Item| {
         let mobility = assignment.problem.shards[item.shard].mobility;
         let needs_copying = !assignment.holds_copy(route.to, *item);
@@ -66,12 +66,12 @@ fn choose(assignment: &Assignment, route: Route) -> Option<Item> {
     // Once the newcomer has its number of shards, the remaining slots go to those that close the gap.
     let closing = (shards_missing == 0 && to.deficit() > 0).then(|| {
         assignment
-            .nearest(route, from.offers(least, most), ideal)
+            .nearest(route, from.movable_in(min_load, max_load), ideal)
             .min_by_key(|item| item.load.abs_diff(ideal))
     });
     closing.unwrap_or_else(|| {
         assignment
-            .sample(route, from.offers(least, most))
+            .sample(route, from.movable_in(min_load, max_load))
             .min_by_key(preference)
     })
 }

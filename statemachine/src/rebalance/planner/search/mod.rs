@@ -77,7 +77,7 @@ fn best_tactic<'a>(start: &Assignment<'a>) -> Assignment<'a> {
     // The other tactics cannot improve on a single move, and a full plan leaves them no moves to settle with.
     if best.moves.len() > 1 && best.moves_left() > 0 {
         for other in [Tactic::Swaps, Tactic::Overshoot].into_iter().map(attempt) {
-            // Fewer moves are no merit if they leave more load outside the bands.
+            // A shorter plan is not better if it leaves more load outside the bands.
             if cost(&other) < cost(&best) && harm(&other) <= harm(&best) {
                 best = other;
             }

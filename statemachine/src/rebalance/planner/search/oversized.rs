@@ -19,7 +19,7 @@ fn routes(assignment: &Assignment, due: usize) -> Vec<Route> {
 /// Appends the move. Returns false if the peer has no such shard, or no target is safe.
 pub fn step(assignment: &mut Assignment, due: usize) -> bool {
     let from = &assignment.bins[due];
-    let Some(&item) = from.offers(from.heaviest(), u64::MAX).last() else {
+    let Some(&item) = from.movable_in(from.heaviest(), u64::MAX).last() else {
         return false;
     };
     let routes = routes(assignment, due).into_iter().filter(|route| {
@@ -32,7 +32,7 @@ pub fn step(assignment: &mut Assignment, due: usize) -> bool {
     let Some(route) = routes.max_by_key(|route| assignment.bins[route.to].room()) else {
         return false;
     };
-    assignment.shift(route, item, Reason::Relieve);
+    assignment.push_move(route, item, Reason::Relieve);
     assignment.bins[route.to].due = true;
     true
 }

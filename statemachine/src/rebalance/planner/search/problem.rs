@@ -14,7 +14,7 @@ pub struct Peer {
     /// The number of shards at which it takes no more.
     pub count_max: u64,
     /// True if it may receive shards.
-    pub takes: bool,
+    pub accepts_shards: bool,
     /// True if the plan is made for it.
     pub due: bool,
 }

@@ -35,8 +35,8 @@ pub fn step(assignment: &mut Assignment, due: usize, gain_to_beat: u64) -> bool 
     let Some(swap) = best.filter(|swap| gain(swap) > gain_to_beat && assignment.moves_left() >= 2) else {
         return false;
     };
-    assignment.shift(swap.route, swap.heavy, Reason::SwapOut);
-    assignment.shift(swap.route.reversed(), swap.light, Reason::SwapBack);
+    assignment.push_move(swap.route, swap.heavy, Reason::SwapOut);
+    assignment.push_move(swap.route.reversed(), swap.light, Reason::SwapBack);
     true
 }
 
@@ -46,8 +46,8 @@ pub fn step(assignment: &mut Assignment, due: usize, gain_to_beat: u64) -> bool 
 pub fn candidates(assignment: &Assignment, due: usize) -> impl Iterator<Item = Swap> {
     let (peers, partners) = (&assignment.problem.peers, &assignment.partners);
     let is_partner =
-        |other: usize| peers[other].takes && partners.may_trade(due, other) && partners.may_trade(other, due);
-    let routes = match (peers[due].takes, assignment.bins[due].excess()) {
+        |other: usize| peers[other].accepts_shards && partners.may_trade(due, other) && partners.may_trade(other, due);
+    let routes = match (peers[due].accepts_shards, assignment.bins[due].excess()) {
         (false, _) => Vec::new(),
         (true, 0) => assignment.routes_to(due, is_partner),
         (true, _) => assignment.routes_from(due, is_partner),
@@ -57,14 +57,14 @@ pub fn candidates(assignment: &Assignment, due: usize) -> impl Iterator<Item = S
 
 fn on_route(assignment: &Assignment, route: Route) -> Vec<Swap> {
     let (from, to) = assignment.ends(route);
-    let most = from.spare().min(to.room());
-    if most == 0 {
+    let max_load = from.spare().min(to.room());
+    if max_load == 0 {
         return Vec::new();
     }
-    let ideal = from.excess().max(to.deficit()).min(most);
+    let ideal = from.excess().max(to.deficit()).min(max_load);
     let gain_min = (2 * assignment.gain_min(route)).min(assignment.bins[route.due].outside());
     let heavies = from
-        .offers(ideal.min(from.heaviest() / 2) + 1, u64::MAX)
+        .movable_in(ideal.min(from.heaviest() / 2) + 1, u64::MAX)
         .iter()
         .copied();
     // A plan may stop between the halves.
@@ -74,7 +74,7 @@ fn on_route(assignment: &Assignment, route: Route) -> Vec<Swap> {
         .filter(|heavy| assignment.permits(route, *heavy))
         .take(HEAVY_MAX)
     {
-        let lights = to.offers(heavy.load.saturating_sub(most), heavy.load - 1);
+        let lights = to.movable_in(heavy.load.saturating_sub(max_load), heavy.load - 1);
         let middle = lights.partition_point(|light| light.load <= heavy.load.saturating_sub(ideal));
         let lights = &lights[middle.saturating_sub(LIGHT_MAX)..lights.len().min(middle + LIGHT_MAX)];
         let lights = assignment.nearest(route.reversed(), lights, heavy.load.saturating_sub(ideal) + 1);

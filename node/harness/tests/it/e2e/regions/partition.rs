@@ -18,10 +18,10 @@ use crate::e2e::{
 fn isolated_or_paused_active_region_acknowledges_nothing_after_a_takeover() {
     let name = "e2e::regions::partition::isolated_or_paused_active_region_acknowledges_nothing_after_a_takeover";
     let options = RegionOptions::default();
-    let Some(network) = Network::enter(name, options.places()).unwrap() else {
+    let Some(network) = Network::enter(name, options.slots()).unwrap() else {
         return;
     };
-    let mut regions = Regions::start_apart(network, options).unwrap();
+    let mut regions = Regions::start_in_network(network, options).unwrap();
     let writer = Writer::start(regions.client(0, "admin").unwrap());
     let promote = "clusters promote dev-2 --emergency --allow-data-loss --confirm dev-2";
 

@@ -35,7 +35,7 @@ fn released_mesh_upgrades_and_fails_over_with_all_it_held() {
     let finalize = ["upgrade", "finalize", "--yes"];
     wait_until(SOON, "the upgrade", || mesh.mesh(finalize).success()).unwrap();
 
-    let mut regions = Regions::around(mesh);
+    let mut regions = Regions::from_mesh(mesh);
     let held = lists.map(|list| run(&regions, 0, list)["items"].clone());
     assert!(held.iter().all(|items| items[0].is_object()), "{held:?}");
     regions.add_region(1).unwrap();
