@@ -176,7 +176,7 @@ impl Api {
             let mut versions = Vec::new();
             for revision in view.changes_before(Kind::Config, Config::ID, below, max)? {
                 if cancellation.is_cancelled() {
-                    break;
+                    return Err(crate::read::history::deadline_error());
                 }
                 versions.extend(view.unit(revision)?.as_deref().and_then(version));
             }
