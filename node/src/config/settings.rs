@@ -1,6 +1,6 @@
 //! The building blocks of a configuration section.
 //!
-//! [`section!`](crate::config::section) declares a section once: its keys, their documentation, defaults and ranges. It
+//! `section!` declares a section once: its keys, their documentation, defaults and ranges. It
 //! generates the Rust struct, its default, and a reader that rejects unknown keys. `config print-default` and
 //! `docs/configuration.md` take their text from it.
 

@@ -61,7 +61,7 @@ impl Handle {
     }
 
     /// Adds a learner. Leader only, and idempotent. Returns once the change is committed, without waiting for the node
-    /// to catch up. [`Status`] shows its lag.
+    /// to catch up. [`crate::Status`] shows its lag.
     ///
     /// # Errors
     /// [`Error::Membership`] if the node was permanently removed, or another member has its id.

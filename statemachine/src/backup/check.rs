@@ -36,6 +36,9 @@ pub enum VerifyError {
         /// The reason.
         why: String,
     },
+    /// The backup has no header.
+    #[error("the header is missing")]
+    MissingHeader,
     /// The header does not match the rows.
     #[error("the header's {0} does not match the rows")]
     Header(&'static str),
@@ -48,7 +51,7 @@ impl VerifyError {
         match self {
             Self::TooNew { .. } => true,
             Self::Load(error) => error.is_from_another_release(),
-            Self::Order(_) | Self::Table | Self::Chain { .. } | Self::Header(_) => false,
+            Self::Order(_) | Self::Table | Self::Chain { .. } | Self::MissingHeader | Self::Header(_) => false,
         }
     }
 }
@@ -134,7 +137,7 @@ impl BackupVerifier {
     /// # Errors
     /// The rows are inconsistent, or do not match the header.
     pub fn finish(self, end: End) -> Result<VerifiedBackup, VerifyError> {
-        let header = self.header.ok_or(VerifyError::Header("absence"))?;
+        let header = self.header.ok_or(VerifyError::MissingHeader)?;
         let state = self.loader.finish(Some(&header.head))?;
         let mesh = &state.mesh;
         let recomputed = Header::of(&state, header.cluster.clone(), header.created_wall_ms);

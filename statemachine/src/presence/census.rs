@@ -18,7 +18,7 @@ pub struct ReplicatedHealth {
     pub departing: bool,
     /// The revision at which the current process joined; none for a registered peer.
     pub joined: Option<Revision>,
-    /// False if heartbeats must not make the peer alive: see [`crate::record::Joined::may_serve`].
+    /// False if heartbeats must not make the peer alive: see [`crate::record::JoinedProcess::may_serve`].
     pub may_serve: bool,
 }
 
