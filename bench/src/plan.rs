@@ -11,9 +11,9 @@ use statemachine::{
     DrainPeer, Placement, ShapeNamespace,
     load::Loads,
     plan::{
-        avoid::MoveBackoff,
+        move_backoff::MoveBackoff,
         reconcile,
-        shards::{Members, Purpose, layout},
+        shards::{LayoutGoal, PlacementPeers, compute_layout},
     },
 };
 
@@ -89,8 +89,8 @@ fn create_namespace(
     let (namespace, operation) = world.create_namespace(number, plan.shards, 0)?;
     let mesh = &world.state.mesh;
     let layout = timed(layout_times, || {
-        let members = Members::of(mesh, &namespace);
-        layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Balance)
+        let members = PlacementPeers::of(mesh, &namespace);
+        compute_layout(mesh, &namespace.id, &namespace.spec, members, LayoutGoal::Balance)
     });
     let shards: Vec<usize> = (0..plan.shards as usize).collect();
     for batch in shards.chunks(BATCH) {

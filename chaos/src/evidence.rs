@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, collections::BTreeSet, sync::Arc, time::Duration};
 
 use raft::{Error, Handle};
-use statemachine::{Hash, NodeId, Position, Recorded, Revision};
+use statemachine::{Hash, NodeId, Position, RecordedUnit, Revision};
 
 use crate::{history::Record, majority::Interval, restored::RestoreResult, single::RecoveryResult};
 
@@ -24,7 +24,7 @@ pub struct Node {
     /// The head of the cluster partition's own audit chain, and its length.
     pub cluster: (Hash, u64),
     /// Every revision from the first, in order. Those below the floor come from the archive of published revisions.
-    pub units: Vec<Arc<Recorded>>,
+    pub units: Vec<Arc<RecordedUnit>>,
     /// The oldest revision of its history.
     pub floor: Revision,
     /// The first revision at or above the floor for which it has a row.
@@ -42,7 +42,7 @@ impl Node {
     ///
     /// # Errors
     /// Its history could not be read.
-    pub fn read(handle: &Handle, archive: &BTreeMap<Revision, Arc<Recorded>>) -> Result<Self, Error> {
+    pub fn read(handle: &Handle, archive: &BTreeMap<Revision, Arc<RecordedUnit>>) -> Result<Self, Error> {
         let (view, status) = (handle.view(), handle.status());
         let mesh = &view.state().mesh;
         let (head, floor) = (mesh.position().revision, mesh.floor());
@@ -75,7 +75,7 @@ impl Node {
 
     /// Returns the unit of a revision.
     #[must_use]
-    pub fn unit(&self, revision: Revision) -> Option<&Arc<Recorded>> {
+    pub fn unit(&self, revision: Revision) -> Option<&Arc<RecordedUnit>> {
         let at = usize::try_from(revision.0.checked_sub(1)?).ok()?;
         self.units
             .get(at)

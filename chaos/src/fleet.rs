@@ -1,7 +1,7 @@
 //! Simulates thousands of data-plane peers in one process, over real connections to a running mesh. They do everything
 //! except serve requests.
 //!
-//! Each peer is an SDK [`api_client::Peer`] with its own credential, and many peers share a connection. [`watchman`]
+//! Each peer is an SDK [`api_client::Peer`] with its own credential, and many peers share a connection. [`ownership`]
 //! tracks which peer would serve each shard at any moment. It reports a shard with two servers, a fencing token that
 //! does not increase, and a shard that stays unserved too long.
 //!
@@ -14,8 +14,8 @@
 pub mod load;
 pub mod options;
 pub mod orders;
+pub mod ownership;
 pub mod peer;
 pub mod play;
 pub mod report;
 pub mod setup;
-pub mod watchman;

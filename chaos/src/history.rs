@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use statemachine::{Hash, NodeId, Recorded, Revision, audit};
+use statemachine::{Hash, NodeId, RecordedUnit, Revision, audit};
 
 use crate::{clock, port::PeerSnapshot};
 
@@ -213,7 +213,7 @@ struct Inner {
     next: u64,
     operations: Vec<Operation>,
     published: Vec<Publication>,
-    archive: BTreeMap<Revision, Arc<Recorded>>,
+    archive: BTreeMap<Revision, Arc<RecordedUnit>>,
     leaders: BTreeMap<u64, Vec<NodeId>>,
     leader_changes: Vec<LeaderChange>,
     stopped: Vec<NodeStop>,
@@ -236,7 +236,7 @@ pub struct Record {
     /// The observed leaders in order of time.
     pub leader_changes: Vec<LeaderChange>,
     /// Each revision as first published by any node. It includes revisions that the nodes have since compacted.
-    pub archive: BTreeMap<Revision, Arc<Recorded>>,
+    pub archive: BTreeMap<Revision, Arc<RecordedUnit>>,
     /// Nodes that stopped by themselves, and why.
     pub stopped: Vec<NodeStop>,
     /// The human-readable log.
@@ -296,7 +296,7 @@ impl History {
     }
 
     /// Records a revision that one process of a node published.
-    pub fn record_publication(&self, node: NodeId, process: u64, recorded: Arc<Recorded>) {
+    pub fn record_publication(&self, node: NodeId, process: u64, recorded: Arc<RecordedUnit>) {
         let mut inner = self.0.lock();
         let revision = recorded.unit.position.revision;
         inner.published.push(Publication {

@@ -8,7 +8,7 @@ use std::{io, sync::Arc, time::Duration};
 use raft::{Consistency, Error, Handle};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use statemachine::{
-    ApplyOutcome, Command, Conditions, Hash, NodeId, Origin, Outcome, PeerId, Recorded, Request, Revision,
+    ApplyOutcome, Command, Conditions, Hash, NodeId, Origin, Outcome, PeerId, RecordedUnit, Request, Revision,
     codec::{self, Format},
     record::{Kind, Peer, Record},
 };
@@ -231,7 +231,7 @@ fn error_reply(error: &Error) -> Reply {
 }
 
 /// Returns the id and new state of each peer that a unit changes. The state is `None` for a removed peer.
-pub fn peers_after(recorded: &Arc<Recorded>) -> impl Iterator<Item = (String, Option<PeerSnapshot>)> {
+pub fn peers_after(recorded: &Arc<RecordedUnit>) -> impl Iterator<Item = (String, Option<PeerSnapshot>)> {
     recorded.unit.changes().iter().filter_map(|change| {
         let (kind, id) = change.key()?;
         (kind == Kind::Peer).then(|| {

@@ -47,7 +47,7 @@ pub struct MutationArgs {
 
 impl MutationArgs {
     /// Writes the flags into a request.
-    pub fn apply<R: Mutation>(&self, request: &mut R) {
+    pub fn copy_into<R: Mutation>(&self, request: &mut R) {
         request.set_dry_run(self.dry_run);
         request.set_reason(self.reason.clone());
         request.set_ticket(self.ticket.clone());
@@ -59,14 +59,14 @@ impl MutationArgs {
 
 /// The effect of a mutation on its record, with the words that report it.
 #[derive(Debug, Clone, Copy)]
-pub enum Effect<'a> {
+pub enum ResultVerb<'a> {
     /// The record exists afterwards: "registered", "cordoned".
     Changed(&'a str),
     /// The record is gone, and the response holds its last state: "deregistered".
     Removed(&'a str),
 }
 
-impl fmt::Display for Effect<'_> {
+impl fmt::Display for ResultVerb<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Self::Changed(words) | Self::Removed(words)) = self;
         f.write_str(words)
@@ -103,7 +103,7 @@ pub async fn run_on_peer<F>(
     client: &Client,
     id: &str,
     args: &MutationArgs,
-    effect: Effect<'_>,
+    effect: ResultVerb<'_>,
     call: impl Fn() -> F,
 ) -> Result<Answer<Peer>, Failure>
 where
@@ -117,7 +117,7 @@ where
 pub async fn run<T, N, F>(
     app: &mut App<'_>,
     args: &MutationArgs,
-    effect: Effect<'_>,
+    effect: ResultVerb<'_>,
     read_current: impl Fn() -> N,
     call: impl Fn() -> F,
 ) -> Result<Answer<T>, Failure>
@@ -139,7 +139,7 @@ where
     }
     let (before, response) = read_and_dry_run(read_current, call).await?;
     let name = sanitize(&response.message.name()).into_owned();
-    let removed = matches!(effect, Effect::Removed(_));
+    let removed = matches!(effect, ResultVerb::Removed(_));
     let after = (!removed).then_some(&response.message);
     let differences = T::differences(before.as_ref(), after)?;
     let colour = app.streams.colour;
@@ -199,7 +199,7 @@ where
 }
 
 /// Prints the result of a mutation.
-pub fn show<T: MutableRecord>(app: &mut App<'_>, response: &Answer<T>, effect: Effect<'_>) -> Result<(), Failure> {
+pub fn show<T: MutableRecord>(app: &mut App<'_>, response: &Answer<T>, effect: ResultVerb<'_>) -> Result<(), Failure> {
     let record = &response.message;
     match app.format() {
         Format::Table => {
@@ -224,9 +224,9 @@ pub fn show<T: MutableRecord>(app: &mut App<'_>, response: &Answer<T>, effect: E
 }
 
 /// Describes the result: "cordoned (version 3, revision 41)". Notes if nothing changed or the response was replayed.
-fn describe_result<T: MutableRecord>(record: &T, meta: &Meta, effect: Effect<'_>) -> String {
+fn describe_result<T: MutableRecord>(record: &T, meta: &Meta, effect: ResultVerb<'_>) -> String {
     let (version, changed) = (record.version(), record.changed_revision());
-    let removed = matches!(effect, Effect::Removed(_));
+    let removed = matches!(effect, ResultVerb::Removed(_));
     if meta.replayed {
         return format!("{effect} (version {version}; already applied by an earlier attempt with this key)");
     }

@@ -6,7 +6,7 @@ use raft::Error;
 use statemachine::{Conditions, EndStaged, Request};
 use tokio::time::Instant;
 
-use crate::controller::{Controller, Node, Pass};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Minimum interval between checks. Each request costs a few lookups, and every commit wakes this loop.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,16 +33,16 @@ impl Controller for Approvals {
         CHECK_INTERVAL
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let wait = self.not_before.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         self.not_before = Instant::now() + CHECK_INTERVAL;
         let view = node.handle.view();
         let mesh = &view.state().mesh;
         if mesh.pending_approval_count() == 0 || mesh.approvals_to_end(node.handle.mesh_time_ms()?).next().is_none() {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         let request = Request {
             origin: node.origin("approvals"),
@@ -50,6 +50,6 @@ impl Controller for Approvals {
             command: EndStaged {}.into(),
         };
         node.handle.propose(request, node.deadline()).await?;
-        Ok(Pass::Again(CHECK_INTERVAL))
+        Ok(PassOutcome::Again(CHECK_INTERVAL))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft::Error;
 use statemachine::{Conditions, InitMesh, Request};
 
-use crate::controller::{Controller, Node, Pass};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Proposes `InitMesh` until the mesh exists. Runs only on the node that was initialized.
 pub(crate) struct Bootstrap {
@@ -21,9 +21,9 @@ impl Controller for Bootstrap {
         Duration::from_secs(3600)
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         if node.handle.view().state().mesh.mesh().is_some() {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         let request = Request {
             origin: node.origin("bootstrap"),
@@ -33,6 +33,6 @@ impl Controller for Bootstrap {
         // If another leader initialized the mesh first, this command is rejected, which is harmless.
         node.handle.propose(request, node.deadline()).await?;
         tracing::info!(mesh = %self.init.mesh, "the mesh is initialized");
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }

@@ -7,7 +7,7 @@ use statemachine::{CheckpointAudit, Conditions, Outcome, Request, audit};
 use tokio::time::Instant;
 
 use crate::{
-    controller::{Controller, Node, Pass},
+    controller::{Controller, Node, PassOutcome},
     ports::{Signed, Signer},
 };
 
@@ -53,15 +53,15 @@ impl Controller for Checkpoint {
             .clamp(Duration::from_millis(100), Duration::from_secs(10))
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let wait = self.not_before.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         let view = node.handle.view();
         let mesh = &view.state().mesh;
         let Some(record) = mesh.mesh() else {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         };
         let head = mesh.position().revision;
         // Counts from the revision that recorded the last checkpoint, so that a checkpoint does not trigger another.
@@ -70,14 +70,14 @@ impl Controller for Checkpoint {
         let due =
             uncovered >= self.schedule.every_records || (uncovered > 0 && self.last.elapsed() >= self.schedule.every);
         if !due {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         let message = audit::checkpoint_message(&record.id, head, mesh.chain());
         let Signed { certificate, signature } = match self.signer.sign(&message) {
             Ok(signed) => signed,
             Err(error) => {
                 tracing::error!(%error, "the audit trail could not be signed");
-                return Ok(Pass::Again(Duration::from_secs(10)));
+                return Ok(PassOutcome::Again(Duration::from_secs(10)));
             }
         };
         let command = CheckpointAudit {
@@ -98,6 +98,6 @@ impl Controller for Checkpoint {
             tracing::warn!(reason = %rejection.detail(), "audit checkpoint rejected; retrying later");
             self.not_before = Instant::now() + REJECTION_BACKOFF;
         }
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }

@@ -16,7 +16,7 @@ use statemachine::{
 use tokio::time::Instant;
 
 use self::verdict::{ClockOffset, DigestVerdict, MemberReport};
-use crate::controller::{Controller, Node, Pass};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Timeout of a member's checkup.
 const CHECKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -177,7 +177,7 @@ impl Controller for Checkup {
         true
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let wait = self.next.saturating_duration_since(Instant::now());
         let examined = if wait.is_zero() {
             self.next = Instant::now() + self.interval;
@@ -189,7 +189,11 @@ impl Controller for Checkup {
         let may_lead = transfer_if_unfit(node, &mut self.logged_reason).await;
         examined?;
         let wait = self.next.saturating_duration_since(Instant::now());
-        Ok(Pass::Again(if may_lead { wait } else { wait.min(TRANSFER_RETRY) }))
+        Ok(PassOutcome::Again(if may_lead {
+            wait
+        } else {
+            wait.min(TRANSFER_RETRY)
+        }))
     }
 }
 
@@ -218,7 +222,7 @@ async fn transfer_if_unfit(node: &Node, logged_reason: &mut Option<String>) -> b
         Err(reasons) if alarm != AlarmKind::Corrupt => {
             if logged_reason.as_ref() != Some(&reasons) {
                 tracing::warn!(
-                    alarm = alarm.word(),
+                    alarm = alarm.as_str(),
                     reasons,
                     "unfit to lead, but no other node can take over"
                 );
@@ -228,7 +232,7 @@ async fn transfer_if_unfit(node: &Node, logged_reason: &mut Option<String>) -> b
         }
         Err(_) => None,
     };
-    tracing::warn!(alarm = alarm.word(), to = ?successor, "unfit to lead: transferring leadership");
+    tracing::warn!(alarm = alarm.as_str(), to = ?successor, "unfit to lead: transferring leadership");
     if let Err(error) = node.handle.transfer_leadership(successor, deadline).await {
         tracing::warn!(%error, "leadership transfer failed");
     }
@@ -240,7 +244,7 @@ pub(crate) async fn raise_alarm(node: &Node, subject: NodeId, kind: AlarmKind, d
     if node.handle.view().state().cluster.has_alarm(subject, kind) {
         return Ok(());
     }
-    tracing::warn!(node = %subject, alarm = kind.word(), detail, "alarm raised");
+    tracing::warn!(node = %subject, alarm = kind.as_str(), detail, "alarm raised");
     let command = Command::RaiseAlarm {
         stamp: Stamp::default(),
         node: subject,
@@ -258,7 +262,7 @@ pub(crate) async fn clear_alarm(node: &Node, subject: NodeId, kind: AlarmKind, r
     if !node.handle.view().state().cluster.has_alarm(subject, kind) {
         return Ok(());
     }
-    tracing::info!(node = %subject, alarm = kind.word(), reason, "alarm cleared");
+    tracing::info!(node = %subject, alarm = kind.as_str(), reason, "alarm cleared");
     let command = Command::ClearAlarm {
         stamp: Stamp::default(),
         node: subject,

@@ -13,7 +13,7 @@ pub(crate) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pass {
+pub(crate) enum PassOutcome {
     /// Nothing to do until the state changes or the period ends.
     Idle,
     /// Run again after this time at the latest.
@@ -29,7 +29,7 @@ pub(crate) trait Controller: Send + 'static {
     fn period(&self) -> Duration;
 
     /// Returns a signal that wakes the loop for an event that changes no replicated state.
-    fn signal(&self) -> Option<Arc<Notify>> {
+    fn wake_signal(&self) -> Option<Arc<Notify>> {
         None
     }
 
@@ -39,7 +39,7 @@ pub(crate) trait Controller: Send + 'static {
     }
 
     /// Reads the state and proposes the next steps. Must be idempotent and cancel-safe.
-    fn pass(&mut self, node: &Node) -> impl Future<Output = Result<Pass, Error>> + Send;
+    fn pass(&mut self, node: &Node) -> impl Future<Output = Result<PassOutcome, Error>> + Send;
 }
 
 /// The context shared by all controllers.
@@ -103,11 +103,11 @@ impl Node {
 }
 
 /// Limits an expensive controller to 25 % of the time, however often the state changes.
-pub(crate) struct Pace {
+pub(crate) struct Throttle {
     not_before: Instant,
 }
 
-impl Pace {
+impl Throttle {
     pub fn new() -> Self {
         Self {
             not_before: Instant::now(),

@@ -8,7 +8,7 @@ use statemachine::{
     cluster::{Command, NodeFacts},
 };
 
-use crate::controller::{Controller, Node, Pass};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Proposes this node's facts until the cluster has them.
 pub(crate) struct Describe {
@@ -29,11 +29,11 @@ impl Controller for Describe {
         true
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let view = node.handle.view();
         let cluster = &view.state().cluster;
         if cluster.is_removed(node.handle.node()) || cluster.node(node.handle.node()) == Some(&self.facts) {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         let command = Command::DescribeNode {
             stamp: Stamp::default(),
@@ -42,6 +42,6 @@ impl Controller for Describe {
             facts: self.facts.clone(),
         };
         node.handle.propose_cluster_anywhere(command, node.deadline()).await?;
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }

@@ -10,7 +10,7 @@ use statemachine::{
 };
 use tokio::time::Instant;
 
-use crate::controller::{Controller, Node, Pace, Pass};
+use crate::controller::{Controller, Node, PassOutcome, Throttle};
 
 /// Maximum number of operations advanced per pass.
 const ADVANCED_PER_PASS_MAX: usize = 64;
@@ -23,7 +23,7 @@ const IDLE_BACKOFF: Duration = Duration::from_millis(500);
 /// starts the next drains of mass drains, and expires operations at their deadline.
 pub(crate) struct Drain {
     settle_time: Duration,
-    pace: Pace,
+    pace: Throttle,
     /// The last observation of each operation. Lost on a leader change, which only makes the new leader wait again.
     observations: BTreeMap<OperationId, Observation>,
 }
@@ -40,7 +40,7 @@ impl Drain {
     pub fn new(settle_time: Duration) -> Self {
         Self {
             settle_time,
-            pace: Pace::new(),
+            pace: Throttle::new(),
             observations: BTreeMap::new(),
         }
     }
@@ -69,15 +69,15 @@ impl Controller for Drain {
         Duration::from_secs(1)
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         if let Some(wait) = self.pace.remaining() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         let view = node.handle.view();
         let mesh = &view.state().mesh;
         if mesh.running_operation_count() == 0 {
             self.observations.clear();
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         let mut plan = PassPlan {
             now: Instant::now(),
@@ -86,7 +86,7 @@ impl Controller for Drain {
             soonest: None,
         };
         for operation in mesh.running_operations() {
-            // The failover controller enforces that deadline itself.
+            // The failover controller enforces a failover's deadline.
             let is_failover = matches!(operation.kind, OperationKind::Failover { .. });
             if !is_failover && !plan.schedule_expiry(operation) {
                 match &operation.kind {
@@ -105,9 +105,9 @@ impl Controller for Drain {
         // revision and wakes this loop, so back off to avoid a busy loop.
         if !plan.steps.is_empty() && node.propose_all("drain", plan.steps).await? == 0 {
             self.pace.pause(IDLE_BACKOFF);
-            return Ok(Pass::Again(IDLE_BACKOFF));
+            return Ok(PassOutcome::Again(IDLE_BACKOFF));
         }
-        Ok(plan.soonest.map_or(Pass::Idle, Pass::Again))
+        Ok(plan.soonest.map_or(PassOutcome::Idle, PassOutcome::Again))
     }
 }
 
@@ -119,7 +119,7 @@ impl Drain {
             return;
         };
         let forced = operation.terms.forced;
-        let is_ready = forced || mesh.assigned_count(peer) == 0;
+        let is_ready = forced || mesh.involved_shard_count(peer) == 0;
         let (settle_time, now) = (self.settle_time, plan.now);
         let since = self.unchanged_since(operation, is_ready, now);
         let wait = match (forced, is_ready) {
@@ -144,7 +144,7 @@ impl Drain {
 
 /// Plans the next step of a mass drain, if the planner finds one.
 fn plan_mass_drain(mesh: &MeshState, operation: &Operation, selection: &Selection, plan: &mut PassPlan) {
-    if drain_peers::round(mesh, operation, selection).is_idle(operation, selection) {
+    if drain_peers::next_round(mesh, operation, selection).is_idle(operation, selection) {
         return;
     }
     let step = AdvanceDrainPeers {
@@ -191,7 +191,7 @@ mod tests {
     use statemachine::{
         BeginMoves, DrainPeer, HoldAction, HoldShard, PlaceCopies,
         load::Loads,
-        plan::{avoid::MoveBackoff, reconcile},
+        plan::{move_backoff::MoveBackoff, reconcile},
         record::ShardId,
     };
 
@@ -266,7 +266,7 @@ mod tests {
         });
         let copies = elsewhere.collect();
         assert!(world.run(PlaceCopies { copies }.into()));
-        assert_eq!(world.mesh().assigned_count(&peer(1)), 0);
+        assert_eq!(world.mesh().involved_shard_count(&peer(1)), 0);
         let now = began + Duration::from_secs(60);
         assert_eq!(pass(&mut drain, &mut world, now), 0, "the settle time must pass first");
         assert_eq!(pass(&mut drain, &mut world, now + SETTLE), 1);

@@ -14,7 +14,7 @@ use crate::{
     bootstrap::Bootstrap,
     checkpoint::{Checkpoint, Schedule},
     checkup::{Checkup, LastCheckup, MemberMeasurement},
-    controller::{Controller, Node, PROPOSAL_TIMEOUT, Pass},
+    controller::{Controller, Node, PROPOSAL_TIMEOUT, PassOutcome},
     describe::Describe,
     drain::Drain,
     joins::Joins,
@@ -280,7 +280,7 @@ fn start_mesh_loops(group: &mut Group, config: &Config, shared: &SharedState) {
 async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, stop: CancellationToken) {
     let name = controller.name();
     board.update(name, |status| status.running = true);
-    let signal = controller.signal().unwrap_or_default();
+    let signal = controller.wake_signal().unwrap_or_default();
     let mut views = node.handle.watch_applied();
     let mut gap = PASS_GAP;
     loop {
@@ -288,7 +288,7 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, s
         let is_paused = !controller.runs_while_frozen() && node.handle.view().state().mesh.is_frozen();
         let pass = async {
             if is_paused {
-                Ok(Pass::Idle)
+                Ok(PassOutcome::Idle)
             } else {
                 controller.pass(&node).await
             }
@@ -311,8 +311,8 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, s
             }
         };
         let sleep = match &result {
-            Ok(Pass::Idle) => controller.period(),
-            Ok(Pass::Again(after)) => (*after).min(controller.period()),
+            Ok(PassOutcome::Idle) => controller.period(),
+            Ok(PassOutcome::Again(after)) => (*after).min(controller.period()),
             Err(_) => RETRY_AFTER,
         };
         if let Err(error) = &result {

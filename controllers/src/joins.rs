@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft::Error;
 use statemachine::{Command, FenceShards, ForgetPeers, PeerId};
 
-use crate::controller::{Controller, Node, Pace, Pass};
+use crate::controller::{Controller, Node, PassOutcome, Throttle};
 
 /// The pause after a pass that changed nothing. Every commit wakes this loop.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -14,12 +14,12 @@ const FENCES_MAX: usize = 4;
 
 /// Proposes [`FenceShards`] and [`ForgetPeers`] while they have work.
 pub(crate) struct Joins {
-    pace: Pace,
+    pace: Throttle,
 }
 
 impl Joins {
     pub fn new() -> Self {
-        Self { pace: Pace::new() }
+        Self { pace: Throttle::new() }
     }
 }
 
@@ -32,9 +32,9 @@ impl Controller for Joins {
         Duration::from_secs(1)
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         if let Some(wait) = self.pace.remaining() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         let view = node.handle.view();
         let mesh = &view.state().mesh;
@@ -44,9 +44,9 @@ impl Controller for Joins {
             commands.push(ForgetPeers {}.into());
         }
         if node.propose_all("joins", commands).await? > 0 {
-            return Ok(Pass::Again(Duration::ZERO));
+            return Ok(PassOutcome::Again(Duration::ZERO));
         }
         self.pace.pause(PAUSE);
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }

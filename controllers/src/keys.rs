@@ -10,7 +10,7 @@ use statemachine::{
 use tokio::time::Instant;
 
 use crate::{
-    controller::{Controller, Node, Pass},
+    controller::{Controller, Node, PassOutcome},
     ports::Signer,
 };
 
@@ -66,16 +66,16 @@ impl Controller for Keys {
         true
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let own = node.handle.node();
         let Some(key) = self.signer.member_key() else {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         };
         let left = self.settles_in(key, node);
         let view = node.handle.view();
         let state = view.state();
         if state.mesh.feature_level() < FEATURE_LEVEL_MIN || state.cluster.is_removed(own) {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         if let Some(known) = state.cluster.key(own) {
             if !known.accepts(&key) && self.reported.replace(key) != Some(key) {
@@ -85,11 +85,11 @@ impl Controller for Keys {
                 );
             }
             if known.rotate_to(&key).is_none() {
-                return Ok(Pass::Idle);
+                return Ok(PassOutcome::Idle);
             }
         }
         if !left.is_zero() {
-            return Ok(Pass::Again(left));
+            return Ok(PassOutcome::Again(left));
         }
         let command = Command::RecordKey {
             stamp: Stamp::default(),
@@ -98,6 +98,6 @@ impl Controller for Keys {
         };
         node.handle.propose_cluster_anywhere(command, node.deadline()).await?;
         tracing::info!(key = %key.key, "node key recorded; earlier keys are now refused");
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }

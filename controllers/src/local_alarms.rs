@@ -10,7 +10,7 @@ use statemachine::cluster::AlarmKind;
 
 use crate::{
     checkup::{clear_alarm, raise_alarm},
-    controller::{Controller, Node, Pass},
+    controller::{Controller, Node, PassOutcome},
 };
 
 /// A larger wall clock jump is not a routine correction. No alarm limit is this wide.
@@ -65,10 +65,10 @@ impl Controller for LocalAlarms {
         true
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let own = node.handle.node();
         if node.handle.view().state().cluster.is_removed(own) {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         self.check_clock(node).await?;
         let health = node.handle.health();
@@ -85,7 +85,7 @@ impl Controller for LocalAlarms {
                 clear_alarm(node, own, AlarmKind::NoSpace, reason).await?;
             }
         }
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }
 

@@ -8,10 +8,10 @@ use statemachine::{
     have_leases_expired,
     load::Loads,
     plan::{
-        avoid::MoveBackoff,
         by_load::first_layout,
+        move_backoff::MoveBackoff,
+        move_limits::{MoveStart, RunningMoves},
         reshape,
-        room::{MoveStart, RunningMoves},
         shards::Layout,
         targets::Readiness,
     },
@@ -20,7 +20,7 @@ use statemachine::{
 use tokio::time::Instant;
 
 use crate::{
-    controller::{Controller, Node, Pace, Pass},
+    controller::{Controller, Node, PassOutcome, Throttle},
     loads::LoadTracker,
 };
 
@@ -37,7 +37,7 @@ const IDLE_BACKOFF: Duration = Duration::from_millis(500);
 pub(crate) struct Namespaces {
     threads: raft::Threads,
     tracker: LoadTracker,
-    pace: Pace,
+    pace: Throttle,
     /// Cached layout of the namespace being created. It is valid for all its batches unless peers change.
     layout: CachedLayout,
     /// The operation at which the previous pass stopped, and the next one starts.
@@ -51,7 +51,7 @@ impl Namespaces {
         Self {
             threads,
             tracker,
-            pace: Pace::new(),
+            pace: Throttle::new(),
             layout: None,
             next: None,
             avoid: MoveBackoff::default(),
@@ -68,9 +68,9 @@ impl Controller for Namespaces {
         Duration::from_secs(1)
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         if let Some(wait) = self.pace.remaining() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         let view = node.handle.view();
         let cache = self.layout.take();
@@ -79,7 +79,7 @@ impl Controller for Namespaces {
         // Runs even when idle, so that the outcome of an old move does not count against its target later.
         self.avoid.update_backoffs(&view.state().mesh, now_ms);
         if running.is_empty() {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         if let Some(next) = self.next.take() {
             let behind = running.partition_point(|(operation, _)| *operation < next);
@@ -110,18 +110,18 @@ impl Controller for Namespaces {
         self.pace.record_pass(began.elapsed());
         self.next = steps.next;
         if steps.commands.is_empty() {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         self.avoid.track_planned(&view.state().mesh, &steps.begin);
         if node.propose_all("namespaces", steps.commands).await? == 0 {
             // Peers changed after planning, or all remaining work is waiting.
             self.pace.pause(IDLE_BACKOFF);
-            return Ok(Pass::Again(IDLE_BACKOFF));
+            return Ok(PassOutcome::Again(IDLE_BACKOFF));
         }
         self.layout = steps.layout;
         Ok(match &self.next {
-            Some(_) => Pass::Again(Duration::ZERO),
-            None => Pass::Idle,
+            Some(_) => PassOutcome::Again(Duration::ZERO),
+            None => PassOutcome::Idle,
         })
     }
 }
@@ -285,7 +285,7 @@ fn reshape_batch(
 /// Returns the wanted moves that can begin together now, in order, up to one batch. Targets are fixed in the plan, so
 /// moves to an avoided peer wait until its backoff ends. It then gets one trial move: the first that fits the limits.
 fn admit_moves(mesh: &MeshState, wanted: Vec<MoveStart>, (avoid, now_ms): (&MoveBackoff, u64)) -> Vec<MoveStart> {
-    let avoided = avoid.avoided(mesh, now_ms);
+    let avoided = avoid.peers_in_backoff(mesh, now_ms);
     let mut tried = BTreeSet::new();
     let mut running = RunningMoves::now(mesh);
     let mut begin = Vec::new();
@@ -296,7 +296,7 @@ fn admit_moves(mesh: &MeshState, wanted: Vec<MoveStart>, (avoid, now_ms): (&Move
         if avoided.contains(&to) || tried.contains(&to) {
             continue;
         }
-        let shard = mesh.shard(&id).filter(|shard| running.admits(mesh, shard, &to));
+        let shard = mesh.shard(&id).filter(|shard| running.can_move_to(mesh, shard, &to));
         let Some(shard) = shard else { continue };
         running.add(shard, &to);
         if avoid.needs_trial(&to) {
@@ -450,7 +450,7 @@ mod tests {
         };
         assert!(world.run(end.into()));
         avoid.update_backoffs(world.mesh(), 0);
-        assert!(avoid.avoided(world.mesh(), 0).contains(&peer(2)));
+        assert!(avoid.peers_in_backoff(world.mesh(), 0).contains(&peer(2)));
         // Meanwhile peer 0 reaches its limit of concurrent moves.
         let most = usize::try_from(world.mesh().settings().moves_per_peer_max).unwrap();
         let others: Vec<MoveStart> = moves(&world, 1, 0, 3).into_iter().take(most).collect();

@@ -25,7 +25,7 @@ use self::{
     batches::{RejectionBackoff, Transition, batch_len, record_bytes},
     leases::{ForkTime, Leases},
 };
-use crate::controller::{Controller, Node, Pass};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Minimum interval between health checks. Every commit wakes this loop, and liveness needs no millisecond precision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -268,10 +268,10 @@ impl Controller for Presence {
         true
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let wait = self.next.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         self.next = Instant::now() + CHECK_INTERVAL;
         // The state must be current, because it determines if a peer has been suspect long enough to be dead.
@@ -281,7 +281,7 @@ impl Controller for Presence {
         };
         let mesh = &view.state().mesh;
         if mesh.feature_level() < 2 {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         self.is_current = false;
         let now_ms = node.handle.mesh_time_ms()?;
@@ -300,7 +300,7 @@ impl Controller for Presence {
                 break;
             }
             for (peer, from, to) in chunk {
-                tracing::info!(%peer, from = from.word(), to = to.word(), "peer health changed");
+                tracing::info!(%peer, from = from.as_str(), to = to.as_str(), "peer health changed");
             }
             let recorded = self.propose(node, chunk).await?;
             refused |= !recorded;
@@ -314,7 +314,7 @@ impl Controller for Presence {
             self.next = Instant::now();
         }
         let wait = self.next.saturating_duration_since(Instant::now());
-        Ok(Pass::Again(wait))
+        Ok(PassOutcome::Again(wait))
     }
 }
 

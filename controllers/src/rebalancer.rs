@@ -12,7 +12,7 @@ use statemachine::{
 use tokio::time::Instant;
 
 use crate::{
-    controller::{Controller, Node, Pace, Pass},
+    controller::{Controller, Node, PassOutcome, Throttle},
     loads::{CurrentLoads, LoadTracker},
 };
 
@@ -33,7 +33,7 @@ struct TermState {
 }
 
 /// Admits one run of the planner at a time, for at most a quarter of the time.
-type PlannerQueue = Arc<tokio::sync::Mutex<Pace>>;
+type PlannerQueue = Arc<tokio::sync::Mutex<Throttle>>;
 
 /// Access to the rebalancer while this node leads. Clones share it.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ pub struct RebalancerHandle {
 
 impl RebalancerHandle {
     pub(crate) fn new(node: Node, threads: Threads, tracker: LoadTracker) -> Self {
-        let queue = || Arc::new(tokio::sync::Mutex::new(Pace::new()));
+        let queue = || Arc::new(tokio::sync::Mutex::new(Throttle::new()));
         Self {
             node,
             threads,
@@ -186,7 +186,7 @@ async fn with_deadline<T>(deadline: Instant, work: impl Future<Output = Result<T
 /// Runs the steps of [`Control`], and proposes their commands.
 pub(crate) struct Rebalancer {
     shared: RebalancerHandle,
-    pace: Pace,
+    pace: Throttle,
     next_step: Instant,
     /// The [`versions`] at the last step; none before the first.
     versions: Option<[u64; 2]>,
@@ -196,7 +196,7 @@ impl Rebalancer {
     pub fn new(shared: RebalancerHandle) -> Self {
         Self {
             shared,
-            pace: Pace::new(),
+            pace: Throttle::new(),
             next_step: Instant::now(),
             versions: None,
         }
@@ -218,19 +218,19 @@ impl Controller for Rebalancer {
         STEP_EVERY
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         if let Some(wait) = self.pace.remaining() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         let view = node.handle.view();
         let mesh = &view.state().mesh;
         if is_dormant(mesh) {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         // Every write wakes this loop. Only changes to the rebalancer's own records trigger an early step.
         let wait = self.next_step.saturating_duration_since(Instant::now());
         match self.versions {
-            Some(last) if last == versions(mesh) && !wait.is_zero() => return Ok(Pass::Again(wait)),
+            Some(last) if last == versions(mesh) && !wait.is_zero() => return Ok(PassOutcome::Again(wait)),
             Some(_) => {}
             // The controller resumes from the state, so the state has to hold all writes of earlier leaders.
             None => drop(node.handle.confirm_leadership(node.deadline()).await?),
@@ -250,7 +250,7 @@ impl Controller for Rebalancer {
         for command in commands {
             propose(node, command).await?;
         }
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }
 

@@ -10,7 +10,7 @@ use statemachine::{
 };
 use tokio::time::Instant;
 
-use crate::controller::{Controller, Node, Pass};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Interval between commits of the buffer.
 const COMMIT_EVERY: Duration = Duration::from_secs(1);
@@ -89,10 +89,10 @@ impl Controller for Committer {
         true
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let wait = self.next.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         let view = node.handle.view();
         let state = view.state();
@@ -105,7 +105,7 @@ impl Controller for Committer {
             }
         };
         let Some(batch) = is_writable.then(|| self.log.take()).flatten() else {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         };
         self.next = Instant::now() + COMMIT_EVERY;
         let origin = node.origin("refusals");
@@ -128,7 +128,7 @@ impl Controller for Committer {
         if !forwarded.as_ref().is_ok_and(|forwarded| forwarded.refused.is_none()) {
             self.log.put_back(batch);
         }
-        forwarded.map(|_| Pass::Idle)
+        forwarded.map(|_| PassOutcome::Idle)
     }
 }
 

@@ -8,7 +8,7 @@ use statemachine::{
 };
 use tokio::time::Instant;
 
-use crate::controller::{Controller, Node, Pass};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Minimum interval between checks. Every commit wakes this loop, and retention needs no millisecond precision.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,14 +40,14 @@ impl Controller for Retention {
         Duration::from_secs(10)
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let wait = self.not_before.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         self.not_before = Instant::now() + CHECK_INTERVAL;
         let Some(command) = next_compaction(&node.handle.view())? else {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         };
         let to = command.to;
         let request = Request {
@@ -63,7 +63,7 @@ impl Controller for Retention {
             }
             Some(Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. }) | None => {}
         }
-        Ok(Pass::Again(CHECK_INTERVAL))
+        Ok(PassOutcome::Again(CHECK_INTERVAL))
     }
 }
 

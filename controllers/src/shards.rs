@@ -6,14 +6,14 @@ use raft::Error;
 use statemachine::{
     Command, MeshState, PlaceCopies,
     plan::{
-        avoid::MoveBackoff,
+        move_backoff::MoveBackoff,
         reconcile::{self, Round},
     },
 };
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    controller::{Controller, Node, Pace, Pass},
+    controller::{Controller, Node, PassOutcome, Throttle},
     loads::LoadTracker,
 };
 
@@ -30,8 +30,8 @@ const IDLE_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) struct Shards {
     threads: raft::Threads,
     tracker: LoadTracker,
-    pace: Pace,
-    /// Tracks the outcomes of earlier moves.
+    pace: Throttle,
+    /// Backoff for peers to which earlier moves have failed.
     avoid: MoveBackoff,
 }
 
@@ -40,7 +40,7 @@ impl Shards {
         Self {
             threads,
             tracker,
-            pace: Pace::new(),
+            pace: Throttle::new(),
             avoid: MoveBackoff::default(),
         }
     }
@@ -61,17 +61,17 @@ impl Controller for Shards {
         Duration::from_secs(1)
     }
 
-    fn signal(&self) -> Option<Arc<Notify>> {
+    fn wake_signal(&self) -> Option<Arc<Notify>> {
         Some(self.tracker.heartbeats().condition_changed())
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         if let Some(wait) = self.pace.remaining() {
-            return Ok(Pass::Again(wait));
+            return Ok(PassOutcome::Again(wait));
         }
         let view = node.handle.view();
         if view.state().mesh.shard_count() == 0 {
-            return Ok(Pass::Idle);
+            return Ok(PassOutcome::Idle);
         }
         let began = Instant::now();
         // Every commit wakes this loop, and most passes have nothing to place.
@@ -94,10 +94,10 @@ impl Controller for Shards {
             })
             .await?;
         self.pace.record_pass(began.elapsed());
-        let again = self.avoid.next_expiry_ms(now_ms).filter(|_| round.waiting > 0);
-        let again = again.map(Duration::from_millis).into_iter();
-        let next = again.chain(next_deadline(mesh, now_ms)).min();
-        let next = next.map_or(Pass::Idle, Pass::Again);
+        let backoff_left = self.avoid.next_expiry_ms(now_ms).filter(|_| round.waiting > 0);
+        let backoff_left = backoff_left.map(Duration::from_millis).into_iter();
+        let next = backoff_left.chain(next_deadline(mesh, now_ms)).min();
+        let next = next.map_or(PassOutcome::Idle, PassOutcome::Again);
         if round.is_idle() {
             return Ok(next);
         }
@@ -109,9 +109,9 @@ impl Controller for Shards {
         }
         if node.propose_all("shards", commands).await? == 0 {
             self.pace.pause(IDLE_BACKOFF);
-            return Ok(Pass::Again(IDLE_BACKOFF));
+            return Ok(PassOutcome::Again(IDLE_BACKOFF));
         }
-        Ok(Pass::Again(Duration::ZERO))
+        Ok(PassOutcome::Again(Duration::ZERO))
     }
 }
 

@@ -8,18 +8,18 @@
 //! other operators must approve. Watchers then follow the nodes in every form.
 //!
 //! Plain and full phases alternate, so that other load on the machine affects both. In a final full phase, the leader
-//! is killed. Then [`check`] compares the operators' [`journal`], the audit trail ([`book`]) and the watchers' events.
+//! is killed. Then [`check`] compares the operators' [`journal`], the audit trail ([`trail_index`]) and the watchers' events.
 
-mod asks;
-pub mod book;
+mod approvals;
 pub mod check;
 mod drains;
 pub mod journal;
-mod people;
 mod phase;
+mod principals;
 mod sse;
 mod stage;
 mod tracker;
+pub mod trail_index;
 pub mod watchers;
 mod work;
 
@@ -219,7 +219,7 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
     let cluster = Cluster::of(&mesh)?;
     let people = {
         let _within = runtime.enter();
-        people::Principals::create(&mesh, plan.operators)?
+        principals::Principals::create(&mesh, plan.operators)?
     };
     let root = people.root.client.clone();
     let shared = runtime.block_on(SharedState::populate(&root, plan.peers, plan.clusters, MASS_DRAINS))?;
@@ -285,8 +285,8 @@ async fn collect_evidence(
 ) -> Result<Evidence> {
     cluster.wait_settled(root, SETTLE_TIMEOUT).await?;
     let left = list_final_records(root).await?;
-    let mut audit = book::TrailIndex::default();
-    book::read(root, |record| {
+    let mut audit = trail_index::TrailIndex::default();
+    trail_index::read(root, |record| {
         audit.add(&record);
         keep(record);
     })

@@ -41,7 +41,7 @@ impl NodeFacts for Facts {
         let mut alarms = (self.alarms)();
         let health = self.handle.health();
         let new_alarm = |name: AlarmKind, detail| Alarm {
-            name: name.word().to_owned(),
+            name: name.as_str().to_owned(),
             detail,
         };
         alarms.extend(health.corruption().map(|detail| new_alarm(AlarmKind::Corrupt, detail)));

@@ -279,9 +279,9 @@ fn print_plan(contents: &Contents, config: &Config, is_fenced: bool) {
         config.mesh.cluster,
         header.epoch.0.saturating_add(1),
         header.position.revision,
-        ClusterPhase::Active.word(),
-        ClusterPhase::Draining.word(),
-        ClusterPhase::Maintenance.word(),
+        ClusterPhase::Active.as_str(),
+        ClusterPhase::Draining.as_str(),
+        ClusterPhase::Maintenance.as_str(),
     );
 }
 

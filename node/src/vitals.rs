@@ -46,7 +46,7 @@ impl Vitals {
     fn alarms(&self, view: &View, census: &Census) -> Vec<(String, String)> {
         let replicated = view.state().cluster.alarms();
         let mut alarms: Vec<_> = replicated
-            .map(|(node, kind, _)| (kind.word().to_owned(), node.to_string()))
+            .map(|(node, kind, _)| (kind.as_str().to_owned(), node.to_string()))
             .collect();
         let own = self.handle.node().to_string();
         alarms.extend(self.facts.alarms().into_iter().map(|alarm| (alarm.name, own.clone())));
@@ -202,7 +202,7 @@ fn encode_presence(heartbeats: &HeartbeatTracker, encoder: &mut DescriptorEncode
     let help = "Peer health transitions that this node has committed, by new health";
     let mut metric = encoder.encode_descriptor("meshkit_presence_transitions", help, None, MetricType::Counter)?;
     for (health, count) in heartbeats.transitions() {
-        ConstCounter::new(count).encode(metric.encode_family(&[("to", health.word())])?)?;
+        ConstCounter::new(count).encode(metric.encode_family(&[("to", health.as_str())])?)?;
     }
     Ok(())
 }
@@ -259,13 +259,13 @@ fn encode_mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncode
         (Health::Suspect, census.suspect),
         (Health::Dead, census.dead),
     ] {
-        ConstGauge::new(saturating_i64(peer_count)).encode(metric.encode_family(&[("health", health.word())])?)?;
+        ConstGauge::new(saturating_i64(peer_count)).encode(metric.encode_family(&[("health", health.as_str())])?)?;
     }
     gauge(encoder, "meshkit_namespaces", "Namespaces", mesh.namespace_count())?;
     let mut metric = encoder.encode_descriptor("meshkit_shards", "Shards, by status", None, MetricType::Gauge)?;
     for status in ShardStatus::ALL {
         let count = ConstGauge::new(saturating_i64(mesh.shard_count_by_status(status)));
-        count.encode(metric.encode_family(&[("status", status.word())])?)?;
+        count.encode(metric.encode_family(&[("status", status.as_str())])?)?;
     }
     gauge(
         encoder,

@@ -143,7 +143,7 @@ pub struct HttpRule {
 
 /// The form of an RPC's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Form {
+pub enum ResponseForm {
     /// One message; as REST, a JSON document.
     Message,
     /// A stream of file chunks, each in the field `data`; as REST, the file itself.
@@ -152,7 +152,7 @@ pub enum Form {
     Events,
 }
 
-impl Form {
+impl ResponseForm {
     /// Returns true for streamed responses, which have no content length and no request deadline.
     #[must_use]
     pub const fn is_stream(self) -> bool {
@@ -189,7 +189,7 @@ pub struct Method {
     /// The type of the response, or of each streamed message.
     pub output: MessageDescriptor,
     /// The form of the response.
-    pub form: Form,
+    pub form: ResponseForm,
     /// The method's comment in the contract.
     pub doc: String,
 }
@@ -315,19 +315,19 @@ impl Options {
 
 /// Returns a method's response form, or `None` if it streams neither a file nor events. Client streaming is not
 /// supported.
-fn form(method: &MethodDescriptor) -> Option<Form> {
+fn form(method: &MethodDescriptor) -> Option<ResponseForm> {
     if !method.is_server_streaming() && !method.is_client_streaming() {
-        return Some(Form::Message);
+        return Some(ResponseForm::Message);
     }
     let output = method.output();
     if !method.is_client_streaming() && output.oneofs().any(|oneof| oneof.name() == "message") {
-        return Some(Form::Events);
+        return Some(ResponseForm::Events);
     }
     let mut fields = output.fields();
     let file = fields
         .next()
         .is_some_and(|field| field.name() == "data" && field.kind() == Kind::Bytes && !field.is_list());
-    (file && fields.next().is_none() && !method.is_client_streaming()).then_some(Form::Download)
+    (file && fields.next().is_none() && !method.is_client_streaming()).then_some(ResponseForm::Download)
 }
 
 fn rule(rule: &DynamicMessage) -> Option<HttpRule> {

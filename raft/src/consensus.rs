@@ -1,5 +1,6 @@
 //! Drives openraft: elections, leadership, proposals, reads and log compaction, with their settings and time-outs.
 
+pub(crate) mod abandoned_change;
 pub(crate) mod campaign;
 pub mod checkup;
 pub(crate) mod client;
@@ -14,5 +15,4 @@ pub(crate) mod purge;
 pub(crate) mod raft;
 pub mod reads;
 pub(crate) mod recovery;
-pub(crate) mod settle;
 pub mod timing;

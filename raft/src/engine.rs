@@ -301,7 +301,7 @@ pub enum EngineError {
     },
     /// The directory is in use, belongs to something else, or has a newer format.
     #[error("{place}: {detail}")]
-    Foreign {
+    Incompatible {
         /// The directory.
         place: String,
         /// Description of the problem.
@@ -326,11 +326,11 @@ impl EngineError {
         }
     }
 
-    /// Converts a decoding error: `Foreign` if the row has another release's version, otherwise `Corrupt`.
+    /// Converts a decoding error: `Incompatible` if the row has another release's version, otherwise `Corrupt`.
     pub(crate) fn undecodable(place: impl Into<String>, error: &codec::Error) -> Self {
         let (place, detail) = (place.into(), error.to_string());
         match error {
-            codec::Error::Version { .. } => Self::Foreign { place, detail },
+            codec::Error::Version { .. } => Self::Incompatible { place, detail },
             codec::Error::Short(_) | codec::Error::Format { .. } | codec::Error::Payload { .. } => {
                 Self::Corrupt { place, detail }
             }
@@ -342,7 +342,7 @@ impl EngineError {
         let kind = match self {
             Self::Io { .. } => FatalKind::Disk,
             Self::Corrupt { .. } => FatalKind::Corrupt,
-            Self::Foreign { .. } => FatalKind::Foreign,
+            Self::Incompatible { .. } => FatalKind::Foreign,
         };
         Fatal::new(kind, self.to_string())
     }
@@ -352,7 +352,7 @@ impl From<EngineError> for io::Error {
     fn from(error: EngineError) -> Self {
         let kind = match &error {
             EngineError::Io { source, .. } => source.kind(),
-            EngineError::Corrupt { .. } | EngineError::Foreign { .. } => io::ErrorKind::InvalidData,
+            EngineError::Corrupt { .. } | EngineError::Incompatible { .. } => io::ErrorKind::InvalidData,
         };
         Self::new(kind, error)
     }

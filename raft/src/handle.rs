@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft::errors::{InitializeError, RaftError};
-use statemachine::{Entry, NodeId, Recorded, Request, Stamp, cluster};
+use statemachine::{Entry, NodeId, RecordedUnit, Request, Stamp, cluster};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -244,7 +244,7 @@ impl Handle {
 
     /// Subscribes to applied units, in order and without duplicates. A receiver that overflows the broadcast buffer
     /// gets a lag error. Installing a snapshot skips units. Subscribers read missed revisions from a [`View`].
-    pub fn subscribe_units(&self) -> broadcast::Receiver<Arc<Recorded>> {
+    pub fn subscribe_units(&self) -> broadcast::Receiver<Arc<RecordedUnit>> {
         self.node.publisher.subscribe_units()
     }
 

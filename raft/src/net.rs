@@ -18,9 +18,9 @@ mod fuzz;
 #[cfg(test)]
 mod golden;
 pub(crate) mod identity;
+pub(crate) mod incarnation;
 pub(crate) mod join;
 pub(crate) mod keys;
-pub(crate) mod life;
 pub(crate) mod link;
 pub(crate) mod message;
 pub(crate) mod pins;

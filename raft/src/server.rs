@@ -1,12 +1,12 @@
 //! The accepting side of the node-to-node protocol.
 //!
-//! A connection passes [`accept`], [`greet`] and [`connection`]. Each request then goes to [`append`], [`snapshot`] or [`control`].
+//! A connection passes [`accept`], [`handshake`] and [`connection`]. Each request then goes to [`append`], [`snapshot`] or [`control`].
 
 mod accept;
 mod append;
 mod connection;
 mod control;
-mod greet;
+mod handshake;
 pub(crate) mod join;
 mod snapshot;
 mod vote;
@@ -28,7 +28,7 @@ use crate::consensus::timing::Timing;
 use crate::env::{Clock, ConnInfo};
 use crate::net::Limits;
 use crate::net::identity::{Identity, Refusal, RefusalCode, RefusalCounters, check_not_expired};
-use crate::net::life::NodeVerifier;
+use crate::net::incarnation::NodeVerifier;
 use crate::net::pins::PinnedNodes;
 use crate::state::health::Integrity;
 use crate::state::publish::Publisher;

@@ -6,7 +6,6 @@
 //! the current generation, its log position and the head of the state. Installing a snapshot or a seed writes a new
 //! generation beside the current one, and then updates that row.
 
-pub(crate) mod annex;
 pub(crate) mod apply;
 pub mod backup;
 pub(crate) mod generation;
@@ -21,6 +20,7 @@ pub mod rebuild;
 pub(crate) mod rows;
 pub mod scrub;
 mod seed;
+pub(crate) mod seed_metadata;
 pub(crate) mod shared;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_data;

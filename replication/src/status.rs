@@ -96,7 +96,7 @@ fn running_failover(mesh: &MeshState) -> Option<v1::Failover> {
         operation: failover.operation.to_string(),
         from: failover.from.to_string(),
         to: failover.to.to_string(),
-        step: failover.step.word().to_owned(),
+        step: failover.step.as_str().to_owned(),
         since: operation.map(|operation| api_records::time(operation.meta.created_wall_ms)),
     })
 }
@@ -178,7 +178,7 @@ impl Builder<'_> {
                 .cluster(id)
                 .map(|cluster| cluster.spec.region.clone())
                 .unwrap_or_default(),
-            role: self.role(id).map_or("unknown", Role::word).to_owned(),
+            role: self.role(id).map_or("unknown", Role::as_str).to_owned(),
             last_contact: Some(api_records::time(contact_ms)),
             can_take_over,
             why,
@@ -199,7 +199,7 @@ impl Builder<'_> {
             None
         };
         if let Some(interruption) = &interruption {
-            interruption.link().word().clone_into(&mut row.link);
+            interruption.link().as_str().clone_into(&mut row.link);
             // A passive cluster without a source may still take over in an emergency.
             let active_silence = self.active.as_ref().and_then(|active| self.time_since_contact(active));
             let is_emergency =
@@ -218,7 +218,7 @@ impl Builder<'_> {
             .mesh()
             .cluster(id)
             .is_some_and(|cluster| cluster.state == ClusterPhase::Maintenance);
-        let is_expected = is_retired && !is_own && row.link == LinkState::Down.word();
+        let is_expected = is_retired && !is_own && row.link == LinkState::Down.as_str();
         (row, interruption.filter(|_| !is_expected))
     }
 
@@ -236,7 +236,7 @@ impl Builder<'_> {
             ..Lag::default()
         };
         set_lag(row, self.stream.upstream().map_or(unknown, |upstream| upstream.lag));
-        LinkState::Streaming.word().clone_into(&mut row.link);
+        LinkState::Streaming.as_str().clone_into(&mut row.link);
         self.stream.interruption()
     }
 
@@ -244,7 +244,7 @@ impl Builder<'_> {
         let progress = self.stream.progress(id)?;
         (row.revision, row.tails) = (progress.revision.0, progress.tails);
         set_lag(row, progress.lag);
-        progress.link.word().clone_into(&mut row.link);
+        progress.link.as_str().clone_into(&mut row.link);
         progress.interruption
     }
 
@@ -379,7 +379,7 @@ impl Builder<'_> {
         };
         if let Some(row) = rows
             .iter()
-            .find(|row| row.link == LinkState::Down.word() && row.id != own.as_str() && responds(row))
+            .find(|row| row.link == LinkState::Down.as_str() && row.id != own.as_str() && responds(row))
         {
             return Some(format!("mesh replication status --in-cluster {}", row.id));
         }

@@ -65,7 +65,7 @@ impl LinkState {
     ];
 
     /// Returns the name used in status and metrics.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Streaming => "streaming",
             Self::Seeding => "seeding",

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::{
     Change, Checks, Conditions, Effects, Entry, Event, FEATURE_LEVEL, Handler, Idempotency, MeshState, Origin, Outcome,
-    Position, Preview, Proposal, Recorded, Rejection, ReplicationRefused, Revision, Rule, Stamp, State, Unit, View,
+    Position, Preview, Proposal, RecordedUnit, Rejection, ReplicationRefused, Revision, Rule, Stamp, State, Unit, View,
     check, cluster,
     command::Command,
     idempotency::KeyLookup,
@@ -38,7 +38,7 @@ pub struct ApplyOutput {
 #[derive(Debug, Clone)]
 pub enum ApplyOutcome {
     /// The entry took a revision. The unit records if it took effect.
-    Recorded(Arc<Recorded>),
+    Recorded(Arc<RecordedUnit>),
     /// The entry took no revision, because the mesh is not initialized, is frozen, or is not active in this cluster.
     Refused(Rejection),
     /// A replicated unit that is part of the state already.
@@ -55,7 +55,7 @@ pub enum ApplyOutcome {
 
 impl ApplyOutcome {
     /// Returns the units that the entry added to the history, in order.
-    pub fn units(&self) -> impl DoubleEndedIterator<Item = &Arc<Recorded>> {
+    pub fn units(&self) -> impl DoubleEndedIterator<Item = &Arc<RecordedUnit>> {
         let outcomes = match self {
             Self::Batch(outcomes) => outcomes.as_slice(),
             single => std::slice::from_ref(single),
@@ -102,11 +102,11 @@ pub fn preview(state: &State, proposal: &Proposal) -> Preview {
     let checks = checks.into_inner();
     let was_checked = |rule: &Rule| checks.iter().any(|check| *check.rule == *rule);
     let rules = proposal.command.handler().rules().iter();
-    let not_made = rules.filter(|rule| !was_checked(rule)).copied().collect();
+    let skipped = rules.filter(|rule| !was_checked(rule)).copied().collect();
     Preview {
         outcome,
         checks,
-        skipped: not_made,
+        skipped,
         approvers: staging::required_approvers(&state.mesh, proposal),
     }
 }
@@ -166,7 +166,7 @@ fn build_unit(state: &State, proposal: &Proposal, mode: RunMode<'_>) -> Result<(
         .unwrap_or_else(Outcome::Rejected);
     let target = handler
         .target()
-        .map_or_else(|| handler.subject(), |(kind, id)| target_of(kind, &id));
+        .map_or_else(|| handler.audit_target(), |(kind, id)| target_of(kind, &id));
     let action = handler.action().to_owned();
     let mut unit = Unit {
         position: final_position(mesh, position, &outcome),
@@ -243,7 +243,7 @@ fn outcome_of(view: &View<'_>, decision: Decision) -> Result<Outcome, Rejection>
 fn decide(view: &View<'_>, proposal: &Proposal, mode: RunMode<'_>) -> Result<Decision, Rejection> {
     let (command, conditions) = (&proposal.command, &proposal.conditions);
     let handler = command.handler();
-    let (needed, current) = (handler.level(), view.mesh.feature_level());
+    let (needed, current) = (handler.min_feature_level(), view.mesh.feature_level());
     view.check(check::FEATURE_LEVEL_REACHED, current, needed, needed <= current, || {
         Rejection::FeatureLevelTooLow { needed, current }
     })?;
@@ -341,11 +341,11 @@ fn check_conditions(view: &View<'_>, handler: &dyn Handler, conditions: &Conditi
         return Ok(());
     }
     let Some(current) = current else {
-        view.add_note(check::RECORD_ABSENT, 0, 0);
+        view.record_passed_check(check::RECORD_ABSENT, 0, 0);
         return Ok(());
     };
     view.check(check::RECORD_ABSENT, 1, 0, false, || Rejection::AlreadyExists {
-        kind: kind.word().to_owned(),
+        kind: kind.as_str().to_owned(),
         id,
         current,
     })
@@ -405,5 +405,5 @@ fn next_meta(view: &View<'_>, before: Option<&Meta>) -> Meta {
 /// Formats an audit target from a kind and an id: `peer/p1`.
 #[must_use]
 pub fn target_of(kind: Kind, id: &str) -> String {
-    [kind.word(), "/", id].concat()
+    [kind.as_str(), "/", id].concat()
 }

@@ -25,7 +25,7 @@ pub use self::{
     encode::Encoder,
 };
 use crate::{
-    Change, ClusterId, Epoch, Hash, MeshId, Position, Recorded, Revision, Stamp, State, codec,
+    Change, ClusterId, Epoch, Hash, MeshId, Position, RecordedUnit, Revision, Stamp, State, codec,
     rows::{Table, index_key},
 };
 
@@ -147,7 +147,7 @@ fn table_number(table: Table) -> Option<u8> {
 /// # Errors
 /// The row does not decode.
 pub fn index_rows(history: &[u8]) -> Result<Vec<Vec<u8>>, codec::Error> {
-    let recorded = Recorded::decode(history)?;
+    let recorded = RecordedUnit::decode(history)?;
     let revision = recorded.unit.position.revision;
     let changed = recorded.unit.changes().iter().filter_map(Change::key);
     Ok(changed.map(|(kind, id)| index_key(kind, &id, revision)).collect())

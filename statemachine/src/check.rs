@@ -80,7 +80,7 @@ impl View<'_> {
     }
 
     /// Adds a passed check to the preview of a dry run. It cannot reject the command.
-    pub fn add_note(&self, rule: &'static Rule, measured: impl Display, limit: impl Display) {
+    pub fn record_passed_check(&self, rule: &'static Rule, measured: impl Display, limit: impl Display) {
         self.record_check(rule, measured, limit, true);
     }
 
@@ -107,7 +107,7 @@ macro_rules! rules {
 
 // The names are published: they are the only key of a check in a dry run's JSON. Do not reword them.
 rules! {
-    /// `Handler::level`.
+    /// `Handler::min_feature_level`.
     FEATURE_LEVEL_REACHED: "feature_level_too_low", "the mesh is at the feature level that it takes";
     /// `--if-revision`.
     REVISION_IS: "revision_mismatch", "the mesh is at the revision that was named";
@@ -116,7 +116,7 @@ rules! {
     /// `If-None-Match: *`.
     RECORD_ABSENT: "already_exists", "there is no such record yet";
     /// The request's fields.
-    FORM: "invalid_argument", "every field has its form";
+    FIELDS_VALID: "invalid_argument", "every field has its form";
     /// Peer commands.
     PEER_EXISTS: "not_found", "the peer exists";
     /// Cordon, uncordon, deregister.
@@ -226,7 +226,7 @@ rules! {
     /// Move.
     SHARD_MOVABLE: "shard_transition", "the shard may be moved";
     /// Move.
-    TARGET_IS_ANOTHER: "shard_there", "somebody else owns the shard";
+    TARGET_IS_NOT_OWNER: "shard_there", "somebody else owns the shard";
     /// Move.
     TARGET_TAKES_SHARDS: "target_unfit", "the peer takes shards of the namespace";
     /// Move.
@@ -238,7 +238,7 @@ rules! {
     /// Steps of a move.
     MOVE_AT_STEP: "move_over", "the move is at that step";
     /// Acknowledging.
-    WAITED_FOR: "not_waited_for", "the step waits for this peer";
+    SENDER_IS_AWAITED: "not_waited_for", "the step waits for this peer";
     /// Acknowledging.
     TOKEN_IS_CURRENT: "stale_token", "the token is the shard's own";
     /// Plan commands.

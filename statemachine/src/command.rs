@@ -36,7 +36,7 @@ pub trait Handler {
 
     /// Returns the lowest feature level at which the command may be proposed. Below it, some nodes may be unable to
     /// decode it.
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         1
     }
 
@@ -51,23 +51,23 @@ pub trait Handler {
     }
 
     /// Returns true if applying the command takes microseconds, however large the mesh is.
-    fn is_quick(&self) -> bool {
+    fn is_constant_time(&self) -> bool {
         false
     }
 
     /// Returns true if the change itself is made outside of apply, by the node that proposes this.
-    fn is_made_outside(&self) -> bool {
+    fn is_applied_by_proposer(&self) -> bool {
         false
     }
 
     /// Returns true if a member may forward the command to the leader without proof of the requester's identity. Such a
     /// command only removes rights or adds to the audit trail.
-    fn is_carried(&self) -> bool {
+    fn allows_unproven_requester(&self) -> bool {
         false
     }
 
     /// Returns the audit target of a command that has no single target record: `peers/zone=a`.
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         String::new()
     }
 

@@ -88,7 +88,7 @@ impl Proposal {
         match &self.command {
             Command::InitMesh(init) => init.feature_level,
             Command::FinalizeUpgrade(finalize) => finalize.to,
-            command => command.handler().level(),
+            command => command.handler().min_feature_level(),
         }
     }
 }

@@ -62,5 +62,5 @@ pub use self::{
     role::{Inactivity, Role},
     state::{LoadError, Loader, MeshState, Mismatch, PeersByStatus, RECENT_MAX, RevisionHashes, RowScrubber, State},
     term::{Term, next_epoch},
-    unit::{Change, Outcome, Recorded, Unit},
+    unit::{Change, Outcome, RecordedUnit, Unit},
 };

@@ -20,7 +20,7 @@ pub enum Role {
 impl Role {
     /// Returns the role's name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Empty => "empty",
             Self::Active => "active",
@@ -46,7 +46,7 @@ pub enum Inactivity {
 }
 
 impl Inactivity {
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Empty => "empty",
             Self::Passive => "passive",

@@ -51,11 +51,11 @@ pub(crate) fn stage(
 ) -> Result<StagingResult, Rejection> {
     let handler = command.handler();
     let approvers = approvers(view.mesh, view.origin, handler);
-    let changes_nothing = effects == Effects::unchanged() && !handler.is_made_outside();
+    let changes_nothing = effects == Effects::unchanged() && !handler.is_applied_by_proposer();
     if approvers == Approvers::None || changes_nothing {
         return Ok(StagingResult::Immediate(effects));
     }
-    if handler.is_made_outside()
+    if handler.is_applied_by_proposer()
         && let Some(leave) = find_permit(view, command, approvers)
     {
         return Ok(StagingResult::Immediate(
@@ -111,7 +111,7 @@ pub(crate) fn stage(
         action: handler.action().to_owned(),
         target: target
             .as_ref()
-            .map_or_else(|| handler.subject(), |(kind, id)| crate::target_of(*kind, id)),
+            .map_or_else(|| handler.audit_target(), |(kind, id)| crate::target_of(*kind, id)),
         command: command.clone(),
         conditions: conditions.clone(),
         origin: view.origin.clone(),

@@ -120,7 +120,7 @@ impl Unit {
 
 /// A unit as stored in the history: with its bytes, and the chain and digest after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recorded {
+pub struct RecordedUnit {
     /// The unit.
     pub unit: Unit,
     /// Its canonical bytes.
@@ -131,7 +131,7 @@ pub struct Recorded {
     pub digest: Hash,
 }
 
-impl Recorded {
+impl RecordedUnit {
     /// Encodes the history row: chain, digest, unit.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

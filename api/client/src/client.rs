@@ -16,7 +16,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use crate::{
     Answer, Consistency, Context, Downgrade, Endpoint, Entropy, Error, Meta, Method, Result, Transport,
     error::Attempt,
-    methods::{self, Keyed, Rpc, TypedRequest},
+    methods::{self, ErasedRequest, Rpc, TypedRequest},
     pool::Pool,
     routing::Directory,
     tls::validity,
@@ -206,12 +206,17 @@ impl Client {
     /// # Errors
     /// The mesh's rejection; `unavailable` if no node is reachable or there is no leader; `deadline_exceeded`.
     pub async fn call<M: Method>(&self, request: M::Request, options: CallOptions) -> Result<Answer<M::Response>> {
-        let is_real = !M::is_dry_run(&request) && !options.dry_run;
-        let response = self.execute(Rpc::of::<M>(), Box::new(TypedRequest::<M>(request)), is_real, options);
+        let should_commit = !M::is_dry_run(&request) && !options.dry_run;
+        let response = self.execute(
+            Rpc::of::<M>(),
+            Box::new(TypedRequest::<M>(request)),
+            should_commit,
+            options,
+        );
         let Answer { message, meta } = response.await?;
         match M::Response::from_wire(message) {
             Ok(message) => Ok(Answer { message, meta }),
-            Err(why) => Err(self.decode_error(&why, &meta, M::MUTATION && is_real)),
+            Err(why) => Err(self.decode_error(&why, &meta, M::MUTATION && should_commit)),
         }
     }
 
@@ -229,12 +234,12 @@ impl Client {
     fn execute(
         &self,
         rpc: Rpc,
-        request: Box<dyn Keyed>,
-        is_real: bool,
+        request: Box<dyn ErasedRequest>,
+        should_commit: bool,
         options: CallOptions,
     ) -> BoxFuture<'_, Result<Answer<Bytes>>> {
         Box::pin(async move {
-            call::Call::new(&self.shared, rpc, request, is_real, options)
+            call::Call::new(&self.shared, rpc, request, should_commit, options)
                 .await?
                 .run()
                 .await

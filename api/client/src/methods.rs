@@ -52,8 +52,8 @@ impl Rpc {
     }
 }
 
-/// A request that can be given another idempotency key.
-pub(crate) trait Keyed: Send + Sync {
+/// A type-erased request, which can be given another idempotency key and encoded again.
+pub(crate) trait ErasedRequest: Send + Sync {
     /// [`Method::key`]
     fn key(&mut self) -> Option<&mut String>;
     /// [`Method::cluster`]
@@ -65,7 +65,7 @@ pub(crate) trait Keyed: Send + Sync {
 /// The request of a method.
 pub(crate) struct TypedRequest<M: Method>(pub(crate) M::Request);
 
-impl<M: Method> Keyed for TypedRequest<M> {
+impl<M: Method> ErasedRequest for TypedRequest<M> {
     fn key(&mut self) -> Option<&mut String> {
         M::key(&mut self.0)
     }

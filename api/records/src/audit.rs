@@ -2,7 +2,7 @@
 
 use proto::v1;
 use statemachine::{
-    Change, Event, Hash, Outcome, Record, Recorded, Unit,
+    Change, Event, Hash, Outcome, Record, RecordedUnit, Unit,
     record::{Approval, ApprovalState, Config, RebalancePolicy, definition},
 };
 
@@ -17,7 +17,7 @@ const FIRST_RELEASE: u32 = 2;
 /// Converts one revision to an audit record. `previous` is the chain's hash before it. If `canonical` is set, the
 /// record includes the hashed bytes.
 #[must_use]
-pub fn audit(recorded: &Recorded, previous: Hash, canonical: bool) -> v1::AuditRecord {
+pub fn audit(recorded: &RecordedUnit, previous: Hash, canonical: bool) -> v1::AuditRecord {
     let (shown, canonical) = match canonical {
         true => (unit_record_to_verify(&recorded.unit), recorded.bytes.to_vec()),
         false => (unit_record(&recorded.unit), Vec::new()),
@@ -171,11 +171,11 @@ fn describe_events(events: &[Event]) -> String {
         Event::PlanStarted(plan) => Some(format!("plan {plan} started")),
         Event::PlanPaused(plan) => Some(format!("plan {plan} paused")),
         Event::PlanResumed(plan) => Some(format!("plan {plan} resumed")),
-        Event::PlanEnded { plan, state } => Some(format!("plan {plan} {}", state.word())),
+        Event::PlanEnded { plan, state } => Some(format!("plan {plan} {}", state.as_str())),
         Event::GuardrailHit { guardrail, .. } => {
             Some(format!("guardrail {}: {}", guardrail.rule.name(), guardrail.detail()))
         }
-        Event::RebalancerChanged(state) => Some(format!("rebalancer state {}", state.word())),
+        Event::RebalancerChanged(state) => Some(format!("rebalancer state {}", state.as_str())),
         other => topology::describe(other),
     });
     let mut shown: Vec<String> = lines.by_ref().take(SHOWN_MAX).collect();
@@ -205,7 +205,7 @@ fn describe_decision(approval: &Approval) -> String {
 pub fn change(change: &Change) -> Option<v1::audit_record::Change> {
     let (kind, id) = change.key()?;
     Some(v1::audit_record::Change {
-        kind: kind.word().to_owned(),
+        kind: kind.as_str().to_owned(),
         id,
         before: change.before.as_ref().and_then(record),
         after: change.after.as_ref().and_then(record),

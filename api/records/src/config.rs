@@ -58,7 +58,7 @@ fn unknown(name: &str, value: u64) -> v1::Setting {
     let is_rule = name.starts_with("approvals.");
     let (choice, effect) = match is_rule {
         true => (
-            Approvers::from_setting(value).word(),
+            Approvers::from_setting(value).as_str(),
             "Every action that can take approval takes it until the rule is reset.",
         ),
         false => ("", "It has no effect."),
@@ -89,7 +89,7 @@ fn setting(name: &str, definition: &Definition, set: Option<u64>) -> v1::Setting
         default: definition.default,
         min: definition.min,
         max: definition.max,
-        unit: definition.unit.word().to_owned(),
+        unit: definition.unit.as_str().to_owned(),
         doc: definition.doc.to_owned(),
         choice: choice(definition, value),
         default_choice: choice(definition, definition.default),

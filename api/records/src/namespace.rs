@@ -100,7 +100,7 @@ pub(crate) fn rebalance_policy(policy: &RebalancePolicy) -> v1::namespace::Rebal
         trigger: policy.trigger_percent,
         band: policy.band_percent,
         plan_moves: policy.plan_moves,
-        approvals: policy.approvals.word().to_owned(),
+        approvals: policy.approvals.as_str().to_owned(),
         shard_rest: Some(super::duration(policy.shard_rest_ms)),
         healthy_copies_min: Some(policy.healthy_copies_min),
         window: policy.window.clone(),

@@ -38,7 +38,7 @@ pub fn plan_head(plan: &Plan) -> v1::RebalancePlan {
         ticket: plan.ticket.clone(),
         needs_approval: match plan.approvers {
             Approvers::None => String::new(),
-            Approvers::Operator | Approvers::Admin | Approvers::TwoAdmins => plan.approvers.word().to_owned(),
+            Approvers::Operator | Approvers::Admin | Approvers::TwoAdmins => plan.approvers.as_str().to_owned(),
         },
         approved_by: plan.approvals.iter().map(|given| given.actor.clone()).collect(),
         outcome: plan.outcome(),
@@ -124,7 +124,7 @@ pub fn peer_load(share: &PeerShare) -> v1::PeerLoad {
         share: shown_load(share, share.share),
         percent: share.percent(),
         shards: share.shards,
-        unit: share.unit.word().to_owned(),
+        unit: share.unit.as_str().to_owned(),
     }
 }
 
@@ -161,7 +161,7 @@ pub fn rebalancer(rebalancer: &Rebalancer) -> v1::Rebalancer {
         newcomer: findings.newcomers.iter().any(|newcomer| newcomer.peer == outlier.peer),
     });
     v1::Rebalancer {
-        state: rebalancer.state.word().to_owned(),
+        state: rebalancer.state.as_str().to_owned(),
         // A controller that has always been steady has no such time.
         since: (rebalancer.since.wall_ms > 0).then(|| time(rebalancer.since.wall_ms)),
         plan: text(rebalancer.plan.as_ref()),

@@ -1,14 +1,14 @@
 //! The file form of a cut tail: one `TailEntry` per line, in the contract's JSON.
 
 use proto::{json, v1};
-use statemachine::{Outcome, Recorded, UNIT_BYTES_MAX, seed::Tail};
+use statemachine::{Outcome, RecordedUnit, UNIT_BYTES_MAX, seed::Tail};
 
 /// The longest line that a reader has to accept, in bytes. Allows for the largest unit in base64.
 pub const LINE_BYTES_MAX: usize = 4 * UNIT_BYTES_MAX;
 
 /// Converts one unit of a tail.
 #[must_use]
-pub fn entry(tail: &Tail, recorded: &Recorded, applied_since: bool) -> v1::TailEntry {
+pub fn entry(tail: &Tail, recorded: &RecordedUnit, applied_since: bool) -> v1::TailEntry {
     let unit = &recorded.unit;
     let outcome = match unit.outcome {
         Outcome::Applied { .. } => "applied",

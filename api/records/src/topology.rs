@@ -26,7 +26,7 @@ pub(crate) fn topology(topology: &Topology) -> v1::Topology {
         operation: failover.operation.to_string(),
         from: failover.from.to_string(),
         to: failover.to.to_string(),
-        step: failover.step.word().to_owned(),
+        step: failover.step.as_str().to_owned(),
         // Only the operation's record holds the time.
         since: None,
     });

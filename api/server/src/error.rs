@@ -281,7 +281,7 @@ impl From<Rejection> for Error {
             Rejection::RevisionMismatch { current, .. } => problem.revision = current.0,
             Rejection::IdempotencyKeyReused { revision } => problem.revision = revision.0,
             Rejection::ResourceExhausted { .. } => problem.retry_after_ms = 1_000,
-            Rejection::ScopeMissing { needed, .. } => problem.missing_scope = needed.word().to_owned(),
+            Rejection::ScopeMissing { needed, .. } => problem.missing_scope = needed.as_str().to_owned(),
             Rejection::NotActive {
                 active,
                 endpoints,

@@ -23,7 +23,7 @@ use tokio::{
 
 use super::{
     load::{Recorder, Traffic},
-    watchman::{OwnershipChecker, ServingProbe},
+    ownership::{OwnershipChecker, ServingProbe},
 };
 
 /// Time for which the planted peer keeps serving after it acknowledges a stop.

@@ -16,10 +16,10 @@ use tokio::{
 use super::{
     options::Options,
     orders::{Order, PeerOrder},
+    ownership::OwnershipChecker,
     peer::SimulatedPeer,
     report::Report,
     setup::{self, Failure, Fleet},
-    watchman::OwnershipChecker,
 };
 
 /// Interval between ownership checks.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::watchman::Observations;
+use super::ownership::Observations;
 
 /// The results of a fleet's run so far.
 #[derive(Debug, Clone, Serialize)]

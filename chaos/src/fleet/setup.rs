@@ -16,7 +16,7 @@ use proto::v1::{
 use secrecy::SecretString;
 use tokio::time::Instant;
 
-use super::{load::Traffic, options::Options, peer::SimulatedPeer, watchman::OwnershipChecker};
+use super::{load::Traffic, options::Options, ownership::OwnershipChecker, peer::SimulatedPeer};
 
 /// Number of concurrent registrations.
 const REGISTER_CONCURRENCY: usize = 16;

@@ -1,6 +1,6 @@
 //! No acknowledged write is lost: every node has it, at the revision that was acknowledged, with that outcome.
 
-use statemachine::{Outcome as Was, Recorded};
+use statemachine::{Outcome as Was, RecordedUnit};
 
 use super::Findings;
 use crate::{
@@ -22,7 +22,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
 
 /// Returns true if the node has the acknowledged write. Returns `None` for reads and unacknowledged operations.
 fn has_write(operation: &Operation, node: &Node) -> Option<bool> {
-    let is_same_request = |recorded: &Recorded| {
+    let is_same_request = |recorded: &RecordedUnit| {
         let origin = &recorded.unit.origin;
         let key = origin.idempotency.as_ref().map(|given| given.key.as_str());
         origin.actor == operation.client && key == Some(&operation.key)

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use statemachine::{Outcome as Was, Recorded, Revision};
+use statemachine::{Outcome as Was, RecordedUnit, Revision};
 
 use super::Findings;
 use crate::{
@@ -100,7 +100,7 @@ fn check_real_time(operations: &[Operation], node: &Node, findings: &mut Finding
 
 /// Returns the revision at which an unacknowledged operation took effect, if it did.
 fn applied_revision(operation: &Operation, node: &Node) -> Option<Revision> {
-    let is_same_request = |recorded: &&Arc<Recorded>| {
+    let is_same_request = |recorded: &&Arc<RecordedUnit>| {
         let unit = &recorded.unit;
         unit.origin.actor == operation.client
             && unit

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use statemachine::{
     ApplyOutcome, ClusterId, Command, Conditions, Entry, Hash, Idempotency, InitMesh, MeshId, NodeId, Origin,
-    PatchPeer, PeerId, Position, Proposal, Recorded, RegisterPeer, Revision, Stamp, State, TimelineId, apply,
+    PatchPeer, PeerId, Position, Proposal, RecordedUnit, RegisterPeer, Revision, Stamp, State, TimelineId, apply,
     record::{Attributes, Overrides, PeerSpec},
 };
 
@@ -21,12 +21,12 @@ use crate::{
 
 struct HistoryBuilder {
     state: State,
-    units: Vec<Arc<Recorded>>,
+    units: Vec<Arc<RecordedUnit>>,
     operations: Vec<Operation>,
 }
 
 impl HistoryBuilder {
-    fn commit(&mut self, key: &str, command: impl Into<Command>) -> Arc<Recorded> {
+    fn commit(&mut self, key: &str, command: impl Into<Command>) -> Arc<RecordedUnit> {
         let origin = Origin {
             actor: "c1".to_owned(),
             idempotency: Some(Idempotency {

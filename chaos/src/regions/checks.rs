@@ -6,7 +6,7 @@ use std::{
 };
 
 use proto::v1::TailEntry;
-use statemachine::{MeshState, Outcome, Recorded, Timeline, Unit};
+use statemachine::{MeshState, Outcome, RecordedUnit, Timeline, Unit};
 
 use super::{
     layout::Region,
@@ -22,7 +22,7 @@ pub(super) struct Evidence<'a> {
     /// The final state of the active cluster.
     pub mesh: &'a MeshState,
     /// The history of that state, from revision 1.
-    pub history: &'a [Arc<Recorded>],
+    pub history: &'a [Arc<RecordedUnit>],
     /// The final output of `mesh replication tail`.
     pub tails: &'a [TailEntry],
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use raft::{Handle, View};
-use statemachine::{Position, Recorded, Revision, Role, State, Term};
+use statemachine::{Position, RecordedUnit, Revision, Role, State, Term};
 
 use super::{
     Result,
@@ -26,7 +26,7 @@ pub(super) struct Tenure {
 
 /// A unit that at least one node has applied.
 pub(super) struct CommittedUnit {
-    pub recorded: Arc<Recorded>,
+    pub recorded: Arc<RecordedUnit>,
     /// The cluster that applied it first.
     pub author: Region,
     /// The clusters that have applied it, and have not lost their disks since.

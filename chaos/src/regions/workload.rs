@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::layout::Region;
 use crate::{
     clock,
-    fleet::{peer::SimulatedPeer, watchman::OwnershipChecker},
+    fleet::{ownership::OwnershipChecker, peer::SimulatedPeer},
 };
 
 pub(super) const NAMESPACE: &str = "demo";

@@ -349,10 +349,10 @@ impl Controller for Observer {
         Duration::from_secs(60)
     }
 
-    async fn pass(&mut self, node: &Node) -> Result<Pass, raft::Error> {
+    async fn pass(&mut self, node: &Node) -> Result<PassOutcome, raft::Error> {
         let peers = node.handle.view().state().mesh.peer_count();
         self.0.lock().push((Instant::now(), peers));
-        Ok(Pass::Idle)
+        Ok(PassOutcome::Idle)
     }
 }
 

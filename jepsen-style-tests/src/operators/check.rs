@@ -8,8 +8,8 @@ use std::{
 use proto::v1::{approval::Status, audit_record::Outcome};
 
 use super::{
-    book::{Row, TrailIndex},
     journal::{CallOutcome, Entry},
+    trail_index::{Row, TrailIndex},
     watchers::{WatchLog, WatchSubject},
 };
 

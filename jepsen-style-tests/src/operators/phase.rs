@@ -12,7 +12,7 @@ use tokio::{runtime::Runtime, task::JoinHandle};
 
 use super::{
     journal::Entry,
-    people::{Principal, Principals},
+    principals::{Principal, Principals},
     stage::SharedState,
     tracker,
     watchers::{WatchLog, Watchers},

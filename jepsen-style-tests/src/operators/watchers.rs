@@ -17,8 +17,9 @@ use proto::v1::{self, watch_audit_message, watch_message};
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    book, journal, people,
+    journal, principals,
     sse::{self, Source},
+    trail_index,
 };
 use crate::{Error, Result, cluster::Cluster, error::Doing as _};
 
@@ -74,7 +75,7 @@ impl Watchers {
     /// # Errors
     /// A watch does not start in time.
     pub async fn start(mesh: &Mesh, cluster: &Cluster, watch_all: bool) -> Result<Self> {
-        let observer = people::token_file(mesh, "observer", "mesh.observe")?;
+        let observer = principals::token_file(mesh, "observer", "mesh.observe")?;
         let token = std::fs::read_to_string(&observer).map_err(|error| Error::File { path: observer, error })?;
         let ca = &mesh.info().ca;
         let ca = std::fs::read(ca).map_err(|error| Error::File {
@@ -92,7 +93,7 @@ impl Watchers {
         for (at, (node, _)) in cluster.nodes().iter().enumerate() {
             // Mix HTTP/3 and HTTP/2, as the operators do.
             let transport = if at % 2 == 1 { "auto" } else { "h2" };
-            let client = people::create_principal(mesh, "observer", "mesh.observe", transport, at)?.client;
+            let client = principals::create_principal(mesh, "observer", "mesh.observe", transport, at)?.client;
             let name = format!("gRPC at node {node}");
             if watch_all || at == 1 {
                 let (target, begun) = (target.clone(), Arc::clone(&begun));
@@ -104,7 +105,7 @@ impl Watchers {
                 listeners.push(tokio::spawn(watch_sse(source, at, name, target, begun)));
             }
         }
-        let client = people::create_principal(mesh, "observer", "mesh.observe", "h2", 0)?.client;
+        let client = principals::create_principal(mesh, "observer", "mesh.observe", "h2", 0)?.client;
         readers.push(tokio::spawn(watch_trail(client, target, Arc::clone(&begun))));
         let all = (readers.len() + listeners.len()) as u64;
         let start = Instant::now();
@@ -336,7 +337,7 @@ async fn replay_events(source: &Source, token: &str, from: u64, to: u64) -> Resu
         if event.name() == "unit" {
             let message = proto::json::from_slice::<v1::WatchMessage>(event.data().as_bytes());
             let message = message.map_err(|error| failed(format!("invalid event: {error}")))?;
-            let unit = book::unit_digest(&message);
+            let unit = trail_index::unit_digest(&message);
             read.watched.received.push((revision, unit));
             read.events
                 .insert(revision, (journal::digest_bytes(event.bytes()), unit));

@@ -14,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
     journal::{CallOutcome, Entry, Record, ticket},
-    people::Principal,
+    principals::Principal,
     stage::{KnownPeer, SharedState},
 };
 

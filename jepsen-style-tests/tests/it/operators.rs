@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use meshkit_jepsen_style_tests::operators::{
-    Evidence, Plan, Verdict,
-    book::TrailIndex,
-    check,
+    Evidence, Plan, Verdict, check,
     journal::{self, CallOutcome},
     run,
+    trail_index::TrailIndex,
 };
 use proto::v1::{
     AuditRecord, Operation, approval,

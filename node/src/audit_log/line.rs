@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use api_server::ports::AuthFailure;
 use serde::{Deserialize, Serialize};
-use statemachine::{NodeId, Recorded, Refusal, Revision, target_of};
+use statemachine::{NodeId, RecordedUnit, Refusal, Revision, target_of};
 
 use super::files::{LastRecord, read_position};
 use super::time::TimeCache;
@@ -94,7 +94,7 @@ fn write(line: &Line<'_>, out: &mut Vec<u8>) {
 
 /// Writes a record without the values before and after each change. The replicated trail has those, under the same
 /// hash.
-pub(super) fn write_record(recorded: &Recorded, times: &mut TimeCache, out: &mut Vec<u8>) {
+pub(super) fn write_record(recorded: &RecordedUnit, times: &mut TimeCache, out: &mut Vec<u8>) {
     let unit = &recorded.unit;
     let audit = api_records::unit_record_without_changes(unit);
     let line = Line::Record {

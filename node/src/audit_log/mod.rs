@@ -22,7 +22,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use raft::{Consistency, Error, Handle, View};
-use statemachine::{Hash, MeshState, Position, Recorded, Refusal, Revision};
+use statemachine::{Hash, MeshState, Position, RecordedUnit, Refusal, Revision};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -133,7 +133,7 @@ struct Writer {
 /// The input of one write.
 struct Batch {
     /// Records that directly follow the last written one, if `behind` is false.
-    units: Vec<Arc<Recorded>>,
+    units: Vec<Arc<RecordedUnit>>,
     refusals: Vec<Refusal>,
     /// True if the writer must catch up from history.
     behind: bool,
@@ -143,7 +143,11 @@ struct Batch {
 
 impl Batch {
     /// Adds the units and refusals that are already queued.
-    fn fill(&mut self, units: &mut broadcast::Receiver<Arc<Recorded>>, refusal_queue: &mut mpsc::Receiver<Refusal>) {
+    fn fill(
+        &mut self,
+        units: &mut broadcast::Receiver<Arc<RecordedUnit>>,
+        refusal_queue: &mut mpsc::Receiver<Refusal>,
+    ) {
         while self.units.len() < BATCH_RECORDS_MAX && !self.behind {
             match units.try_recv() {
                 Ok(unit) => self.units.push(unit),
@@ -282,7 +286,7 @@ impl Writer {
 }
 
 /// Appends consecutive records. Returns false at the first gap or timeline change; the caller then reads from history.
-fn append_consecutive(units: &[Arc<Recorded>], last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> bool {
+fn append_consecutive(units: &[Arc<RecordedUnit>], last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> bool {
     let mut times = TimeCache::default();
     for recorded in units {
         let position = recorded.unit.position;
@@ -298,7 +302,7 @@ fn append_consecutive(units: &[Arc<Recorded>], last: &mut Option<LastRecord>, li
     true
 }
 
-fn append_record(recorded: &Recorded, last: &mut Option<LastRecord>, times: &mut TimeCache, lines: &mut Vec<u8>) {
+fn append_record(recorded: &RecordedUnit, last: &mut Option<LastRecord>, times: &mut TimeCache, lines: &mut Vec<u8>) {
     line::write_record(recorded, times, lines);
     *last = Some(LastRecord {
         position: recorded.unit.position,

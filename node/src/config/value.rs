@@ -314,7 +314,7 @@ macro_rules! words {
 
         impl $name {
             /// Returns the word that represents this value in the file.
-            pub const fn word(self) -> &'static str {
+            pub const fn as_str(self) -> &'static str {
                 match self { $( Self::$variant => $word ),* }
             }
         }
@@ -338,7 +338,7 @@ macro_rules! words {
             }
 
             fn show(&self) -> String {
-                $crate::config::value::quote(self.word())
+                $crate::config::value::quote(self.as_str())
             }
         }
     };

@@ -15,7 +15,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use raft::Handle;
 use statemachine::record::{GuardrailRule, Plan, PlanProgress, PlanState, RebalancerState};
-use statemachine::{Event, MeshState, Outcome, Record, Recorded};
+use statemachine::{Event, MeshState, Outcome, Record, RecordedUnit};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -50,7 +50,7 @@ impl Counters {
             family
         };
         let move_ends = ended_moves(PlanProgress::default()).map(|(outcome, _)| outcome);
-        let plan_ends = [Completed, Failed, Cancelled, Rejected, Stale].map(PlanState::word);
+        let plan_ends = [Completed, Failed, Cancelled, Rejected, Stale].map(PlanState::as_str);
         let rules: Vec<&str> = GuardrailRule::ALL.iter().map(|rule| rule.name()).collect();
         let counters = Self {
             moves: family(
@@ -78,7 +78,7 @@ impl Counters {
         counters
     }
 
-    async fn count_applied(self, mut units: broadcast::Receiver<Arc<Recorded>>) {
+    async fn count_applied(self, mut units: broadcast::Receiver<Arc<RecordedUnit>>) {
         loop {
             match units.recv().await {
                 Ok(recorded) => self.count(&recorded.unit.outcome),
@@ -131,7 +131,7 @@ impl Counters {
             .finished
             .filter(|_| before.is_none_or(|before| before.finished.is_none()))
         {
-            self.plans.get_or_create(&[("outcome", after.state.word())]).inc();
+            self.plans.get_or_create(&[("outcome", after.state.as_str())]).inc();
             if let Some(started) = after.started {
                 self.durations
                     .observe(seconds(finished.mesh_time_ms.saturating_sub(started.mesh_time_ms)));
@@ -178,7 +178,7 @@ impl Collector for Gauges {
         let help = "1 for the state of the rebalancer, 0 for the other states";
         let mut metric = encoder.encode_descriptor("meshkit_rebalancer_state", help, None, MetricType::Gauge)?;
         for state in RebalancerState::ALL {
-            ConstGauge::new(i64::from(state == current)).encode(metric.encode_family(&[("state", state.word())])?)?;
+            ConstGauge::new(i64::from(state == current)).encode(metric.encode_family(&[("state", state.as_str())])?)?;
         }
         let imbalance = self.rebalancer.imbalance();
         let in_flight = mesh.plans().map(|plan| u64::from(plan.progress().moving)).sum();

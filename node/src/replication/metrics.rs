@@ -32,7 +32,7 @@ impl Collector for Metrics {
         let roles = [Role::Active, Role::Passive, Role::Fenced, Role::Empty];
         let roles = roles.map(|one| {
             (
-                [("cluster", &*status.answered_by), ("role", one.word())],
+                [("cluster", &*status.answered_by), ("role", one.as_str())],
                 f64::from(one == role),
             )
         });
@@ -164,8 +164,8 @@ fn encode_links(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &Repl
     let states = rows().flat_map(|row| {
         LinkState::ALL.map(|state| {
             (
-                [("cluster", &*row.id), ("state", state.word())],
-                f64::from(row.link == state.word()),
+                [("cluster", &*row.id), ("state", state.as_str())],
+                f64::from(row.link == state.as_str()),
             )
         })
     });

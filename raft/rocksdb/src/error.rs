@@ -11,12 +11,12 @@ pub(crate) fn to_engine_error(context: &str, error: rocksdb::Error) -> EngineErr
     match error.kind() {
         ErrorKind::Corruption => EngineError::corrupt(context, message),
         ErrorKind::IOError if message.contains("While lock file") || message.contains("lock hold by") => {
-            EngineError::Foreign {
+            EngineError::Incompatible {
                 place: context.to_owned(),
                 detail: format!("in use by another process ({message})"),
             }
         }
-        ErrorKind::InvalidArgument if message.contains("olumn famil") => EngineError::Foreign {
+        ErrorKind::InvalidArgument if message.contains("olumn famil") => EngineError::Incompatible {
             place: context.to_owned(),
             detail: format!("has tables that this release does not support ({message})"),
         },

@@ -90,7 +90,7 @@ impl LeaderRole {
 
     /// Returns true if this node leads but no majority has confirmed it recently. Another leader may have been elected,
     /// so proposals to this node may never commit.
-    pub(crate) fn is_unconfirmed(&self) -> bool {
+    pub(crate) fn is_leadership_unconfirmed(&self) -> bool {
         self.leadership()
             .is_some_and(|leadership| !self.is_confirmed(&leadership))
     }

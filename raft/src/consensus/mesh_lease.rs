@@ -83,20 +83,20 @@ impl MeshLease {
         drop(grant);
         if !voters.is_empty() {
             // The promises prove contact, so a change to manual fencing causes no pause.
-            self.set_cleared();
+            self.mark_cleared_to_serve();
         }
         self.publisher.gate_changes.send_replace(());
     }
 
     /// Records that this process has checked for a newer term since it started. Manual fencing requires that.
-    pub fn set_cleared(&self) {
-        self.publisher.set_cleared();
+    pub fn mark_cleared_to_serve(&self) {
+        self.publisher.mark_cleared_to_serve();
     }
 
-    /// Returns true once this process is cleared: by [`MeshLease::set_cleared`], by committing the entry that made its
-    /// cluster active, or by a leader that may serve.
-    pub fn is_cleared(&self) -> bool {
-        self.publisher.is_cleared()
+    /// Returns true once this process is cleared: by [`MeshLease::mark_cleared_to_serve`], by committing the entry that
+    /// made its cluster active, or by a leader that may serve.
+    pub fn is_cleared_to_serve(&self) -> bool {
+        self.publisher.is_cleared_to_serve()
     }
 
     /// Returns the time left of the lease, or `None` if this node needs none or holds none.
@@ -140,7 +140,7 @@ impl MeshLease {
         state.check_active()?;
         let (may_serve, otherwise) = match lease_voters(state) {
             Some(_) => (self.remaining_in(state, raft_term).is_some(), Inactivity::NoLease),
-            None => (self.is_cleared(), Inactivity::AwaitsContact),
+            None => (self.is_cleared_to_serve(), Inactivity::AwaitsContact),
         };
         may_serve.then_some(()).ok_or_else(|| state.not_active(otherwise))
     }

@@ -11,7 +11,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use statemachine::clock::MeshClock;
 use statemachine::codec::{self, Format};
-use statemachine::{ApplyOutcome, Entry, NodeId, Proposal, Recorded, Rejection, Request, Revision, Role, Stamp};
+use statemachine::{ApplyOutcome, Entry, NodeId, Proposal, RecordedUnit, Rejection, Request, Revision, Role, Stamp};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -63,7 +63,7 @@ pub struct Committed {
 
 impl Committed {
     /// Returns the recorded unit, which rejected commands also have. `None` for entries that get no revision.
-    pub fn unit(&self) -> Option<&Arc<Recorded>> {
+    pub fn unit(&self) -> Option<&Arc<RecordedUnit>> {
         match &self.outcome {
             ApplyOutcome::Recorded(unit) => Some(unit),
             ApplyOutcome::Refused(_)
@@ -132,7 +132,8 @@ impl Proposer {
         (proposer, submitter)
     }
 
-    /// Returns how long proposals may wait for the previous group, at the present load and distance.
+    /// Returns how long proposals may wait for the previous group, given the proposals in flight and the round-trip
+    /// time.
     pub(crate) fn linger(&self) -> Option<Duration> {
         group::linger(self.in_flight(), self.timing.contacts.round_trip())
     }
@@ -151,15 +152,16 @@ impl Proposer {
             Err(forward) => return Err(redirect_error(&forward, false)),
         };
         let view = self.publisher.view();
-        // A promotion restarts the clock from the last unit's time. Until then it ran towards this cluster's wall clock.
-        let period = (term, matches!(view.state().role(), Role::Passive | Role::Fenced));
+        // A promotion restarts the mesh clock from the last unit's time. Before that, it converged on this cluster's
+        // wall clock.
+        let clock_key = (term, matches!(view.state().role(), Role::Passive | Role::Fenced));
         let committed_ms = view.state().mesh.stamp().mesh_time_ms;
         let monotonic_ms = u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
         let wall_ms = self.clock.wall_ms();
         let mut cached = self.mesh_clock.lock();
         let (_, clock) = match &mut *cached {
-            Some(cached) if cached.0 == period => cached,
-            other => other.insert((period, MeshClock::take_over(committed_ms, monotonic_ms, wall_ms))),
+            Some(cached) if cached.0 == clock_key => cached,
+            other => other.insert((clock_key, MeshClock::take_over(committed_ms, monotonic_ms, wall_ms))),
         };
         let mut mesh_time_ms = clock.now(monotonic_ms, wall_ms);
         if mesh_time_ms < committed_ms {
@@ -248,7 +250,7 @@ impl Proposer {
             }
             Entry::Cluster(command) => self.propose_cluster(command, deadline).await?,
             Entry::Batch(batch) => self.propose_batch(batch, deadline).await?,
-            Entry::Replicated(_) | Entry::Seed(_) => self.propose_foreign(&entry, deadline).await?,
+            Entry::Replicated(_) | Entry::Seed(_) => self.propose_from_other_cluster(&entry, deadline).await?,
         };
         let revision = committed.unit().map(|unit| unit.unit.position.revision);
         // Only these two rejections are forwarded. They occur only with a topology, so every node can decode the
@@ -306,7 +308,7 @@ impl Proposer {
     }
 
     async fn write(&self, bytes: Bytes, deadline: Instant) -> Result<Committed, Error> {
-        if self.lead.is_unconfirmed() {
+        if self.lead.is_leadership_unconfirmed() {
             return Err(Error::unavailable(UNCONFIRMED));
         }
         match timeout_at(deadline, self.queue.write(Command(bytes))).await {

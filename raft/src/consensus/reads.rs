@@ -247,7 +247,7 @@ impl Follower {
                     .await
             }
             Some(Message::ReadIndexIs { index }) => {
-                self.lease.set_cleared();
+                self.lease.mark_cleared_to_serve();
                 Ok(Ok(index))
             }
             Some(Message::Rejected { rejection }) => Ok(Err(*rejection)),

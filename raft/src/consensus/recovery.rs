@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::consensus::raft::Raft;
 use crate::consensus::reads::Reads;
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::fatal::FatalLatch;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
-use crate::net::life::OwnIncarnation;
+use crate::net::incarnation::OwnIncarnation;
 use crate::runtime::blocking::Threads;
 use crate::state::publish::Publisher;
 
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns the row stored under [`KEY`].
 pub(crate) fn marker() -> Bytes {
-    seal(vec![1])
+    append_checksum(vec![1])
 }
 
 /// Decides if this node may vote and campaign.

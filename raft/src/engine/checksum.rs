@@ -5,7 +5,7 @@ use bytes::Bytes;
 const BYTES: usize = 4;
 
 /// Appends the checksum to `value`.
-pub(crate) fn seal(mut value: Vec<u8>) -> Bytes {
+pub(crate) fn append_checksum(mut value: Vec<u8>) -> Bytes {
     let sum = crc32fast::hash(&value);
     value.extend_from_slice(&sum.to_be_bytes());
     value.into()
@@ -15,7 +15,7 @@ pub(crate) fn seal(mut value: Vec<u8>) -> Bytes {
 ///
 /// # Errors
 /// A description of the mismatch or truncation.
-pub(crate) fn unseal(sealed: &Bytes) -> Result<Bytes, String> {
+pub(crate) fn verify_and_strip_checksum(sealed: &Bytes) -> Result<Bytes, String> {
     let Some((value, sum)) = sealed.split_last_chunk::<BYTES>() else {
         return Err(format!("truncated: {} bytes, at least {BYTES} expected", sealed.len()));
     };

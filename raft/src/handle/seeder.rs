@@ -92,7 +92,12 @@ impl Seeder {
         self.handle.check_running()?;
         let level = self.level;
         let entry = Entry::Seed(Seed { level, step });
-        let committed = self.handle.node.proposer.propose_foreign(&entry, deadline).await?;
+        let committed = self
+            .handle
+            .node
+            .proposer
+            .propose_from_other_cluster(&entry, deadline)
+            .await?;
         match committed.outcome {
             ApplyOutcome::Seed(outcome) => Ok((committed.log_index, outcome?)),
             ApplyOutcome::Refused(Rejection::FeatureLevelTooLow { needed, current: known }) => {

@@ -42,7 +42,7 @@ impl Handle {
             // Its alarm may not be committed yet.
             let self_reported = self.node.timing.contacts.unfit(member.node.0);
             let reason = match (disqualifying_alarm(cluster, member.node), self_reported) {
-                (Some(alarm), _) => Some(format!("has the alarm {}", alarm.word())),
+                (Some(alarm), _) => Some(format!("has the alarm {}", alarm.as_str())),
                 (None, Some(why)) => Some(why.to_owned()),
                 (None, None) => self.unready_reason(&member, deadline).await,
             };
@@ -99,7 +99,7 @@ impl Handle {
         let view = self.view();
         let alarm = |node| disqualifying_alarm(&view.state().cluster, node);
         if let Some((node, alarm)) = to.and_then(|node| Some((node, alarm(node)?))) {
-            let word = alarm.word();
+            let word = alarm.as_str();
             let reason = format!("node {node} has the alarm {word}, so it cannot lead");
             let measure = (format!("the alarm {word}"), "no alarm");
             return Err(Error::membership(MembershipRefusal::Other, reason, measure));

@@ -2,7 +2,7 @@
 
 use openraft::entry::RaftEntry;
 
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, EngineError, Table};
 use crate::log::tail::{Tail, index_after};
 use crate::log::{key, meta};
@@ -69,7 +69,7 @@ impl LogEnd {
         if let Some(applied) = self.last.filter(|_| self.is_behind) {
             let purged = codec::encode(Format::Raft, &LogIdRow::from(applied));
             batch.delete_range(Table::Log, key(0), key(applied.index + 1));
-            batch.put(Table::LogMeta, meta::PURGED, seal(purged));
+            batch.put(Table::LogMeta, meta::PURGED, append_checksum(purged));
         }
         for (index, payload) in (index_after(self.last)..).zip(payloads) {
             let row = LogEntry::new(log_id(term, index), payload).row();

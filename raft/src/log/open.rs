@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use statemachine::codec::{self, Format};
 use tokio::sync::mpsc;
 
-use crate::engine::checksum::unseal;
+use crate::engine::checksum::verify_and_strip_checksum;
 use crate::engine::fatal::FatalLatch;
 use crate::engine::{Engine, EngineError, Table};
 use crate::log::reader::{LogReader, decode};
@@ -96,7 +96,7 @@ fn read<T: DeserializeOwned>(engine: &dyn Engine, name: &[u8]) -> Result<Option<
         return Ok(None);
     };
     let place = || format!("table log_meta, row {}", String::from_utf8_lossy(name));
-    let value = unseal(&row).map_err(|detail| EngineError::corrupt(place(), detail))?;
+    let value = verify_and_strip_checksum(&row).map_err(|detail| EngineError::corrupt(place(), detail))?;
     let value = codec::decode(Format::Raft, &value);
     value
         .map(Some)

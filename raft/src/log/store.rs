@@ -65,7 +65,7 @@ impl LogStore {
         loop {
             self.mark_due.notified().await;
             tokio::time::sleep(MARK_DELAY).await;
-            let mark = self.reader.tail.lock().unwritten_mark.take();
+            let mark = self.reader.tail.lock().unwritten_committed.take();
             // It takes no operation number, because it could overtake an append with a lower one.
             if let Some(id) = mark
                 && self.send(0, Operation::Committed(id)).await.is_err()
@@ -111,7 +111,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(id) = committed else { return Ok(()) };
         let mut tail = self.reader.tail.lock();
-        (tail.committed, tail.unwritten_mark) = (Some(id), Some(id));
+        (tail.committed, tail.unwritten_committed) = (Some(id), Some(id));
         self.mark_due.notify_one();
         Ok(())
     }
@@ -138,7 +138,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 rows.push((entry.index(), entry.row()));
                 tail.push(number, entry);
             }
-            (number, rows, tail.unwritten_mark.take())
+            (number, rows, tail.unwritten_committed.take())
         };
         self.send(number, Operation::Append { rows, committed, done }).await
     }

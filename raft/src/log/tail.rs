@@ -20,7 +20,7 @@ pub(crate) struct Tail {
     /// The committed mark last saved.
     pub committed: Option<LogId>,
     /// The committed mark, while it has not been passed to the writer.
-    pub unwritten_mark: Option<LogId>,
+    pub unwritten_committed: Option<LogId>,
     /// The last entries, without gaps, each with the number of the operation that appended it.
     entries: VecDeque<(u64, LogEntry)>,
     bytes: usize,
@@ -46,7 +46,7 @@ impl Tail {
             last: None,
             vote: None,
             committed: None,
-            unwritten_mark: None,
+            unwritten_committed: None,
             entries: VecDeque::new(),
             bytes: 0,
             bytes_max,

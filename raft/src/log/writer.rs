@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use statemachine::codec::{self, Format};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::fatal::FatalLatch;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::log::tail::Tail;
@@ -135,7 +135,7 @@ impl Group {
 }
 
 fn encode<T: serde::Serialize>(value: &T) -> Bytes {
-    seal(codec::encode(Format::Raft, value))
+    append_checksum(codec::encode(Format::Raft, value))
 }
 
 impl LogWriter {
@@ -156,7 +156,7 @@ impl LogWriter {
                 return;
             }
         }
-        let committed = self.tail.lock().unwritten_mark.take();
+        let committed = self.tail.lock().unwritten_committed.take();
         if committed.is_some() {
             let group = Group {
                 committed,

@@ -11,10 +11,10 @@ use openraft::entry::RaftEntry;
 use statemachine::cluster::Incarnation;
 use statemachine::codec::{self, Format};
 
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::net::frame::{self, Frame};
 use crate::net::golden::{current, messages};
-use crate::net::life::IncarnationReport;
+use crate::net::incarnation::IncarnationReport;
 use crate::net::message::Message;
 use crate::state::rows::CurrentRow;
 use crate::state::snapshot::{ChunkRow, decode_chunk, encode_chunk};
@@ -147,7 +147,7 @@ fn lives(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
 
 /// Decodes log rows with a correct checksum, as in an append.
 fn entries(_: &Samples, _: &mut Rng, bytes: &[u8]) {
-    let row = seal(bytes.to_vec());
+    let row = append_checksum(bytes.to_vec());
     if let Ok(mut entry) = LogEntry::decode(row.clone()) {
         assert_eq!(entry.row(), row, "the log keeps what came");
         assert!(entry.size() >= bytes.len());
@@ -155,14 +155,14 @@ fn entries(_: &Samples, _: &mut Rng, bytes: &[u8]) {
 }
 
 fn chunks(_: &Samples, _: &mut Rng, bytes: &[u8]) {
-    if let Ok(rows) = decode_chunk(&seal(bytes.to_vec())) {
+    if let Ok(rows) = decode_chunk(&append_checksum(bytes.to_vec())) {
         assert_eq!(decode_chunk(&encode_chunk(&rows)).as_ref(), Ok(&rows));
     }
 }
 
 /// Decodes a snapshot's description, both as a stored row and as part of a message.
 fn currents(_: &Samples, _: &mut Rng, bytes: &[u8]) {
-    if let Ok(read) = CurrentRow::decode(&seal(bytes.to_vec())) {
+    if let Ok(read) = CurrentRow::decode(&append_checksum(bytes.to_vec())) {
         assert!(CurrentRow::decode(&read.encode()).is_ok_and(|again| again == read));
         again(&Frame::new(1, Message::SnapshotBegin { current: read }));
     }
@@ -198,18 +198,18 @@ fn samples_are_valid() {
         samples
             .entries
             .iter()
-            .all(|one| LogEntry::decode(seal(one.clone())).is_ok())
+            .all(|one| LogEntry::decode(append_checksum(one.clone())).is_ok())
     );
     assert!(
         samples
             .chunks
             .iter()
-            .all(|one| decode_chunk(&seal(one.clone())).is_ok())
+            .all(|one| decode_chunk(&append_checksum(one.clone())).is_ok())
     );
     assert!(
         samples
             .currents
             .iter()
-            .all(|one| CurrentRow::decode(&seal(one.clone())).is_ok())
+            .all(|one| CurrentRow::decode(&append_checksum(one.clone())).is_ok())
     );
 }

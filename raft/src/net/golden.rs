@@ -12,7 +12,7 @@ use statemachine::codec::{self, Format};
 
 use crate::net::frame::Frame;
 use crate::net::identity::RefusalCode;
-use crate::net::life::IncarnationReport;
+use crate::net::incarnation::IncarnationReport;
 use crate::net::message::{AppendOutcome, JoinRefusal, Lane, Message, Secret, TransferOutcome, Vitals};
 use crate::state::rows::CurrentRow;
 use crate::state::snapshot::{ChunkRow, encode_chunk};

@@ -5,7 +5,7 @@ use statemachine::{Entry, NodeId};
 
 use crate::env::PeerIdentity;
 use crate::net::identity::{Refusal, RefusalCode};
-use crate::net::life::NodeVerifier;
+use crate::net::incarnation::NodeVerifier;
 
 /// The first feature level at which [`check_forwardable`] restricts members' proposals.
 const LEVEL: u32 = 3;
@@ -47,7 +47,7 @@ pub(crate) fn check_forwardable(
         Entry::Cluster(command) => ("a report of another node", command.is_report_of(node)),
         Entry::Command(proposal) => {
             let handler = proposal.command.handler();
-            (handler.action(), handler.is_carried())
+            (handler.action(), handler.allows_unproven_requester())
         }
         Entry::Replicated(_) | Entry::Batch(_) | Entry::Seed(_) => ("entries of another cluster", false),
     };

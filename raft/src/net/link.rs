@@ -11,7 +11,7 @@ use crate::env::{BoxStream, Clock, Dial, PeerIdentity, Purpose, Target};
 use crate::net::conn::Conn;
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
 use crate::net::identity::{Identity, RefusalCode, authenticate_node, check_not_expired};
-use crate::net::life::{IncarnationReport, NodeVerifier};
+use crate::net::incarnation::{IncarnationReport, NodeVerifier};
 use crate::net::message::{Lane, Message};
 use crate::net::refused_by::RefusedBy;
 use crate::net::version::SUPPORTED;

@@ -19,7 +19,7 @@ use statemachine::{
 use tokio::time::Instant;
 
 use crate::net::NetError;
-use crate::net::life::NodeVerifier;
+use crate::net::incarnation::NodeVerifier;
 use crate::net::link::{Dialer, Link};
 use crate::net::message::{Lane, Message};
 use crate::net::refused_by::RefusedBy;

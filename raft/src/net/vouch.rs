@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::codec::{self, Format};
 use statemachine::{Hash, NodeId, audit};
 
-use crate::net::life::NodeVerifier;
+use crate::net::incarnation::NodeVerifier;
 use crate::net::message::Message;
 use crate::state::view::View;
 

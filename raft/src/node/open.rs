@@ -62,7 +62,7 @@ impl StoreOpener {
         let (log_store, writer) = log::open::open(log, config.log.clone(), config.threads, fatal)?;
         let (applied, installed) = {
             let applier = machine.shared.applier.lock();
-            (applier.applied, applier.installed)
+            (applier.applied, applier.last_snapshot)
         };
         log::offline::check(&log_store.reader.tail.lock(), applied, installed)?;
         machine.attach_log(log_store.progress());

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::codec::{self, Format};
 
 use crate::consensus::recovery;
-use crate::engine::checksum::{seal, unseal};
+use crate::engine::checksum::{append_checksum, verify_and_strip_checksum};
 use crate::engine::{Batch, Durability, Engine, EngineError, Store, Table};
 use crate::net::Identity;
 
@@ -23,7 +23,7 @@ struct Marker {
 /// [`recovery`](crate::consensus::recovery).
 ///
 /// # Errors
-/// [`EngineError::Foreign`] names the actual owner. [`EngineError::Corrupt`] if a marker is damaged, or if a state
+/// [`EngineError::Incompatible`] names the actual owner. [`EngineError::Corrupt`] if a marker is damaged, or if a state
 /// exists without its log.
 pub(crate) fn claim(log: &dyn Engine, state: &dyn Engine, own: &Identity) -> Result<(), EngineError> {
     let (has_log, has_state) = (is_own(log, Store::Log, own)?, is_own(state, Store::State, own)?);
@@ -63,7 +63,7 @@ fn marker(store: Store, own: &Identity) -> Marker {
 
 fn marker_batch(store: Store, own: &Identity) -> Batch {
     let mut batch = Batch::new();
-    let row = seal(codec::encode(Format::Raft, &marker(store, own)));
+    let row = append_checksum(codec::encode(Format::Raft, &marker(store, own)));
     batch.put(table_of(store), KEY, row);
     batch
 }
@@ -76,7 +76,7 @@ fn is_own(engine: &dyn Engine, store: Store, own: &Identity) -> Result<bool, Eng
     };
     let place = format!("{} store", store.as_str());
     let row_place = format!("table {table}, row marker");
-    let value = unseal(&row).map_err(|detail| EngineError::corrupt(&row_place, detail))?;
+    let value = verify_and_strip_checksum(&row).map_err(|detail| EngineError::corrupt(&row_place, detail))?;
     let found: Marker =
         codec::decode(Format::Raft, &value).map_err(|error| EngineError::undecodable(&row_place, &error))?;
     // A store of an earlier layout is converted here, and its marker rewritten.
@@ -87,7 +87,7 @@ fn is_own(engine: &dyn Engine, store: Store, own: &Identity) -> Result<bool, Eng
             "is the {} store of node {} of cluster {} of mesh {}",
             found.store, found.node, found.cluster, found.mesh
         );
-        return Err(EngineError::Foreign { place, detail });
+        return Err(EngineError::Incompatible { place, detail });
     }
     Ok(true)
 }

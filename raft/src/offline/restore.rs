@@ -14,7 +14,7 @@ use statemachine::codec::{self, Format};
 use statemachine::{ApplyOutcome, Entry, NodeId, Outcome, Position, Proposal, Rejection, State, rows};
 
 use crate::consensus::recovery;
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::log::meta;
 use crate::net::Identity;
@@ -65,7 +65,7 @@ impl Restore {
     pub fn begin(log: Arc<dyn Engine>, state: Arc<dyn Engine>, own: &Identity) -> Result<Self, EngineError> {
         format::claim(&*log, &*state, own)?;
         if state.get(Table::StateMeta, CURRENT)?.is_some() {
-            return Err(EngineError::Foreign {
+            return Err(EngineError::Incompatible {
                 place: "state store".to_owned(),
                 detail: "holds a state already".to_owned(),
             });
@@ -87,10 +87,14 @@ impl Restore {
                 let index = backup::index_rows(&row.value)
                     .map_err(|error| EngineError::undecodable("backup, history", &error))?;
                 for key in index {
-                    batch.put(Table::Index, full_key(GENERATION, &key), seal(Vec::new()));
+                    batch.put(Table::Index, full_key(GENERATION, &key), append_checksum(Vec::new()));
                 }
             }
-            batch.put(engine_table(table), full_key(GENERATION, &row.key), seal(row.value));
+            batch.put(
+                engine_table(table),
+                full_key(GENERATION, &row.key),
+                append_checksum(row.value),
+            );
         }
         self.state.write(batch, Durability::Unlogged)
     }
@@ -125,7 +129,7 @@ impl Restore {
         for row in apply_first(&mut state, proposal)? {
             let (table, key) = (engine_table(row.table), full_key(GENERATION, &row.key));
             match row.value {
-                Some(value) => batch.put(table, key, seal(value)),
+                Some(value) => batch.put(table, key, append_checksum(value)),
                 None => batch.delete(table, key),
             }
         }
@@ -135,7 +139,11 @@ impl Restore {
         self.state.write(batch, Durability::Unlogged)?;
         self.state.flush()?;
         let mut batch = Batch::new();
-        batch.put(Table::LogMeta, meta::PURGED, seal(codec::encode(Format::Raft, &FIRST)));
+        batch.put(
+            Table::LogMeta,
+            meta::PURGED,
+            append_checksum(codec::encode(Format::Raft, &FIRST)),
+        );
         // The founding node has nothing to recover.
         batch.delete(Table::LogMeta, recovery::KEY);
         self.log.write(batch, Durability::Synced)?;

@@ -15,7 +15,7 @@ use statemachine::{
 };
 
 use crate::consensus::recovery;
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::{Durability, Engine, EngineError, Table};
 use crate::log::offline::{self, LogEnd};
 use crate::log::reader::decode;
@@ -122,7 +122,7 @@ impl OfflineNode {
     /// The disk failed, or `own` is not a member, in which case nothing was changed.
     pub fn force_single(&self, log: &dyn Engine, own: &Identity, request: RecoveryRequest) -> Result<(), EngineError> {
         let Some(endpoint) = self.members.get(&own.node) else {
-            return Err(EngineError::Foreign {
+            return Err(EngineError::Incompatible {
                 place: "log store".to_owned(),
                 detail: format!("node {} is not a member of its own cluster", own.node),
             });
@@ -142,7 +142,11 @@ impl OfflineNode {
             node: own.node.0,
             committed: false,
         };
-        batch.put(Table::LogMeta, meta::VOTE, seal(codec::encode(Format::Raft, &vote)));
+        batch.put(
+            Table::LogMeta,
+            meta::VOTE,
+            append_checksum(codec::encode(Format::Raft, &vote)),
+        );
         batch.delete(Table::LogMeta, recovery::KEY);
         log.write(batch, Durability::Synced)
     }

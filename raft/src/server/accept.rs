@@ -11,7 +11,7 @@ use crate::net::frame::{self, Frame};
 use crate::net::identity::{Refusal, RefusalCode};
 use crate::net::message::Message;
 use crate::runtime::task::{AbortOnDrop, spawn};
-use crate::server::greet::Sender;
+use crate::server::handshake::Sender;
 use crate::server::{ACCEPT_PAUSE, LOG_TARGET, Server};
 
 impl Server {

@@ -15,7 +15,7 @@ use crate::net::message::{Lane, Message};
 use crate::net::transfer::SnapshotReceiver;
 use crate::runtime::task::{AbortOnDrop, spawn};
 use crate::server::append::{Append, AppendHandler};
-use crate::server::greet::Sender;
+use crate::server::handshake::Sender;
 use crate::server::{ACCEPT_PAUSE, LOG_TARGET, Server};
 
 /// The state of one connection's request handlers.

@@ -9,17 +9,17 @@ use openraft::storage::ApplyResponder;
 use statemachine::codec::{self, Format};
 use statemachine::rows::TYPICAL_ROW_COUNT;
 use statemachine::seed::Step;
-use statemachine::{ApplyOutcome, Entry, FEATURE_LEVEL, Recorded, Role, State, TimelineId};
+use statemachine::{ApplyOutcome, Entry, FEATURE_LEVEL, RecordedUnit, Role, State, TimelineId};
 
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::env::Clock;
 use crate::runtime::safeguards::Safeguards;
-use crate::state::annex::SeedMetadata;
 use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
 use crate::state::publish::Publisher;
 use crate::state::rows::{CURRENT, CurrentRow, TABLES, engine_table, full_key, generation_range};
+use crate::state::seed_metadata::SeedMetadata;
 use crate::types::entry::LogEntry;
 use crate::types::{LogId, Reply, StoredMembership, StoredMembershipRow, TypeConfig};
 
@@ -33,11 +33,11 @@ pub(crate) struct Applier {
     pub publisher: Publisher,
     pub state: State,
     pub applied: Option<LogId>,
-    pub installed: Option<LogId>,
+    pub last_snapshot: Option<LogId>,
     pub membership: StoredMembership,
     pub generation: Arc<Generation>,
     pub generations: Arc<Generations>,
-    pub annex: Arc<SeedMetadata>,
+    pub seed_metadata: Arc<SeedMetadata>,
     /// The generation that holds the rows of the seeding in progress.
     pub staging: Option<Arc<Generation>>,
     /// Generations that the pending batch stops using. Their rows must stay until it is written.
@@ -74,9 +74,10 @@ impl Applier {
             let outcome = self.apply_entry(&entry, &mut batch, &mut units)?;
             self.applied = Some(entry.log_id());
             if let Some(responder) = responder {
-                // Only the proposer knows that the entry is fresh. Other nodes may be replaying an old log.
+                // A node that has just committed this cluster's activation may serve. Only the proposer knows that the
+                // entry is new: other nodes may be replaying an old log.
                 if active_timeline(&self.state).is_some_and(|now| Some(now) != before) {
-                    self.publisher.set_cleared();
+                    self.publisher.mark_cleared_to_serve();
                 }
                 outcomes.push((responder, outcome));
             }
@@ -120,7 +121,7 @@ impl Applier {
     /// Publishes the state, then responds to the proposers.
     fn publish(
         &self,
-        units: Vec<Arc<Recorded>>,
+        units: Vec<Arc<RecordedUnit>>,
         outcomes: impl IntoIterator<Item = (ApplyResponder<TypeConfig>, Option<ApplyOutcome>)>,
     ) {
         self.publisher
@@ -137,7 +138,7 @@ impl Applier {
         for row in applied.rows {
             let (table, key) = (engine_table(row.table), full_key(self.generation.0, &row.key));
             match row.value {
-                Some(value) => batch.put(table, key, seal(value)),
+                Some(value) => batch.put(table, key, append_checksum(value)),
                 None => batch.delete(table, key),
             }
         }
@@ -159,7 +160,7 @@ impl Applier {
         &mut self,
         entry: &LogEntry,
         batch: &mut Batch,
-        units: &mut Vec<Arc<Recorded>>,
+        units: &mut Vec<Arc<RecordedUnit>>,
     ) -> Result<Option<ApplyOutcome>, EngineError> {
         let log_id = entry.log_id();
         match entry.payload() {
@@ -175,7 +176,7 @@ impl Applier {
                 let decoded = self.apply_tamper_hook(decoded);
                 let level = decoded.level();
                 if level > FEATURE_LEVEL {
-                    return Err(EngineError::Foreign {
+                    return Err(EngineError::Incompatible {
                         place: format!("table log, entry {}", log_id.index),
                         detail: format!(
                             "the mesh is raised to feature level {level}, and this program goes up to {FEATURE_LEVEL}: run \
@@ -186,7 +187,7 @@ impl Applier {
                 let outcome = self.run_state_machine(&decoded, log_id.index, batch);
                 if let (Entry::Seed(seed), ApplyOutcome::Seed(Ok(_))) = (decoded, &outcome) {
                     if matches!(seed.step, Step::Finish { .. }) {
-                        // The switch reads the rows of earlier entries.
+                        // Switching to the seeded state reads the rows of earlier entries, so write them first.
                         self.write(std::mem::take(batch))?;
                     }
                     return Ok(Some(ApplyOutcome::Seed(self.apply_seed_step(
@@ -198,7 +199,7 @@ impl Applier {
                 let units_before = units.len();
                 units.extend(outcome.units().cloned());
                 if units.len() > units_before {
-                    // The cluster follows the stream again or was promoted, so a staged seed is abandoned.
+                    // The cluster is replicating again or was promoted, so a staged seed is abandoned.
                     self.discard_seed(batch);
                 }
                 Ok(Some(outcome))
@@ -219,7 +220,7 @@ impl Applier {
         CurrentRow {
             generation: self.generation.0,
             applied: self.applied.map(Into::into),
-            installed: self.installed.map(Into::into),
+            installed: self.last_snapshot.map(Into::into),
             revision: self.state.mesh.position().revision.0,
             membership: StoredMembershipRow::from(&self.membership),
             head: self.state.head_row(),
@@ -230,7 +231,7 @@ impl Applier {
         History {
             engine: self.engine.clone(),
             generation: self.generation.clone(),
-            annex: self.annex.clone(),
+            seed_metadata: self.seed_metadata.clone(),
         }
     }
 }
@@ -244,10 +245,10 @@ fn quick_command(entry: &LogEntry) -> Option<Entry> {
         return None;
     }
     let decoded = codec::decode(Format::Entry, &command.0).ok()?;
-    matches!(&decoded, Entry::Command(proposal) if proposal.command.handler().is_quick()).then_some(decoded)
+    matches!(&decoded, Entry::Command(proposal) if proposal.command.handler().is_constant_time()).then_some(decoded)
 }
 
-/// Returns the present timeline if the mesh has a topology and this cluster is active.
+/// Returns the current timeline if the mesh has a topology and this cluster is active.
 fn active_timeline(state: &State) -> Option<TimelineId> {
     (state.mesh.topology().is_some() && state.role() == Role::Active).then(|| state.mesh.position().timeline)
 }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use statemachine::cluster::{audit_hash, audit_key};
 use statemachine::record::Kind;
 use statemachine::rows::{history_key, index_key, index_revision};
-use statemachine::{Hash, Record, Recorded, Revision, RevisionHashes};
+use statemachine::{Hash, Record, RecordedUnit, Revision, RevisionHashes};
 
 use crate::engine::{Engine, EngineError, KeyRange, Row, Table};
-use crate::state::annex::SeedMetadata;
 use crate::state::generation::Generation;
 use crate::state::load::each_row;
 use crate::state::rows::{checked_value, full_key};
+use crate::state::seed_metadata::SeedMetadata;
 
 /// Rows read in one call to the engine by reads that are limited in bytes.
 const SCAN_ROWS: usize = 32;
@@ -32,7 +32,7 @@ pub struct RawUnit {
 }
 
 impl RawUnit {
-    /// Splits a row that [`Recorded::encode`] wrote.
+    /// Splits a row that [`RecordedUnit::encode`] wrote.
     fn from_row((key, row): &Row) -> Option<Self> {
         let (chain, rest) = row.split_first_chunk()?;
         let (digest, unit) = rest.split_first_chunk()?;
@@ -50,7 +50,7 @@ impl RawUnit {
 pub(crate) struct History {
     pub engine: Arc<dyn Engine>,
     pub generation: Arc<Generation>,
-    pub annex: Arc<SeedMetadata>,
+    pub seed_metadata: Arc<SeedMetadata>,
 }
 
 impl History {
@@ -113,7 +113,7 @@ impl History {
     }
 
     /// Returns the unit of a revision, if its row exists.
-    pub(crate) fn unit(&self, revision: Revision) -> Result<Option<Arc<Recorded>>, EngineError> {
+    pub(crate) fn unit(&self, revision: Revision) -> Result<Option<Arc<RecordedUnit>>, EngineError> {
         let key = self.key(&history_key(revision));
         let Some(sealed) = self.engine.get(Table::History, &key)? else {
             return Ok(None);
@@ -138,7 +138,7 @@ impl History {
         first: Revision,
         last: Revision,
         limit: usize,
-    ) -> Result<Vec<Arc<Recorded>>, EngineError> {
+    ) -> Result<Vec<Arc<RecordedUnit>>, EngineError> {
         let (from, to) = (self.key(&history_key(first)), self.key(&history_key(last.next())));
         let rows = self.engine.scan(Table::History, &from, &to, limit)?;
         let units = rows.into_iter().map(|(key, sealed)| {
@@ -220,7 +220,7 @@ impl History {
         first: Revision,
         last: Revision,
         limit: usize,
-    ) -> Result<Vec<Arc<Recorded>>, EngineError> {
+    ) -> Result<Vec<Arc<RecordedUnit>>, EngineError> {
         let (from, to) = (index_key(kind, id, first), index_key(kind, id, last.next()));
         let rows = self
             .engine
@@ -235,7 +235,7 @@ impl History {
         &self,
         first: Revision,
         last: Revision,
-        mut visit: impl FnMut(Recorded) -> Result<(), EngineError>,
+        mut visit: impl FnMut(RecordedUnit) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         let range = KeyRange {
             table: Table::History,
@@ -250,14 +250,14 @@ impl History {
 }
 
 /// Returns a unit's change to a record. A unit changes a record at most once.
-fn change_of<'a>(unit: &'a Recorded, kind: Kind, id: &str) -> Option<&'a statemachine::Change> {
+fn change_of<'a>(unit: &'a RecordedUnit, kind: Kind, id: &str) -> Option<&'a statemachine::Change> {
     let mut changes = unit.unit.changes().iter();
     changes.find(|change| change.key().is_some_and(|(k, i)| k == kind && i == id))
 }
 
-pub(super) fn decode(revision: Revision, bytes: &[u8]) -> Result<Arc<Recorded>, EngineError> {
+pub(super) fn decode(revision: Revision, bytes: &[u8]) -> Result<Arc<RecordedUnit>, EngineError> {
     let place = || format!("table history, revision {revision}");
-    let recorded = Recorded::decode(bytes).map_err(|error| EngineError::undecodable(place(), &error))?;
+    let recorded = RecordedUnit::decode(bytes).map_err(|error| EngineError::undecodable(place(), &error))?;
     if recorded.unit.position.revision != revision {
         let found = recorded.unit.position.revision;
         return Err(EngineError::corrupt(

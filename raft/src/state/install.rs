@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use statemachine::State;
 
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, Durability, EngineError, Table};
-use crate::state::annex::{SeedMetadata, put_staging};
 use crate::state::apply::Applier;
 use crate::state::generation::Generation;
 use crate::state::load;
 use crate::state::rows::{CURRENT, CurrentRow, full_key};
+use crate::state::seed_metadata::{SeedMetadata, put_staging};
 use crate::state::shared::StateStore;
 use crate::state::snapshot::{OutgoingSnapshot, STAGED, decode_chunk, table_of};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
@@ -116,7 +116,7 @@ impl IncomingSnapshot {
                 0 => self.generation.0,
                 _ => self.staging.get_or_insert_with(|| self.shared.generations.allocate()).0,
             };
-            batch.put(table, full_key(generation, &row.key), seal(row.value.into()));
+            batch.put(table, full_key(generation, &row.key), append_checksum(row.value.into()));
         }
         self.shared.engine.write(batch, Durability::Unlogged)?;
         self.arriving.add(chunk.len());
@@ -139,7 +139,7 @@ impl IncomingSnapshot {
         let membership = StoredMembership::try_from(membership).map_err(StageError::Refused)?;
         let refused = |error: EngineError| match error {
             // Resending does not help after an I/O error or with an unsupported feature level.
-            EngineError::Io { .. } | EngineError::Foreign { .. } => StageError::Engine(error),
+            EngineError::Io { .. } | EngineError::Incompatible { .. } => StageError::Engine(error),
             EngineError::Corrupt { .. } => StageError::Refused(error.to_string()),
         };
         let state = load::load_generation(&*self.shared.engine, &current).map_err(refused)?;
@@ -204,10 +204,10 @@ pub(crate) fn switch_to_snapshot(shared: &StateStore, staged: StagedSnapshot) ->
     if let Some(replaced) = std::mem::replace(&mut applier.staging, staging) {
         shared.generations.retire(&replaced);
     }
-    applier.annex = Arc::new(annex);
+    applier.seed_metadata = Arc::new(annex);
     applier.state = state;
     applier.applied = last;
-    applier.installed = last;
+    applier.last_snapshot = last;
     applier.membership = membership;
     applier.unflushed_bytes = 0;
     publish(&applier);

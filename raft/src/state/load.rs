@@ -6,8 +6,8 @@ use statemachine::rows::{Table as StateTable, history_key};
 use statemachine::{Loader, RECENT_MAX, Revision, State};
 
 use crate::engine::{Batch, Durability, Engine, EngineError, KeyRange, Table};
-use crate::state::annex::read_staging;
 use crate::state::rows::{CURRENT, CurrentRow, TABLES, bare_key, checked_value, full_key, generation_range};
+use crate::state::seed_metadata::read_staging;
 
 /// Rows read in one call to the engine.
 const SCAN_ROWS: usize = 4096;
@@ -122,7 +122,7 @@ fn load_recent_history(
 fn corrupt(table: Table, error: &statemachine::LoadError) -> EngineError {
     let (place, detail) = (format!("table {table}"), error.to_string());
     match error.is_from_another_release() {
-        true => EngineError::Foreign { place, detail },
+        true => EngineError::Incompatible { place, detail },
         false => EngineError::corrupt(place, detail),
     }
 }

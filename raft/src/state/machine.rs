@@ -14,12 +14,12 @@ use crate::engine::{Engine, EngineError};
 use crate::env::Clock;
 use crate::log::store::LogProgress;
 use crate::runtime::blocking::Threads;
-use crate::state::annex::{SeedMetadata, read_staging};
 use crate::state::apply::{Applier, ApplyItem};
 use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
 use crate::state::install::{stage_outgoing, switch_to_snapshot};
 use crate::state::publish::Publisher;
+use crate::state::seed_metadata::{SeedMetadata, read_staging};
 use crate::state::shared::StateStore;
 use crate::state::snapshot::{Scope, export};
 use crate::state::snapshot_data::{Builder, Content, SnapshotData, StateSnapshot};
@@ -56,7 +56,7 @@ impl StateMachine {
         let staging = read_staging(&*engine)?;
         let generations = Arc::new(Generations::after(current.generation.max(staging.unwrap_or(0))));
         let history = History {
-            annex: annex.clone(),
+            seed_metadata: annex.clone(),
             engine: engine.clone(),
             generation: generation.clone(),
         };
@@ -66,11 +66,11 @@ impl StateMachine {
             publisher: publisher.clone(),
             state,
             applied,
-            installed: current.installed.map(LogId::from),
+            last_snapshot: current.installed.map(LogId::from),
             membership,
             generation,
             generations: generations.clone(),
-            annex,
+            seed_metadata: annex,
             staging: staging.map(|number| Arc::new(Generation::new(number))),
             replaced: Vec::new(),
             safeguards: Arc::default(),

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use statemachine::rows::{history_key, index_key, index_revision};
-use statemachine::{Recorded, Revision};
+use statemachine::{RecordedUnit, Revision};
 
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::runtime::blocking::Threads;
-use crate::state::annex;
 use crate::state::generation::Generation;
 use crate::state::rows::{bare_key, checked_value, full_key};
+use crate::state::seed_metadata;
 use crate::state::shared::StateStore;
 
 /// Number of revisions removed per write.
@@ -80,7 +80,7 @@ fn prune(engine: &dyn Engine, generation: &Generation, floor: Revision) -> Resul
     for (row, sealed) in &rows {
         let bytes = checked_value(Table::History, row, sealed)?;
         let revision = index_revision(row).unwrap_or_default();
-        let recorded = Recorded::decode(&bytes)
+        let recorded = RecordedUnit::decode(&bytes)
             .map_err(|error| EngineError::undecodable(format!("table history, revision {revision}"), &error))?;
         for (kind, id) in recorded.unit.changes().iter().filter_map(statemachine::Change::key) {
             batch.delete(Table::Index, key(&index_key(kind, &id, revision)));
@@ -101,7 +101,7 @@ fn prune(engine: &dyn Engine, generation: &Generation, floor: Revision) -> Resul
 /// Returns true if a snapshot includes a row. Rows below the floor are excluded, because they may be partly pruned.
 pub(crate) fn is_kept(table: Table, key: &bytes::Bytes, floor: Revision) -> bool {
     match table {
-        Table::Index if annex::is_seed_key(&bare_key(key)) => true,
+        Table::Index if seed_metadata::is_seed_key(&bare_key(key)) => true,
         Table::History | Table::Index => index_revision(&bare_key(key)).is_none_or(|revision| revision >= floor),
         Table::Records | Table::Cluster | Table::Log | Table::LogMeta | Table::StateMeta => true,
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use statemachine::{Recorded, State};
+use statemachine::{RecordedUnit, State};
 use tokio::sync::{broadcast, watch};
 
 use crate::runtime::traces::Traces;
@@ -17,19 +17,19 @@ use crate::types::LogId;
 pub(crate) struct Publisher {
     view: Arc<ArcSwap<Published>>,
     applied: Arc<watch::Sender<Option<u64>>>,
-    units: broadcast::Sender<Arc<Recorded>>,
+    units: broadcast::Sender<Arc<RecordedUnit>>,
     traces: Traces,
     seeded_at: watch::Sender<u64>,
     /// Signals every change that can affect the right to serve: role, timeline, voters, lease and `cleared`.
     pub gate_changes: watch::Sender<()>,
-    /// See [`MeshLease::set_cleared`](crate::MeshLease::set_cleared).
+    /// See [`MeshLease::mark_cleared_to_serve`](crate::MeshLease::mark_cleared_to_serve).
     cleared: Arc<AtomicBool>,
 }
 
 impl Publisher {
     pub(crate) fn new(state: State, applied: Option<LogId>, history: History, capacity: usize) -> Self {
         let applied_index = applied.map(|id| id.index);
-        let seeded_at = watch::Sender::new(history.annex.seeded_at);
+        let seeded_at = watch::Sender::new(history.seed_metadata.seeded_at);
         let published = Published {
             state,
             applied_index,
@@ -47,9 +47,15 @@ impl Publisher {
     }
 
     /// Publishes the state after a batch, then broadcasts the batch's units.
-    pub(crate) fn publish(&self, state: State, applied: Option<LogId>, history: History, units: Vec<Arc<Recorded>>) {
+    pub(crate) fn publish(
+        &self,
+        state: State,
+        applied: Option<LogId>,
+        history: History,
+        units: Vec<Arc<RecordedUnit>>,
+    ) {
         let applied_index = applied.map(|id| id.index);
-        let seeded_at = history.annex.seeded_at;
+        let seeded_at = history.seed_metadata.seeded_at;
         let affects_gate = gate_inputs(&self.view.load().state) != gate_inputs(&state);
         self.view.store(Arc::new(Published {
             state,
@@ -68,18 +74,19 @@ impl Publisher {
         }
     }
 
-    /// Wakes the watchers of the applied index during a long entry. The service manager's watchdog is fed from them.
+    /// Wakes the watchers of the applied index during a long entry, so that the service manager's watchdog sees
+    /// progress.
     pub(crate) fn report_progress(&self) {
         self.applied.send_modify(|_| ());
     }
 
-    pub(crate) fn set_cleared(&self) {
+    pub(crate) fn mark_cleared_to_serve(&self) {
         if !self.cleared.swap(true, Ordering::SeqCst) {
             self.gate_changes.send_replace(());
         }
     }
 
-    pub(crate) fn is_cleared(&self) -> bool {
+    pub(crate) fn is_cleared_to_serve(&self) -> bool {
         self.cleared.load(Ordering::SeqCst)
     }
 
@@ -103,7 +110,7 @@ impl Publisher {
         self.applied.subscribe()
     }
 
-    pub(crate) fn subscribe_units(&self) -> broadcast::Receiver<Arc<Recorded>> {
+    pub(crate) fn subscribe_units(&self) -> broadcast::Receiver<Arc<RecordedUnit>> {
         self.units.subscribe()
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::codec::{self, Format};
 use statemachine::rows::Table as StateTable;
 
-use crate::engine::checksum::{seal, unseal};
+use crate::engine::checksum::{append_checksum, verify_and_strip_checksum};
 use crate::engine::{EngineError, KeyRange, Table};
 use crate::types::{LogIdRow, StoredMembershipRow};
 
@@ -58,12 +58,12 @@ impl CurrentRow {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        seal(codec::encode(Format::Raft, self))
+        append_checksum(codec::encode(Format::Raft, self))
     }
 
     pub(crate) fn decode(row: &Bytes) -> Result<Self, EngineError> {
         let place = "table state_meta, row current";
-        let value = unseal(row).map_err(|detail| EngineError::corrupt(place, detail))?;
+        let value = verify_and_strip_checksum(row).map_err(|detail| EngineError::corrupt(place, detail))?;
         codec::decode(Format::Raft, &value).map_err(|error| EngineError::undecodable(place, &error))
     }
 }
@@ -106,7 +106,7 @@ pub(crate) fn generation_range(table: Table, generation: u32) -> KeyRange {
 
 /// Verifies a stored row's checksum and returns its value. Errors name the table and row.
 pub(crate) fn checked_value(table: Table, key: &Bytes, sealed: &Bytes) -> Result<Bytes, EngineError> {
-    unseal(sealed).map_err(|detail| {
+    verify_and_strip_checksum(sealed).map_err(|detail| {
         let hex: String = bare_key(key).iter().take(64).map(|b| format!("{b:02x}")).collect();
         EngineError::corrupt(format!("table {table}, row {hex}"), detail)
     })

@@ -12,12 +12,12 @@ use statemachine::backup::{Header, Row};
 use statemachine::rows::Table as StateTable;
 use statemachine::seed::{Outcome, Progress, Refused, Step};
 
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, EngineError, Table};
-use crate::state::annex::put_staging;
 use crate::state::apply::Applier;
 use crate::state::generation::Generation;
 use crate::state::rows::{engine_table, full_key};
+use crate::state::seed_metadata::put_staging;
 
 /// The reason why a step did not succeed.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ impl Applier {
         step: Step,
         batch: &mut Batch,
     ) -> Result<Result<Outcome, Refused>, EngineError> {
-        let staged = self.annex.seeding.clone().zip(self.staging.clone());
+        let staged = self.seed_metadata.seeding.clone().zip(self.staging.clone());
         let outcome = match (step, staged) {
             (Step::Begin(header), _) => Ok(self.begin_seed(index, *header, batch)),
             (Step::Chunk { id, rows }, Some((progress, staging))) if id == progress.id => {
@@ -92,17 +92,21 @@ impl Applier {
             let table = row.table().ok_or_else(unknown)?;
             if table == StateTable::History {
                 for key in progress.extend(&row)? {
-                    batch.put(Table::Index, full_key(staging.0, &key), seal(Vec::new()));
+                    batch.put(Table::Index, full_key(staging.0, &key), append_checksum(Vec::new()));
                 }
             }
-            batch.put(engine_table(table), full_key(staging.0, &row.key), seal(row.value));
+            batch.put(
+                engine_table(table),
+                full_key(staging.0, &row.key),
+                append_checksum(row.value),
+            );
         }
         self.set_progress(Some(progress), batch);
         Ok(Outcome::Staged)
     }
 
     fn set_progress(&mut self, progress: Option<Progress>, batch: &mut Batch) {
-        Arc::make_mut(&mut self.annex).seeding = progress;
-        self.annex.put(batch, self.generation.0);
+        Arc::make_mut(&mut self.seed_metadata).seeding = progress;
+        self.seed_metadata.put(batch, self.generation.0);
     }
 }

@@ -13,7 +13,7 @@ use statemachine::Revision;
 use statemachine::codec::{self, Format};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::engine::checksum::{seal, unseal};
+use crate::engine::checksum::{append_checksum, verify_and_strip_checksum};
 use crate::engine::{Engine, EngineError, KeyRange, Table, Visit};
 use crate::runtime::blocking::Threads;
 use crate::state::prune::is_kept;
@@ -114,7 +114,7 @@ pub(crate) fn table_of(number: u8) -> Option<Table> {
 
 /// A chunk of rows, with its checksum.
 pub(crate) fn encode_chunk(rows: &[ChunkRow]) -> Bytes {
-    seal(codec::encode(Format::Snapshot, rows))
+    append_checksum(codec::encode(Format::Snapshot, rows))
 }
 
 /// The rows of a chunk.
@@ -122,7 +122,7 @@ pub(crate) fn encode_chunk(rows: &[ChunkRow]) -> Bytes {
 /// # Errors
 /// A description of the damage.
 pub(crate) fn decode_chunk(chunk: &Bytes) -> Result<Vec<ChunkRow>, String> {
-    codec::decode(Format::Snapshot, &unseal(chunk)?).map_err(|e| e.to_string())
+    codec::decode(Format::Snapshot, &verify_and_strip_checksum(chunk)?).map_err(|e| e.to_string())
 }
 
 /// Begins reading the rows of `current`, which must not change before this returns.

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use statemachine::record::Kind;
-use statemachine::{Position, Record, Recorded, Revision, State};
+use statemachine::{Position, Record, RecordedUnit, Revision, State};
 
 use crate::engine::EngineError;
 use crate::error::Error;
@@ -72,7 +72,7 @@ impl View {
     ///
     /// # Errors
     /// [`Error::History`]: the row could not be read, or is damaged.
-    pub fn unit(&self, revision: Revision) -> Result<Option<Arc<Recorded>>, Error> {
+    pub fn unit(&self, revision: Revision) -> Result<Option<Arc<RecordedUnit>>, Error> {
         if revision > self.position().revision {
             return Ok(None);
         }
@@ -85,7 +85,7 @@ impl View {
     /// # Errors
     /// [`Error::Compacted`]: the range begins below the floor. [`Error::History`]: a row could not be read, or is
     /// damaged.
-    pub fn units(&self, range: RangeInclusive<Revision>, limit: usize) -> Result<Vec<Arc<Recorded>>, Error> {
+    pub fn units(&self, range: RangeInclusive<Revision>, limit: usize) -> Result<Vec<Arc<RecordedUnit>>, Error> {
         let (first, last) = range.into_inner();
         let last = last.min(self.position().revision);
         if first > last {
@@ -105,7 +105,7 @@ impl View {
         &self,
         range: RangeInclusive<Revision>,
         limit: usize,
-    ) -> Result<Vec<Arc<Recorded>>, Error> {
+    ) -> Result<Vec<Arc<RecordedUnit>>, Error> {
         let (first, last) = range.into_inner();
         let last = last.min(self.position().revision);
         // Revisions have no gaps: the newest `limit` are the last `limit` numbers.
@@ -124,7 +124,7 @@ impl View {
     pub fn each_unit(
         &self,
         range: RangeInclusive<Revision>,
-        mut visit: impl FnMut(Recorded) -> Result<(), Error>,
+        mut visit: impl FnMut(RecordedUnit) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (first, last) = range.into_inner();
         let last = last.min(self.position().revision);
@@ -196,7 +196,7 @@ impl View {
         id: &str,
         range: RangeInclusive<Revision>,
         limit: usize,
-    ) -> Result<Vec<Arc<Recorded>>, Error> {
+    ) -> Result<Vec<Arc<RecordedUnit>>, Error> {
         let (first, last) = range.into_inner();
         let last = last.min(self.position().revision);
         if first > last {

@@ -45,7 +45,7 @@ async fn publish(lease: &MeshLease, mut status: watch::Receiver<Status>) {
 /// Polls the leader until it reports that it may serve. This node can then take over without contacting other clusters.
 async fn obtain_clearance(lease: &MeshLease, reads: &Reads) {
     let mut changes = lease.watch();
-    while !lease.is_cleared() {
+    while !lease.is_cleared_to_serve() {
         if lease.needs_clearing() {
             // A successful read clears this process.
             reads.active_index(Instant::now() + CLEAR_WITHIN).await.ok();

@@ -170,7 +170,7 @@ impl Failover {
                     digest: None,
                 }) => "it is still behind".to_owned(),
                 Ok(Response::Reach { role, .. }) => {
-                    return Err(format!("cannot hand over to {to}: it is {}", role.word()));
+                    return Err(format!("cannot hand over to {to}: it is {}", role.as_str()));
                 }
                 Ok(Response::Probe(_) | Response::Inspect(_)) => unexpected_response(&party),
                 Err(why) => why,

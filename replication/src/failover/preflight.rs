@@ -246,7 +246,7 @@ fn check_stream(assessment: &mut Assessment, mesh: &MeshState, progress: Option<
 fn check_state(assessment: &mut Assessment, state: &State, readiness: &Readiness) {
     let (cluster, level, epoch) = (&readiness.cluster, state.mesh.feature_level(), state.mesh.epoch());
     if cluster.role != Role::Passive {
-        assessment.check(&PASSIVE, false, cluster.role.word(), Role::Passive.word());
+        assessment.check(&PASSIVE, false, cluster.role.as_str(), Role::Passive.as_str());
     }
     if readiness.vote > epoch && !voter_config(state).is_empty() {
         assessment.check(&NO_TAKEOVER, false, readiness.vote, epoch);

@@ -220,7 +220,7 @@ impl Observer<'_> {
         if report.role == Role::Empty || mesh.enrolled(id).is_none_or(|enrolled| !enrolled.seeded) {
             Err("not seeded yet".to_owned())
         } else if report.role != Role::Passive {
-            Err(format!("it is {}", report.role.word()))
+            Err(format!("it is {}", report.role.as_str()))
         } else if !report.health.is_good() {
             Err(report.health.to_string())
         } else if let Some(progress) = progress.filter(|progress| progress.lag.time > lag_max) {

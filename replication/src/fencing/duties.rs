@@ -25,14 +25,14 @@ impl Fencing {
             let lease = self.ctx.raft.mesh_lease();
             let is_alone = !parties.iter().any(|party| matches!(party, Voter::Cluster(_)));
             // Until leadership is confirmed, the state may lack the clusters that were enrolled last.
-            if is_alone && !lease.is_cleared() && self.confirm_leadership(step_deadline()).await.is_err() {
+            if is_alone && !lease.is_cleared_to_serve() && self.confirm_leadership(step_deadline()).await.is_err() {
                 sleep(super::RETRY_PAUSE).await;
                 continue;
             }
             let may_clear =
                 |session: &Session, state: &State, _| is_unchallenged(session, state, &self.probe_targets());
-            if !lease.is_cleared() && self.read_session(may_clear) == Some(true) {
-                lease.set_cleared();
+            if !lease.is_cleared_to_serve() && self.read_session(may_clear) == Some(true) {
+                lease.mark_cleared_to_serve();
             }
             if let Err(error) = self.fence_if_superseded().await {
                 tracing::warn!(%error, "cannot fence this cluster yet");

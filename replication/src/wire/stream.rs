@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use statemachine::{ClusterId, Epoch, Hash, Position, Recorded, Revision, Term};
+use statemachine::{ClusterId, Epoch, Hash, Position, RecordedUnit, Revision, Term};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -76,8 +76,8 @@ pub(crate) struct Item {
     pub digest: Hash,
 }
 
-impl From<&Recorded> for Item {
-    fn from(recorded: &Recorded) -> Self {
+impl From<&RecordedUnit> for Item {
+    fn from(recorded: &RecordedUnit) -> Self {
         Self {
             unit: recorded.bytes.to_vec(),
             chain: recorded.chain,

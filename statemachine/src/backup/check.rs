@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{End, Header, Part, Row, TABLES};
 use crate::{
-    FEATURE_LEVEL, Hash, LoadError, Loader, Position, Record, Recorded, Revision, State, audit,
+    FEATURE_LEVEL, Hash, LoadError, Loader, Position, Record, RecordedUnit, Revision, State, audit,
     codec::{self, Format},
     record::Kind,
     rows::{self, Table},
@@ -209,7 +209,7 @@ impl BackupVerifier {
     }
 
     fn verify_unit(&mut self, row: &Row) -> Result<(), VerifyError> {
-        let recorded = Recorded::decode(&row.value).map_err(|error| {
+        let recorded = RecordedUnit::decode(&row.value).map_err(|error| {
             let key = row.key.iter().map(|byte| format!("{byte:02x}")).collect();
             let table = Table::History;
             LoadError::Row { table, key, error }

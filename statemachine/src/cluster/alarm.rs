@@ -20,7 +20,7 @@ impl AlarmKind {
 
     /// Returns the alarm's name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::NoSpace => "NOSPACE",
             Self::Corrupt => "CORRUPT",
@@ -33,7 +33,7 @@ impl AlarmKind {
     pub fn parse(word: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .find(|kind| kind.word().eq_ignore_ascii_case(word))
+            .find(|kind| kind.as_str().eq_ignore_ascii_case(word))
     }
 }
 

@@ -32,7 +32,7 @@ impl Handler for AdvanceDrainPeers {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -45,7 +45,7 @@ impl Handler for AdvanceDrainPeers {
         let selection = drain_peers::selection(before)
             .filter(|selection| selection.round == self.round && before.state == OperationState::Running)
             .ok_or_else(outdated)?;
-        let round = drain_peers::round(view.mesh, before, selection);
+        let round = drain_peers::next_round(view.mesh, before, selection);
         if round.is_idle(before, selection) {
             return Err(outdated());
         }

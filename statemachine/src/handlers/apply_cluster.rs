@@ -30,7 +30,7 @@ impl Handler for ApplyCluster {
 
     fn rules(&self) -> &'static [&'static Rule] {
         &[
-            check::FORM,
+            check::FIELDS_VALID,
             check::ACTIVE_CLUSTER_LEFT,
             check::CLUSTER_STEP_ALLOWED,
             check::CLUSTERS_BELOW_LIMIT,
@@ -38,7 +38,7 @@ impl Handler for ApplyCluster {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FORM, self.spec.check())?;
+        view.check_result(check::FIELDS_VALID, self.spec.check())?;
         let before = view.mesh.cluster(&self.id);
         let from = before.map_or(ClusterPhase::Passive, |before| before.state);
         let to = self.state.unwrap_or(from);
@@ -62,8 +62,8 @@ impl Handler for ApplyCluster {
         };
         view.check(
             check::CLUSTER_STEP_ALLOWED,
-            from.word(),
-            to.word(),
+            from.as_str(),
+            to.as_str(),
             is_legal(from, to),
             transition,
         )?;

@@ -47,9 +47,13 @@ pub(super) fn check_another_person<'a>(
 /// Refuses a caller whose scope is too low for the rule.
 pub(super) fn check_scope(view: &View<'_>, approvers: Approvers, held: Scope) -> Result<(), Rejection> {
     let needed = approvers.scope();
-    view.check(check::APPROVER_MAY, held.word(), needed.word(), held >= needed, || {
-        Rejection::ScopeMissing { needed, approvers }
-    })
+    view.check(
+        check::APPROVER_MAY,
+        held.as_str(),
+        needed.as_str(),
+        held >= needed,
+        || Rejection::ScopeMissing { needed, approvers },
+    )
 }
 
 /// Refuses an approver whose approval is already counted.

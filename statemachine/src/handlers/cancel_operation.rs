@@ -39,7 +39,7 @@ impl Handler for CancelOperation {
         let operation = require_operation(view, &self.id)?;
         let state = operation.state;
         let is_running = state == OperationState::Running;
-        view.check(check::OPERATION_RUNS, state.word(), "running", is_running, || {
+        view.check(check::OPERATION_RUNS, state.as_str(), "running", is_running, || {
             Rejection::OperationFinished {
                 operation: self.id.clone(),
                 state,

@@ -29,27 +29,27 @@ pub struct ChangeNodes {
 
 impl Handler for ChangeNodes {
     fn action(&self) -> &'static str {
-        self.action.word()
+        self.action.as_str()
     }
 
     fn target(&self) -> Option<(Kind, String)> {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
-    fn is_made_outside(&self) -> bool {
+    fn is_applied_by_proposer(&self) -> bool {
         true
     }
 
     /// Changes of a single node are made by that node.
-    fn is_carried(&self) -> bool {
+    fn allows_unproven_requester(&self) -> bool {
         self.action == NodeAction::LogLevel
     }
 
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         self.subject.clone()
     }
 

@@ -40,7 +40,7 @@ impl Handler for CompactHistory {
         Some((Kind::Mesh, self.mesh.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 

@@ -43,7 +43,7 @@ impl Handler for ApproveStaged {
         Some((Kind::Approval, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -86,7 +86,7 @@ impl Handler for ApproveStaged {
         let mut effects = check_fresh(view, staging::execute(view, &approval))?;
         effects.events.insert(0, given);
         approval.detail = staging::executed_detail(&approval);
-        if approval.command.handler().is_made_outside() {
+        if approval.command.handler().is_applied_by_proposer() {
             // Nothing has changed yet: the approval permits the requester to make the change.
             approval.expires_ms = view
                 .stamp
@@ -107,7 +107,7 @@ impl Handler for RejectStaged {
         Some((Kind::Approval, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -118,7 +118,7 @@ impl Handler for RejectStaged {
             check::APPROVAL_IN_TIME,
             check::APPROVAL_FRESH,
             check::APPROVER_MAY,
-            check::FORM,
+            check::FIELDS_VALID,
         ]
     }
 
@@ -134,7 +134,7 @@ impl Handler for RejectStaged {
                 let why = "say why, for whoever asked";
                 Rejection::invalid("reason", why)
             });
-            view.check_result(check::FORM, why)?;
+            view.check_result(check::FIELDS_VALID, why)?;
             approval.detail = format!("rejected by {actor}: {}", view.origin.reason);
         }
         approval.decisions.push(new_decision(view, self.scope, false));
@@ -151,7 +151,7 @@ impl Handler for EndStaged {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -186,7 +186,7 @@ fn decidable_request<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approva
     let found = view.mesh.approval(id);
     let exists = found.is_some();
     let missing = || Rejection::NotFound {
-        kind: Kind::Approval.word().to_owned(),
+        kind: Kind::Approval.as_str().to_owned(),
         id: id.to_string(),
     };
     view.check(check::APPROVAL_EXISTS, u8::from(exists), 1, exists, missing)?;
@@ -196,8 +196,8 @@ fn decidable_request<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approva
         ApprovalState::Approved | ApprovalState::Rejected => false,
         ApprovalState::Pending | ApprovalState::Expired | ApprovalState::Stale => true,
     };
-    let (now_ms, pending) = (view.stamp.mesh_time_ms, ApprovalState::Pending.word());
-    view.check(check::APPROVAL_UNDECIDED, state.word(), pending, undecided, || {
+    let (now_ms, pending) = (view.stamp.mesh_time_ms, ApprovalState::Pending.as_str());
+    view.check(check::APPROVAL_UNDECIDED, state.as_str(), pending, undecided, || {
         Rejection::ApprovalFinished {
             approval: id.clone(),
             state,

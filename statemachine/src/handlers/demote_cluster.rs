@@ -38,7 +38,7 @@ impl Handler for DemoteCluster {
         let allowed = matches!(from, ClusterPhase::Active | ClusterPhase::Passive);
         view.check(
             check::CLUSTER_STEP_ALLOWED,
-            from.word(),
+            from.as_str(),
             "active or passive",
             allowed,
             || Rejection::ClusterTransition {

@@ -75,13 +75,13 @@ impl Handler for DrainPeerWithTerms {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
         &[
-            check::FORM,
+            check::FIELDS_VALID,
             check::PEER_EXISTS,
             check::OPERATIONS_BELOW_LIMIT,
             check::ACTIVE_PEERS_LEFT,
@@ -90,7 +90,7 @@ impl Handler for DrainPeerWithTerms {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FORM, check_deadline(self.deadline_ms))?;
+        view.check_result(check::FIELDS_VALID, check_deadline(self.deadline_ms))?;
         let before = require_peer(view, &self.id)?;
         let terms = operation_options(view, self.deadline_ms, self.forced);
         match before.status {

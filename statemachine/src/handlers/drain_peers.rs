@@ -100,19 +100,19 @@ impl Handler for DrainPeers {
         None
     }
 
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         let mut subject = format!("peers/{}", self.selector);
         subject.truncate(subject.floor_char_boundary(SELECTOR_BYTES_MAX));
         subject
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
         &[
-            check::FORM,
+            check::FIELDS_VALID,
             check::SOMETHING_SELECTED,
             check::SELECTION_BELOW_LIMIT,
             check::SELECTION_AS_EXPECTED,
@@ -123,7 +123,7 @@ impl Handler for DrainPeers {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let selector = self.parse_and_check(view.mesh);
-        view.check_result(check::FORM, selector.as_ref().map(|_| ()).map_err(Clone::clone))?;
+        view.check_result(check::FIELDS_VALID, selector.as_ref().map(|_| ()).map_err(Clone::clone))?;
         let choice = drain_peers::match_peers(view.mesh, &selector?);
         self.check_choice(view, &choice)?;
         check_operations_limit(view)?;

@@ -29,7 +29,7 @@ impl Handler for ExpireDrain {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 

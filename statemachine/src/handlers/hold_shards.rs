@@ -44,7 +44,7 @@ impl Handler for HoldShard {
         Some((Kind::Shard, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -78,7 +78,7 @@ impl Handler for HoldShard {
         };
         view.check(
             check::SHARD_STEP_ALLOWED,
-            from.word(),
+            from.as_str(),
             allowed_from,
             to.is_some(),
             refused,

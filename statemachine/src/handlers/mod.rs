@@ -95,7 +95,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ClusterId, Effects, NamespaceId, OperationId, PeerId, Record, Rejection, Rule, View, check,
-    plan::{drain, holders::Holders, shards::has_eligible_target},
+    plan::{drain, peer_filter::PeerFilter, shards::has_eligible_target},
     record::{Cluster, Health, Namespace, Operation, OperationKind, OperationState, Peer, PeerStatus, Shard, ShardId},
 };
 
@@ -211,7 +211,7 @@ fn status_reason(view: &View<'_>, status: PeerStatus) -> String {
 
 /// Rejects with `PeerDraining` if `is_refused`. Each caller decides if that includes drained peers.
 fn check_not_draining(view: &View<'_>, peer: &Peer, is_refused: bool) -> Result<(), Rejection> {
-    let status = peer.status.word();
+    let status = peer.status.as_str();
     view.check(check::PEER_NOT_DRAINING, status, "not draining", !is_refused, || {
         Rejection::PeerDraining {
             peer: peer.id.clone(),
@@ -228,7 +228,7 @@ fn check_shards_placeable(view: &View<'_>, draining: &PeerId) -> Result<(), Reje
     let has_target = |namespace: &NamespaceId| has_eligible_target(view.mesh, namespace, draining, &excluded);
     let (rule, limit) = (check::SHARDS_HAVE_A_PLACE, "somebody in each");
     let Some(&stranded) = owned.iter().find(|namespace| !has_target(namespace)) else {
-        view.add_note(
+        view.record_passed_check(
             rule,
             format_args!("somebody in each of {} namespaces", owned.len()),
             limit,
@@ -247,16 +247,16 @@ fn check_shards_placeable(view: &View<'_>, draining: &PeerId) -> Result<(), Reje
 
 /// Describes the states of a namespace's other peers, for the case that none of them accepts shards.
 fn describe_other_peers(view: &View<'_>, draining: &PeerId, namespace: &NamespaceId) -> String {
-    let Some(holders) = Holders::of(view.mesh, namespace) else {
+    let Some(holders) = PeerFilter::of(view.mesh, namespace) else {
         return String::new();
     };
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for peer in view.mesh.peers_after(None) {
         if peer.id != *draining && holders.matches(peer) {
             let word = match (peer.status, peer.health) {
-                (_, Health::Suspect | Health::Dead) => peer.health.word(),
+                (_, Health::Suspect | Health::Dead) => peer.health.as_str(),
                 (PeerStatus::Active, Health::Unknown) => "never heard",
-                (_, Health::Unknown | Health::Alive) => peer.status.word(),
+                (_, Health::Unknown | Health::Alive) => peer.status.as_str(),
             };
             *counts.entry(word).or_default() += 1;
         }
@@ -278,11 +278,11 @@ fn preview_paused_and_disabled<'a>(view: &View<'_>, draining: impl IntoIterator<
         return;
     }
     let measured = format!("{held} ({named}): the drain waits until they are resumed, enabled or left behind");
-    view.add_note(check::HELD_SHARDS_NOTED, measured, "any number");
+    view.record_passed_check(check::HELD_SHARDS_NOTED, measured, "any number");
 }
 
 /// Adds progress updates for the drains whose peers gain or lose shards through `effects`.
-fn with_progress(view: &View<'_>, effects: Effects) -> Effects {
+fn with_drain_progress(view: &View<'_>, effects: Effects) -> Effects {
     let drains = drain::progress(view.mesh, &effects.puts);
     let drains = drains.into_iter().map(|drain| Record::Operation(drain.into()));
     drains.fold(effects, Effects::put)
@@ -290,7 +290,7 @@ fn with_progress(view: &View<'_>, effects: Effects) -> Effects {
 
 /// Rejects if the peer owns shards, holds replicas, or is the target of a move.
 fn check_owns_nothing(view: &View<'_>, peer: &PeerId) -> Result<(), Rejection> {
-    let shards = view.mesh.assigned_count(peer);
+    let shards = view.mesh.involved_shard_count(peer);
     view.check(check::PEER_OWNS_NOTHING, shards, 0, shards == 0, || {
         Rejection::PeerOwnsShards {
             peer: peer.clone(),

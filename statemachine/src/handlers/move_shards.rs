@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{check_quota, plans::settle_move, require_peer, require_shard, with_progress};
+use super::{check_quota, plans::with_plan_progress, require_peer, require_shard, with_drain_progress};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
     plan::{
-        holders::Holders,
-        room::RunningMoves,
+        move_limits::RunningMoves,
+        peer_filter::PeerFilter,
         shards::{PlacementStatus, can_assign_without_move, has_sent_heartbeat, placement_status},
     },
     record::{
@@ -81,7 +81,7 @@ impl Handler for MoveShard {
         Some((Kind::Shard, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -90,7 +90,7 @@ impl Handler for MoveShard {
             check::SHARD_EXISTS,
             check::PEER_EXISTS,
             check::SHARD_MOVABLE,
-            check::TARGET_IS_ANOTHER,
+            check::TARGET_IS_NOT_OWNER,
             check::TARGET_TAKES_SHARDS,
             check::MOVES_BELOW_LIMIT,
             check::MOVES_OF_NAMESPACE_BELOW_LIMIT,
@@ -103,7 +103,7 @@ impl Handler for MoveShard {
         let target = require_peer(view, &self.to)?;
         let status = before.status;
         let movable = status == ShardStatus::Active;
-        view.check(check::SHARD_MOVABLE, status.word(), "active", movable, || {
+        view.check(check::SHARD_MOVABLE, status.as_str(), "active", movable, || {
             Rejection::ShardTransition {
                 shard: self.id.clone(),
                 status,
@@ -112,7 +112,7 @@ impl Handler for MoveShard {
         })?;
         let is_new_owner = before.owner.as_ref() != Some(&self.to);
         let owner = before.owner.as_ref().map_or("nobody", PeerId::as_str);
-        view.check(check::TARGET_IS_ANOTHER, owner, &self.to, is_new_owner, || {
+        view.check(check::TARGET_IS_NOT_OWNER, owner, &self.to, is_new_owner, || {
             Rejection::ShardThere {
                 shard: self.id.clone(),
                 peer: self.to.clone(),
@@ -134,7 +134,7 @@ impl Handler for MoveShard {
         for usage in RunningMoves::now(view.mesh).limit_usage(view.mesh, before, &self.to) {
             check_quota(view, usage.rule, &usage.description, usage.current, usage.limit)?;
         }
-        Ok(with_progress(
+        Ok(with_drain_progress(
             view,
             begin_move(view, before, &self.to, MoveCause::Asked, None),
         ))
@@ -150,14 +150,14 @@ impl Handler for BeginMoves {
         None
     }
 
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         self.operation
             .as_ref()
             .map(|id| format!("operation/{id}"))
             .unwrap_or_default()
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -178,14 +178,14 @@ impl Handler for BeginMoves {
                 continue;
             };
             let movable = before.status == ShardStatus::Active && before.owner.as_ref() != Some(to);
-            if movable && why_ineligible(view, before, target).is_none() && running.admits(view.mesh, before, to) {
+            if movable && why_ineligible(view, before, target).is_none() && running.can_move_to(view.mesh, before, to) {
                 if !can_assign_without_move(view.mesh, before, to) {
                     running.add(before, to);
                 }
                 effects = effects.and(begin_move(view, before, to, *cause, self.operation.as_ref()));
             }
         }
-        Ok(with_progress(view, effects))
+        Ok(with_drain_progress(view, effects))
     }
 }
 
@@ -203,7 +203,7 @@ impl Handler for EndMoveStep {
         Some((Kind::Shard, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -211,7 +211,7 @@ impl Handler for EndMoveStep {
         &[
             check::SHARD_EXISTS,
             check::MOVE_AT_STEP,
-            check::WAITED_FOR,
+            check::SENDER_IS_AWAITED,
             check::TOKEN_IS_CURRENT,
         ]
     }
@@ -221,9 +221,9 @@ impl Handler for EndMoveStep {
         let moving = before.moving.as_ref();
         let current = moving.map_or_else(
             || "no move".to_owned(),
-            |moving| format!("{} {}", moving.begun, moving.step.word()),
+            |moving| format!("{} {}", moving.begun, moving.step.as_str()),
         );
-        let wanted = format!("{} {}", self.begun, self.step.word());
+        let wanted = format!("{} {}", self.begun, self.step.as_str());
         let outdated = || Rejection::MoveOver {
             shard: self.id.clone(),
             begun: self.begun,
@@ -236,14 +236,14 @@ impl Handler for EndMoveStep {
         }
         let effects = self.effects(view, before, moving).ok_or_else(outdated)?;
         Ok(match moving.cause {
-            MoveCause::Balanced => settle_move(view, self, effects),
+            MoveCause::Balanced => with_plan_progress(view, self, effects),
             MoveCause::Placed | MoveCause::Asked | MoveCause::Drained | MoveCause::Died => effects,
         })
     }
 }
 
 impl EndMoveStep {
-    /// Returns the change of the shard; none if the step cannot end in this way.
+    /// Returns the effects of ending the step, or `None` if the step cannot end for this reason.
     fn effects(&self, view: &View<'_>, before: &Shard, moving: &Move) -> Option<Effects> {
         match (self.end, moving.step, moving.hand_off) {
             (StepEnd::Acknowledged, MoveStep::Preparing, hand_off) if waits_for_source(view, before, hand_off) => {
@@ -266,7 +266,7 @@ impl EndMoveStep {
             }
             (StepEnd::Acknowledged, MoveStep::Preparing, _)
             | (StepEnd::Acknowledged | StepEnd::LeaseOver, MoveStep::Stopping, _) => {
-                Some(with_progress(view, switch_owner(before, moving)))
+                Some(with_drain_progress(view, switch_owner(before, moving)))
             }
             (StepEnd::LeaseOver, MoveStep::Preparing, _) => None,
             (StepEnd::Cancelled | StepEnd::TimedOut, MoveStep::Preparing | MoveStep::Stopping, _) => {
@@ -301,7 +301,7 @@ fn check_sender(
         MoveStep::Stopping => shard.owner.as_ref(),
     };
     let waits_for = awaited.map_or("nobody", PeerId::as_str);
-    view.check(check::WAITED_FOR, peer, waits_for, awaited == Some(peer), || {
+    view.check(check::SENDER_IS_AWAITED, peer, waits_for, awaited == Some(peer), || {
         Rejection::NotWaitedFor {
             shard: shard.id.clone(),
             peer: peer.clone(),
@@ -401,21 +401,25 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
     if view.checks.is_none() || has_sent_heartbeat(target) {
         return;
     }
-    let holders = Holders::of(view.mesh, &shard.id.namespace);
-    let selected = |peer: &Peer| holders.as_ref().is_some_and(|holders| holders.matches(peer));
-    let heard = view
+    let peer_filter = PeerFilter::of(view.mesh, &shard.id.namespace);
+    let selected = |peer: &Peer| {
+        peer_filter
+            .as_ref()
+            .is_some_and(|peer_filter| peer_filter.matches(peer))
+    };
+    let heartbeating = view
         .mesh
         .peers_after(None)
         .filter(|peer| has_sent_heartbeat(peer) && selected(peer))
         .count();
-    if heard == 0 {
+    if heartbeating == 0 {
         return;
     }
     let measured = format!(
-        "{} was never heard, {heard} others were: it is not asked to get ready",
+        "{} was never heard, {heartbeating} others were: it is not asked to get ready",
         target.id
     );
-    view.add_note(check::SILENT_TARGET_NOTED, measured, "any peer");
+    view.record_passed_check(check::SILENT_TARGET_NOTED, measured, "any peer");
 }
 
 /// Returns the reason why a peer cannot take the shard, or `None` if it can.
@@ -423,13 +427,13 @@ fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'sta
     if placement_status(target) != PlacementStatus::AcceptsShards {
         return Some(match target.status {
             PeerStatus::Active if target.is_starting() => "not alive yet",
-            PeerStatus::Active => target.health.word(),
-            PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained => target.status.word(),
+            PeerStatus::Active => target.health.as_str(),
+            PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained => target.status.as_str(),
         });
     }
     if !view.mesh.namespace(&shard.id.namespace)?.allows_service_of(target) {
         return Some("not a peer of the namespace's service");
     }
-    let holders = Holders::of(view.mesh, &shard.id.namespace)?;
-    (!holders.matches(target)).then_some("not selected by the namespace")
+    let peer_filter = PeerFilter::of(view.mesh, &shard.id.namespace)?;
+    (!peer_filter.matches(target)).then_some("not selected by the namespace")
 }

@@ -48,13 +48,13 @@ impl Handler for CreateNamespace {
         Some((Kind::Namespace, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
         &[
-            check::FORM,
+            check::FIELDS_VALID,
             check::RECORD_ABSENT,
             check::NAMESPACES_BELOW_LIMIT,
             check::SHARDS_BELOW_LIMIT,
@@ -63,7 +63,7 @@ impl Handler for CreateNamespace {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FORM, self.spec.check(view.mesh.feature_level()))?;
+        view.check_result(check::FIELDS_VALID, self.spec.check(view.mesh.feature_level()))?;
         self.create(view, RebalancePolicy::default(), None, Ownership::Exclusive)
     }
 }
@@ -125,12 +125,12 @@ impl Handler for SetNamespacePolicy {
         Some((Kind::Namespace, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::NAMESPACE_EXISTS, check::FORM]
+        &[check::NAMESPACE_EXISTS, check::FIELDS_VALID]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
@@ -153,7 +153,7 @@ pub(super) fn set_policy(
         checked = checked.and_then(|()| check_namespace(view.mesh.settings(), rebalance, before.spec.replicas));
         after.rebalance = rebalance.clone();
     }
-    view.check_result(check::FORM, checked)?;
+    view.check_result(check::FIELDS_VALID, checked)?;
     if after == *before {
         return Ok(Effects::unchanged());
     }
@@ -176,7 +176,7 @@ impl Handler for DeleteNamespace {
         Some((Kind::Namespace, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -220,7 +220,7 @@ pub(super) fn check_idle(view: &View<'_>, namespace: &Namespace) -> Result<(), R
     let is_idle = namespace.phase == NamespacePhase::Active;
     view.check(
         check::NAMESPACE_AT_REST,
-        namespace.phase.word(),
+        namespace.phase.as_str(),
         "active",
         is_idle,
         || Rejection::NamespaceBusy {

@@ -27,7 +27,7 @@ impl Handler for ObservePeers {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 

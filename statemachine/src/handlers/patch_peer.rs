@@ -82,12 +82,12 @@ impl Handler for PatchPeer {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    fn is_quick(&self) -> bool {
+    fn is_constant_time(&self) -> bool {
         true
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::PEER_EXISTS, check::FORM]
+        &[check::PEER_EXISTS, check::FIELDS_VALID]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
@@ -104,11 +104,11 @@ impl Handler for PatchPeerSpec {
         self.attributes.target()
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
-    fn is_quick(&self) -> bool {
+    fn is_constant_time(&self) -> bool {
         true
     }
 
@@ -129,7 +129,7 @@ fn patch_spec(
 ) -> Result<Effects, Rejection> {
     let before = require_peer(view, id)?;
     let mut after = before.clone();
-    view.check_result(check::FORM, change(&mut after.spec))?;
+    view.check_result(check::FIELDS_VALID, change(&mut after.spec))?;
     if after == *before {
         return Ok(Effects::unchanged());
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::with_progress;
+use super::with_drain_progress;
 use crate::{
     Effects, Handler, PeerId, Record, Rejection, View,
     plan::shards::{PlacementStatus, placement_status},
@@ -29,7 +29,7 @@ impl Handler for PlaceCopies {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -75,6 +75,6 @@ impl Handler for PlaceCopies {
                 effects = effects.put(Record::Shard(after.into()));
             }
         }
-        Ok(with_progress(view, effects))
+        Ok(with_drain_progress(view, effects))
     }
 }

@@ -36,7 +36,7 @@ impl Handler for PromoteCluster {
         let before = require_cluster(view, &self.id)?;
         let from = before.state;
         let allowed = matches!(from, ClusterPhase::Active | ClusterPhase::Passive);
-        view.check(check::CLUSTER_STEP_ALLOWED, from.word(), "passive", allowed, || {
+        view.check(check::CLUSTER_STEP_ALLOWED, from.as_str(), "passive", allowed, || {
             Rejection::ClusterTransition {
                 cluster: self.id.clone(),
                 from,

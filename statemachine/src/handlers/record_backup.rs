@@ -22,7 +22,7 @@ impl Handler for RecordBackup {
         Some((Kind::Mesh, self.mesh.to_string()))
     }
 
-    fn is_carried(&self) -> bool {
+    fn allows_unproven_requester(&self) -> bool {
         true
     }
 

@@ -40,7 +40,7 @@ impl NodeAction {
 
     /// Returns the action's name in the audit trail and in the API contract.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Invite => "members.invite",
             Self::Add => "members.add",
@@ -65,14 +65,14 @@ pub struct RecordChange {
 
 impl Handler for RecordChange {
     fn action(&self) -> &'static str {
-        self.action.word()
+        self.action.as_str()
     }
 
     fn target(&self) -> Option<(Kind, String)> {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -81,11 +81,11 @@ impl Handler for RecordChange {
         Approvers::None
     }
 
-    fn is_carried(&self) -> bool {
+    fn allows_unproven_requester(&self) -> bool {
         true
     }
 
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         self.subject.clone()
     }
 

@@ -25,7 +25,7 @@ impl Handler for RecordRefusals {
         None
     }
 
-    fn is_carried(&self) -> bool {
+    fn allows_unproven_requester(&self) -> bool {
         true
     }
 

@@ -25,16 +25,16 @@ impl Handler for RegisterPeer {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    fn is_quick(&self) -> bool {
+    fn is_constant_time(&self) -> bool {
         true
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::FORM, check::RECORD_ABSENT, check::PEERS_BELOW_LIMIT]
+        &[check::FIELDS_VALID, check::RECORD_ABSENT, check::PEERS_BELOW_LIMIT]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FORM, self.spec.check())?;
+        view.check_result(check::FIELDS_VALID, self.spec.check())?;
         let taken = view.mesh.peer(&self.id).map(|peer| Rejection::AlreadyExists {
             kind: "peer".to_owned(),
             id: self.id.to_string(),

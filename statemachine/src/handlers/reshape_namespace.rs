@@ -69,7 +69,7 @@ impl Handler for ReshapeNamespace {
         Some((Kind::Namespace, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -78,7 +78,7 @@ impl Handler for ReshapeNamespace {
             check::NAMESPACE_EXISTS,
             check::NAMESPACE_AT_REST,
             check::SHARD_COUNT_KEPT,
-            check::FORM,
+            check::FIELDS_VALID,
             check::SHARDS_HAVE_A_PLACE,
             check::TARGET_TAKES_SHARDS,
             check::MOVES_BELOW_CEILING,
@@ -102,7 +102,7 @@ impl Handler for ReshapeNamespace {
             ..self.spec.clone()
         };
         view.check_result(
-            check::FORM,
+            check::FIELDS_VALID,
             spec.check(view.mesh.feature_level())
                 .and_then(|()| self.target.check(shards)),
         )?;
@@ -185,7 +185,7 @@ impl Handler for AdvanceReshape {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 

@@ -48,7 +48,7 @@ impl Handler for RestoreMesh {
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         if let Some(known) = view.mesh.cluster(&self.cluster) {
             return Err(Rejection::AlreadyExists {
-                kind: Kind::Cluster.word().to_owned(),
+                kind: Kind::Cluster.as_str().to_owned(),
                 id: self.cluster.to_string(),
                 current: known.meta.etag(),
             });
@@ -129,7 +129,7 @@ fn fork_at_next_epoch(
     let before = view.mesh.mesh().ok_or(Rejection::MeshNotInitialized)?;
     if before.id != *id {
         return Err(Rejection::NotFound {
-            kind: Kind::Mesh.word().to_owned(),
+            kind: Kind::Mesh.as_str().to_owned(),
             id: id.to_string(),
         });
     }

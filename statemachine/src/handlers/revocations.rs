@@ -47,12 +47,12 @@ impl Handler for RevokeCredentials {
         Some((Kind::Revocation, self.subject.clone()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::FORM, check::REVOCATIONS_BELOW_LIMIT]
+        &[check::FIELDS_VALID, check::REVOCATIONS_BELOW_LIMIT]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
@@ -66,7 +66,7 @@ impl Handler for RevokeCredentials {
                 "the time is in the future, so new credentials would be refused too; omit it to mean now",
             )),
         };
-        view.check_result(check::FORM, check_subject(&self.subject).and(time))?;
+        view.check_result(check::FIELDS_VALID, check_subject(&self.subject).and(time))?;
         let subject = self.subject.clone();
         let ended = EndSessions { subject, id: None }.validate(view)?;
         match view.mesh.revocation(&self.subject) {
@@ -110,7 +110,7 @@ impl Handler for LiftRevocation {
         Some((Kind::Revocation, self.subject.clone()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

@@ -39,7 +39,7 @@ impl Handler for BeginSession {
         Some((Kind::Session, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -49,7 +49,7 @@ impl Handler for BeginSession {
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::FORM, check::SESSIONS_BELOW_LIMIT]
+        &[check::FIELDS_VALID, check::SESSIONS_BELOW_LIMIT]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
@@ -61,7 +61,7 @@ impl Handler for BeginSession {
         } else {
             Ok(())
         };
-        view.check_result(check::FORM, form)?;
+        view.check_result(check::FIELDS_VALID, form)?;
         let is_expired = |session: &&Session| {
             session.expires_ms.saturating_add(GRACE_MS) <= now_ms
                 || view.mesh.was_seized_after(session.meta.created.revision)
@@ -117,7 +117,7 @@ impl Handler for EndSessions {
         self.id.map(|id| (Kind::Session, id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 
@@ -126,11 +126,11 @@ impl Handler for EndSessions {
         Approvers::None
     }
 
-    fn is_carried(&self) -> bool {
+    fn allows_unproven_requester(&self) -> bool {
         true
     }
 
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         format!("sessions/{}", self.subject)
     }
 

@@ -30,7 +30,7 @@ impl Handler for SetConfigWithWitness {
         self.settings.target()
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -42,13 +42,13 @@ impl Handler for SetConfigWithWitness {
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::FORM, check::SETTINGS_KNOWN]
+        &[check::FIELDS_VALID, check::SETTINGS_KNOWN]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let witness = self.witness.as_deref();
         view.check_result(
-            check::FORM,
+            check::FIELDS_VALID,
             witness.map_or(Ok(()), |address| check_endpoint(Config::WITNESS, address)),
         )?;
         let effects = set_config::put_config(view, self.settings.merged(view.mesh), witness, None)?;

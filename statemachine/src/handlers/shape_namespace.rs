@@ -108,7 +108,7 @@ impl Handler for ShapeNamespace {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         2
     }
 

@@ -63,7 +63,7 @@ pub(super) fn undo_drain(view: &View<'_>, before: &Peer, state: OperationState, 
         .filter(|operation| operation.state == OperationState::Running);
     match running {
         Some(operation) => {
-            let undone = format!("undo: {} is {} again", before.id, status.word());
+            let undone = format!("undo: {} is {} again", before.id, status.as_str());
             put_finished(effects, end_early(view, operation, state, why, undone))
         }
         None => effects,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     MeshState, NamespaceId,
-    plan::holders::{Holders, HoldersKey},
+    plan::peer_filter::{PeerFilter, PeerFilterKey},
     presence::ReplicatedHealth,
     record::{Health, Namespace, NamespaceSpec, Peer, StrategyKind},
 };
@@ -15,7 +15,7 @@ use crate::{
 #[must_use]
 pub fn eligible_owners(mesh: &MeshState, namespace: &Namespace) -> Vec<usize> {
     let spec = &namespace.spec;
-    let holders = Holders::new(mesh, namespace, spec);
+    let holders = PeerFilter::new(mesh, namespace, spec);
     let peers = mesh.peers_after(None).map(|peer| &**peer).enumerate();
     let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| holders.matches(peer)).collect();
     if let Some(region) = preferred_region(spec) {
@@ -51,7 +51,7 @@ impl Pools {
         let mut first_owners = Vec::new();
         for namespace in mesh.namespaces_after(None) {
             let spec = &namespace.spec;
-            let known = by_selector.entry((HoldersKey::of(mesh, namespace), preferred_region(spec)));
+            let known = by_selector.entry((PeerFilterKey::of(mesh, namespace), preferred_region(spec)));
             let first = known.or_insert_with(|| union_all(&mut parents, &eligible_owners(mesh, namespace)));
             first_owners.extend(first.map(|peer| (&namespace.id, peer)));
         }

@@ -3,8 +3,11 @@
 use std::cmp::Reverse;
 
 use super::{
-    shards::{Layout, Members, Purpose, about_to_drain, has_serving_owner, layout, layout_while},
-    targets::{Projection, Readiness, Targets},
+    shards::{
+        Layout, LayoutGoal, PlacementPeers, compute_layout, compute_layout_while, has_serving_owner,
+        peers_queued_for_drain,
+    },
+    targets::{LoadProjection, Readiness, Targets},
 };
 use crate::{
     MeshState, PeerId,
@@ -13,7 +16,7 @@ use crate::{
 };
 
 /// Returns the members with busy, unfit and stopping peers marked as accepting no shards.
-pub(super) fn restrict_to_ready(members: Members, loads: &Loads) -> Members {
+pub(super) fn close_unready_peers(members: PlacementPeers, loads: &Loads) -> PlacementPeers {
     members.accepting_only(|peer| Readiness::of(loads, peer).accepts_shards())
 }
 
@@ -26,8 +29,8 @@ pub(super) fn sort_heaviest_first(shards: &mut [&Shard], loads: &Loads) {
 #[must_use]
 pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Layout {
     let spec = &namespace.spec;
-    let all = Members::of(mesh, namespace).not_accepting(&about_to_drain(mesh));
-    let ready = restrict_to_ready(all.clone(), loads);
+    let all = PlacementPeers::of(mesh, namespace).close_to_new_shards(&peers_queued_for_drain(mesh));
+    let ready = close_unready_peers(all.clone(), loads);
     let has_room = |peer: &PeerId| loads.peer(peer).is_none_or(|peer| !peer.overloaded);
     let with_room = ready.clone().accepting_only(has_room);
     // A whole namespace on a minority of the peers would overload those instead.
@@ -38,7 +41,7 @@ pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> L
     } else {
         all.accepting_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping)
     };
-    layout(mesh, &namespace.id, spec, members, Purpose::Repair)
+    compute_layout(mesh, &namespace.id, spec, members, LayoutGoal::Repair)
 }
 
 /// Places a namespace's shards under `spec`, and adds the moves to `projection`. Returns `None` once no longer `wanted`.
@@ -50,19 +53,19 @@ pub(super) fn next_layout(
     mesh: &MeshState,
     namespace: &Namespace,
     spec: &NamespaceSpec,
-    members: Members,
-    purpose: Purpose,
-    projection: &mut Projection<'_>,
+    members: PlacementPeers,
+    purpose: LayoutGoal,
+    projection: &mut LoadProjection<'_>,
 ) -> Option<Layout> {
     let (id, loads) = (&namespace.id, projection.loads());
-    let ready = restrict_to_ready(members.clone(), loads);
+    let ready = close_unready_peers(members.clone(), loads);
     // A member that accepts no shards also keeps all of its own. That suits a repair, but a reshape may relieve a busy
     // peer.
     let proposing = match purpose {
-        Purpose::Repair => &ready,
-        Purpose::Balance => &members,
+        LayoutGoal::Repair => &ready,
+        LayoutGoal::Balance => &members,
     };
-    let proposed = layout_while(wanted, mesh, id, spec, proposing.clone(), purpose)?;
+    let proposed = compute_layout_while(wanted, mesh, id, spec, proposing.clone(), purpose)?;
     let mut targets = Targets::new(mesh, id, spec, &members, projection);
     let mut owners = proposed.map.owners.clone();
     let movable = mesh
@@ -86,9 +89,9 @@ pub(super) fn next_layout(
         );
         let to = match from {
             Some(_) if is_in_cooldown(mesh, namespace, shard) => None,
-            Some(from) => proposal.filter(|to| !targets.is_measured || targets.evens_out(shard, from, *to)),
+            Some(from) => proposal.filter(|to| !targets.has_load_reports || targets.evens_out(shard, from, *to)),
             None => proposal
-                .filter(|_| !targets.is_measured)
+                .filter(|_| !targets.has_load_reports)
                 .or_else(|| targets.choose(shard, has_serving_owner(mesh, shard)))
                 .or(*owner),
         };

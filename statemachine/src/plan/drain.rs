@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     drain_peers,
-    shards::{about_to_drain, has_eligible_target, may_keep_shards},
+    shards::{has_eligible_target, may_keep_shards, peers_queued_for_drain},
 };
 use crate::{
     MeshState, NamespaceId, PeerId, Record,
@@ -59,7 +59,7 @@ pub fn progress_update(mesh: &MeshState, before: &Operation) -> Option<Operation
     let OperationKind::DrainPeer(peer) = &before.kind else {
         return None;
     };
-    let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.assigned_count(peer) > 0;
+    let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.involved_shard_count(peer) > 0;
     waits.then(|| view.updated_drain(before)).flatten()
 }
 
@@ -172,7 +172,7 @@ impl<'a> ShardView<'a> {
             mesh,
             puts: BTreeMap::new(),
             changed_roles: BTreeMap::new(),
-            leaving: about_to_drain(mesh),
+            leaving: peers_queued_for_drain(mesh),
             inspected_max: INSPECTED_MAX,
         }
     }
@@ -362,7 +362,7 @@ impl Causes {
     fn add_held(&mut self, shard: &Shard) {
         match shard.status {
             ShardStatus::Paused | ShardStatus::Disabled => {
-                self.add(|| format!("{} is {}", shard.id, shard.status.word()));
+                self.add(|| format!("{} is {}", shard.id, shard.status.as_str()));
             }
             ShardStatus::Active | ShardStatus::Moving => {}
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::shards::about_to_drain;
+use super::shards::peers_queued_for_drain;
 use crate::{
     ClusterId, MeshState, PeerId,
     record::{
@@ -33,7 +33,7 @@ pub fn match_peers(mesh: &MeshState, selector: &Selector) -> MatchedPeers {
     let selected = mesh
         .peers_after(None)
         .filter(|peer| selector.matches(&peer.spec.labels));
-    let queued = about_to_drain(mesh);
+    let queued = peers_queued_for_drain(mesh);
     for peer in selected {
         match peer.status {
             PeerStatus::Active | PeerStatus::Cordoned if queued.contains(&peer.id) => choice.skipped += 1,
@@ -77,7 +77,7 @@ pub fn fewest_active_left(mesh: &MeshState, draining: &BTreeSet<&PeerId>, needed
     if losing.is_empty() {
         return None;
     }
-    let queued = about_to_drain(mesh);
+    let queued = peers_queued_for_drain(mesh);
     let mut left: BTreeMap<&ClusterId, u64> = losing.into_iter().map(|cluster| (cluster, 0)).collect();
     for peer in mesh.peers_after(None) {
         let stays = peer.status == PeerStatus::Active && !draining.contains(&peer.id) && !queued.contains(&peer.id);
@@ -132,7 +132,7 @@ impl Round {
 
 /// Computes the next round of a running operation.
 #[must_use]
-pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> Round {
+pub fn next_round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> Round {
     let mut peers = selection.peers.clone();
     for selected in peers
         .iter_mut()

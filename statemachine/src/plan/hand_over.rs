@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    holders::HoldersKey,
-    shards::{Members, about_to_drain},
+    peer_filter::PeerFilterKey,
+    shards::{PlacementPeers, peers_queued_for_drain},
 };
 use crate::{
     MeshState, PeerId,
@@ -36,7 +36,7 @@ pub fn is_stuck(
     if mesh.owned_count(peer) == 0 || mesh.moving_shards().any(|shard| shard.owner.as_ref() == Some(peer)) {
         return false;
     }
-    let about_to_drain = about_to_drain(mesh);
+    let about_to_drain = peers_queued_for_drain(mesh);
     let accepts = |other: &PeerId| {
         other != peer
             && !about_to_drain.contains(other)
@@ -56,9 +56,9 @@ pub fn is_stuck(
         };
         let spec = &namespace.spec;
         let is_untried = namespace.phase != NamespacePhase::Deleting
-            && tried.insert((HoldersKey::of(mesh, namespace), preferred_region(spec)));
+            && tried.insert((PeerFilterKey::of(mesh, namespace), preferred_region(spec)));
         if is_untried
-            && Members::of(mesh, namespace)
+            && PlacementPeers::of(mesh, namespace)
                 .accepting_only(accepts)
                 .possible_owners(spec)
                 > 0

@@ -1,16 +1,16 @@
 //! Planners: pure functions from a state to the steps of an operation. The API uses them for previews, handlers commit
 //! their results, and controllers execute them. None of these makes planning decisions of its own.
 
-pub mod avoid;
 pub mod by_load;
 pub mod drain;
 pub mod drain_peers;
 pub mod hand_over;
-pub(crate) mod holders;
+pub mod move_backoff;
+pub mod move_limits;
+pub(crate) mod peer_filter;
 pub mod reconcile;
 pub mod reshape;
 pub mod retention;
-pub mod room;
 pub mod shards;
 pub mod simulate;
 pub mod targets;

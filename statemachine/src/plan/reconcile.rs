@@ -7,16 +7,16 @@ use std::{
 };
 
 use super::{
-    avoid::MoveBackoff,
-    by_load::{restrict_to_ready, sort_heaviest_first},
+    by_load::{close_unready_peers, sort_heaviest_first},
     hand_over::is_handing_over,
-    holders::HoldersKey,
-    room::{MoveStart, RunningMoves},
+    move_backoff::MoveBackoff,
+    move_limits::{MoveStart, RunningMoves},
+    peer_filter::PeerFilterKey,
     shards::{
-        Members, PlacementStatus, Purpose, about_to_drain, can_assign_without_move, has_serving_owner, layout,
-        may_keep_shards, placement_status,
+        LayoutGoal, PlacementPeers, PlacementStatus, can_assign_without_move, compute_layout, has_serving_owner,
+        may_keep_shards, peers_queued_for_drain, placement_status,
     },
-    targets::{Projection, Readiness, Targets},
+    targets::{LoadProjection, Readiness, Targets},
 };
 use crate::{
     BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
@@ -74,24 +74,26 @@ fn drain_of(mesh: &MeshState, (id, _, _, cause): &MoveStart) -> Option<Operation
     }
 }
 
-/// Returns true if a shard needs another owner or copy by the replicated state.
-/// If not, and no peer is about to stop, [`round`] does not depend on the loads.
+/// Returns true if the replicated state shows a shard that needs another owner or copy. If there is none, and no peer
+/// is about to stop, [`round`] does not depend on the loads.
 #[must_use]
 pub fn has_shards_to_place(mesh: &MeshState) -> bool {
     shards_to_place(mesh).next().is_some()
 }
 
-/// Returns the shards that need another owner or copy by the replicated state, some of them more than once.
+/// Returns the shards that need another owner or copy, judging only by the replicated state. May contain duplicates.
 fn shards_to_place(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
     let losing = mesh
         .peers_after(None)
         .filter(|peer| placement_status(peer) == PlacementStatus::MustEvacuate);
     let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.replicas_on(&peer.id)));
-    let short = mesh
+    let under_replicated = mesh
         .namespaces_after(None)
         .filter(|namespace| is_repairable(namespace))
         .flat_map(|namespace| mesh.under_replicated(namespace));
-    mesh.unowned_shards().chain(lost).chain(short.map(|shard| &shard.id))
+    mesh.unowned_shards()
+        .chain(lost)
+        .chain(under_replicated.map(|shard| &shard.id))
 }
 
 /// Returns false for a namespace that is being created or deleted. Its operation takes care of its shards.
@@ -118,9 +120,9 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     if to_place.is_empty() {
         return round;
     }
-    let leaving = about_to_drain(mesh);
-    let mut projection = Projection::new(mesh, loads);
-    let mut previous: Option<(HoldersKey<'_>, Candidates)> = None;
+    let leaving = peers_queued_for_drain(mesh);
+    let mut projection = LoadProjection::new(mesh, loads);
+    let mut previous: Option<(PeerFilterKey<'_>, Candidates)> = None;
     let mut scheduler = MoveScheduler {
         running: RunningMoves::now(mesh),
         slow: slow_peers(mesh, now_ms),
@@ -128,7 +130,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         avoid,
         tried: BTreeSet::new(),
     };
-    let avoided = avoid.avoided(mesh, now_ms);
+    let avoided = avoid.peers_in_backoff(mesh, now_ms);
     // Shard ids sort by namespace, so each namespace is one chunk.
     let to_place: Vec<&ShardId> = to_place.into_iter().collect();
     for to_place in to_place.chunk_by(|one, next| one.namespace == next.namespace) {
@@ -138,10 +140,10 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         let Some(namespace) = mesh.namespace(id).filter(|namespace| is_repairable(namespace)) else {
             continue;
         };
-        let key = HoldersKey::of(mesh, namespace);
+        let key = PeerFilterKey::of(mesh, namespace);
         previous.take_if(|(other, _)| *other != key);
         let (_, candidates) = previous.get_or_insert_with(|| {
-            let members = Members::of(mesh, namespace).not_accepting(&leaving);
+            let members = PlacementPeers::of(mesh, namespace).close_to_new_shards(&leaving);
             (key, Candidates::new(members, &avoided, loads))
         });
         let mut shards: Vec<&Shard> = to_place.iter().filter_map(|id| mesh.shard(id)).collect();
@@ -164,31 +166,31 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
 }
 
 /// Returns true if a service's first peers have just come alive, and more are starting.
-fn is_starting_up(mesh: &MeshState, members: &Members, now_ms: u64) -> bool {
+fn is_starting_up(mesh: &MeshState, members: &PlacementPeers, now_ms: u64) -> bool {
     let peers = || members.ids.iter().filter_map(|id| mesh.peer(id));
     peers().all(|peer| peer.is_starting() || now_ms.saturating_sub(peer.health_since_ms) < START_UP_MS)
         && peers().any(Peer::is_starting)
 }
 
-/// The members of a namespace. Consecutive namespaces with the same holders share them.
+/// The peers that may hold a namespace's shards. Consecutive namespaces with the same peer filter reuse this list.
 struct Candidates {
-    /// All members. Busy and unfit ones are marked as accepting shards.
-    all: Members,
-    /// All members. Busy and unfit ones are marked as accepting no shards.
-    ready: Members,
+    /// Targets for a shard that has no serving owner. Even busy and unfit peers accept such a shard.
+    all: PlacementPeers,
+    /// Targets for a shard whose owner still serves it. Busy and unfit peers are listed, but accept no shards.
+    ready: PlacementPeers,
     /// True if a member takes shards now, or will once it is no longer avoided or busy.
     may_accept: bool,
 }
 
 impl Candidates {
-    fn new(members: Members, avoided: &BTreeSet<&PeerId>, loads: &Loads) -> Self {
+    fn new(members: PlacementPeers, avoided: &BTreeSet<&PeerId>, loads: &Loads) -> Self {
         let members = members.accepting_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping);
-        let able = members.members.iter().any(|member| member.accepts_shards);
-        let all = members.not_accepting(avoided);
+        let may_accept = members.members.iter().any(|member| member.accepts_shards);
+        let all = members.close_to_new_shards(avoided);
         Self {
-            ready: restrict_to_ready(all.clone(), loads),
+            ready: close_unready_peers(all.clone(), loads),
             all,
-            may_accept: able,
+            may_accept,
         }
     }
 }
@@ -237,7 +239,7 @@ impl MoveScheduler<'_> {
         let peers = shard.owner.iter().chain(to);
         peers
             .filter(|peer| self.slow.contains(*peer))
-            .any(|peer| !self.running.has_room(mesh, peer))
+            .any(|peer| !self.running.is_below_peer_limit(mesh, peer))
     }
 }
 
@@ -298,7 +300,7 @@ fn placement_need(
         .filter(|(member, _)| member.accepts_shards);
     if !stays {
         let has_target = accepting.next().is_some();
-        let can_begin = has_target && !scheduler.blocked && scheduler.running.admits_source(mesh, shard);
+        let can_begin = has_target && !scheduler.blocked && scheduler.running.can_move_from_owner(mesh, shard);
         scheduler.blocked |= has_target && !can_begin && !scheduler.waits_for_slow(mesh, shard, None);
         round.stuck += u64::from(!has_target && !may_accept);
         round.waiting += u64::from(!can_begin && may_accept);
@@ -315,7 +317,7 @@ fn place(
     namespace: &Namespace,
     candidates: &Candidates,
     to_place: &[&Shard],
-    projection: &mut Projection<'_>,
+    projection: &mut LoadProjection<'_>,
     scheduler: &mut MoveScheduler<'_>,
     round: &mut Round,
 ) {
@@ -328,7 +330,7 @@ fn place(
         return;
     }
     let (id, spec) = (&namespace.id, &namespace.spec);
-    let layout = LazyCell::new(|| layout(mesh, id, spec, candidates.ready.clone(), Purpose::Repair));
+    let layout = LazyCell::new(|| compute_layout(mesh, id, spec, candidates.ready.clone(), LayoutGoal::Repair));
     let mut targets = Targets::new(mesh, id, spec, &candidates.all, projection);
     scheduler.blocked = false;
     for (shard, need) in needs {
@@ -337,8 +339,8 @@ fn place(
             Need::Owner => {
                 // The strategy never moves a shard off an eligible owner, and an owner that is handing over is still
                 // eligible.
-                let by_strategy =
-                    !targets.is_measured && !shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner));
+                let by_strategy = !targets.has_load_reports
+                    && !shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner));
                 let proposed = by_strategy
                     .then(|| *layout.map.owners.get(shard.id.index as usize)?)
                     .flatten();
@@ -366,7 +368,7 @@ fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut Move
         round.waiting += 1;
         return;
     }
-    if round.begin.len() >= ROUND_MAX || !scheduler.running.admits(mesh, shard, to) {
+    if round.begin.len() >= ROUND_MAX || !scheduler.running.can_move_to(mesh, shard, to) {
         scheduler.blocked |= !scheduler.waits_for_slow(mesh, shard, Some(to));
         round.waiting += 1;
         return;

@@ -2,9 +2,9 @@
 //! remaining moves.
 
 use super::{
-    by_load::{next_layout, restrict_to_ready},
-    shards::{Layout, Members, PlacementStatus, Purpose, layout, may_keep_shards, placement_status},
-    targets::Projection,
+    by_load::{close_unready_peers, next_layout},
+    shards::{Layout, LayoutGoal, PlacementPeers, PlacementStatus, compute_layout, may_keep_shards, placement_status},
+    targets::LoadProjection,
 };
 use crate::{
     MeshState, PeerId,
@@ -24,15 +24,15 @@ pub fn target(
     loads: &Loads,
     wanted: &dyn Fn() -> bool,
 ) -> Option<ReshapeTarget> {
-    let members = Members::for_spec(mesh, namespace, spec);
-    let mut projection = Projection::new(mesh, loads);
+    let members = PlacementPeers::for_spec(mesh, namespace, spec);
+    let mut projection = LoadProjection::new(mesh, loads);
     let placed = next_layout(
         wanted,
         mesh,
         namespace,
         spec,
         members,
-        Purpose::Balance,
+        LayoutGoal::Balance,
         &mut projection,
     )?;
     let owners = placed.map.owners.iter().map(|owner| {
@@ -152,8 +152,8 @@ pub fn remaining_work(mesh: &MeshState, namespace: &Namespace, target: &ReshapeT
 /// it.
 #[must_use]
 pub fn replica_changes(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Vec<(ShardId, u64, Vec<PeerId>)> {
-    let members = restrict_to_ready(Members::of(mesh, namespace), loads);
-    let placed: Layout = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Repair);
+    let members = close_unready_peers(PlacementPeers::of(mesh, namespace), loads);
+    let placed: Layout = compute_layout(mesh, &namespace.id, &namespace.spec, members, LayoutGoal::Repair);
     let mut changed = Vec::new();
     for shard in mesh.shards_of(&namespace.id) {
         let copies: Vec<PeerId> = placed.replicas(shard.id.index as usize).cloned().collect();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{drain_peers, holders::Holders};
+use super::{drain_peers, peer_filter::PeerFilter};
 use crate::{
     MeshState, NamespaceId, PeerId,
     load::preferred_region,
@@ -12,14 +12,14 @@ use crate::{
 
 /// The peers that may hold shards, ordered by id.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Members {
+pub struct PlacementPeers {
     /// Their ids.
     pub ids: Vec<PeerId>,
     /// The peers as input for the strategies, in the same order.
     pub members: Vec<Member>,
 }
 
-impl Members {
+impl PlacementPeers {
     /// Returns a namespace's members: the peers that may receive shards or keep the ones they have.
     pub fn of(mesh: &MeshState, namespace: &Namespace) -> Self {
         Self::for_spec(mesh, namespace, &namespace.spec)
@@ -27,7 +27,7 @@ impl Members {
 
     /// Returns the members that a namespace would have under `spec`.
     pub(super) fn for_spec(mesh: &MeshState, namespace: &Namespace, spec: &NamespaceSpec) -> Self {
-        let holders = Holders::new(mesh, namespace, spec);
+        let holders = PeerFilter::new(mesh, namespace, spec);
         let selects = |peer: &&Peer| holders.matches(peer);
         let peers: Vec<&Peer> = mesh.peers_after(None).map(|peer| &**peer).filter(selects).collect();
         let any_heartbeat = peers.iter().any(|peer| has_sent_heartbeat(peer));
@@ -59,7 +59,7 @@ impl Members {
 
     /// Marks `peers` as accepting no new shards. They keep what they have.
     #[must_use]
-    pub fn not_accepting(self, peers: &BTreeSet<&PeerId>) -> Self {
+    pub fn close_to_new_shards(self, peers: &BTreeSet<&PeerId>) -> Self {
         self.accepting_only(|id| !peers.contains(id))
     }
 
@@ -104,7 +104,7 @@ impl Members {
 
 /// Returns the peers that are queued in a multi-peer drain. Shards placed on them now would have to move twice.
 #[must_use]
-pub fn about_to_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
+pub fn peers_queued_for_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
     let selections = mesh.running_operations().filter_map(drain_peers::selection);
     let waiting = selections
         .flat_map(|selection| &selection.peers)
@@ -131,7 +131,7 @@ pub fn placement_status(peer: &Peer) -> PlacementStatus {
         (PeerStatus::Cordoned, _) | (_, Health::Suspect) => PlacementStatus::KeepsShards,
         (PeerStatus::Active, _) if peer.is_starting() => PlacementStatus::KeepsShards,
         // A peer that never sent a heartbeat accepts shards too: by manual move, or if no peer sends any. See
-        // `Members::selected`.
+        // `PlacementPeers::selected`.
         (PeerStatus::Active, Health::Unknown | Health::Alive) => PlacementStatus::AcceptsShards,
     }
 }
@@ -163,7 +163,8 @@ pub fn has_sent_heartbeat(peer: &Peer) -> bool {
     }
 }
 
-/// Returns true if a peer other than `except` currently accepts new shards of the namespace: see [`Members::selected`].
+/// Returns true if a peer other than `except` currently accepts new shards of the namespace.
+/// See [`PlacementPeers::selected`].
 #[must_use]
 pub fn has_eligible_target(
     mesh: &MeshState,
@@ -171,7 +172,7 @@ pub fn has_eligible_target(
     except: &PeerId,
     leaving: &BTreeSet<&PeerId>,
 ) -> bool {
-    let Some(holders) = Holders::of(mesh, namespace) else {
+    let Some(holders) = PeerFilter::of(mesh, namespace) else {
         return false;
     };
     let (mut any_heartbeat, mut any_accepts) = (false, false);
@@ -195,7 +196,7 @@ pub fn has_eligible_target(
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Layout {
     /// The peers that the shards are placed on.
-    pub members: Members,
+    pub members: PlacementPeers,
     /// The assignment, by member index.
     pub map: Map,
 }
@@ -207,10 +208,10 @@ impl Layout {
         mesh: &MeshState,
         namespace: &NamespaceId,
         spec: &NamespaceSpec,
-        members: Members,
+        members: PlacementPeers,
         owners: &[Option<usize>],
     ) -> Option<Self> {
-        let mut before = current_map(mesh, namespace, spec, &members, Purpose::Repair);
+        let mut before = current_map(mesh, namespace, spec, &members, LayoutGoal::Repair);
         let width = spec.replicas as usize;
         for (shard, (owner, chosen)) in before.owners.iter_mut().zip(owners).enumerate() {
             let previous = std::mem::replace(owner, *chosen);
@@ -274,7 +275,7 @@ impl Layout {
 
 /// The goal of a layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum LayoutGoal {
     /// Bring all loads within their bounds.
     Balance,
     /// Place only what needs a new peer. Owners that can stay are kept.
@@ -284,25 +285,25 @@ pub enum Purpose {
 /// Places a namespace's shards on members, starting from their current placement. Moving, paused and disabled shards
 /// stay in place.
 #[must_use]
-pub fn layout(
+pub fn compute_layout(
     mesh: &MeshState,
     namespace: &NamespaceId,
     spec: &NamespaceSpec,
-    members: Members,
-    purpose: Purpose,
+    members: PlacementPeers,
+    purpose: LayoutGoal,
 ) -> Layout {
-    layout_while(&|| true, mesh, namespace, spec, members, purpose).unwrap_or_default()
+    compute_layout_while(&|| true, mesh, namespace, spec, members, purpose).unwrap_or_default()
 }
 
-/// Places shards like [`layout`], but stops and returns `None` if `wanted` turns false.
+/// Places shards like [`compute_layout`], but stops and returns `None` if `wanted` turns false.
 #[must_use]
-pub fn layout_while(
+pub fn compute_layout_while(
     wanted: &dyn Fn() -> bool,
     mesh: &MeshState,
     namespace: &NamespaceId,
     spec: &NamespaceSpec,
-    members: Members,
-    purpose: Purpose,
+    members: PlacementPeers,
+    purpose: LayoutGoal,
 ) -> Option<Layout> {
     let before = current_map(mesh, namespace, spec, &members, purpose);
     assign(wanted, namespace, spec, members, &before)
@@ -313,7 +314,7 @@ fn assign(
     wanted: &dyn Fn() -> bool,
     namespace: &NamespaceId,
     spec: &NamespaceSpec,
-    members: Members,
+    members: PlacementPeers,
     before: &Map,
 ) -> Option<Layout> {
     let seeds: Vec<u64> = (0..spec.shards)
@@ -339,8 +340,8 @@ fn current_map(
     mesh: &MeshState,
     namespace: &NamespaceId,
     spec: &NamespaceSpec,
-    members: &Members,
-    purpose: Purpose,
+    members: &PlacementPeers,
+    purpose: LayoutGoal,
 ) -> Map {
     let (shards, replicas) = (spec.shards as usize, spec.replicas as usize);
     let mut map = Map {
@@ -357,9 +358,11 @@ fn current_map(
         if let Some(pinned) = map.pinned.get_mut(at) {
             *pinned = match (shard.status, purpose) {
                 (ShardStatus::Moving, _) => Pinned::All,
-                (ShardStatus::Paused | ShardStatus::Disabled, Purpose::Balance) => Pinned::All,
-                (ShardStatus::Active | ShardStatus::Paused | ShardStatus::Disabled, Purpose::Repair) => Pinned::Owner,
-                (ShardStatus::Active, Purpose::Balance) => Pinned::Nothing,
+                (ShardStatus::Paused | ShardStatus::Disabled, LayoutGoal::Balance) => Pinned::All,
+                (ShardStatus::Active | ShardStatus::Paused | ShardStatus::Disabled, LayoutGoal::Repair) => {
+                    Pinned::Owner
+                }
+                (ShardStatus::Active, LayoutGoal::Balance) => Pinned::Nothing,
             };
         }
         let copies = shard.replicas.iter().filter_map(|peer| members.index(peer));

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use super::{
     by_load::next_layout,
-    holders::Holders,
-    shards::{Layout, Members, PlacementStatus, Purpose, has_sent_heartbeat, placement_status},
-    targets::Projection,
+    peer_filter::PeerFilter,
+    shards::{Layout, LayoutGoal, PlacementPeers, PlacementStatus, has_sent_heartbeat, placement_status},
+    targets::LoadProjection,
 };
 use crate::{
     ClusterId, MeshState, NamespaceId, PeerId, Rejection,
@@ -53,7 +53,7 @@ pub struct Scenario {
 impl Scenario {
     /// Returns the layout's goal. If the scenario only removes peers, it repairs, as after a drain or a death.
     /// Otherwise it balances, as a reshape does.
-    fn purpose(&self) -> Purpose {
+    fn purpose(&self) -> LayoutGoal {
         let Self {
             nodes,
             without,
@@ -66,8 +66,8 @@ impl Scenario {
         let removes_peers = !(without.is_empty() && without_zones.is_empty());
         let changes_spec = strategy.is_some() || replicas.is_some() || region.is_some() || peers.is_some();
         match removes_peers && nodes.is_empty() && !changes_spec {
-            true => Purpose::Repair,
-            false => Purpose::Balance,
+            true => LayoutGoal::Repair,
+            false => LayoutGoal::Balance,
         }
     }
 }
@@ -132,7 +132,7 @@ pub struct Simulator<'a> {
     scenario: &'a Scenario,
     peers: BTreeMap<PeerId, Peer>,
     /// The peers' loads after the namespaces simulated so far.
-    projection: Projection<'a>,
+    projection: LoadProjection<'a>,
 }
 
 impl<'a> Simulator<'a> {
@@ -145,7 +145,7 @@ impl<'a> Simulator<'a> {
         Ok(Self {
             scenario,
             peers,
-            projection: Projection::new(mesh, loads),
+            projection: LoadProjection::new(mesh, loads),
         })
     }
 
@@ -168,7 +168,7 @@ impl<'a> Simulator<'a> {
             ..namespace.spec.clone()
         };
         spec.check(mesh.feature_level())?;
-        let holders = Holders::new(mesh, namespace, &spec);
+        let holders = PeerFilter::new(mesh, namespace, &spec);
         // Removed peers count too, because a drain leaves them registered.
         let any_heartbeat = mesh
             .peers_after(None)
@@ -177,7 +177,8 @@ impl<'a> Simulator<'a> {
         let nodes = scenario.nodes.iter().map(|node| &node.id);
         let newcomers: BTreeSet<&PeerId> = nodes.filter(|id| mesh.peer(id).is_none()).collect();
         let selected = |peer: &&Peer| holders.matches(peer) || newcomers.contains(&peer.id);
-        let members = Members::selected(peers.values().filter(selected), any_heartbeat).with_newcomers(&newcomers);
+        let members =
+            PlacementPeers::selected(peers.values().filter(selected), any_heartbeat).with_newcomers(&newcomers);
         let after = next_layout(
             wanted,
             mesh,

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::shards::Members;
+use super::shards::PlacementPeers;
 use crate::{
     MeshState, NamespaceId, PeerId,
     load::{Exclusion, LoadUnit, Loads, PeerLoad, scale},
@@ -26,7 +26,7 @@ pub enum Readiness {
 }
 
 impl Readiness {
-    /// Returns a peer's readiness. [`Members`] handles its status and health.
+    /// Returns a peer's readiness. [`PlacementPeers`] handles its status and health.
     #[must_use]
     pub fn of(loads: &Loads, peer: &PeerId) -> Self {
         let peer = loads.peer(peer);
@@ -61,15 +61,15 @@ struct AssignedLoad {
     shards: u64,
 }
 
-/// The peers' loads once the moves that run, and those chosen so far, have ended. One projection spans all namespaces.
+/// The peers' expected loads after all running and planned moves have ended. One projection spans all namespaces.
 #[derive(Debug)]
-pub struct Projection<'a> {
+pub struct LoadProjection<'a> {
     loads: &'a Loads,
     peers: BTreeMap<PeerId, AssignedLoad>,
 }
 
-impl<'a> Projection<'a> {
-    /// Starts from the present loads and the moves that run.
+impl<'a> LoadProjection<'a> {
+    /// Starts from the current loads and the running moves.
     #[must_use]
     pub fn new(mesh: &MeshState, loads: &'a Loads) -> Self {
         let holding = |peer: &PeerLoad| AssignedLoad {
@@ -131,11 +131,11 @@ impl Candidate {
 /// Chooses owners among the members of one namespace. Peers are indexes into the members.
 #[derive(Debug)]
 pub(super) struct Targets<'a, 'l> {
-    projection: &'a mut Projection<'l>,
-    members: &'a Members,
+    projection: &'a mut LoadProjection<'l>,
+    members: &'a PlacementPeers,
     candidates: Vec<Candidate>,
     /// True if the namespace's peers report load.
-    pub is_measured: bool,
+    pub has_load_reports: bool,
     spreads_over_zones: bool,
     /// True if all members in the preferred region are about to stop. Only unserved shards then go to other regions.
     is_region_stopping: bool,
@@ -148,8 +148,8 @@ impl<'a, 'l> Targets<'a, 'l> {
         mesh: &MeshState,
         namespace: &NamespaceId,
         spec: &NamespaceSpec,
-        members: &'a Members,
-        projection: &'a mut Projection<'l>,
+        members: &'a PlacementPeers,
+        projection: &'a mut LoadProjection<'l>,
     ) -> Self {
         let loads = projection.loads;
         let pool = loads.namespace_pool(namespace);
@@ -181,7 +181,7 @@ impl<'a, 'l> Targets<'a, 'l> {
             candidates: candidates.collect(),
             projection,
             members,
-            is_measured: pool.is_some_and(|pool| loads.pools()[pool].unit != LoadUnit::Shards),
+            has_load_reports: pool.is_some_and(|pool| loads.pools()[pool].unit != LoadUnit::Shards),
             spreads_over_zones: spec.strategy == StrategyKind::Locality,
             is_region_stopping: region != preferred,
             best: Readiness::Stopping,

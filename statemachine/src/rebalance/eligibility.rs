@@ -6,8 +6,8 @@ use super::{Policy, healthy_copies};
 use crate::{
     MeshState, NamespaceId, PeerId, Stamp,
     plan::{
-        holders::Holders,
-        shards::{PlacementStatus, about_to_drain, may_keep_shards, placement_status},
+        peer_filter::PeerFilter,
+        shards::{PlacementStatus, may_keep_shards, peers_queued_for_drain, placement_status},
     },
     record::{
         Guardrail, GuardrailRule, Health, MoveCause, Namespace, NamespacePhase, Peer, PlanPurpose, PlannedMove, Shard,
@@ -30,7 +30,7 @@ pub(crate) struct Eligibility<'a> {
     now: Stamp,
     about_to_drain: BTreeSet<&'a PeerId>,
     /// Parsed once per namespace.
-    rules: BTreeMap<&'a NamespaceId, (Policy, Holders<'a>)>,
+    rules: BTreeMap<&'a NamespaceId, (Policy, PeerFilter<'a>)>,
 }
 
 impl<'a> Eligibility<'a> {
@@ -39,7 +39,7 @@ impl<'a> Eligibility<'a> {
             mesh,
             purpose,
             now,
-            about_to_drain: about_to_drain(mesh),
+            about_to_drain: peers_queued_for_drain(mesh),
             rules: BTreeMap::new(),
         }
     }
@@ -58,7 +58,7 @@ impl<'a> Eligibility<'a> {
         let (policy, holders) = &*rules.or_insert_with(|| {
             (
                 Policy::of(mesh, namespace),
-                Holders::new(mesh, namespace, &namespace.spec),
+                PeerFilter::new(mesh, namespace, &namespace.spec),
             )
         });
         let target = mesh.peer(&planned.to).filter(|peer| {

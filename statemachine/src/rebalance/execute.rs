@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::eligibility::{Eligibility, Obstacle, is_balancing_to};
 use crate::{
     MeshState, PeerId, Stamp,
-    plan::room::RunningMoves,
+    plan::move_limits::RunningMoves,
     record::{
         Guardrail, GuardrailRule, MoveFailure, MoveReason, MoveState, Plan, PlanBody, PlanEnd, PlanState, PlannedMove,
         Shard, SkipReason,
@@ -197,7 +197,7 @@ pub(crate) fn estimate_concurrency(mesh: &MeshState, plan: &Plan) -> u32 {
             owner: Some(planned.from.clone()),
             ..shard.clone()
         };
-        if !running.admits(mesh, &shard, &planned.to) {
+        if !running.can_move_to(mesh, &shard, &planned.to) {
             (running, full_rounds, in_full_rounds) = (RunningMoves::default(), full_rounds + 1, sampled);
         }
         running.add(&shard, &planned.to);

@@ -36,7 +36,7 @@ impl Approvers {
 
     /// Returns the rule's name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::Operator => "operator",
@@ -88,7 +88,7 @@ pub enum Scope {
 impl Scope {
     /// Returns the scope's name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Operate => "mesh.operate",
             Self::Admin => "mesh.admin",
@@ -114,7 +114,7 @@ pub enum ApprovalState {
 impl ApprovalState {
     /// Returns the state's name in the API contract.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending approval",
             Self::Approved => "approved",
@@ -214,7 +214,7 @@ impl Approval {
     #[must_use]
     pub fn waits_for_requester(&self) -> bool {
         let made = staging::executed_detail(self);
-        self.state == ApprovalState::Approved && self.command.handler().is_made_outside() && self.detail != made
+        self.state == ApprovalState::Approved && self.command.handler().is_applied_by_proposer() && self.detail != made
     }
 
     /// Returns true if the request is pending.

@@ -35,7 +35,7 @@ pub enum ClusterPhase {
 impl ClusterPhase {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
             Self::Passive => "passive",

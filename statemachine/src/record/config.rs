@@ -31,7 +31,7 @@ pub enum Unit {
 impl Unit {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Count => "count",
             Self::Milliseconds => "ms",
@@ -356,7 +356,7 @@ impl Definition {
             return Ok(());
         }
         // Rejections are stored, so this text must be identical in every release.
-        let (min, max, unit) = (self.min, self.max, self.unit.word());
+        let (min, max, unit) = (self.min, self.max, self.unit.as_str());
         let why = match self.unit.choices() {
             [] => format!("`{name}` takes {min} to {max} ({unit}), not {value}"),
             words => format!("`{name}` takes {}, not {value}", words.join(", ")),

@@ -134,7 +134,7 @@ pub enum Kind {
 impl Kind {
     /// Returns the kind's name, as in `peer/p1`.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Mesh => "mesh",
             Self::Peer => "peer",

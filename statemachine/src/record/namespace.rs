@@ -33,7 +33,7 @@ pub enum StrategyKind {
 impl StrategyKind {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ring => "ring",
             Self::Rendezvous => "rendezvous",
@@ -142,7 +142,7 @@ pub enum NamespacePhase {
 impl NamespacePhase {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Creating => "creating",
             Self::Active => "active",

@@ -138,7 +138,7 @@ pub enum OperationState {
 impl OperationState {
     /// Returns the lowercase name.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Running => "running",
             Self::Succeeded => "succeeded",

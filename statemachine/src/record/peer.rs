@@ -38,7 +38,7 @@ pub enum PeerStatus {
 impl PeerStatus {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
             Self::Cordoned => "cordoned",
@@ -64,7 +64,7 @@ pub enum Health {
 impl Health {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
             Self::Alive => "alive",

@@ -29,7 +29,7 @@ pub enum PlanState {
 impl PlanState {
     /// Returns the state's name in lower case.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Executing => "executing",
@@ -66,7 +66,7 @@ pub enum PlanVerb {
 }
 
 impl PlanVerb {
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Approve => "approve",
             Self::Reject => "reject",

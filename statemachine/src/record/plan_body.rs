@@ -22,7 +22,7 @@ pub enum LoadUnit {
 impl LoadUnit {
     /// Returns the unit's name in the API.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Load => "load",
             Self::Shards => "shards",

@@ -67,7 +67,7 @@ impl RebalanceMode {
 
     /// Returns the mode's name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         Self::WORDS[self as usize]
     }
 }

@@ -39,7 +39,7 @@ impl RebalancerState {
 
     /// Returns the state's name in the API.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Steady => "steady",
             Self::Investigating => "investigating",

@@ -60,7 +60,7 @@ impl ShardStatus {
 
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
             Self::Moving => "moving",
@@ -82,7 +82,7 @@ pub enum MoveStep {
 impl MoveStep {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Preparing => "preparing",
             Self::Stopping => "stopping",
@@ -93,11 +93,11 @@ impl MoveStep {
 /// The cause of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MoveCause {
-    /// Its namespace was created or changed.
+    /// Its namespace was created or changed, or it had no owner and was assigned directly.
     Placed,
     /// An operator requested the move.
     Asked,
-    /// Its owner is being drained.
+    /// Its owner is being drained, or is handing its shards over before it stops.
     Drained,
     /// Its owner is dead or gone.
     Died,
@@ -108,7 +108,7 @@ pub enum MoveCause {
 impl MoveCause {
     /// Returns the lowercase name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Placed => "placed",
             Self::Asked => "asked",

@@ -141,7 +141,7 @@ pub enum FailoverStep {
 impl FailoverStep {
     /// Returns the step's name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Preflight => "preflight",
             Self::Frozen { .. } => "frozen",

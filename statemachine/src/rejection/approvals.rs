@@ -55,9 +55,9 @@ macro_rules! approvals {
             state: ApprovalState,
         } => {
             code: "approval_finished",
-            detail: format!("request `{approval}` was decided: {}", state.word()),
+            detail: format!("request `{approval}` was decided: {}", state.as_str()),
             hint: format!("`mesh approvals get {approval}` shows the decisions"),
-            measure: (state.word(), "pending"),
+            measure: (state.as_str(), "pending"),
         }
 
         /// The request was not decided in time.
@@ -84,13 +84,13 @@ macro_rules! approvals {
             detail: format!(
                 "this has to be decided by {}, which takes the scope {}",
                 approvers.description(),
-                needed.word()
+                needed.as_str()
             ),
             hint: format!(
                 "ask a person with the scope {}; `mesh auth can-i` shows what you may do",
-                needed.word()
+                needed.as_str()
             ),
-            measure: ("", needed.word()),
+            measure: ("", needed.as_str()),
         }
     } };
 }

@@ -47,7 +47,7 @@ macro_rules! level_3 {
             verb: PlanVerb,
         } => {
             code: "plan_transition",
-            detail: format!("cannot {} plan `{plan}`: its state is {}", verb.word(), state.word()),
+            detail: format!("cannot {} plan `{plan}`: its state is {}", verb.as_str(), state.as_str()),
             hint: match state {
                 PlanState::Pending => format!("start it with `mesh shards rebalance approve {plan}`, or reject it"),
                 PlanState::Executing => format!("wait for it, or stop it with `mesh shards rebalance cancel {plan}`"),
@@ -58,7 +58,7 @@ macro_rules! level_3 {
                     "make a new plan with `mesh shards rebalance plan`".to_owned()
                 }
             },
-            measure: (state.word(), verb.required_states()),
+            measure: (state.as_str(), verb.required_states()),
         }
 
         /// Only one plan executes at a time.

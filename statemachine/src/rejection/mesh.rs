@@ -41,9 +41,9 @@ macro_rules! mesh {
             state: OperationState,
         } => {
             code: "operation_finished",
-            detail: format!("operation `{operation}` has ended: {}", state.word()),
+            detail: format!("operation `{operation}` has ended: {}", state.as_str()),
             hint: format!("`mesh operations get {operation}` shows how it ended"),
-            measure: (state.word(), "running"),
+            measure: (state.as_str(), "running"),
         }
 
         /// The operation is not at the step that a controller wanted to finish.
@@ -126,8 +126,8 @@ macro_rules! mesh {
             code: "cluster_transition",
             detail: format!(
                 "cluster `{cluster}` is {}, and does not become {} in this way",
-                from.word(),
-                to.word()
+                from.as_str(),
+                to.as_str()
             ),
             hint: match to {
                 ClusterPhase::Active => format!("`mesh clusters promote {cluster} --confirm {cluster}`"),
@@ -142,7 +142,7 @@ macro_rules! mesh {
                     ClusterPhase::Maintenance => "passive or maintenance",
                     ClusterPhase::Draining => "draining",
                 };
-                (from.word(), leads)
+                (from.as_str(), leads)
             },
         }
 

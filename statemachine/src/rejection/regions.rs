@@ -19,7 +19,7 @@ macro_rules! regions {
             retryable: true,
             detail: why.detail(cluster.as_ref(), active.as_ref()),
             hint: why.hint(cluster.as_ref(), active.as_ref()),
-            measure: (why.word(), "active"),
+            measure: (why.as_str(), "active"),
         }
 
         /// A planned failover has frozen the mesh.

@@ -19,7 +19,7 @@ macro_rules! shards {
                     .as_ref()
                     .map(|id| format!(" by operation `{id}`"))
                     .unwrap_or_default();
-                format!("namespace `{namespace}` is {}{by}", phase.word())
+                format!("namespace `{namespace}` is {}{by}", phase.as_str())
             },
             hint: match operation {
                 Some(id) => {
@@ -27,7 +27,7 @@ macro_rules! shards {
                 }
                 None => format!("`mesh namespaces get {namespace}` shows its progress"),
             },
-            measure: (phase.word(), "active"),
+            measure: (phase.as_str(), "active"),
         }
 
         /// Shards of the namespace are served.
@@ -56,14 +56,14 @@ macro_rules! shards {
             action: String,
         } => {
             code: "shard_transition",
-            detail: format!("shard `{shard}` is {}: no {action} from there", status.word()),
+            detail: format!("shard `{shard}` is {}: no {action} from there", status.as_str()),
             hint: match status {
                 ShardStatus::Moving => format!("wait until it has moved, or `mesh shards cancel-move {shard}`"),
                 ShardStatus::Paused => format!("`mesh shards resume {shard}` first"),
                 ShardStatus::Disabled => format!("`mesh shards enable {shard}` first"),
                 ShardStatus::Active => format!("`mesh shards get {shard}` shows its status"),
             },
-            measure: (status.word(), "a status that leads there"),
+            measure: (status.as_str(), "a status that leads there"),
         }
 
         /// The peer owns the shard already.
@@ -109,13 +109,13 @@ macro_rules! shards {
                 Revision(0) => format!("shard `{shard}` is not on its way"),
                 _ => format!(
                     "shard `{shard}` is not at step {} of the move that began at revision {begun}",
-                    step.word()
+                    step.as_str()
                 ),
             },
             hint: format!("read the shard again: `mesh shards get {shard}`"),
             measure: match begun {
                 Revision(0) => ("no move", "a move".to_owned()),
-                _ => ("another move or step", format!("move {begun}, {}", step.word())),
+                _ => ("another move or step", format!("move {begun}, {}", step.as_str())),
             },
         }
 

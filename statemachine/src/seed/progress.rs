@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Refused;
 use crate::{
-    Change, Hash, Position, Recorded, Revision, State, audit,
+    Change, Hash, Position, RecordedUnit, Revision, State, audit,
     backup::{Header, Row},
     rows::{history_key, index_key},
 };
@@ -45,7 +45,7 @@ impl Progress {
             ),
         };
         let damaged = |why: &str| Refused::Damaged(format!("revision {revision}: {why}"));
-        let recorded = Recorded::decode(&row.value).map_err(|error| damaged(&error.to_string()))?;
+        let recorded = RecordedUnit::decode(&row.value).map_err(|error| damaged(&error.to_string()))?;
         if recorded.unit.position.revision != revision || row.key != history_key(revision) {
             return Err(damaged("it is missing"));
         }

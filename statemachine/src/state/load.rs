@@ -3,7 +3,7 @@
 
 use super::{RECENT_MAX, RevisionHashes, State};
 use crate::{
-    ClusterState, FEATURE_LEVEL, Hash, Record, Recorded,
+    ClusterState, FEATURE_LEVEL, Hash, Record, RecordedUnit,
     codec::{self, Format},
     digest::row_hash,
     rows::{self, HeadRow, Table},
@@ -107,7 +107,7 @@ impl Loader {
                 self.state.mesh.load_record(record, row_hash(key, value));
             }
             Table::History => {
-                let recorded = Recorded::decode(value).map_err(row_error)?;
+                let recorded = RecordedUnit::decode(value).map_err(row_error)?;
                 let recent = &mut self.state.mesh.recent;
                 if recent.len() == RECENT_MAX {
                     recent.pop_front();

@@ -7,7 +7,7 @@ use imbl::OrdSet;
 
 use super::{MeshState, Row};
 use crate::{
-    ClusterState, Hash, Record, Recorded, Revision, audit,
+    ClusterState, Hash, Record, RecordedUnit, Revision, audit,
     codec::{self, Format},
     digest::{Digest, row_hash},
     record::OperationState,
@@ -39,7 +39,7 @@ impl RowScrubber {
         match table {
             Table::Records => self.digest.add(row_hash(key, value)),
             Table::History => {
-                let recorded = Recorded::decode(value).map_err(damaged)?;
+                let recorded = RecordedUnit::decode(value).map_err(damaged)?;
                 self.check_history_row(&recorded)?;
             }
             Table::Index => {}
@@ -48,7 +48,7 @@ impl RowScrubber {
         Ok(())
     }
 
-    fn check_history_row(&mut self, recorded: &Recorded) -> Result<(), Mismatch> {
+    fn check_history_row(&mut self, recorded: &RecordedUnit) -> Result<(), Mismatch> {
         let revision = recorded.unit.position.revision;
         let before = self.newest.map(|(before, ..)| before);
         if let Some(before) = before.filter(|before| before.next() != revision) {

@@ -118,6 +118,6 @@ impl MeshState {
         dead.take_while(move |(since_ms, _)| *since_ms < before_ms)
             .filter_map(|(_, id)| self.peer(id))
             // A running drain would lose its target.
-            .filter(|peer| peer.status != PeerStatus::Draining && self.assigned_count(&peer.id) == 0)
+            .filter(|peer| peer.status != PeerStatus::Draining && self.involved_shard_count(&peer.id) == 0)
     }
 }

@@ -239,7 +239,7 @@ impl MeshState {
 
     /// Returns the number of shards that a peer owns, holds as a replica, or is about to own.
     #[must_use]
-    pub fn assigned_count(&self, peer: &PeerId) -> u64 {
+    pub fn involved_shard_count(&self, peer: &PeerId) -> u64 {
         self.owned_count(peer) + self.replica_count(peer) + self.incoming_count(peer)
     }
 

@@ -2,7 +2,7 @@
 
 use super::{MeshState, RECENT_MAX, RevisionHashes};
 use crate::{
-    Change, Hash, Outcome, Recorded, Rejection, Unit, audit,
+    Change, Hash, Outcome, RecordedUnit, Rejection, Unit, audit,
     digest::row_hash,
     idempotency::{KeyLookup, RowUpdate},
     record::Record,
@@ -12,7 +12,7 @@ use crate::{
 impl MeshState {
     /// Commits a unit: updates records, idempotency keys, chain, version vector and digest. The caller has checked its
     /// position.
-    pub(crate) fn commit(&mut self, unit: Unit, bytes: Vec<u8>, rows: &mut Vec<RowChange>) -> Recorded {
+    pub(crate) fn commit(&mut self, unit: Unit, bytes: Vec<u8>, rows: &mut Vec<RowChange>) -> RecordedUnit {
         self.update_idempotency(&unit, rows);
         // The unit that raises the level is still encoded at the previous level.
         let level = self.feature_level();
@@ -32,7 +32,7 @@ impl MeshState {
             chain: self.chain,
             digest,
         });
-        let recorded = Recorded {
+        let recorded = RecordedUnit {
             unit,
             bytes: bytes.into(),
             chain: self.chain,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meshkit_statemachine::{
     ApprovalId, ApproveStaged, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer, EndStaged, Event,
-    FinalizeUpgrade, HoldAction, HoldShard, MeshId, NodeId, Origin, Outcome, PatchPeer, Proposal, Record, Recorded,
+    FinalizeUpgrade, HoldAction, HoldShard, MeshId, NodeId, Origin, Outcome, PatchPeer, Proposal, Record, RecordedUnit,
     RejectStaged, Rejection, Revision, RollbackConfig, SetConfig, UndrainPeer, dry_run, preview,
     record::{Approval, ApprovalState, Approvers, HandOff, PeerStatus, Scope},
     staging,
@@ -67,7 +67,7 @@ pub fn by(world: &World, actor: &str, command: Command) -> Proposal {
     proposal
 }
 
-pub fn ask(world: &mut World, actor: &str, command: Command) -> Arc<Recorded> {
+pub fn ask(world: &mut World, actor: &str, command: Command) -> Arc<RecordedUnit> {
     let proposal = by(world, actor, command);
     world.propose(proposal)
 }

@@ -7,7 +7,7 @@ use meshkit_statemachine::{
     DrainPeer, EndMoveStep, HoldAction, HoldShard, PeerId, PlaceCopies, StepEnd,
     load::Loads,
     plan::{
-        avoid::MoveBackoff,
+        move_backoff::MoveBackoff,
         reconcile::{self, Round},
         simulate::{Node, Scenario},
     },
@@ -111,7 +111,7 @@ fn refused_shards_go_elsewhere_and_the_target_is_avoided() {
     drain(&mut world, 1);
     let mut leader = Leader::default();
     leader.passes(&mut world, &odd, Response::Failed, 60);
-    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.involved_shard_count(&peer_id(1)), 0);
     assert_eq!(world.state.mesh.owned_count(&odd), had);
     let begun = leader.begun(&odd);
     assert!((1..=17).contains(&begun), "{begun}");
@@ -134,7 +134,7 @@ fn only_target_is_retried_with_backoff_until_it_accepts() {
         (0, world.state.mesh.owned_count(&peer_id(1)))
     );
     leader.passes(&mut world, &odd, Response::Ready, 310);
-    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.involved_shard_count(&peer_id(1)), 0);
     world.state.mesh.scrub_memory(&mut |_| true).unwrap();
 }
 
@@ -149,7 +149,7 @@ fn unresponsive_target_delays_only_one_step_and_one_shard() {
     let left = world.state.mesh.owned_count(&peer_id(1));
     assert!(left <= 1, "{left}");
     leader.passes(&mut world, &odd, Response::Nothing, 130);
-    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.involved_shard_count(&peer_id(1)), 0);
     let begun = leader.begun(&odd);
     assert!((1..=20).contains(&begun), "{begun}");
 }
@@ -164,7 +164,7 @@ fn peer_without_heartbeats_gets_no_shards_if_others_send_them() {
     }
     let silent = peer_id(3);
     let mesh = &world.state.mesh;
-    let had = mesh.assigned_count(&silent);
+    let had = mesh.involved_shard_count(&silent);
     let node = Node {
         id: PeerId::new("new").unwrap(),
         weight: None,
@@ -200,12 +200,12 @@ fn peer_without_heartbeats_gets_no_shards_if_others_send_them() {
     assert!(noted(&silent) && !(0..3).any(|peer| noted(&peer_id(peer))));
     drain(&mut world, 1);
     reconcile_until_idle(&mut world, |_| true);
-    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
-    assert_eq!(world.state.mesh.assigned_count(&silent), had);
+    assert_eq!(world.state.mesh.involved_shard_count(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.involved_shard_count(&silent), had);
     world.run(observe(&silent, Health::Unknown, Health::Alive)).unwrap();
     drain(&mut world, 2);
     reconcile_until_idle(&mut world, |_| true);
-    assert!(world.state.mesh.assigned_count(&silent) > had);
+    assert!(world.state.mesh.involved_shard_count(&silent) > had);
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn drain_moves_replicas_of_held_shards_but_not_their_owners() {
     let before = owners(&world);
     drain(&mut world, 2);
     reconcile_until_idle(&mut world, |_| true);
-    assert_eq!(world.state.mesh.assigned_count(&going), 0);
+    assert_eq!(world.state.mesh.involved_shard_count(&going), 0);
     assert_eq!(owners(&world), before);
     for (id, status) in copied.iter().zip([ShardStatus::Paused, ShardStatus::Disabled]) {
         let shard = world.state.mesh.shard(id).unwrap();

@@ -4,7 +4,7 @@
 use meshkit_statemachine::{
     AdvanceDrain, AdvanceDrainPeers, CancelOperation, ClusterId, Command, CordonPeer, DeregisterPeer, DrainPeer,
     DrainPeerWithTerms, DrainPeers, ExpireDrain, OperationId, PeerId, RegisterPeer, SetConfig, UndrainPeer,
-    plan::drain_peers::{round, selection},
+    plan::drain_peers::{next_round, selection},
     record::{Attributes, Operation, OperationState, PeerSpec, PeerStatus, Phase, SelectedState},
 };
 use proptest::prelude::*;
@@ -92,7 +92,7 @@ fn due(world: &World) -> Vec<Command> {
     for operation in mesh.running_operations() {
         match selection(operation) {
             None => due.push(advance(operation)),
-            Some(several) if round(mesh, operation, several).is_idle(operation, several) => {}
+            Some(several) if next_round(mesh, operation, several).is_idle(operation, several) => {}
             Some(several) => due.push(
                 AdvanceDrainPeers {
                     operation: operation.id.clone(),

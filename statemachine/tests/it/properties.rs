@@ -3,9 +3,9 @@
 use meshkit_statemachine::{
     AdvanceDrain, ApplyCluster, ApplyOutcome, BeginSession, CancelOperation, ClusterId, Command, CordonPeer,
     DemoteCluster, DeregisterPeer, DrainPeer, EndSessions, Entry, Hash, LoadError, Loader, NodeId, Outcome, PatchPeer,
-    PromoteCluster, Proposal, Record, RecordBackup, Recorded, RecoverMesh, Replicated, ReplicationRefused, RestoreMesh,
-    Revision, RollbackConfig, SetConfig, State, TimelineId, UncordonPeer, UndrainPeer, Unit, audit, check, dry_run,
-    preview,
+    PromoteCluster, Proposal, Record, RecordBackup, RecordedUnit, RecoverMesh, Replicated, ReplicationRefused,
+    RestoreMesh, Revision, RollbackConfig, SetConfig, State, TimelineId, UncordonPeer, UndrainPeer, Unit, audit, check,
+    dry_run, preview,
     record::{ApprovalState, Approvers, ClusterPhase, ClusterSpec, Fencing, SessionScope},
     rows::Table,
 };
@@ -163,7 +163,7 @@ fn describe(n: u8, high: bool, state: Option<ClusterPhase>) -> Command {
 fn rollback(world: &World, to: Revision) -> Command {
     let units = world.rows[&Table::History]
         .values()
-        .map(|row| Recorded::decode(row).unwrap());
+        .map(|row| RecordedUnit::decode(row).unwrap());
     let config = units
         .filter(|recorded| recorded.unit.position.revision <= to)
         .flat_map(|recorded| recorded.unit.changes().to_vec())
@@ -281,7 +281,7 @@ pub fn command(step: &Step, world: &World) -> Option<Command> {
 /// Runs the steps. `each` sees every proposal before it is applied, and the world after it.
 fn play(
     steps: &[(Step, Option<u8>)],
-    mut each: impl FnMut(&State, &Proposal, &World, &Recorded),
+    mut each: impl FnMut(&State, &Proposal, &World, &RecordedUnit),
 ) -> (World, Vec<Proposal>) {
     let mut world = World::new();
     let mut proposals = Vec::new();
@@ -306,10 +306,10 @@ fn play(
     (world, proposals)
 }
 
-fn units(world: &World) -> Vec<Recorded> {
+fn units(world: &World) -> Vec<RecordedUnit> {
     world.rows[&Table::History]
         .values()
-        .map(|row| Recorded::decode(row).unwrap())
+        .map(|row| RecordedUnit::decode(row).unwrap())
         .collect()
 }
 
@@ -550,7 +550,7 @@ proptest! {
     #[test]
     fn decoders_withstand_any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Unit::decode(&bytes);
-        let _ = Recorded::decode(&bytes);
+        let _ = RecordedUnit::decode(&bytes);
         let _ = meshkit_statemachine::codec::decode::<Entry>(meshkit_statemachine::codec::Format::Entry, &bytes);
         let mut framed = vec![1, 1];
         framed.extend(&bytes);

@@ -4,7 +4,7 @@
 use meshkit_statemachine::{
     BeginMoves, DrainPeer, EndMoveStep, StepEnd,
     load::Loads,
-    plan::{avoid::MoveBackoff, reconcile},
+    plan::{move_backoff::MoveBackoff, reconcile},
     record::{HandOff, Health, Operation, OperationState},
 };
 

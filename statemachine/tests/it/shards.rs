@@ -8,9 +8,9 @@ use meshkit_statemachine::{
     Placement, Rejection, ShapeNamespace, StepEnd, have_leases_expired,
     load::Loads,
     plan::{
-        avoid::MoveBackoff,
+        move_backoff::MoveBackoff,
         reconcile,
-        shards::{Members, Purpose, layout},
+        shards::{LayoutGoal, PlacementPeers, compute_layout},
         simulate::{self, Node, Scenario, Simulation, Simulator},
     },
     presence::Terms,
@@ -66,8 +66,8 @@ fn shape(world: &World, operation: &OperationId, most: usize) -> Command {
     let done = mesh.operation(operation).unwrap().done;
     let placements = match namespace.phase {
         NamespacePhase::Creating => {
-            let members = Members::of(mesh, namespace);
-            let layout = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Balance);
+            let members = PlacementPeers::of(mesh, namespace);
+            let layout = compute_layout(mesh, &namespace.id, &namespace.spec, members, LayoutGoal::Balance);
             let next = done as usize..(done as usize + most).min(namespace.spec.shards as usize);
             let place = |shard: usize| Placement {
                 owner: layout.owner(shard).cloned(),
@@ -205,7 +205,7 @@ fn namespace_is_created_in_batches_and_deleted() {
     finish_deleting(&mut world);
     assert_eq!(world.state.mesh.shard_count(), 0);
     assert!(world.state.mesh.namespace(&orders()).is_none());
-    assert!((0..4).all(|peer| world.state.mesh.assigned_count(&peer_id(peer)) == 0));
+    assert!((0..4).all(|peer| world.state.mesh.involved_shard_count(&peer_id(peer)) == 0));
 }
 
 /// A token that a peer or its data still holds is lower than every token of a recreated namespace.
@@ -557,12 +557,12 @@ fn a_drain_moves_everything_that_the_peer_holds() {
             }
         }
         let going = peer_id(2);
-        let held = world.state.mesh.assigned_count(&going);
+        let held = world.state.mesh.involved_shard_count(&going);
         assert!(held > 60, "{held}");
         world.run(DrainPeer { id: going.clone() }.into()).unwrap();
         reconcile_until_idle(&mut world, |_| true);
         let mesh = &world.state.mesh;
-        assert_eq!(mesh.assigned_count(&going), 0);
+        assert_eq!(mesh.involved_shard_count(&going), 0);
         assert!(
             mesh.shards_of(&orders())
                 .all(|shard| shard.owner.is_some() && shard.replicas.len() == 1)
@@ -631,7 +631,7 @@ fn shards_of_a_dead_peer_go_to_their_replicas() {
     // A dead peer acknowledges nothing.
     reconcile_until_idle(&mut world, |peer| *peer != dead);
     let mesh = &world.state.mesh;
-    assert_eq!(mesh.assigned_count(&dead), 0);
+    assert_eq!(mesh.involved_shard_count(&dead), 0);
     let lost: Vec<&Shard> = before
         .iter()
         .filter(|shard| shard.owner.as_ref() == Some(&dead))

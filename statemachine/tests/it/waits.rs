@@ -4,7 +4,7 @@ use meshkit_statemachine::{
     AdvanceDrain, BeginMoves, Check, Command, CordonPeer, DrainPeer, HoldAction, HoldShard, PlaceCopies, Rejection,
     ShapeNamespace, StepEnd,
     load::Loads,
-    plan::{avoid::MoveBackoff, drain, reconcile},
+    plan::{drain, move_backoff::MoveBackoff, reconcile},
     preview,
     record::{HandOff, Health, Operation, ShardId},
 };
@@ -163,7 +163,7 @@ fn drain_does_not_advance_until_replicas_have_moved() {
     });
     let copies = copies.collect();
     world.run(PlaceCopies { copies }.into()).unwrap();
-    assert_eq!(world.state.mesh.assigned_count(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.involved_shard_count(&peer_id(1)), 0);
     let detail = operation(&world).detail;
     assert!(detail.starts_with("owns nothing; gives data planes time"), "{detail}");
     world.run(advance(&world)).unwrap();

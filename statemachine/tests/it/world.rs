@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use meshkit_statemachine::{
     self as sm, ApplyOutcome, CheckpointAudit, ClusterId, Command, Conditions, Entry, FEATURE_LEVEL, Hash, Idempotency,
-    InitMesh, LoadError, Loader, MeshId, NodeId, Origin, Outcome, PeerId, Proposal, Recorded, RegisterPeer, Rejection,
-    Revision, Stamp, State, TimelineId,
+    InitMesh, LoadError, Loader, MeshId, NodeId, Origin, Outcome, PeerId, Proposal, RecordedUnit, RegisterPeer,
+    Rejection, Revision, Stamp, State, TimelineId,
     record::{Attributes, PeerSpec, Settings},
     rows::{Table, history_key},
 };
@@ -106,14 +106,14 @@ impl World {
         applied.outcome
     }
 
-    pub fn propose(&mut self, proposal: Proposal) -> Arc<Recorded> {
+    pub fn propose(&mut self, proposal: Proposal) -> Arc<RecordedUnit> {
         match self.apply(&Entry::Command(Box::new(proposal))) {
             ApplyOutcome::Recorded(recorded) => recorded,
             answer => panic!("{answer:?}"),
         }
     }
 
-    pub fn run(&mut self, command: Command) -> Result<Arc<Recorded>, Rejection> {
+    pub fn run(&mut self, command: Command) -> Result<Arc<RecordedUnit>, Rejection> {
         let recorded = self.propose(self.proposal(command));
         match &recorded.unit.outcome {
             Outcome::Applied { .. } => Ok(recorded),
@@ -123,9 +123,9 @@ impl World {
     }
 
     /// Returns the unit of a revision.
-    pub fn unit(&self, revision: Revision) -> Option<Recorded> {
+    pub fn unit(&self, revision: Revision) -> Option<RecordedUnit> {
         let row = self.rows.get(&Table::History)?.get(&history_key(revision)[..])?;
-        Some(Recorded::decode(row).unwrap())
+        Some(RecordedUnit::decode(row).unwrap())
     }
 
     /// Returns the command that signs the chain at a revision.

@@ -35,15 +35,22 @@ pub(super) const FATAL_ALERT: &str = "fatal alert: ";
 pub(super) enum AttemptError {
     /// Nothing was sent.
     NotConnected(ConnectError),
-    /// The server returned an error, or the connection `broke` before the response.
-    RequestFailed { error: Error, broke: bool },
+    /// The request was sent and failed.
+    RequestFailed {
+        error: Error,
+        /// True if the connection broke, the attempt timed out, or the response cannot be trusted.
+        no_response: bool,
+    },
 }
 
 impl AttemptError {
     /// A request that was sent, and whose response is missing or cannot be trusted.
     pub(super) fn unconfirmed(detail: String) -> Self {
         let error = Error::local("unavailable", Code::Unavailable, detail, "").into_retryable();
-        Self::RequestFailed { error, broke: true }
+        Self::RequestFailed {
+            error,
+            no_response: true,
+        }
     }
 }
 
@@ -211,7 +218,10 @@ fn handle_timeout(shared: &Shared, endpoint: &Endpoint, connection: &Connection,
         shared.pool.forget(endpoint);
     }
     let error = Error::deadline(format!("{endpoint} did not respond in time"), "");
-    AttemptError::RequestFailed { error, broke: true }
+    AttemptError::RequestFailed {
+        error,
+        no_response: true,
+    }
 }
 
 /// Classifies an error status as a rejection, a broken connection, or an unsent request.
@@ -228,11 +238,11 @@ async fn classify_failure(
             .directory
             .update(|table| table.merge_not_active(endpoint, error.problem()));
     }
-    let broke = !error.is_remote()
+    let no_response = !error.is_remote()
         && (std::error::Error::source(status).is_some()
             || matches!(status.code(), Code::Unavailable | Code::Cancelled));
-    if !broke {
-        return AttemptError::RequestFailed { error, broke };
+    if !no_response {
+        return AttemptError::RequestFailed { error, no_response };
     }
     let close_reason = connection.close_reason().await;
     if connection.is_idle_timed_out() {
@@ -252,7 +262,7 @@ async fn classify_failure(
     let error = connection_error(endpoint, &why, status.code());
     AttemptError::RequestFailed {
         error: validity::add_renewal_hint(error, shared.certificate_validity.as_ref()),
-        broke,
+        no_response,
     }
 }
 
@@ -290,7 +300,7 @@ fn build_request(
             .parse()
             .map_err(|_| AttemptError::RequestFailed {
                 error: Error::invalid("the idempotency key is not a valid header value", "use printable ASCII"),
-                broke: false,
+                no_response: false,
             })?;
         metadata.insert("idempotency-key", key);
     }

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Answer, CallOptions, Endpoint, Error, Result, Transport,
-    methods::{Keyed, Rpc},
+    methods::{ErasedRequest, Rpc},
     rng,
 };
 
@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: u32 = 1_000;
 pub(super) struct Call<'a> {
     shared: &'a Shared,
     rpc: Rpc,
-    request: Box<dyn Keyed>,
+    request: Box<dyn ErasedRequest>,
     /// The encoded request.
     bytes: Bytes,
     options: CallOptions,
@@ -56,12 +56,12 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Creates a call with the caller's idempotency key, or a fresh ULID. `is_real` is false for a dry run.
+    /// Creates a call with the caller's idempotency key, or a fresh ULID. `should_commit` is false for a dry run.
     pub(super) async fn new(
         shared: &'a Arc<Shared>,
         rpc: Rpc,
-        mut request: Box<dyn Keyed>,
-        is_real: bool,
+        mut request: Box<dyn ErasedRequest>,
+        should_commit: bool,
         options: CallOptions,
     ) -> Result<Self> {
         let mut timeout = options.timeout.unwrap_or(shared.timeout);
@@ -88,7 +88,7 @@ impl<'a> Call<'a> {
         Ok(Self {
             shared,
             rpc,
-            is_change: rpc.mutation && is_real,
+            is_change: rpc.mutation && should_commit,
             bytes: request.to_wire(),
             request,
             key,
@@ -133,14 +133,17 @@ impl<'a> Call<'a> {
                 deadline,
             );
             let result = self.target.attempt(&endpoint, deadline, Box::pin(request)).await;
-            let next =
-                match result.and_then(|response| self.target.accept(&endpoint, &response.meta).map(|()| response)) {
-                    Ok(mut response) => {
-                        response.meta.attempts = self.attempts;
-                        return Ok(response);
-                    }
-                    Err(failed) => self.after_failure(&endpoint, failed),
-                };
+            let next = match result.and_then(|response| {
+                self.target
+                    .check_responder(&endpoint, &response.meta)
+                    .map(|()| response)
+            }) {
+                Ok(mut response) => {
+                    response.meta.attempts = self.attempts;
+                    return Ok(response);
+                }
+                Err(failed) => self.after_failure(&endpoint, failed),
+            };
             let (to, delay) = match next {
                 NextStep::Retry { endpoint, delay } => (endpoint, delay),
                 NextStep::Unreachable => return Err(self.unreachable_error()),
@@ -165,8 +168,8 @@ impl<'a> Call<'a> {
     fn after_failure(&mut self, endpoint: &Endpoint, failed: AttemptError) -> NextStep {
         match failed {
             AttemptError::NotConnected(error) => self.target.on_connect_error(endpoint, error),
-            AttemptError::RequestFailed { error, broke } => {
-                let outcome = classify_outcome(&error, broke);
+            AttemptError::RequestFailed { error, no_response } => {
+                let outcome = classify_outcome(&error, no_response);
                 self.timeouts += u32::from(error.code() == "deadline_exceeded");
                 self.last_may_have_applied = outcome == Verdict::Unknown;
                 self.outcome_unknown = self.is_change
@@ -194,7 +197,7 @@ impl<'a> Call<'a> {
                         delay: Duration::ZERO,
                     };
                 }
-                let mut next = self.target.on_request_error(endpoint, &error, broke);
+                let mut next = self.target.on_request_error(endpoint, &error, no_response);
                 if redirect && (self.options.only.is_some() || self.options.stay) {
                     next = NextStep::Stop;
                 }

@@ -19,9 +19,9 @@ pub(super) enum Verdict {
     NeverApplied,
 }
 
-/// Classifies a failure. `broke` is true if the connection ended before the response.
-pub(super) fn classify_outcome(error: &Error, broke: bool) -> Verdict {
-    if broke && !is_refused_certificate(error) {
+/// Classifies a failure. `no_response` is true if no usable response arrived.
+pub(super) fn classify_outcome(error: &Error, no_response: bool) -> Verdict {
+    if no_response && !is_refused_certificate(error) {
         return Verdict::Unknown;
     }
     if !error.is_remote() {

@@ -87,9 +87,10 @@ pub(super) async fn ping(shared: &Shared, endpoint: &Endpoint) -> std::result::R
     };
     match send::<CanI>(shared, endpoint, request).await {
         Ok(_) => Ok(()),
-        Err(AttemptError::RequestFailed { error, broke: false }) if error.status() != tonic::Code::Unauthenticated => {
-            Ok(())
-        }
+        Err(AttemptError::RequestFailed {
+            error,
+            no_response: false,
+        }) if error.status() != tonic::Code::Unauthenticated => Ok(()),
         Err(failed) => Err(failed),
     }
 }

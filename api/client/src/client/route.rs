@@ -108,12 +108,12 @@ impl Route {
         }
     }
 
-    /// Returns the next step after `endpoint` returned `error`, or after the connection `broke`.
+    /// Returns the next step after `endpoint` returned `error` or gave no usable response.
     pub(super) fn on_request_error(
         &mut self,
         endpoint: &Endpoint,
         error: &Error,
-        broke: bool,
+        no_response: bool,
         entropy: &dyn Entropy,
     ) -> NextStep {
         self.rounds = 0;
@@ -121,7 +121,7 @@ impl Route {
         if error.code() == "not_leader" {
             return self.on_redirect(endpoint, error, entropy);
         }
-        if broke {
+        if no_response {
             if !matches!(
                 error.status(),
                 Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled

@@ -132,17 +132,18 @@ async fn open(
     loop {
         let opening = Box::pin(attempt::open(shared, &endpoint, rpc, &request, &options, deadline));
         let opened = target.attempt(&endpoint, deadline, opening).await;
-        let (error, next) = match opened.and_then(|stream| target.accept(&endpoint, &stream.0).map(|()| stream)) {
-            Ok(stream) => return Ok(stream),
-            Err(AttemptError::NotConnected(error)) => {
-                let next = target.on_connect_error(&endpoint, error);
-                (shared.cannot_connect(target.route.attempts()), next)
-            }
-            Err(AttemptError::RequestFailed { error, broke }) => {
-                let next = target.on_request_error(&endpoint, &error, broke);
-                (error, next)
-            }
-        };
+        let (error, next) =
+            match opened.and_then(|stream| target.check_responder(&endpoint, &stream.0).map(|()| stream)) {
+                Ok(stream) => return Ok(stream),
+                Err(AttemptError::NotConnected(error)) => {
+                    let next = target.on_connect_error(&endpoint, error);
+                    (shared.cannot_connect(target.route.attempts()), next)
+                }
+                Err(AttemptError::RequestFailed { error, no_response }) => {
+                    let next = target.on_request_error(&endpoint, &error, no_response);
+                    (error, next)
+                }
+            };
         match next {
             NextStep::Retry { endpoint: to, delay } if !options.once && Instant::now() + delay < deadline => {
                 tokio::time::sleep(delay).await;

@@ -142,7 +142,7 @@ impl<'a> Target<'a> {
         }
         let (stage, detail) = match timeout_at(deadline, Box::pin(probe::ping(self.shared, endpoint))).await {
             Ok(Err(AttemptError::NotConnected(error))) => return Err(error),
-            Ok(Err(AttemptError::RequestFailed { broke: true, .. })) | Err(_) => (Stage::Timeout, "no response"),
+            Ok(Err(AttemptError::RequestFailed { no_response: true, .. })) | Err(_) => (Stage::Timeout, "no response"),
             Ok(_) if self.scope.endpoints(&self.shared.directory.table()).contains(endpoint) => return Ok(()),
             Ok(_) => (Stage::Network, "not known to be in the cluster of the first endpoint"),
         };
@@ -181,7 +181,7 @@ impl<'a> Target<'a> {
     }
 
     /// Records a response, or rejects it if a superseded cluster or another mesh gave it.
-    pub(super) fn accept(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), AttemptError> {
+    pub(super) fn check_responder(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), AttemptError> {
         if self.scope == Scope::Active {
             let directory = &self.shared.directory;
             directory.update(|table| table.forget_if_replaced(endpoint));
@@ -236,8 +236,8 @@ impl<'a> Target<'a> {
             .on_connect_error(endpoint, error, self.shared.entropy.as_ref())
     }
 
-    /// Returns the next step after a refusal, or after the connection `broke`.
-    pub(super) fn on_request_error(&mut self, endpoint: &Endpoint, error: &Error, broke: bool) -> NextStep {
+    /// Returns the next step after an error response, or after no usable response.
+    pub(super) fn on_request_error(&mut self, endpoint: &Endpoint, error: &Error, no_response: bool) -> NextStep {
         self.forget_leader(endpoint);
         if error.is_from_other_mesh() && self.follow_replacement(endpoint) {
             return retry_now(endpoint.clone());
@@ -245,13 +245,13 @@ impl<'a> Target<'a> {
         let failover = self.follow_failover(endpoint);
         let next = self
             .route
-            .on_request_error(endpoint, error, broke, self.shared.entropy.as_ref());
+            .on_request_error(endpoint, error, no_response, self.shared.entropy.as_ref());
         self.is_redirected = error.code() == "not_leader" && error.leader().is_some();
         let is_not_active = error.code() == "not_active";
         if next == NextStep::Stop || is_not_active && self.is_final_not_active(endpoint, error) {
             return NextStep::Stop;
         }
-        if broke || is_not_active || !self.is_redirected && matches!(error.code(), "unavailable" | "not_leader") {
+        if no_response || is_not_active || !self.is_redirected && matches!(error.code(), "unavailable" | "not_leader") {
             self.probe_other_clusters(endpoint);
         }
         let is_redirect = self.is_redirected || is_not_active && failover.is_some();

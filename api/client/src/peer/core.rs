@@ -107,10 +107,10 @@ pub struct Core {
     /// The position up to which the view is complete; `None` before the first snapshot.
     view_position: Option<Position>,
     /// The position that the view must reach before the peer may serve.
-    floor: Position,
+    required_position: Position,
     lease: Option<Lease>,
     /// True from a refused heartbeat until the next lease. An expired or zero lease does not count as a refusal.
-    denied: bool,
+    lease_revoked: bool,
     heartbeat_due: Option<Duration>,
     serving: BTreeMap<ShardKey, Token>,
     /// The shards in `serving` that were started under affinity ownership.
@@ -121,12 +121,12 @@ pub struct Core {
     stop_failed: BTreeSet<ShardKey>,
     preparing: BTreeMap<ShardKey, (u64, Preparation)>,
     /// Shards with a running preparation, even an abandoned one. No other call starts on them.
-    busy: BTreeSet<ShardKey>,
+    active_preparations: BTreeSet<ShardKey>,
     acks: BTreeMap<ShardKey, Ack>,
     hand_over: Option<HandOver>,
     leaving: Option<Leaving>,
     /// The gate at the last evaluation of all shards.
-    gate: Gate,
+    gate: ServingGate,
     /// Shards that changed since the last evaluation. A shard's actions depend only on its own state and the gate, so
     /// an event's cost is independent of the number of shards.
     dirty: DirtyShards,
@@ -134,21 +134,21 @@ pub struct Core {
 
 /// The conditions that apply to all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Gate {
+struct ServingGate {
     epoch: u64,
     leaving: bool,
     leased: bool,
-    denied: bool,
+    lease_revoked: bool,
     /// True if the view is from the latest known epoch.
     has_current_view: bool,
-    /// True if the view has reached the floor.
-    reached_floor: bool,
+    /// True if the view has reached `required_position`.
+    is_caught_up: bool,
 }
 
-impl Gate {
+impl ServingGate {
     /// Returns true if the peer may start shards, and serve exclusive ones.
     fn is_open(self) -> bool {
-        !self.leaving && self.leased && self.has_current_view && self.reached_floor
+        !self.leaving && self.leased && self.has_current_view && self.is_caught_up
     }
 }
 
@@ -176,20 +176,20 @@ impl Core {
             watch_epoch: None,
             view: BTreeMap::new(),
             view_position: None,
-            floor: Position::default(),
+            required_position: Position::default(),
             lease: None,
-            denied: false,
+            lease_revoked: false,
             heartbeat_due: Some(Duration::ZERO),
             serving: BTreeMap::new(),
             affinity: BTreeSet::new(),
             stopping: BTreeSet::new(),
             stop_failed: BTreeSet::new(),
             preparing: BTreeMap::new(),
-            busy: BTreeSet::new(),
+            active_preparations: BTreeSet::new(),
             acks: BTreeMap::new(),
             hand_over: None,
             leaving: None,
-            gate: Gate::default(),
+            gate: ServingGate::default(),
             dirty: DirtyShards::All,
         }
     }
@@ -274,7 +274,7 @@ impl Core {
             }
             Event::Prepared { shard, begun, ready } => {
                 self.dirty.add(&shard);
-                self.busy.remove(&shard);
+                self.active_preparations.remove(&shard);
                 if let Some(preparation) = self.preparing.get_mut(&shard).filter(|(move_, _)| *move_ == begun) {
                     preparation.1 = if ready { Preparation::Ready } else { Preparation::Failed };
                 }
@@ -318,7 +318,7 @@ impl Core {
 
     fn on_heartbeat_refused(&mut self, now: Duration) {
         self.lease = None;
-        self.denied = true;
+        self.lease_revoked = true;
         self.on_hand_over_failure(now);
         self.heartbeat_due = Some(now + HEARTBEAT_INTERVAL);
         if let Some(leaving) = &mut self.leaving {
@@ -349,9 +349,9 @@ impl Core {
         }
         if !self.has_lease(now) {
             // While the peer had no lease, the mesh may have reassigned shards that the view still shows as its own.
-            self.floor = self.floor.max(position);
+            self.required_position = self.required_position.max(position);
         }
-        self.denied = false;
+        self.lease_revoked = false;
         let until = sent.saturating_add(lease);
         self.lease = Some(Lease {
             until: self.lease_until().map_or(until, |current| current.max(until)),
@@ -371,7 +371,7 @@ impl Core {
             self.known_since = now;
             self.view.clear();
             self.dirty = DirtyShards::All;
-            (self.view_position, self.floor, self.lease) = (None, Position::default(), None);
+            (self.view_position, self.required_position, self.lease) = (None, Position::default(), None);
             self.heartbeat_due = Some(now);
         }
         self.known.mesh = mesh;
@@ -403,19 +403,19 @@ impl Core {
     }
 
     /// Returns the current gate.
-    fn gate(&self, now: Duration) -> Gate {
-        Gate {
+    fn gate(&self, now: Duration) -> ServingGate {
+        ServingGate {
             epoch: self.known.epoch,
             leaving: self.leaving.is_some(),
             leased: self.has_lease(now),
-            denied: self.denied,
+            lease_revoked: self.lease_revoked,
             has_current_view: self.has_current_view(),
-            reached_floor: self.view_position.is_some_and(|seen| seen >= self.floor),
+            is_caught_up: self.view_position.is_some_and(|seen| seen >= self.required_position),
         }
     }
 
     /// Returns the token under which to serve a shard, or `None` if it must not be served.
-    fn serving_token(&self, gate: Gate, key: &ShardKey) -> Option<Token> {
+    fn serving_token(&self, gate: ServingGate, key: &ShardKey) -> Option<Token> {
         if !gate.is_open() {
             return None;
         }
@@ -427,7 +427,7 @@ impl Core {
 
     fn stop_reason(&self, now: Duration, key: &ShardKey) -> Why {
         let is_lease_stale = self.lease.is_some_and(|lease| lease.epoch < self.known.epoch);
-        let needs_lease = !self.has_affinity(key) || self.denied;
+        let needs_lease = !self.has_affinity(key) || self.lease_revoked;
         match self.view.get(key) {
             _ if self.leaving.is_some() => Why::Leaving,
             _ if needs_lease && (is_lease_stale || !self.has_current_view()) => Why::Epoch,

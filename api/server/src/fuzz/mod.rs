@@ -11,7 +11,7 @@ use chaos_fuzz::{Rng, Target};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use proto::methods::{self, Method};
 use statemachine::{
-    Conditions, DrainPeer, Entry, InitMesh, MeshId, NodeId, Origin, Position, Proposal, Recorded, RegisterPeer,
+    Conditions, DrainPeer, Entry, InitMesh, MeshId, NodeId, Origin, Position, Proposal, RecordedUnit, RegisterPeer,
     Request, Revision, Stamp, State, TimelineId,
     backup::{Decoder, Encoder, Header},
     codec,
@@ -193,7 +193,7 @@ fn entries(samples: &Samples, _: &mut Rng, bytes: &[u8]) {
 }
 
 fn rows(_: &Samples, _: &mut Rng, bytes: &[u8]) {
-    Recorded::decode(bytes).ok();
+    RecordedUnit::decode(bytes).ok();
     codec::decode::<Proposal>(Format::Entry, bytes).ok();
     if let Ok(record) = codec::decode::<Record>(Format::Record, bytes) {
         let again = codec::encode(Format::Record, &record);
@@ -221,7 +221,7 @@ fn samples_are_valid() {
     let samples = Samples::new();
     let read = |bytes: &Vec<u8>| codec::decode::<Entry>(Format::Entry, bytes).is_ok();
     assert!(samples.entries.iter().all(read));
-    assert!(samples.rows.iter().any(|row| Recorded::decode(row).is_ok()));
+    assert!(samples.rows.iter().any(|row| RecordedUnit::decode(row).is_ok()));
     assert!(
         samples
             .rows

@@ -86,7 +86,7 @@ impl Connection {
     }
 
     /// Marks the connection as busy until the guard is dropped.
-    pub(crate) fn begin(&self) -> ActivityGuard {
+    pub(crate) fn mark_busy(&self) -> ActivityGuard {
         self.activity.begin()
     }
 

@@ -16,12 +16,12 @@ pub(crate) struct MutationContext {
     pub(super) options: Options,
     pub(super) conditions: Conditions,
     /// True for a PUT without any condition, which may only create the record.
-    pub(super) lacks_etag: bool,
+    pub(super) is_unconditional_put: bool,
 }
 
 impl Core {
     /// Takes the options out of a message and merges them with the headers.
-    pub(crate) fn prepare(
+    pub(crate) fn build_mutation_context(
         &self,
         call: &Arc<Call>,
         headers: &HeaderMap,
@@ -45,7 +45,7 @@ impl Core {
             },
             options,
             conditions,
-            lacks_etag,
+            is_unconditional_put: lacks_etag,
         })
     }
 }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue};
 use proto::{codes::Code, names, v1};
 use raft::{Committed, Consistency};
 use statemachine::{
-    ApplyOutcome, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, Recorded, Request,
+    ApplyOutcome, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, RecordedUnit, Request,
     Revision, Stamp, State,
     record::{Approvers, Kind, Topology},
 };
@@ -41,7 +41,7 @@ const SEVERE: &[&str] = &[
 pub(crate) struct MutationResult {
     pub(crate) record: Record,
     /// The unit that was applied, or would be.
-    recorded: Arc<Recorded>,
+    recorded: Arc<RecordedUnit>,
     /// The moves, if the record is a rebalance plan.
     plan_body: Option<Record>,
     revision: Revision,
@@ -132,7 +132,7 @@ impl Core {
         mut message: R,
         command: impl FnOnce(R) -> Result<Command, Error>,
     ) -> Result<tonic::Response<A>, Error> {
-        let context = self.prepare(call, headers, &mut message)?;
+        let context = self.build_mutation_context(call, headers, &mut message)?;
         let command = command(message).inspect_err(|error| {
             // This rule was checked before apply, so apply cannot record it in the audit trail.
             if error.code() == Code::Rule && !context.is_dry_run() {
@@ -161,7 +161,7 @@ impl Core {
             Some((_, id)) => id,
             None => {
                 options.check_no_etag(conditions)?;
-                let subject = command.handler().subject();
+                let subject = command.handler().audit_target();
                 subject
                     .split_once('/')
                     .map(|(_, rest)| rest.to_owned())
@@ -180,7 +180,7 @@ impl Core {
             false => self.commit(call, request, &response_record).await,
         };
         mutation_result.map_err(|error| match error.code() {
-            Code::AlreadyExists if context.lacks_etag => error.if_match_required(),
+            Code::AlreadyExists if context.is_unconditional_put => error.if_match_required(),
             Code::EtagMismatch => context.explain_mismatch(error),
             _ => error.with_retry_advice(context.is_repeatable()),
         })
@@ -199,7 +199,7 @@ impl Core {
         if mutation_result.approvers != Approvers::None {
             metadata.insert(
                 headers::APPROVAL_NEEDED,
-                HeaderValue::from_static(mutation_result.approvers.word()),
+                HeaderValue::from_static(mutation_result.approvers.as_str()),
             );
         }
         if mutation_result.replayed {
@@ -256,7 +256,7 @@ impl Core {
     async fn build_result(
         &self,
         call: &Call,
-        recorded: &Arc<Recorded>,
+        recorded: &Arc<RecordedUnit>,
         response_record: &ResponseRecord,
     ) -> Result<MutationResult, Error> {
         let (kind, id) = response_record.kind_and_id(recorded.unit.position);
@@ -326,7 +326,7 @@ impl Core {
     }
 
     /// Returns the `pending_approval` error for a staged request.
-    async fn staged_error(&self, call: &Call, recorded: &Recorded, id: &ApprovalId) -> Error {
+    async fn staged_error(&self, call: &Call, recorded: &RecordedUnit, id: &ApprovalId) -> Error {
         match self.read_record(call, recorded, Kind::Approval, id.as_str()).await {
             Ok(record) => v1::Approval::from_record(&record).map_or_else(
                 || Error::internal("the staged record is not an approval request"),
@@ -337,7 +337,7 @@ impl Core {
     }
 
     /// Returns a record as of an applied unit, even if the unit did not change it.
-    async fn read_record(&self, call: &Call, recorded: &Recorded, kind: Kind, id: &str) -> Result<Record, Error> {
+    async fn read_record(&self, call: &Call, recorded: &RecordedUnit, kind: Kind, id: &str) -> Result<Record, Error> {
         if let Some(record) = history::changed_record(recorded, kind, id) {
             return Ok(record);
         }
@@ -349,7 +349,7 @@ impl Core {
         let target = id.to_owned();
         let read = move |_: &ReadCancellation| Ok(view.record_at(kind, &target, revision)?);
         let found = self.history.read(&call.request_id, call.deadline, read).await?;
-        found.ok_or_else(|| Error::not_found(kind.word(), id))
+        found.ok_or_else(|| Error::not_found(kind.as_str(), id))
     }
 
     /// Returns the stamp for a command that is only previewed.
@@ -386,7 +386,7 @@ impl Core {
         let approvers = if preview.approvers == Approvers::None {
             ""
         } else {
-            preview.approvers.word()
+            preview.approvers.as_str()
         };
         let message = preview::to_message(&preview, &recorded.unit.outcome, revision, confirmation, approvers);
         if let Outcome::Rejected(rejection) = &recorded.unit.outcome {
@@ -395,7 +395,7 @@ impl Core {
         }
         let (kind, id) = response_record.kind_and_id(recorded.unit.position);
         let find = |kind| history::changed_record(recorded, kind, &id).or_else(|| state.mesh.record(kind, &id));
-        let record = find(kind).ok_or_else(|| Error::not_found(kind.word(), &id))?;
+        let record = find(kind).ok_or_else(|| Error::not_found(kind.as_str(), &id))?;
         // A request that changes nothing needs no approval.
         let has_changes = !recorded.unit.changes().is_empty();
         Ok(MutationResult {

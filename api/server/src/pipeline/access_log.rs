@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use proto::{
     codes::Code,
-    methods::{Form, Method},
+    methods::{Method, ResponseForm},
 };
 use tokio::time::Instant;
 
@@ -64,7 +64,7 @@ impl Exchange {
 
     /// Returns true if the response is an open watch.
     pub(super) fn is_open_watch<B>(&self, response: &http::Response<B>) -> bool {
-        self.method.is_some_and(|method| method.form == Form::Events) && !response.headers().contains_key(CODE)
+        self.method.is_some_and(|method| method.form == ResponseForm::Events) && !response.headers().contains_key(CODE)
     }
 
     /// Logs and counts the response.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use proto::{
     codes::Code,
-    methods::{Form, Method},
+    methods::{Method, ResponseForm},
 };
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
@@ -68,7 +68,7 @@ impl Pipeline {
         }
         let call = context.call(self.core.clock.wall_ms());
         let stream_deadline = deadlines::for_stream(&context.head, method)?;
-        if let Some(stream_deadline) = stream_deadline.filter(|_| method.form == Form::Events) {
+        if let Some(stream_deadline) = stream_deadline.filter(|_| method.form == ResponseForm::Events) {
             let message = framing::unframe(collect(body, deadline).await?).ok_or_else(grpc::no_message_error)?;
             return self
                 .open_watch(&context, call, &message, Wire::Grpc, stream_deadline)
@@ -92,7 +92,7 @@ impl Pipeline {
     ) -> Result<Response<Body>, Error> {
         let (method, head) = (context.method, &context.head);
         rest::check_content_type(method, head)?;
-        if method.form == Form::Events {
+        if method.form == ResponseForm::Events {
             rest::check_accepts_events(head)?;
         }
         let body = resources.take_body(self.core.config.limits.body_bytes_max);
@@ -123,7 +123,7 @@ impl Pipeline {
         let options = rest::ResponseOptions::of(head);
         let call = context.call(self.core.clock.wall_ms());
         let stream_deadline = deadlines::for_stream(head, method)?;
-        if let Some(stream_deadline) = stream_deadline.filter(|_| method.form == Form::Events) {
+        if let Some(stream_deadline) = stream_deadline.filter(|_| method.form == ResponseForm::Events) {
             return self
                 .open_watch(&context, call, &message, Wire::Sse, stream_deadline)
                 .await;

@@ -31,7 +31,7 @@ use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts as Head};
 use proto::{
     codes::Code,
-    methods::{Form, Method},
+    methods::{Method, ResponseForm},
 };
 use raft::env::Dial;
 use statemachine::ClusterId;
@@ -144,7 +144,7 @@ impl Pipeline {
         connection: &Connection,
         request: Request<IncomingBody>,
     ) -> Response<ResponseBody> {
-        let (busy, counted) = (connection.begin(), GaugeGuard::new(&self.core.metrics.in_flight));
+        let (busy, counted) = (connection.mark_busy(), GaugeGuard::new(&self.core.metrics.in_flight));
         let (head, body) = request.into_parts();
         let mut exchange = self.begin_exchange(connection, &head);
         let path = head.uri.path_and_query().cloned();
@@ -262,7 +262,7 @@ impl Pipeline {
             return Err(error);
         }
 
-        control::check(&head.headers)?;
+        control::check_headers(&head.headers)?;
         let deadline = deadlines::for_request(&self.core.config.deadlines, &head, Some(method))?;
         let context = RequestContext {
             exchange,
@@ -276,7 +276,7 @@ impl Pipeline {
             RpcForm::Rest(variables) => self.dispatch_rest(context, &variables, resources).await?,
         };
         // An open watch holds a watch permit instead of a request permit.
-        if method.form == Form::Events {
+        if method.form == ResponseForm::Events {
             resources.permit = None;
         }
         Ok(response)
@@ -352,7 +352,10 @@ fn is_session_read(head: &Head) -> bool {
 
 /// Returns the response for a refused request, in the form that its client can act on.
 fn error_response(error: Error, exchange: &Exchange, path: &str, is_session_read: bool) -> Response<Body> {
-    let is_event_source = is_session_read && exchange.method.is_some_and(|method| method.form == Form::Events);
+    let is_event_source = is_session_read
+        && exchange
+            .method
+            .is_some_and(|method| method.form == ResponseForm::Events);
     match exchange.api {
         ApiKind::Grpc => grpc::error_response(error, &exchange.request_id),
         ApiKind::Rest if is_event_source && error.is_retryable() => rest::retry_stream(&error, &exchange.request_id),

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Response};
 use prost::Message as _;
 use proto::{
     codes::Code,
-    methods::{Form, Method},
+    methods::{Method, ResponseForm},
     names, v1,
 };
 use raft::Consistency;
@@ -107,7 +107,7 @@ impl Pipeline {
         };
         let own = self.core.handle.view().state().mesh.root_timeline();
         let is_other_mesh = own.is_some_and(|own| !own.to_string().eq_ignore_ascii_case(expected));
-        if !is_other_mesh || !(method.form == Form::Events || needs_active(method, headers)?) {
+        if !is_other_mesh || !(method.form == ResponseForm::Events || needs_active(method, headers)?) {
             return Ok(());
         }
         let detail = format!(
@@ -177,7 +177,7 @@ impl Pipeline {
 
 /// Returns true if only the active cluster can serve the request. Watches make this check themselves.
 fn needs_active(method: &Method, headers: &HeaderMap) -> Result<bool, Error> {
-    if routing::is_cluster_local(method) || method.form == Form::Events {
+    if routing::is_cluster_local(method) || method.form == ResponseForm::Events {
         return Ok(false);
     }
     let is_read = !method.mutation && !method.leader && !method.action.starts_with("sessions.");

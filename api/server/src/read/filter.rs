@@ -2,7 +2,7 @@
 
 use proto::v1;
 use statemachine::{
-    Event, Outcome, PeerId, Recorded,
+    Event, Outcome, PeerId, RecordedUnit,
     record::{
         Approval, Cluster, ClusterPhase, Kind, Namespace, NamespacePhase, Operation, Peer, PeerStatus, Plan, Shard,
         ShardStatus,
@@ -219,7 +219,7 @@ pub(crate) struct Trail {
 }
 
 impl Trail {
-    pub(crate) fn selects(&self, recorded: &Recorded) -> bool {
+    pub(crate) fn selects(&self, recorded: &RecordedUnit) -> bool {
         let unit = &recorded.unit;
         let outcome = match unit.outcome {
             Outcome::Applied { .. } => v1::audit_record::Outcome::Applied,
@@ -256,7 +256,7 @@ fn creates_or_ends_plan(outcome: &Outcome, target: &str) -> bool {
     };
     events.iter().any(|event| {
         matches!(event, Event::PlanCreated(plan) | Event::PlanEnded { plan, .. }
-            if matches_record(target, Kind::Plan.word(), plan.as_str()))
+            if matches_record(target, Kind::Plan.as_str(), plan.as_str()))
     })
 }
 
@@ -280,7 +280,7 @@ fn matches_record(wanted: &str, kind: &str, id: &str) -> bool {
         Kind::Shard,
         Kind::Plan,
     ];
-    let has_lower_case_ids = |kind: &str| LOWER_CASE.iter().any(|known| known.word().eq_ignore_ascii_case(kind));
+    let has_lower_case_ids = |kind: &str| LOWER_CASE.iter().any(|known| known.as_str().eq_ignore_ascii_case(kind));
     let is_id = |wanted: &str| wanted == id || (wanted.eq_ignore_ascii_case(id) && has_lower_case_ids(kind));
     let wanted = wanted.trim();
     match wanted.split_once('/') {

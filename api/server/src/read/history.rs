@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raft::{Threads, View};
-use statemachine::{Hash, MeshState, Record, Recorded, Revision, record::Kind};
+use statemachine::{Hash, MeshState, Record, RecordedUnit, Revision, record::Kind};
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +19,7 @@ const READS_MAX: usize = 4;
 const CHAINED_MAX: usize = 4096;
 
 /// Revisions in order, each with the audit chain's hash before it.
-pub(crate) type ChainedUnits = Vec<(Arc<Recorded>, Hash)>;
+pub(crate) type ChainedUnits = Vec<(Arc<RecordedUnit>, Hash)>;
 
 /// Runs history reads on blocking threads, if the node has them.
 #[derive(Clone)]
@@ -167,7 +167,7 @@ fn anchor_hash(view: &View, from: Revision) -> Option<Hash> {
 }
 
 /// Returns a record as a unit left it, or its last version if the unit deleted it.
-pub(crate) fn changed_record(recorded: &Recorded, kind: Kind, id: &str) -> Option<Record> {
+pub(crate) fn changed_record(recorded: &RecordedUnit, kind: Kind, id: &str) -> Option<Record> {
     let is_match = |record: &Record| record.kind() == kind && record.id() == id;
     recorded.unit.changes().iter().find_map(|change| {
         let record = change.after.as_ref().or(change.before.as_ref())?;

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use statemachine::{OperationId, Record, Recorded};
+use statemachine::{OperationId, Record, RecordedUnit};
 use tokio::sync::{Notify, broadcast};
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +37,11 @@ impl OperationHub {
     }
 
     /// Reads the broadcast until the server stops.
-    pub(crate) async fn run(self: Arc<Self>, mut units: broadcast::Receiver<Arc<Recorded>>, stop: CancellationToken) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        mut units: broadcast::Receiver<Arc<RecordedUnit>>,
+        stop: CancellationToken,
+    ) {
         loop {
             let received = tokio::select! {
                 received = units.recv() => received,
@@ -51,7 +55,7 @@ impl OperationHub {
         }
     }
 
-    fn wake_changed(&self, recorded: &Recorded) {
+    fn wake_changed(&self, recorded: &RecordedUnit) {
         let waiters = self.waiters.lock();
         if waiters.is_empty() {
             return;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
-use proto::methods::{self, Form, HttpVerb, Method, Segment, comment};
+use proto::methods::{self, HttpVerb, Method, ResponseForm, Segment, comment};
 use serde_json::{Map, Value, json};
 
 /// The largest integer that JSON numbers hold exactly.
@@ -91,7 +91,7 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
     } else {
         parameters.extend(["Mesh-Consistency", "Mesh-Route"].map(reference));
     }
-    if method.form == Form::Events {
+    if method.form == ResponseForm::Events {
         parameters.extend(["Last-Event-ID", "Mesh-Transport-Downgrade"].map(reference));
     }
     if has_field("dry_run") {
@@ -163,17 +163,17 @@ fn responses(method: &Method, has_etag: bool, schemas: &mut Schemas) -> Value {
         headers.extend(["Mesh-Dry-Run", "Mesh-Replayed"].map(header));
     }
     let (description, content) = match method.form {
-        Form::Message => (
+        ResponseForm::Message => (
             "The response.",
             json!({ "application/json": { "schema": response_schema(method, schemas) } }),
         ),
-        Form::Events => (
+        ResponseForm::Events => (
             "Server-sent events. Each has its type as `event` and the message as `data`. If a watch can resume after \
              an event, its `id` is the token to send in `Last-Event-ID`. A stream that the node ends has a \
              last event named `error`, whose data is a problem document.",
             json!({ "text/event-stream": { "schema": schemas.reference(&method.output) } }),
         ),
-        Form::Download => (
+        ResponseForm::Download => (
             "The file, streamed without a content length. An aborted body is incomplete.",
             json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } }),
         ),

@@ -29,7 +29,7 @@ impl Api {
     pub(super) fn alarms(&self, view: &View, census: &Census) -> Vec<v1::Alarm> {
         let own = self.core.handle.node();
         let replicated = view.state().cluster.alarms().map(|(node, kind, alarm)| v1::Alarm {
-            name: kind.word().to_owned(),
+            name: kind.as_str().to_owned(),
             node: node.0,
             detail: alarm.detail.clone(),
             since: Some(convert::time(alarm.since_wall_ms)),
@@ -71,13 +71,13 @@ impl Api {
             return Err(Error::invalid("name", why).hint("see `mesh presence list` and the runbook mass-silence"));
         }
         let Some(kind) = AlarmKind::parse(&message.name) else {
-            let audit_text = AlarmKind::ALL.map(AlarmKind::word).join(", ");
+            let audit_text = AlarmKind::ALL.map(AlarmKind::as_str).join(", ");
             return Err(Error::invalid(
                 "name",
                 format!("there is no such alarm; there are {audit_text}"),
             ));
         };
-        let alarm = format!("{node}/{}", kind.word());
+        let alarm = format!("{node}/{}", kind.as_str());
         let audit_text = (message.reason.as_str(), message.ticket.as_str());
         let change = Change::of(&rpc, NodeAction::Disarm, format!("alarm/{alarm}"), audit_text)?;
         // A follower's state may be stale.

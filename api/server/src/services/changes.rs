@@ -129,7 +129,7 @@ impl ChangeMode {
             Self::DryRun(approvers) => {
                 set_header(DRY_RUN, "true");
                 if approvers != Approvers::None {
-                    set_header(APPROVAL_NEEDED, approvers.word());
+                    set_header(APPROVAL_NEEDED, approvers.as_str());
                 }
             }
             Self::New => {}
@@ -151,7 +151,7 @@ impl Api {
         if change.dry_run {
             let view = self.core.handle.view();
             return checked
-                .map(|()| ChangeMode::DryRun(protection::approvers(&view.state().mesh, change.action.word())));
+                .map(|()| ChangeMode::DryRun(protection::approvers(&view.state().mesh, change.action.as_str())));
         }
         if let Err(error) = checked
             && !self.is_retry(rpc, change)?
@@ -250,7 +250,7 @@ impl Api {
             Code::Rule | Code::NotFound => {}
             _ => return error,
         }
-        let (call, action) = (&rpc.call, change.action.word());
+        let (call, action) = (&rpc.call, change.action.as_str());
         self.core
             .audit_refusal(call.audit_source(), action, change.subject.clone(), &error);
         error

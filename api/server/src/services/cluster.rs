@@ -210,7 +210,7 @@ impl Api {
     /// Returns the cluster's role, or an empty string if the mesh has one cluster.
     fn role_name(&self, view: &View) -> &'static str {
         match self.core.has_topology() || self.core.is_standby() {
-            true => view.state().role().word(),
+            true => view.state().role().as_str(),
             false => "",
         }
     }

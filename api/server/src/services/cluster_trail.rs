@@ -147,14 +147,14 @@ fn entry(stored: TrailEntry) -> v1::ClusterTrailEntry {
             node,
             kind,
             detail,
-        } => build(stamp, SYSTEM, "alarm.raised", alarm(node, kind.word()), detail),
+        } => build(stamp, SYSTEM, "alarm.raised", alarm(node, kind.as_str()), detail),
         Command::ClearAlarm {
             stamp,
             node,
             kind,
             actor,
             reason,
-        } => build(stamp, actor, "alarm.cleared", alarm(node, kind.word()), reason),
+        } => build(stamp, actor, "alarm.cleared", alarm(node, kind.as_str()), reason),
         Command::Fence { stamp, term, cause } => {
             build(stamp, SYSTEM, "cluster.fenced", epoch(term.epoch), &fence_reason(cause))
         }

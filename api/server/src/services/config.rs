@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::v1::{self, config_service_server::ConfigService};
 use raft::View;
 use statemachine::{
-    Record, Recorded, Rejection, Revision, RollbackConfig, SetConfig, SetConfigWithWitness,
+    Record, RecordedUnit, Rejection, Revision, RollbackConfig, SetConfig, SetConfigWithWitness,
     record::{Config, Definition, EXTRA_WEIGHT, Kind, Overrides, Settings, definition},
 };
 use tonic::{Request, Response, Status};
@@ -200,7 +200,7 @@ impl Api {
 }
 
 /// Returns the settings version that a revision created.
-fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
+fn version(recorded: &RecordedUnit) -> Option<v1::ConfigVersion> {
     let unit = &recorded.unit;
     let change = unit
         .changes()
@@ -268,7 +268,7 @@ fn setting_change(name: &str, definition: &Definition, before: u64, after: u64) 
         after,
         before_choice: convert::choice(definition, before),
         after_choice: convert::choice(definition, after),
-        unit: definition.unit.word().to_owned(),
+        unit: definition.unit.as_str().to_owned(),
         before_text: convert::setting_text(definition, before),
         after_text: convert::setting_text(definition, after),
     })

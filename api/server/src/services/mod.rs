@@ -139,7 +139,7 @@ impl Api {
         let (metadata, _, mut message) = request.into_parts();
         let context = self
             .core
-            .prepare(&call, metadata.as_ref(), &mut message)
+            .build_mutation_context(&call, metadata.as_ref(), &mut message)
             .map_err(refusal)?;
         let has_key = context.is_repeatable();
         serve(context, message)

@@ -84,7 +84,7 @@ impl PeerService for Api {
                 remove_metadata: message.remove_metadata,
             };
             let text_fields = [&message.role, &message.region, &message.zone];
-            let attributes_only = text_fields.iter().all(|word| word.is_none()) && message.weight.is_none();
+            let attributes_only = text_fields.iter().all(|field| field.is_none()) && message.weight.is_none();
             if attributes_only && message.endpoints.is_empty() {
                 return Ok(attributes.into());
             }

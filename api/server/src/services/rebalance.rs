@@ -38,7 +38,7 @@ impl RebalanceService for Api {
             let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             let found = mesh.plan(&id).zip(mesh.plan_body(&id));
-            let (plan, body) = found.ok_or_else(|| Error::not_found(Kind::Plan.word(), id.as_str()))?;
+            let (plan, body) = found.ok_or_else(|| Error::not_found(Kind::Plan.as_str(), id.as_str()))?;
             Ok(self.respond_record(mesh.position().revision, plan.meta.etag(), convert::plan(plan, body)))
         })
         .await
@@ -92,7 +92,7 @@ impl RebalanceService for Api {
             let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
             check_level(mesh.feature_level())?;
-            let mode = |value| RebalanceMode::from_setting(value).word().to_owned();
+            let mode = |value| RebalanceMode::from_setting(value).as_str().to_owned();
             let steady = Rebalancer::default();
             let record = mesh.rebalancer().unwrap_or(&steady);
             let shown = v1::Rebalancer {
@@ -223,7 +223,7 @@ fn check_level(current: u32) -> Result<(), Error> {
 fn explanation(found: Explanation) -> v1::RebalancerExplanation {
     v1::RebalancerExplanation {
         summary: found.summary,
-        state: found.state.word().to_owned(),
+        state: found.state.as_str().to_owned(),
         plan: found.plan.map(|id| id.to_string()).unwrap_or_default(),
         peers: found.peers.iter().map(convert::peer_load).collect(),
         guardrails: found.guardrails.iter().map(convert::guardrail).collect(),

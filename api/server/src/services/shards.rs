@@ -51,7 +51,7 @@ fn missing_shard_error(mesh: &MeshState, id: &ShardId) -> Error {
     let hint = format!(
         "namespace `{0}` is split into shards {limit}, and is {1}; `mesh shards list --namespace {0}` shows them",
         namespace.id,
-        namespace.phase.word()
+        namespace.phase.as_str()
     );
     Error::not_found("shard", &id).measured(id, limit).hint(hint)
 }

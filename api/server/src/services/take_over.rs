@@ -175,8 +175,8 @@ impl Api {
         if context.is_dry_run() {
             let approvers = protection::approvers(&view.state().mesh, &context.call.method.action);
             if approvers != Approvers::None {
-                approvers.word().clone_into(&mut message.needs_approval);
-                metadata.insert(APPROVAL_NEEDED, HeaderValue::from_static(approvers.word()));
+                approvers.as_str().clone_into(&mut message.needs_approval);
+                metadata.insert(APPROVAL_NEEDED, HeaderValue::from_static(approvers.as_str()));
             }
             message.confirm = self.core.cluster.to_string();
             preview::attach(&mut metadata, &mut extensions, message);

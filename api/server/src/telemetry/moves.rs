@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use prometheus_client::metrics::{counter::Counter, family::Family};
-use statemachine::{Event, Outcome, Recorded};
+use statemachine::{Event, Outcome, RecordedUnit};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio_util::sync::CancellationToken;
 
@@ -12,7 +12,7 @@ use super::metrics::MoveLabels;
 /// Reads the broadcast of applied units until the server stops. Units missed by lagging are not counted.
 pub(crate) async fn count(
     moves: Family<MoveLabels, Counter>,
-    mut units: broadcast::Receiver<Arc<Recorded>>,
+    mut units: broadcast::Receiver<Arc<RecordedUnit>>,
     stop: CancellationToken,
 ) {
     loop {
@@ -33,7 +33,7 @@ pub(crate) async fn count(
 }
 
 /// Returns the outcome of each move that a unit ended.
-fn move_outcomes(recorded: &Recorded) -> impl Iterator<Item = &'static str> {
+fn move_outcomes(recorded: &RecordedUnit) -> impl Iterator<Item = &'static str> {
     let unit = &recorded.unit;
     let events = match &unit.outcome {
         Outcome::Applied { events, .. } => events.as_slice(),

@@ -52,7 +52,7 @@ impl ContactMonitor {
     }
 
     /// Returns the error that ends a watch, if a check has failed since the watch began.
-    pub(super) fn check_since(&self, opened_at: Instant) -> Result<(), Error> {
+    pub(super) fn check_not_lost_since(&self, opened_at: Instant) -> Result<(), Error> {
         match &*self.failure.lock() {
             Some((at, error)) if *at >= opened_at => Err(error.clone()),
             Some(_) | None => Ok(()),

@@ -1,4 +1,4 @@
-//! The feed that all watches of one subject share: recent messages, each encoded once, and the waiting watchers.
+//! The feed that all watches of one filter share: recent messages, each encoded once, and the waiting watchers.
 
 use std::{
     collections::VecDeque,
@@ -11,10 +11,10 @@ use std::{
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use statemachine::{Epoch, Hash, MeshId, MeshState, Position, Recorded, Revision};
+use statemachine::{Epoch, Hash, MeshId, MeshState, Position, RecordedUnit, Revision};
 use tokio::time::Instant;
 
-use super::{frames::Event, subject::Subject};
+use super::{filter::WatchFilter, frames::Event};
 
 /// The memory budget that the messages of all feeds share.
 #[derive(Debug)]
@@ -32,9 +32,9 @@ impl Budget {
     }
 }
 
-/// The messages and watchers of one subject.
+/// The messages and watchers of one filter.
 pub(crate) struct Feed {
-    pub(crate) subject: Subject,
+    pub(crate) filter: WatchFilter,
     pub(crate) mesh: MeshId,
     /// Counts the change messages sent to watchers.
     pub(crate) sent: Counter,
@@ -77,9 +77,9 @@ pub(crate) enum FeedPoll {
 }
 
 impl Feed {
-    pub(crate) fn new(subject: Subject, mesh: MeshId, head: Position, sent: Counter, budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(subject: WatchFilter, mesh: MeshId, head: Position, sent: Counter, budget: Arc<Budget>) -> Self {
         Self {
-            subject,
+            filter: subject,
             mesh,
             sent,
             budget,
@@ -178,7 +178,7 @@ impl Feed {
         {
             return Arc::clone(event);
         }
-        let event = Arc::new(self.subject.progress(at, epoch, &self.mesh));
+        let event = Arc::new(self.filter.progress(at, epoch, &self.mesh));
         if at == inner.head {
             inner.progress = Some(Arc::clone(&event));
         }
@@ -186,8 +186,8 @@ impl Feed {
     }
 
     /// Appends the next revision, without waking the watchers.
-    pub(crate) fn push(&self, recorded: &Recorded, previous: Hash, current: &MeshState) {
-        let event = self.subject.event(recorded, previous, &self.mesh, current);
+    pub(crate) fn push(&self, recorded: &RecordedUnit, previous: Hash, current: &MeshState) {
+        let event = self.filter.event(recorded, previous, &self.mesh, current);
         let mut inner = self.inner.lock();
         inner.head = recorded.unit.position;
         if let Some(event) = event {

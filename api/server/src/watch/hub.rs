@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use raft::View;
-use statemachine::{Hash, MeshId, Position, Record, Recorded, Revision};
+use statemachine::{Hash, MeshId, Position, Record, RecordedUnit, Revision};
 use tokio::{
     sync::{
         Notify,
@@ -27,8 +27,8 @@ use tokio::{
 use super::{
     contact::ContactMonitor,
     feed::{Budget, Feed},
+    filter::WatchFilter,
     replay,
-    subject::Subject,
 };
 use crate::{
     core::Core,
@@ -71,7 +71,7 @@ struct Inner {
     /// The audit chain's hash at `head`.
     chain: Hash,
     /// The most recent consecutive revisions, each with the chain's hash before it.
-    recent: VecDeque<(Arc<Recorded>, Hash)>,
+    recent: VecDeque<(Arc<RecordedUnit>, Hash)>,
     recent_bytes: usize,
     feeds: BTreeMap<Vec<String>, Weak<Feed>>,
 }
@@ -101,8 +101,8 @@ impl Hub {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns the feed of a subject, which all its watches share.
-    pub(crate) fn feed(&self, subject: Subject, mesh: &MeshId, sent: Counter) -> Arc<Feed> {
+    /// Returns the feed of a filter, which all its watches share.
+    pub(crate) fn feed(&self, subject: WatchFilter, mesh: &MeshId, sent: Counter) -> Arc<Feed> {
         let mut inner = self.inner.lock();
         if let Some(feed) = inner.feeds.get(&subject.key).and_then(Weak::upgrade) {
             return feed;
@@ -129,7 +129,7 @@ impl Hub {
     }
 
     /// Runs until the server stops.
-    pub(crate) async fn run(self: Arc<Self>, core: Arc<Core>, mut units: broadcast::Receiver<Arc<Recorded>>) {
+    pub(crate) async fn run(self: Arc<Self>, core: Arc<Core>, mut units: broadcast::Receiver<Arc<RecordedUnit>>) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // True if missed revisions must be read from history.
@@ -209,7 +209,12 @@ impl Hub {
     }
 
     /// Processes a revision and those already queued behind it. Returns false if there is a gap.
-    fn process_batch(&self, core: &Core, first: Arc<Recorded>, units: &mut broadcast::Receiver<Arc<Recorded>>) -> bool {
+    fn process_batch(
+        &self,
+        core: &Core,
+        first: Arc<RecordedUnit>,
+        units: &mut broadcast::Receiver<Arc<RecordedUnit>>,
+    ) -> bool {
         let mut is_contiguous = self.process_revision(core, first);
         for _ in 1..BURST_MAX {
             if !is_contiguous {
@@ -232,7 +237,7 @@ impl Hub {
     }
 
     /// Processes one revision. Returns false if it does not follow the head.
-    fn process_revision(&self, core: &Core, recorded: Arc<Recorded>) -> bool {
+    fn process_revision(&self, core: &Core, recorded: Arc<RecordedUnit>) -> bool {
         let (feeds, previous) = {
             let mut inner = self.inner.lock();
             if recorded.unit.parent != inner.head {
@@ -314,7 +319,7 @@ impl Hub {
 }
 
 impl Inner {
-    fn cache_recent(&mut self, recorded: Arc<Recorded>, previous: Hash, bytes_max: usize) {
+    fn cache_recent(&mut self, recorded: Arc<RecordedUnit>, previous: Hash, bytes_max: usize) {
         self.recent_bytes += cost(&recorded);
         self.recent.push_back((recorded, previous));
         while self.recent.len() > RECENT_MAX || self.recent_bytes > bytes_max {
@@ -327,6 +332,6 @@ impl Inner {
 }
 
 /// Estimates a revision's memory use: its encoded bytes and its decoded records.
-fn cost(recorded: &Recorded) -> usize {
+fn cost(recorded: &RecordedUnit) -> usize {
     4 * recorded.bytes.len() + 512
 }

@@ -1,6 +1,6 @@
 //! Watches: streams of changes from any position.
 //!
-//! One [`Hub`] follows the node's history. Watches of one subject share a [`feed::Feed`], which encodes every message
+//! One [`Hub`] follows the node's history. Watches of one filter share a [`feed::Feed`], which encodes every message
 //! once. Each watch ([`watcher::Watcher`]) holds only its position. A watch that falls behind its feed reads from
 //! history until it catches up. So a watch either continues without a gap or ends with an error.
 
@@ -9,12 +9,12 @@ mod contact;
 mod endpoints;
 mod existence;
 mod feed;
+mod filter;
 mod frames;
 mod hub;
 mod replay;
 mod request;
 mod snapshot;
-mod subject;
 #[cfg(test)]
 mod tests;
 mod watcher;
@@ -31,8 +31,8 @@ use tonic::body::Body;
 use self::{
     confinement::ConfinedTarget,
     existence::RequiredRecords,
+    filter::{WatchFilter, WatchOptions},
     snapshot::Snapshot,
-    subject::{Subject, WatchOptions},
     watcher::{Subscriber, WatchStart, Watcher},
 };
 pub(crate) use self::{frames::Wire, hub::Hub};
@@ -83,7 +83,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     } = request;
     let method = call.method;
     let level = core.handle.view().state().mesh.feature_level();
-    let (mut subject, watch_options) = Subject::parse(method, message, level)?;
+    let (mut subject, watch_options) = WatchFilter::parse(method, message, level)?;
     let target = ConfinedTarget::of(core, &call, message)?;
     let interval = interval(&watch_options)?;
     let permit = core.permits.watch(call.principal.as_ref().into())?;
@@ -139,7 +139,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
 /// Returns the view that a watch opens on, and the position of its resume token if it has one.
 async fn start(
     core: &Core,
-    subject: &Subject,
+    subject: &WatchFilter,
     watch_options: &WatchOptions,
     required: &RequiredRecords,
     (headers, wire): (&HeaderMap, Wire),
@@ -221,7 +221,7 @@ fn interval(watch_options: &WatchOptions) -> Result<Duration, Error> {
 }
 
 /// Returns the first position and the snapshot of a watch without a resume token.
-fn initial_position(subject: &Subject, watch_options: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
+fn initial_position(subject: &WatchFilter, watch_options: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
     let mesh = &view.state().mesh;
     match (watch_options.snapshot, subject.is_audit()) {
         (false, _) => (mesh.position(), None),

@@ -108,7 +108,7 @@ fn filter_units(feed: &Feed, after: Position, units: ChainedUnits, view: &View) 
     let upto = units.last().map_or(after, |(recorded, _)| recorded.unit.position);
     let events = units
         .iter()
-        .filter_map(|(recorded, previous)| feed.subject.event(recorded, *previous, &feed.mesh, &view.state().mesh))
+        .filter_map(|(recorded, previous)| feed.filter.event(recorded, *previous, &feed.mesh, &view.state().mesh))
         .map(Arc::new)
         .collect();
     HistoryBatch { events, upto }

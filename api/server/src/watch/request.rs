@@ -4,7 +4,7 @@ use prost_types::Duration as ProtoDuration;
 use proto::v1;
 use statemachine::record::Kind;
 
-use super::subject::{Filters, KINDS, OPT_IN_KINDS, Selection, WatchOptions, records};
+use super::filter::{Filters, KINDS, OPT_IN_KINDS, Selection, WatchOptions, records};
 use crate::{Error, read::filter};
 
 /// A request's selection, its common options, and the parameters of its [`crate::read::cursor::Filter`] as text.
@@ -47,9 +47,9 @@ pub(super) fn all(request: v1::WatchRequest, level: u32) -> ParsedRequest {
     kinds.dedup();
     let mut wanted = Vec::new();
     for word in &kinds {
-        let known = KINDS.iter().find(|kind| kind.word() == word.as_str());
+        let known = KINDS.iter().find(|kind| kind.as_str() == word.as_str());
         let kind = known.ok_or_else(|| {
-            let words: Vec<&str> = KINDS.iter().map(|kind| kind.word()).collect();
+            let words: Vec<&str> = KINDS.iter().map(|kind| kind.as_str()).collect();
             Error::invalid("kinds", format!("the kinds are {}", words.join(", ")))
         })?;
         wanted.push(*kind);

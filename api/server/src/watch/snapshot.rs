@@ -10,8 +10,8 @@ use statemachine::{
 };
 
 use super::{
+    filter::{KINDS, WatchFilter},
     frames::{self, Event},
-    subject::{KINDS, Subject},
 };
 use crate::wire::convert;
 
@@ -41,7 +41,7 @@ enum SnapshotCursor {
 
 impl SnapshotCursor {
     /// Returns the start of the first requested kind from `KINDS[from]` on.
-    fn of(subject: &Subject, from: usize) -> Self {
+    fn of(subject: &WatchFilter, from: usize) -> Self {
         let wanted = KINDS.iter().skip(from).find(|kind| subject.kinds().contains(kind));
         match wanted {
             Some(Kind::Cluster) => Self::Clusters(None),
@@ -77,7 +77,7 @@ struct Chunk {
 
 impl Chunk {
     /// Adds a record if it is selected. Returns true if the chunk is full.
-    fn add(&mut self, subject: &Subject, record: &Record) -> bool {
+    fn add(&mut self, subject: &WatchFilter, record: &Record) -> bool {
         if subject.selects(record)
             && let Some(mut message) = api_records::record(record)
         {
@@ -98,7 +98,7 @@ impl Chunk {
     /// Adds records until the chunk is full. Returns the record that filled it, if one did.
     fn add_all<'a, T>(
         &mut self,
-        subject: &Subject,
+        subject: &WatchFilter,
         mut records: impl Iterator<Item = &'a Arc<T>>,
         wrap: fn(Arc<T>) -> Record,
     ) -> Option<&'a Arc<T>> {
@@ -107,7 +107,7 @@ impl Chunk {
 }
 
 impl Snapshot {
-    pub(crate) fn new(subject: &Subject, mesh: MeshState) -> Self {
+    pub(crate) fn new(subject: &WatchFilter, mesh: MeshState) -> Self {
         let place = SnapshotCursor::of(subject, 0);
         Self { mesh, cursor: place }
     }
@@ -117,7 +117,7 @@ impl Snapshot {
     }
 
     /// Returns the next chunk, and true if it is the last.
-    pub(crate) fn next(&mut self, subject: &Subject, mesh: &statemachine::MeshId) -> (Event, bool) {
+    pub(crate) fn next(&mut self, subject: &WatchFilter, mesh: &statemachine::MeshId) -> (Event, bool) {
         let mut chunk = Chunk {
             items: Vec::new(),
             bytes: 0,
@@ -144,7 +144,7 @@ impl Snapshot {
     }
 
     /// Adds records of the current kind. Returns true if the chunk is full or the snapshot is complete.
-    fn fill(&mut self, subject: &Subject, chunk: &mut Chunk) -> bool {
+    fn fill(&mut self, subject: &WatchFilter, chunk: &mut Chunk) -> bool {
         let mesh = &self.mesh;
         // `resume` is the position to continue from within the kind, if the chunk filled up.
         let (kind, resume) = match &self.cursor {

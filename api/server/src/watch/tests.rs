@@ -8,7 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use proto::{methods, v1};
 use statemachine::{
-    Change, Hash, MeshId, MeshState, Origin, Outcome, Position, Record, Recorded, Rejection, Revision, Stamp,
+    Change, Hash, MeshId, MeshState, Origin, Outcome, Position, Record, RecordedUnit, Rejection, Revision, Stamp,
     TimelineId, Unit,
     record::{Attributes, Health, Meta, Peer, PeerStatus},
 };
@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use super::{
     feed::{Budget, Feed, FeedPoll},
+    filter::WatchFilter,
     frames::{Event, Wire},
-    subject::Subject,
 };
 
 fn at(revision: u64) -> Position {
@@ -61,7 +61,7 @@ fn peer(id: &str, zone: &str, changed: u64) -> Record {
     }))
 }
 
-fn recorded(revision: u64, outcome: Outcome) -> Recorded {
+fn recorded(revision: u64, outcome: Outcome) -> RecordedUnit {
     let unit = Unit {
         position: at(revision),
         parent: at(revision - 1),
@@ -71,7 +71,7 @@ fn recorded(revision: u64, outcome: Outcome) -> Recorded {
         target: "peer/p".into(),
         outcome,
     };
-    Recorded {
+    RecordedUnit {
         bytes: unit.encode().into(),
         unit,
         chain: Hash::default(),
@@ -79,7 +79,7 @@ fn recorded(revision: u64, outcome: Outcome) -> Recorded {
     }
 }
 
-fn applied(revision: u64, changes: Vec<(Option<Record>, Option<Record>)>) -> Recorded {
+fn applied(revision: u64, changes: Vec<(Option<Record>, Option<Record>)>) -> RecordedUnit {
     let changes = changes.into_iter().map(|(before, after)| Change { before, after });
     let outcome = Outcome::Applied {
         changes: changes.collect(),
@@ -88,12 +88,12 @@ fn applied(revision: u64, changes: Vec<(Option<Record>, Option<Record>)>) -> Rec
     recorded(revision, outcome)
 }
 
-fn subject(action: &str, message: &impl Message) -> Subject {
+fn subject(action: &str, message: &impl Message) -> WatchFilter {
     let method = methods::by_action(action).unwrap();
-    Subject::parse(method, &message.encode_to_vec(), 3).unwrap().0
+    WatchFilter::parse(method, &message.encode_to_vec(), 3).unwrap().0
 }
 
-fn decoded(event: &Event, subject: &Subject) -> v1::WatchMessage {
+fn decoded(event: &Event, subject: &WatchFilter) -> v1::WatchMessage {
     let bytes = event.encoded_for(Wire::Grpc, &subject.method.output);
     v1::WatchMessage::decode(&bytes[5..]).unwrap()
 }
@@ -234,9 +234,9 @@ async fn feed_reset_sends_all_watchers_to_history() {
 #[test]
 fn progress_message_carries_a_resume_token() {
     let feed = feed(1 << 20);
-    let message = decoded(&feed.progress(at(1), None), &feed.subject);
+    let message = decoded(&feed.progress(at(1), None), &feed.filter);
     assert_eq!(message.revision, 1);
-    let cursor = crate::read::cursor::Cursor::decode(&message.token, &mesh(), feed.subject.filter).unwrap();
+    let cursor = crate::read::cursor::Cursor::decode(&message.token, &mesh(), feed.filter.filter).unwrap();
     assert_eq!(cursor.position, at(1));
 }
 
@@ -302,7 +302,7 @@ fn tokens_are_those_of_the_first_release() {
     ] {
         let method = methods::by_action(action).unwrap();
         let message = proto::json::read(&method.input, request.as_bytes()).unwrap();
-        let (subject, _) = Subject::parse(method, &message.encode_to_vec(), 2).unwrap();
+        let (subject, _) = WatchFilter::parse(method, &message.encode_to_vec(), 2).unwrap();
         let expected = format!("{MESH_AND_POSITION}{filter}");
         assert_eq!(subject.token(&mesh(), position), expected, "{action} {request}");
     }

@@ -1,5 +1,5 @@
 //! The response body of one watch. It holds only its position; messages are shared with all watches of the same
-//! subject.
+//! filter.
 
 use std::{
     collections::VecDeque,
@@ -101,7 +101,13 @@ enum Stage {
 }
 
 impl Watcher {
-    pub(crate) fn new(core: Arc<Core>, hub: Arc<Hub>, feed: Arc<Feed>, caller: Subscriber, start: WatchStart) -> Self {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        hub: Arc<Hub>,
+        feed: Arc<Feed>,
+        subscriber: Subscriber,
+        start: WatchStart,
+    ) -> Self {
         let WatchStart {
             at,
             begun,
@@ -109,14 +115,13 @@ impl Watcher {
             progress_at,
         } = start;
         let (key, resets) = feed.register(at.revision);
-        let standing = caller.call.certificate_trust.clone();
-        let withdrawn =
-            standing.map(|standing| -> BoxFuture<'static, ()> { Box::pin(async move { standing.revoked().await }) });
+        let trust = subscriber.call.certificate_trust.clone();
+        let withdrawn = trust.map(|trust| -> BoxFuture<'static, ()> { Box::pin(async move { trust.revoked().await }) });
         Self {
             core,
             hub,
             feed,
-            subscriber: caller,
+            subscriber,
             key,
             resets,
             at,
@@ -141,7 +146,7 @@ impl Watcher {
         self.core.check_state_intact()?;
         // A stale snapshot that the client asked for is sent to its end.
         if self.is_resumable {
-            self.hub.contact.check_since(self.began)?;
+            self.hub.contact.check_not_lost_since(self.began)?;
         }
         self.core.check_not_revoked(&self.subscriber.call.principal)?;
         if self
@@ -178,7 +183,7 @@ impl Watcher {
 
     /// Runs after a message was chosen, so that the checked state is at least as new as the message.
     fn check_confinement(&mut self) -> Result<(), Error> {
-        let Some(confinement) = &self.feed.subject.confinement else {
+        let Some(confinement) = &self.feed.filter.confinement else {
             return Ok(());
         };
         let checked = confinement.check_current(&self.core.handle.view().state().mesh);
@@ -236,7 +241,7 @@ impl Watcher {
     }
 
     fn send_event(&mut self, event: &Event, now: Instant) -> FramePoll {
-        let bytes = event.encoded_for(self.subscriber.wire, &self.feed.subject.method.output);
+        let bytes = event.encoded_for(self.subscriber.wire, &self.feed.filter.method.output);
         self.last_sent = Some(now);
         self.progress_at = now + self.subscriber.interval;
         Poll::Ready(Some(Ok(Frame::data(bytes))))
@@ -256,7 +261,7 @@ impl Watcher {
             match &mut self.stage {
                 Stage::Begun(_) => return Ok(self.begin(now)),
                 Stage::Snapshot(snapshot) => {
-                    let (chunk, last) = snapshot.next(&self.feed.subject, &self.feed.mesh);
+                    let (chunk, last) = snapshot.next(&self.feed.filter, &self.feed.mesh);
                     if last {
                         self.is_resumable = true;
                         self.stage = Stage::Live;
@@ -325,7 +330,7 @@ impl Watcher {
         if let Some(snapshot) = snapshot {
             self.stage = Stage::Snapshot(Box::new(snapshot));
         }
-        let bytes = begun.encoded_for(self.subscriber.wire, &self.feed.subject.method.output);
+        let bytes = begun.encoded_for(self.subscriber.wire, &self.feed.filter.method.output);
         self.last_sent = Some(now);
         Poll::Ready(Some(Ok(Frame::data(match self.subscriber.wire {
             Wire::Grpc => bytes,
@@ -341,7 +346,7 @@ impl Watcher {
     fn end(&mut self, error: Error) -> Frame<Bytes> {
         self.end_code = Some(error.code().as_str());
         let error = match self.is_resumable {
-            true => error.with(|problem| problem.token = self.feed.subject.token(&self.feed.mesh, self.at)),
+            true => error.with(|problem| problem.token = self.feed.filter.token(&self.feed.mesh, self.at)),
             false => error,
         };
         let request_id = &self.subscriber.call.request_id;

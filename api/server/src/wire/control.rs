@@ -29,7 +29,7 @@ fn is_common(name: &str) -> bool {
 ///
 /// # Errors
 /// `invalid_argument`, with the intended header or the allowed values.
-pub(crate) fn check(given: &HeaderMap) -> Result<(), Error> {
+pub(crate) fn check_headers(given: &HeaderMap) -> Result<(), Error> {
     for (name, value) in given.iter().filter(|(name, _)| !is_common(name.as_str())) {
         let Some(intended) = names::suggest_header(name.as_str()) else {
             continue;
@@ -61,7 +61,7 @@ mod tests {
             .iter()
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
             .collect();
-        check(&given).err().map(|error| error.to_string())
+        check_headers(&given).err().map(|error| error.to_string())
     }
 
     #[test]

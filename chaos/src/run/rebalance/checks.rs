@@ -8,7 +8,7 @@ use statemachine::{
 };
 
 use super::Step;
-use crate::{fleet::watchman::Observations, invariants::Findings};
+use crate::{fleet::ownership::Observations, invariants::Findings};
 
 /// A running plan has to make its next step within this time after a fault.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);

@@ -22,8 +22,8 @@ use super::{IDLE_MAX, Options, Plant};
 use crate::{
     fleet::{
         load::Traffic,
+        ownership::{Observations, OwnershipChecker},
         peer::SimulatedPeer,
-        watchman::{Observations, OwnershipChecker},
     },
     history::Record,
     invariants::Findings,

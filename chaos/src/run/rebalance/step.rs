@@ -116,13 +116,13 @@ fn controller_transition(before: &Rebalancer, after: &Rebalancer) -> Option<Tran
 impl fmt::Display for Transition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Controller(state) => write!(f, "controller {}", state.word()),
+            Self::Controller(state) => write!(f, "controller {}", state.as_str()),
             Self::PeerListed => f.write_str("peer listed"),
-            Self::Plan(state) => write!(f, "plan {}", state.word()),
+            Self::Plan(state) => write!(f, "plan {}", state.as_str()),
             Self::Paused => f.write_str("plan paused"),
             Self::Resumed => f.write_str("plan resumed"),
             Self::PlanAdvanced => f.write_str("plan advanced"),
-            Self::Move(step) => write!(f, "move {}", step.word()),
+            Self::Move(step) => write!(f, "move {}", step.as_str()),
             Self::Switched => f.write_str("move switched"),
             Self::Abandoned => f.write_str("move abandoned"),
         }

@@ -45,7 +45,7 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
         id: args.id,
         ..ApproveApprovalRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = client.approve_approval(request).await?;
     if args.mutation.dry_run && preview::try_print_document(app, &response.message, &response.meta)? {
         return Ok(());

@@ -26,7 +26,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.id,
         ..RejectApprovalRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = client.reject_approval(request).await?;
     let approval = &response.message;
     if args.mutation.dry_run && preview::try_print_document(app, approval, &response.meta)? {

@@ -25,7 +25,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         subject: args.subject,
         ..LiftRevocationRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = client.lift_revocation(request).await?;
     super::show(app, &response, args.mutation.dry_run, "accepted again")
 }

@@ -34,7 +34,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         confirm: args.confirm.unwrap_or_default(),
         ..RevokeCredentialsRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = client.revoke_credentials(request).await?;
     super::show(app, &response, args.mutation.dry_run, "revoked")
 }

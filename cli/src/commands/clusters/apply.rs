@@ -12,7 +12,7 @@ use crate::{
     document::Document,
     failure::Failure,
     labels,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
 };
 
 /// Maximum size of a descriptor file.
@@ -96,10 +96,10 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
             ..ApplyClusterRequest::default()
         },
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let read_current = || client.get_cluster(GetClusterRequest { id: request.id.clone() });
     let call = || client.apply_cluster(request.clone());
-    mutation::run(app, &args.mutation, Effect::Changed("applied"), read_current, call).await?;
+    mutation::run(app, &args.mutation, ResultVerb::Changed("applied"), read_current, call).await?;
     Ok(())
 }
 

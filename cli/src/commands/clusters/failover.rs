@@ -10,7 +10,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::{Show as _, enum_label, replication::failover::render_checks, sanitize, shell_quote},
     wait::{self, WaitArgs},
 };
@@ -53,7 +53,7 @@ where
     M: Method<Request: Mutation, Response = Cluster>,
 {
     let client = app.client()?;
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let options = CallOptions {
         timeout: (*app.context()?.timeout_origin() == Origin::Default).then_some(REQUEST_TIMEOUT),
         ..CallOptions::default()
@@ -84,7 +84,7 @@ where
         return Ok(app.suggest_next("mesh replication status")?);
     }
     if args.mutation.dry_run || cluster.operation.is_empty() {
-        let effect = Effect::Changed(if kind == FailoverKind::Demote {
+        let effect = ResultVerb::Changed(if kind == FailoverKind::Demote {
             "demoted"
         } else {
             "promoted"

@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     history_loss,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::Format,
 };
 
@@ -26,7 +26,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         to_revision: args.to,
         ..RollbackConfigRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let dry_run_request = RollbackConfigRequest {
         dry_run: true,
         idempotency_key: String::new(),
@@ -39,7 +39,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         _ => Vec::new(),
     };
     let call = || client.rollback_config(request.clone());
-    let response = mutation::run(app, &args.mutation, Effect::Changed("rolled back"), read_current, call).await?;
+    let response = mutation::run(
+        app,
+        &args.mutation,
+        ResultVerb::Changed("rolled back"),
+        read_current,
+        call,
+    )
+    .await?;
     super::print_values(app, &response.message, |setting| {
         let before = before.iter().find(|before| before.name == setting.name);
         before.is_some_and(|before| before.value != setting.value)

@@ -9,7 +9,7 @@ use crate::{
     app::App,
     failure::Failure,
     history_loss, labels,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
 };
 
 /// Arguments of `mesh config set`. Settings that are not named stay unchanged.
@@ -32,7 +32,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         settings: build_patch(args.settings, args.reset)?,
         ..PatchConfigRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let dry_run_request = PatchConfigRequest {
         dry_run: true,
         idempotency_key: String::new(),
@@ -41,7 +41,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     history_loss::confirm(app, &args.mutation, client.patch_config(dry_run_request)).await?;
     let read_current = || client.get_config(GetConfigRequest {});
     let call = || client.patch_config(request.clone());
-    let response = mutation::run(app, &args.mutation, Effect::Changed("set"), read_current, call).await?;
+    let response = mutation::run(app, &args.mutation, ResultVerb::Changed("set"), read_current, call).await?;
     super::print_values(app, &response.message, |setting| {
         request.settings.contains_key(&setting.name)
     })?;

@@ -36,7 +36,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             .map_or(0, |keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)),
         ..CompactHistoryRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let needs_prompt = !args.mutation.yes && !args.mutation.dry_run;
     let loss = match needs_prompt && app.streams.can_prompt {
         true => preview_loss(&client, &request).await,

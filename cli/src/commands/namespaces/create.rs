@@ -11,7 +11,7 @@ use super::{PolicyArgs, rebalance::RebalanceArgs};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::shell_quote,
     values,
     wait::WaitArgs,
@@ -76,7 +76,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         rebalance: args.rules.apply_to(RebalancePolicy::default()),
         ..CreateNamespaceRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
         let created = client.create_namespace(request.clone()).await?.message;
         require_support(&request, &created)?;
@@ -86,7 +86,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.create_namespace(request.clone());
-    let response = mutation::run(app, &args.mutation, Effect::Changed("created"), read_current, call).await?;
+    let response = mutation::run(app, &args.mutation, ResultVerb::Changed("created"), read_current, call).await?;
     require_support(&request, &response.message)?;
     super::print_watch_hint(app, &response);
     explain_owners(app, &client, &request).await;

@@ -5,7 +5,7 @@ use proto::v1::{DeleteNamespaceRequest, GetNamespaceRequest};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::sanitize,
     prompt, values,
     wait::WaitArgs,
@@ -44,14 +44,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         confirm: args.confirm,
         ..DeleteNamespaceRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
         let changed = client.delete_namespace(request).await?.message;
         return super::wait_and_show(app, &client, &changed, &args.wait).await;
     }
     let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.delete_namespace(request.clone());
-    let response = mutation::run(app, &args.mutation, Effect::Changed("deleting"), read_current, call).await?;
+    let response = mutation::run(app, &args.mutation, ResultVerb::Changed("deleting"), read_current, call).await?;
     super::print_watch_hint(app, &response);
     Ok(())
 }

@@ -6,7 +6,7 @@ use super::{PolicyArgs, rebalance::RebalanceArgs};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     values,
 };
 
@@ -51,9 +51,9 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
         rebalance,
         ..SetNamespacePolicyRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let read_current = || client.get_namespace(get());
     let call = || client.set_namespace_policy(request.clone());
-    mutation::run(app, &args.mutation, Effect::Changed("changed"), read_current, call).await?;
+    mutation::run(app, &args.mutation, ResultVerb::Changed("changed"), read_current, call).await?;
     Ok(())
 }

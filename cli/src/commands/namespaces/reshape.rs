@@ -6,7 +6,7 @@ use proto::v1::{GetNamespaceRequest, ReshapeNamespaceRequest, SimulateShardsRequ
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::{format_count, percent, sanitize},
     prompt, values,
     wait::WaitArgs,
@@ -64,14 +64,21 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ),
     };
     prompt::confirm(app, confirmed, &question).await?;
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
         let changed = client.reshape_namespace(request).await?.message;
         return super::wait_and_show(app, &client, &changed, &args.wait).await;
     }
     let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.reshape_namespace(request.clone());
-    let response = mutation::run(app, &args.mutation, Effect::Changed("reshaping"), read_current, call).await?;
+    let response = mutation::run(
+        app,
+        &args.mutation,
+        ResultVerb::Changed("reshaping"),
+        read_current,
+        call,
+    )
+    .await?;
     super::print_watch_hint(app, &response);
     if args.mutation.dry_run && !app.format().is_json() {
         let summary = describe_moves(&client, &request).await?;

@@ -27,7 +27,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.id.clone(),
         ..CancelOperationRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = client.cancel_operation(request).await?;
     if args.mutation.dry_run {
         if preview::try_print_document(app, &response.message, &response.meta)? {

@@ -5,7 +5,7 @@ use proto::v1::DeregisterPeerRequest;
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::sanitize,
     prompt,
 };
@@ -27,14 +27,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.id.clone(),
         ..DeregisterPeerRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let call = || client.deregister_peer(request.clone());
     mutation::run_on_peer(
         app,
         &client,
         &args.id,
         &args.mutation,
-        Effect::Removed("deregistered"),
+        ResultVerb::Removed("deregistered"),
         call,
     )
     .await?;

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::{enum_label, sanitize},
     prompt,
     wait::{self, WaitArgs},
@@ -93,10 +93,10 @@ async fn drain_one(
         confirm: options.confirm,
         ..DrainPeerRequest::default()
     };
-    args.apply(&mut request);
+    args.copy_into(&mut request);
     if !wait.wait || args.dry_run {
         let call = || client.drain_peer(request.clone());
-        let response = mutation::run_on_peer(app, client, id, args, Effect::Changed("draining"), call).await?;
+        let response = mutation::run_on_peer(app, client, id, args, ResultVerb::Changed("draining"), call).await?;
         let operation = response.message.operation;
         if !operation.is_empty() && !args.dry_run {
             app.eprint_if_terminal(&format!(

@@ -33,7 +33,7 @@ pub async fn run(
         confirm: options.confirm,
         ..DrainPeersRequest::default()
     };
-    args.apply(&mut request);
+    args.copy_into(&mut request);
     if args.dry_run {
         return dry_run(app, client, request).await;
     }

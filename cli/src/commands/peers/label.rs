@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     labels::{self, Change},
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
 };
 
 /// Arguments of `mesh peers label`.
@@ -36,14 +36,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         remove_metadata,
         ..PatchPeerRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let call = || client.patch_peer(request.clone());
     mutation::run_on_peer(
         app,
         &client,
         &args.id,
         &args.mutation,
-        Effect::Changed("labelled"),
+        ResultVerb::Changed("labelled"),
         call,
     )
     .await?;

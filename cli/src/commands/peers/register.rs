@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     labels,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
 };
 
 /// The peer to add.
@@ -56,14 +56,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         weight: args.weight.unwrap_or(0),
         ..RegisterPeerRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let call = || client.register_peer(request.clone());
     mutation::run_on_peer(
         app,
         &client,
         &args.id,
         &args.mutation,
-        Effect::Changed("registered"),
+        ResultVerb::Changed("registered"),
         call,
     )
     .await?;

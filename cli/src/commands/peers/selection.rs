@@ -10,7 +10,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::{Format, json, sanitize},
 };
 
@@ -73,7 +73,7 @@ where
                 if args.dry_run {
                     app.print_line(&format!("peer/{} would be {done} (dry run)", sanitize(&peer.id)))?;
                 } else {
-                    mutation::show(app, &response, Effect::Changed(done))?;
+                    mutation::show(app, &response, ResultVerb::Changed(done))?;
                 }
             }
             Ok(response) => responses.push(response),

@@ -5,7 +5,7 @@ use proto::v1::PatchPeerRequest;
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
 };
 
 /// Arguments of `mesh peers set`. Omitted values stay unchanged.
@@ -45,10 +45,17 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         weight: args.weight,
         ..PatchPeerRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let call = || client.patch_peer(request.clone());
-    let response =
-        mutation::run_on_peer(app, &client, &args.id, &args.mutation, Effect::Changed("changed"), call).await?;
+    let response = mutation::run_on_peer(
+        app,
+        &client,
+        &args.id,
+        &args.mutation,
+        ResultVerb::Changed("changed"),
+        call,
+    )
+    .await?;
     if places_shards && !args.mutation.dry_run && !response.meta.replayed {
         app.eprint_if_terminal(
             "shards stay with their owners until their namespace is reshaped: `mesh shards simulate` shows what would \

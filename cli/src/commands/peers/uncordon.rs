@@ -6,7 +6,7 @@ use super::selection::{self, PeerSelector, Selection};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
 };
 
 /// Arguments of `mesh peers uncordon`.
@@ -21,16 +21,21 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let mut request = UncordonPeerRequest::default();
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let call = |id| client.uncordon_peer(UncordonPeerRequest { id, ..request.clone() });
     match args.selector.selection() {
         Selection::Several(selector) => {
             selection::apply_to_each(app, &client, &selector, &args.mutation, "uncordoned", call).await
         }
         Selection::One(id) => {
-            mutation::run_on_peer(app, &client, &id, &args.mutation, Effect::Changed("uncordoned"), || {
-                call(id.clone())
-            })
+            mutation::run_on_peer(
+                app,
+                &client,
+                &id,
+                &args.mutation,
+                ResultVerb::Changed("uncordoned"),
+                || call(id.clone()),
+            )
             .await?;
             Ok(())
         }

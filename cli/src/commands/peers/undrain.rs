@@ -7,7 +7,7 @@ use super::selection::{self, PeerSelector, Selection};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     wait::{self, WaitArgs},
 };
 
@@ -25,7 +25,7 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let mut request = UndrainPeerRequest::default();
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let call = |id| client.undrain_peer(UndrainPeerRequest { id, ..request.clone() });
     let id = match args.selector.selection() {
         // Each undrain is complete when its response arrives, so there is nothing to wait for.
@@ -39,9 +39,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Selection::One(id) => id,
     };
     if !args.wait.wait || args.mutation.dry_run {
-        let response = mutation::run_on_peer(app, &client, &id, &args.mutation, Effect::Changed("undrained"), || {
-            call(id.clone())
-        })
+        let response = mutation::run_on_peer(
+            app,
+            &client,
+            &id,
+            &args.mutation,
+            ResultVerb::Changed("undrained"),
+            || call(id.clone()),
+        )
         .await?;
         if !args.mutation.dry_run {
             explain_if_empty(app, &client, &response.message).await;

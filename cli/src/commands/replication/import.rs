@@ -97,7 +97,7 @@ impl Importer<'_> {
                 last: rest.is_empty(),
                 ..ImportTailRequest::default()
             };
-            self.args.apply(&mut request);
+            self.args.copy_into(&mut request);
             if self.requests > 0 {
                 // The conditions are about the state before the import, and each request needs its own key.
                 (request.if_revision, request.if_match) = (0, String::new());

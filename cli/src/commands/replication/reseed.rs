@@ -23,7 +23,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         confirm: args.confirm,
         ..ReseedRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = app.client()?.reseed(request).await?;
     if !args.mutation.dry_run {
         listing::show_response(app, &response.message, &name, |_| {

@@ -18,7 +18,7 @@ const HISTORY_SEARCH_MAX: u32 = 20;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
-    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id)]
+    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::parse_shard_id)]
     shard: Id,
     /// Show the shard as of this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
-    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id)]
+    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::parse_shard_id)]
     shard: Id,
     #[command(flatten)]
     page: listing::PageArgs,

@@ -19,7 +19,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::{Format, enum_label, shards},
     values,
     wait::WaitArgs,
@@ -29,7 +29,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
-    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id)]
+    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::parse_shard_id)]
     shard: Id,
     /// The new owner
     #[arg(long, value_name = "PEER", value_parser = values::id)]
@@ -48,13 +48,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         to: args.to.clone(),
         ..MoveShardRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     if !args.wait.wait || args.mutation.dry_run {
         let read_current = || client.get_shard(args.shard.get_request());
         let call = || client.move_shard(request.clone());
         if args.mutation.dry_run {
             let done = format!("moved to {}", args.to);
-            return mutation::run(app, &args.mutation, Effect::Changed(&done), read_current, call)
+            return mutation::run(app, &args.mutation, ResultVerb::Changed(&done), read_current, call)
                 .await
                 .map(drop);
         }
@@ -62,7 +62,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         let moving = response.message.moving.is_some();
         // The move completes at once if the peers do not take part in hand-offs.
         let done = if moving { "moving to" } else { "moved to" };
-        mutation::show(app, &response, Effect::Changed(&format!("{done} {}", args.to)))?;
+        mutation::show(app, &response, ResultVerb::Changed(&format!("{done} {}", args.to)))?;
         if moving {
             app.eprint_if_terminal(&format!("follow it with `mesh shards watch {} --snapshot`", args.shard));
         }

@@ -10,7 +10,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    mutation::{self, Effect, MutationArgs},
+    mutation::{self, MutationArgs, ResultVerb},
     output::{Format, format_count, json, sanitize},
     progress, values,
 };
@@ -45,7 +45,7 @@ impl Id {
 }
 
 /// Parses `orders/12`.
-pub fn id(text: &str) -> Result<Id, String> {
+pub fn parse_shard_id(text: &str) -> Result<Id, String> {
     let wrong = || "write NAMESPACE/NUMBER, such as orders/12".to_owned();
     let (namespace, number) = text.split_once('/').ok_or_else(wrong)?;
     let namespace = values::id(namespace).map_err(|why| format!("the namespace `{namespace}`: {why}"))?;
@@ -96,7 +96,7 @@ impl ShardSelector {
                     "name a namespace, such as `orders --all`, or omit --all",
                 )),
             },
-            false => id(&shard).map(Selection::One).map_err(|why| {
+            false => parse_shard_id(&shard).map(Selection::One).map_err(|why| {
                 Failure::usage(
                     format!("`{shard}` is not a shard"),
                     format!("{why}; `{shard} --all` selects every shard of a namespace"),
@@ -132,7 +132,7 @@ where
         Selection::One(id) => {
             let read_current = || client.get_shard(id.get_request());
             let call = || call(client.clone(), id.clone());
-            mutation::run(app, args, Effect::Changed(transition.done), read_current, call).await?;
+            mutation::run(app, args, ResultVerb::Changed(transition.done), read_current, call).await?;
             Ok(())
         }
         Selection::All(namespace) => apply_to_each(app, &client, &namespace, args, &transition, call).await,
@@ -292,7 +292,7 @@ fn report_rejections(
 macro_rules! ask {
     ($app:expr, $selection:expr, $mutation:expr, $transition:expr, $request:ident, $call:ident) => {{
         let mut request = $request::default();
-        $mutation.apply(&mut request);
+        $mutation.copy_into(&mut request);
         let call = move |client: api_client::Client, id: selection::Id| {
             let request = $request {
                 namespace: id.namespace,
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn shard_id_parses_as_namespace_and_number() {
-        let read = id("orders.v-2/12").unwrap();
+        let read = parse_shard_id("orders.v-2/12").unwrap();
         assert_eq!((read.namespace.as_str(), read.shard), ("orders.v-2", 12));
         assert_eq!(read.to_string(), "orders.v-2/12");
         for bad in [
@@ -327,7 +327,7 @@ mod tests {
             "orders/99999999999",
             "orders/1 ",
         ] {
-            assert!(id(bad).is_err(), "{bad}");
+            assert!(parse_shard_id(bad).is_err(), "{bad}");
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only this shard, such as orders/12
-    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id, conflicts_with = "namespace")]
+    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::parse_shard_id, conflicts_with = "namespace")]
     shard: Option<Id>,
     /// Only shards of this namespace
     #[arg(long, value_name = "ID", value_parser = values::id)]

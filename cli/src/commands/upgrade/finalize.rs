@@ -39,7 +39,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         to: to.unwrap_or(0),
         ..FinalizeUpgradeRequest::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = client.finalize_upgrade(request).await?;
     if args.mutation.dry_run && preview::try_print_document(app, &response.message, &response.meta)? {
         return Ok(());

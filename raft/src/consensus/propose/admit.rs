@@ -45,12 +45,17 @@ impl Proposer {
                 proposal.stamp = stamp;
             }
         }
-        let committed = self.propose_foreign(&Entry::Batch(batch), deadline).await?;
+        let committed = self.propose_from_other_cluster(&Entry::Batch(batch), deadline).await?;
         self.leave_gate(gate, committed)
     }
 
-    /// Proposes an entry whose feature level another cluster may have set, so that this cluster's nodes are the limit.
-    pub(crate) async fn propose_foreign(&self, entry: &Entry, deadline: Instant) -> Result<Committed, Error> {
+    /// Proposes an entry from another cluster, which may run at a higher feature level. This cluster's nodes must
+    /// support the entry's level.
+    pub(crate) async fn propose_from_other_cluster(
+        &self,
+        entry: &Entry,
+        deadline: Instant,
+    ) -> Result<Committed, Error> {
         self.stamp()?;
         let view = self.publisher.view();
         let current = match view.state().role() {
@@ -116,7 +121,7 @@ impl Proposer {
 
     fn check_level_reached(&self, command: &Command) -> Result<(), Rejection> {
         check_level(
-            command.handler().level(),
+            command.handler().min_feature_level(),
             self.publisher.view().state().mesh.feature_level(),
         )
     }

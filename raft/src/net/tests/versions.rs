@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 use super::{Line, World, soon};
 use crate::env::{BoxStream, Purpose, Target};
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
-use crate::net::life::IncarnationReport;
+use crate::net::incarnation::IncarnationReport;
 use crate::net::message::{Lane, Message};
 use crate::testing::{Network, config, endpoint, identity};
 

@@ -10,11 +10,11 @@ use statemachine::{LoadError, Loader, MeshState, RECENT_MAX, Revision};
 use super::StepError;
 use crate::engine::{Batch, Durability, EngineError, KeyRange, Row, Table};
 use crate::runtime::safeguards::Safeguard;
-use crate::state::annex::{SeedMetadata, put_staging, tail_key, tail_range};
 use crate::state::apply::Applier;
 use crate::state::generation::Generation;
 use crate::state::history::History;
 use crate::state::rows::{bare_key, checked_value, full_key, generation_range};
+use crate::state::seed_metadata::{SeedMetadata, put_staging, tail_key, tail_range};
 
 /// Rows held in memory at once. A row has at most about 1 MiB.
 const PAGE_ROWS: usize = 64;
@@ -36,12 +36,12 @@ impl Applier {
         let partition = generation_range(Table::Cluster, self.generation.0);
         self.copy(partition, Table::Cluster, |key| full_key(staging.0, key))?;
 
-        self.annex = Arc::new(SeedMetadata {
+        self.seed_metadata = Arc::new(SeedMetadata {
             seeded_at: index,
             tails,
             seeding: None,
         });
-        self.annex.put(batch, staging.0);
+        self.seed_metadata.put(batch, staging.0);
         put_staging(batch, None);
         self.staging = None;
         self.replaced.push(std::mem::replace(&mut self.generation, staging));
@@ -109,7 +109,7 @@ impl Applier {
 
     /// Writes the earlier tails and a new one into the staged generation. Returns the kept tails and the evicted one.
     fn copy_tails(&self, new: Option<&Tail>, staging: u32) -> Result<(Vec<Tail>, Option<Tail>), StepError> {
-        let mut tails = self.annex.tails.clone();
+        let mut tails = self.seed_metadata.tails.clone();
         let evicted = (new.is_some() && tails.len() >= TAILS_MAX).then(|| tails.remove(0));
         for tail in &tails {
             let rows = tail_range(self.generation.0, tail.id, tail.first);

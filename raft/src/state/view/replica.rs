@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use statemachine::rows::index_revision;
 use statemachine::seed::Tail;
-use statemachine::{Hash, Recorded, Revision, RevisionHashes, cluster};
+use statemachine::{Hash, RecordedUnit, Revision, RevisionHashes, cluster};
 
 use super::{View, history_error};
 use crate::engine::{EngineError, KeyRange, Table};
 use crate::error::Error;
-use crate::state::annex::tail_range;
 use crate::state::history::{RawUnit, decode};
+use crate::state::seed_metadata::tail_range;
 
 /// Maximum bytes that one read of a tail or of the cluster's trail returns.
 const PAGE_BYTES: usize = 4 << 20;
@@ -57,26 +57,26 @@ impl View {
 
     /// Returns true while a seed is staged.
     pub fn is_seeding(&self) -> bool {
-        self.inner.history.annex.seeding.is_some()
+        self.inner.history.seed_metadata.seeding.is_some()
     }
 
     /// Returns the log index at which a seed last replaced the mesh state, or 0.
     ///
     /// Two views with different values may hold different units under one revision.
     pub fn seeded_at(&self) -> u64 {
-        self.inner.history.annex.seeded_at
+        self.inner.history.seed_metadata.seeded_at
     }
 
     /// Returns the tails that seedings cut off from this cluster's history, oldest first.
     pub fn tails(&self) -> &[Tail] {
-        &self.inner.history.annex.tails
+        &self.inner.history.seed_metadata.tails
     }
 
     /// Returns the units of a tail after a revision: at most `limit`, and at most 4 MiB. An unknown tail has none.
     ///
     /// # Errors
     /// [`Error::History`] if a row cannot be read.
-    pub fn tail_units(&self, id: Hash, after: Revision, limit: usize) -> Result<Vec<Arc<Recorded>>, Error> {
+    pub fn tail_units(&self, id: Hash, after: Revision, limit: usize) -> Result<Vec<Arc<RecordedUnit>>, Error> {
         let history = &self.inner.history;
         let range = tail_range(history.generation.0, id, Revision(after.0.saturating_add(1)));
         let rows = history.page(range, limit, PAGE_BYTES).map_err(history_error)?;

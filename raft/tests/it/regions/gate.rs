@@ -179,7 +179,14 @@ async fn changes_of_voters_do_not_interrupt_serving() {
 #[tokio::test(start_paused = true)]
 async fn manual_fencing_needs_contact_after_a_full_restart_but_not_after_a_leader_change() {
     let mut region = Region::active(3, config()).await;
-    until(|| region.world.nodes.values().all(|node| node.mesh_lease().is_cleared())).await;
+    until(|| {
+        region
+            .world
+            .nodes
+            .values()
+            .all(|node| node.mesh_lease().is_cleared_to_serve())
+    })
+    .await;
     let first = region.leader().await.node().0;
     region.cut_power(first).await;
     write(&region.leader().await, 7..8).await;
@@ -191,7 +198,7 @@ async fn manual_fencing_needs_contact_after_a_full_restart_but_not_after_a_leade
     }
     let leader = region.leader().await;
     assert_refused(&leader, &region.world.followers(&leader), Inactivity::AwaitsContact).await;
-    leader.mesh_lease().set_cleared();
+    leader.mesh_lease().mark_cleared_to_serve();
     write(&leader, 8..9).await;
 }
 

@@ -104,7 +104,7 @@ async fn fork_within_one_timeline_is_found_by_the_chain() {
     write(&active, 10..13).await;
     let passive = passive_of(&active).await;
     let rolled_back = Region::on("c1", vec![old_disks], config()).await.leader().await;
-    rolled_back.mesh_lease().set_cleared();
+    rolled_back.mesh_lease().mark_cleared_to_serve();
     write(&rolled_back, 20..25).await;
     let tail = Image::of(&rolled_back)
         .await

@@ -32,7 +32,7 @@ impl World {
         )
         .await;
         let running = || self.state(from).mesh.failover().cloned().unwrap();
-        self.until(5, step, || running().step.word() == step).await;
+        self.until(5, step, || running().step.as_str() == step).await;
         running().operation
     }
 

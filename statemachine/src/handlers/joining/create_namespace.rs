@@ -30,7 +30,7 @@ impl Handler for CreateServiceNamespace {
         self.create.target()
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -41,7 +41,7 @@ impl Handler for CreateServiceNamespace {
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let spec = &self.create.spec;
         let checked = check_namespace(view.mesh.settings(), &self.rebalance, spec.replicas);
-        view.check_result(check::FORM, spec.check(view.mesh.feature_level()).and(checked))?;
+        view.check_result(check::FIELDS_VALID, spec.check(view.mesh.feature_level()).and(checked))?;
         self.create
             .create(view, self.rebalance.clone(), self.service.clone(), self.ownership)
     }

@@ -29,7 +29,7 @@ impl Handler for FenceShards {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

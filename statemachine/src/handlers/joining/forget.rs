@@ -23,7 +23,7 @@ impl Handler for ForgetPeers {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

@@ -38,13 +38,13 @@ impl Handler for JoinPeer {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
         &[
-            check::FORM,
+            check::FIELDS_VALID,
             check::SERVICE_EXISTS,
             check::NAME_OF_SERVICE,
             check::NAME_FREE,
@@ -54,7 +54,7 @@ impl Handler for JoinPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FORM, self.check_fields(view))?;
+        view.check_result(check::FIELDS_VALID, self.check_fields(view))?;
         let exists = view.mesh.has_service(&self.service);
         view.check(check::SERVICE_EXISTS, u8::from(exists), 1, exists, || {
             Rejection::ServiceUnknown {
@@ -135,7 +135,7 @@ impl JoinPeer {
         };
         view.check(
             check::NAME_FREE,
-            holder.health.word(),
+            holder.health.as_str(),
             "left or expired",
             is_free,
             || Rejection::NameInUse { peer: self.id.clone() },

@@ -28,19 +28,19 @@ impl Handler for LeavePeer {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::PEER_EXISTS, check::FORM, check::SECRET_IS_CURRENT]
+        &[check::PEER_EXISTS, check::FIELDS_VALID, check::SECRET_IS_CURRENT]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let before = require_peer(view, &self.id)?;
         let registered = || Rejection::invalid("id", "only a joined peer can leave; drain and deregister this one");
         let joined = before.joined.as_deref().ok_or_else(registered);
-        view.check_result(check::FORM, joined.clone().map(drop))?;
+        view.check_result(check::FIELDS_VALID, joined.clone().map(drop))?;
         let is_current = view.mesh.accepts_peer_secret(&self.id, self.secret_hash);
         let invalid = || Rejection::SecretInvalid { peer: self.id.clone() };
         view.check(check::SECRET_IS_CURRENT, is_current, true, is_current, invalid)?;

@@ -52,7 +52,7 @@ impl Handler for AdvancePlan {
         Some((Kind::Plan, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -88,7 +88,7 @@ impl Handler for AdvancePlan {
 }
 
 /// Adds the plan's progress to the effects of a step, if the step ends a move of a plan.
-pub(in crate::handlers) fn settle_move(view: &View<'_>, step: &EndMoveStep, mut effects: Effects) -> Effects {
+pub(in crate::handlers) fn with_plan_progress(view: &View<'_>, step: &EndMoveStep, mut effects: Effects) -> Effects {
     let owner = view.mesh.plans_before(None).find_map(|plan| {
         let (index, _) = execute::in_flight(view.mesh, plan).find(|(_, planned)| planned.shard == step.id)?;
         Some((plan, index))
@@ -147,7 +147,7 @@ impl Handler for ExpirePlans {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

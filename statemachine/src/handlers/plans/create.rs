@@ -44,7 +44,7 @@ impl Handler for CreatePlan {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -52,13 +52,13 @@ impl Handler for CreatePlan {
         &[
             check::NAMESPACE_EXISTS,
             check::SETTINGS_KNOWN,
-            check::FORM,
+            check::FIELDS_VALID,
             check::NO_PLAN_EXECUTES,
             check::PLANS_BELOW_LIMIT,
         ]
     }
 
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         self.namespace
             .as_ref()
             .map(|id| format!("namespace/{id}"))
@@ -73,7 +73,7 @@ impl Handler for CreatePlan {
             check::SETTINGS_KNOWN,
             policy::check_settings(view.mesh, view.mesh.settings()),
         )?;
-        view.check_result(check::FORM, self.check())?;
+        view.check_result(check::FIELDS_VALID, self.check())?;
         let plan = new_pending_plan(view, self.purpose, self.namespace.clone(), &self.body);
         store_new_plan(view, plan, self.body.clone())
     }
@@ -105,7 +105,7 @@ impl Handler for RollbackPlan {
         Some((Kind::Plan, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

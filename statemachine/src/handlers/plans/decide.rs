@@ -39,7 +39,7 @@ impl Handler for ApprovePlan {
         Some((Kind::Plan, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -125,7 +125,7 @@ impl Handler for RejectPlan {
         Some((Kind::Plan, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

@@ -7,7 +7,7 @@ mod policy;
 mod set_rebalancer;
 mod steer;
 
-pub(super) use self::advance::settle_move;
+pub(super) use self::advance::with_plan_progress;
 pub use self::{
     advance::{AdvancePlan, ExpirePlans},
     create::{CreatePlan, PLANS_KEPT, PLANS_PENDING_MAX, RollbackPlan},
@@ -25,11 +25,11 @@ use crate::{
 /// Returns the plan if its state allows `verb`.
 fn require_plan<'a>(view: &View<'a>, id: &PlanId, verb: PlanVerb) -> Result<(&'a Plan, &'a PlanBody), Rejection> {
     let both = view.mesh.plan(id).zip(view.mesh.plan_body(id));
-    let (plan, body) = require_found(view, check::PLAN_EXISTS, both, Kind::Plan.word(), id.as_str())?;
+    let (plan, body) = require_found(view, check::PLAN_EXISTS, both, Kind::Plan.as_str(), id.as_str())?;
     let state = plan.state;
     view.check(
         check::PLAN_STEP_ALLOWED,
-        state.word(),
+        state.as_str(),
         verb.required_states(),
         verb.accepts(state),
         || Rejection::PlanTransition {

@@ -38,7 +38,7 @@ impl Handler for CreateNamespaceWithRebalance {
         self.create.target()
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -66,12 +66,12 @@ impl Handler for SetRebalancePolicy {
         Some((Kind::Namespace, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::NAMESPACE_EXISTS, check::FORM]
+        &[check::NAMESPACE_EXISTS, check::FIELDS_VALID]
     }
 
     /// Weakening the namespace's approval rule needs the approvers of that rule.

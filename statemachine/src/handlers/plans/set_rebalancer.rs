@@ -29,7 +29,7 @@ impl Handler for SetRebalancer {
         Some((Kind::Rebalancer, Rebalancer::ID.to_owned()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

@@ -39,7 +39,7 @@ impl Handler for CancelPlan {
         Some((Kind::Plan, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -73,7 +73,7 @@ impl Handler for PausePlan {
         Some((Kind::Plan, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 
@@ -95,7 +95,7 @@ impl Handler for ResumePlan {
         Some((Kind::Plan, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         3
     }
 

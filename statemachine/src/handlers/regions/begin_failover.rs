@@ -56,7 +56,7 @@ impl Handler for BeginFailover {
         Some((Kind::Cluster, named.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
@@ -151,14 +151,14 @@ pub(super) fn check_successor(view: &View<'_>, id: &ClusterId) -> Result<(), Rej
     let from = require_cluster(view, id)?.state;
     view.check(
         check::CLUSTER_NOT_ACTIVE,
-        from.word(),
+        from.as_str(),
         "not active",
         from != ClusterPhase::Active,
         || Rejection::AlreadyActive { cluster: id.clone() },
     )?;
     view.check(
         check::CLUSTER_STEP_ALLOWED,
-        from.word(),
+        from.as_str(),
         "passive",
         from == ClusterPhase::Passive,
         || Rejection::ClusterTransition {

@@ -36,7 +36,7 @@ impl Handler for EnrollCluster {
         Some((Kind::Cluster, self.id.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
@@ -116,7 +116,7 @@ impl Handler for RecordProgress {
         Some(topology_target())
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 

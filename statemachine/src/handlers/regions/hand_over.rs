@@ -28,13 +28,13 @@ impl Handler for Freeze {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (mut topology, failover) = take_failover(view, &self.operation)?;
-        check_unchanged(STEP, failover.step.word(), FailoverStep::Preflight.word())?;
+        check_unchanged(STEP, failover.step.as_str(), FailoverStep::Preflight.as_str())?;
         let running = require_operation(view, &self.operation)?;
         check_in_time(
             view,
@@ -73,7 +73,7 @@ impl Handler for HandOver {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
@@ -84,7 +84,7 @@ impl Handler for HandOver {
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (mut topology, failover) = take_failover(view, &self.operation)?;
         let FailoverStep::Frozen { revision, until_ms } = failover.step else {
-            return Err(Rejection::outdated(STEP, failover.step.word(), "frozen"));
+            return Err(Rejection::outdated(STEP, failover.step.as_str(), "frozen"));
         };
         check_in_time(view, "the freeze", until_ms)?;
         check_unchanged("the successor's revision", self.revision, revision)?;
@@ -125,7 +125,7 @@ impl Handler for AbortFailover {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
@@ -151,13 +151,13 @@ impl Handler for FinishFailover {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (topology, failover) = take_failover(view, &self.operation)?;
-        check_unchanged(STEP, failover.step.word(), FailoverStep::HandedOver.word())?;
+        check_unchanged(STEP, failover.step.as_str(), FailoverStep::HandedOver.as_str())?;
         let detail = format!("{} is active", failover.to);
         Ok(end_failover(view, &failover, OperationState::Succeeded, detail)?.and(put_topology(view, topology)))
     }

@@ -117,11 +117,11 @@ impl Handler for ImportTail {
         None
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
-    fn subject(&self) -> String {
+    fn audit_target(&self) -> String {
         format!("tail/{}", &self.tail[..self.tail.floor_char_boundary(ID_BYTES_MAX)])
     }
 

@@ -45,7 +45,7 @@ impl Handler for Seize {
         Some((Kind::Cluster, self.cluster.to_string()))
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
@@ -146,7 +146,7 @@ impl Handler for Reclaim {
         Some(topology_target())
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 

@@ -28,7 +28,7 @@ impl Handler for ChangeVoters {
         Some(topology_target())
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 
@@ -70,7 +70,7 @@ impl Handler for SettleVoters {
         Some(topology_target())
     }
 
-    fn level(&self) -> u32 {
+    fn min_feature_level(&self) -> u32 {
         LEVEL
     }
 

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     MeshState, PeerId,
     load::{Loads, PeerLoad, eligible_owners, preferred_region},
-    plan::holders::HoldersKey,
+    plan::peer_filter::PeerFilterKey,
     plan::shards::{PlacementStatus, placement_status},
     rebalance::{Policy, healthy_copies},
     record::{Namespace, NamespacePhase, Peer, Shard, ShardStatus},
@@ -138,7 +138,7 @@ impl<'a> Input<'a> {
         for record in self.mesh.namespaces_after(None) {
             let spec = &record.spec;
             let owner_set = *owner_sets
-                .entry((HoldersKey::of(self.mesh, record), preferred_region(spec)))
+                .entry((PeerFilterKey::of(self.mesh, record), preferred_region(spec)))
                 .or_insert_with(|| {
                     let mut members = vec![false; self.peers.len()];
                     for peer in eligible_owners(self.mesh, record) {

@@ -122,7 +122,7 @@ fn drain_goes_first_and_its_peer_receives_nothing() {
 #[test]
 fn moves_to_a_peer_that_turns_busy_are_skipped() {
     let mut sim = executing();
-    let assigned = sim.mesh().assigned_count(&peer_id(2));
+    let assigned = sim.mesh().involved_shard_count(&peer_id(2));
     sim.peer(2).condition = Condition::Busy;
     sim.until_state(3 * MINUTE, Completed);
     assert!(sim.owned(2) == assigned && sim.plan().progress().skipped > 0);

@@ -6,7 +6,7 @@ use meshkit_statemachine::{
     ApprovePlan, Command, CreatePlan, EndMoveStep, Event, MeshState, NodeId, ObservePeers, Origin, Outcome, PeerId,
     PlanId, Record, Rejection, SetConfig, SetRebalancePolicy, Stamp, StepEnd,
     load::{Estimator, LATENCY_P99_US, Scorers, Snapshots},
-    plan::{avoid::MoveBackoff, reconcile},
+    plan::{move_backoff::MoveBackoff, reconcile},
     presence::{Condition, HOTTEST_MAX, HotShard, ReplicatedHealth, Report, Reports, Table, Terms},
     rebalance::control::{self, Control, Explanation, Imbalance, Observation},
     record::{

@@ -7,7 +7,7 @@ mod takeover;
 use statemachine::{
     Command, CreateNamespace, CreateServiceNamespace, Hash, JoinPeer, LeavePeer, PlaceCopies, SetConfig,
     load::Loads,
-    plan::{avoid::MoveBackoff, reconcile},
+    plan::{move_backoff::MoveBackoff, reconcile},
     record::{HandOff, Health, Ownership, Peer, RebalancePolicy},
 };
 

@@ -3,7 +3,7 @@
 use statemachine::{
     BeginMoves, DrainPeer, Placement, ReshapeNamespace, ShapeNamespace,
     load::{Estimator, Scorers, eligible_owners},
-    plan::{reshape, shards::Members},
+    plan::{reshape, shards::PlacementPeers},
     presence::Reports,
     record::{MoveCause, ReshapeTarget},
 };
@@ -26,7 +26,7 @@ fn peers_that_start_together_share_owners_and_replicas_without_moves() {
     assert_eq!(world.state.mesh.unowned_count(), 0);
     repair(world);
     assert_eq!(
-        [0, 1, 2].map(|peer| world.state.mesh.assigned_count(&peer_id(peer))),
+        [0, 1, 2].map(|peer| world.state.mesh.involved_shard_count(&peer_id(peer))),
         [100, 100, 0]
     );
     assert!((45..=55).contains(&world.state.mesh.owned_count(&peer_id(0))));
@@ -66,7 +66,7 @@ fn no_path_places_a_shard_outside_its_service() {
     assert_eq!((&before.owner, before.replicas.len()), (&Some(peer_id(0)), 0));
     assert_eq!(eligible_owners(mesh, &namespace), [0]);
     let carts = mesh.namespace(&"carts".parse().unwrap()).unwrap();
-    assert_eq!(Members::of(mesh, carts).ids, [1, 2].map(peer_id));
+    assert_eq!(PlacementPeers::of(mesh, carts).ids, [1, 2].map(peer_id));
     let target = reshape::target(mesh, &namespace, &namespace.spec, &Loads::default(), &|| true).unwrap();
     assert_eq!(target.peers, [peer_id(0)]);
     assert_eq!(refusal(world, DrainPeer { id: peer_id(0) }), "no_eligible_peer");

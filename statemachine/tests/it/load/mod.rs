@@ -12,7 +12,7 @@ use meshkit_statemachine::{
     Command, CreateNamespace, MeshState, NamespaceId, PeerId, PlaceCopies, Placement, SetConfig, ShapeNamespace,
     StepEnd,
     load::{Estimator, Loads, PeerLoad, Scorers, Snapshots},
-    plan::{avoid::MoveBackoff, reconcile},
+    plan::{move_backoff::MoveBackoff, reconcile},
     presence::{HeartbeatState, HotShard, Report, Reports},
     record::{HandOff, Health, NamespaceSpec, PeerSpec},
 };

@@ -130,7 +130,7 @@ fn plans_survive_a_backup_and_pass_the_scrub() {
 fn sentences_of_plans_and_guardrails() {
     let (mesh, mut text) = (after_all_commands().state.mesh, String::new());
     for plan in mesh.plans() {
-        writeln!(text, "{}: {}", plan.state.word(), plan.outcome()).unwrap();
+        writeln!(text, "{}: {}", plan.state.as_str(), plan.outcome()).unwrap();
         let body = mesh.plan_body(&plan.id).unwrap();
         for ((index, planned), why) in (0..).zip(&body.moves).zip(body.move_reasons()) {
             writeln!(text, "  {why} [{}]", plan.move_state(index).detail(planned)).unwrap();

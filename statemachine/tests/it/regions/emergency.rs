@@ -156,7 +156,7 @@ fn seize_voids_sessions_pending_approvals_and_permits() {
     let add = |node: u8| ChangeNodes {
         action: NodeAction::ALL
             .into_iter()
-            .find(|action| action.word() == "members.add")
+            .find(|action| action.as_str() == "members.add")
             .unwrap(),
         subject: format!("member/{node}"),
         terms: [].into(),

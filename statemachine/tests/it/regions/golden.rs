@@ -49,7 +49,7 @@ fn encodings_of_regions() {
     ];
     let mut text = String::new();
     for command in commands {
-        assert_eq!(command.handler().level(), 3);
+        assert_eq!(command.handler().min_feature_level(), 3);
         writeln!(
             text,
             "{} {}",

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use statemachine::{
     ApplyCluster, ApplyOutcome, Batch, BatchItem, BeginFailover, ChangeVoters, ClusterId, Command, EnrollCluster,
     Entry, Epoch, FailoverCause, FinishFailover, Freeze, HandOver, Hash, NodeId, OperationId, Outcome, Reclaim,
-    RecordProgress, Recorded, Rejection, Revision, Role, Seize, SetConfig, SetConfigWithWitness, SettleVoters, Stamp,
-    Term, TimelineId,
+    RecordProgress, RecordedUnit, Rejection, Revision, Role, Seize, SetConfig, SetConfigWithWitness, SettleVoters,
+    Stamp, Term, TimelineId,
     cluster::{self, FenceCause, Incarnation, NodeFacts},
     next_epoch,
     record::{ClusterPhase, Fencing, OperationState, Scope, VoterConfig},
@@ -45,7 +45,7 @@ fn voters(world: &World) -> &VoterConfig {
 }
 
 #[track_caller]
-fn applied(world: &mut World, command: impl Into<Command>) -> Arc<Recorded> {
+fn applied(world: &mut World, command: impl Into<Command>) -> Arc<RecordedUnit> {
     world.run(command.into()).unwrap()
 }
 
@@ -181,12 +181,12 @@ fn replica(source: &World, name: &str) -> World {
     replica
 }
 
-fn units_after(world: &World, after: Revision) -> impl Iterator<Item = Recorded> {
+fn units_after(world: &World, after: Revision) -> impl Iterator<Item = RecordedUnit> {
     (after.0 + 1..=head(world).0).map(|revision| world.unit(Revision(revision)).unwrap())
 }
 
 fn items_after(world: &World, after: Revision) -> Vec<BatchItem> {
-    let item = |recorded: Recorded| BatchItem::Unit {
+    let item = |recorded: RecordedUnit| BatchItem::Unit {
         unit: recorded.bytes.to_vec(),
         chain: recorded.chain,
         digest: recorded.digest,

@@ -1,6 +1,6 @@
 //! Affinity ownership: a shard that is being served outlasts an expired lease and a stale view.
 
-use super::{Core, Gate, ShardKey, Token};
+use super::{Core, ServingGate, ShardKey, Token};
 
 impl Core {
     /// Returns true if the shard is being served under affinity ownership.
@@ -16,11 +16,11 @@ impl Core {
 
     /// Makes affinity shards stop with the lease, because the program has given the lease up.
     pub(in crate::peer) fn renounce_affinity(&mut self) {
-        self.denied = true;
+        self.lease_revoked = true;
     }
 
     /// Returns true if a shard that is being served under `token` stays served.
-    pub(super) fn keeps_serving(&self, gate: Gate, shard: &ShardKey, token: Token) -> bool {
+    pub(super) fn keeps_serving(&self, gate: ServingGate, shard: &ShardKey, token: Token) -> bool {
         let Some(state) = self.view.get(shard) else {
             return false;
         };
@@ -32,6 +32,6 @@ impl Core {
             return self.token(state) == token;
         }
         // A new mesh epoch alone does not stop the shard. It restarts under the new token once the gate opens.
-        state.affinity && !gate.leaving && !gate.denied && state.token.shard_epoch == token.shard_epoch
+        state.affinity && !gate.leaving && !gate.lease_revoked && state.token.shard_epoch == token.shard_epoch
     }
 }

@@ -6,7 +6,7 @@ use proto::v1::shard::r#move::Step;
 
 use super::{
     super::event::{Acknowledgement, Action, ShardKey},
-    Ack, AckState, Core, DirtyShards, Gate, Moving, Preparation, Token,
+    Ack, AckState, Core, DirtyShards, Moving, Preparation, ServingGate, Token,
 };
 
 impl Core {
@@ -17,7 +17,7 @@ impl Core {
 
     /// Returns true if no stop or preparation of the shard is running.
     fn is_free(&self, shard: &ShardKey) -> bool {
-        !self.stopping.contains(shard) && !self.busy.contains(shard)
+        !self.stopping.contains(shard) && !self.active_preparations.contains(shard)
     }
 
     /// Returns all actions that the current state requires.
@@ -60,7 +60,13 @@ impl Core {
             .collect()
     }
 
-    fn stop_and_start(&mut self, now: Duration, gate: Gate, shards: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
+    fn stop_and_start(
+        &mut self,
+        now: Duration,
+        gate: ServingGate,
+        shards: &BTreeSet<ShardKey>,
+        actions: &mut Vec<Action>,
+    ) {
         for shard in shards {
             let Some(token) = self.serving.get(shard).copied() else {
                 continue;
@@ -120,7 +126,7 @@ impl Core {
             };
             if self.leaving.is_none() && self.is_free(shard) && !self.preparing.contains_key(shard) {
                 self.preparing.insert(shard.clone(), (begun, Preparation::Running));
-                self.busy.insert(shard.clone());
+                self.active_preparations.insert(shard.clone());
                 let shard = shard.clone();
                 actions.push(Action::Prepare { shard, begun });
             }
@@ -134,10 +140,10 @@ impl Core {
         let Moving {
             begun,
             step,
-            is_incoming: to_me,
+            is_incoming: is_target,
         } = state.moving?;
         let failed = match step {
-            Step::Preparing if to_me => match self
+            Step::Preparing if is_target => match self
                 .preparing
                 .get(shard)
                 .filter(|(move_begun, _)| *move_begun == begun)?

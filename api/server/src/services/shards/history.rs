@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::v1::{self, list_shard_history_response::Entry};
 use raft::View;
 use statemachine::{
-    MeshState, OperationId, Record, Recorded, Revision,
+    MeshState, OperationId, Record, RecordedUnit, Revision,
     record::{Kind, MoveCause, Plan, Shard, ShardId},
 };
 use tonic::Response;
@@ -140,7 +140,7 @@ fn attribute_to_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &Mes
 ///
 /// A move does not store its plan id. The unit that began the move contains the plan record, even if the plan was
 /// deleted since.
-fn plan_of(view: &View, recorded: &Recorded, id: &str) -> Result<Option<Arc<Plan>>, Error> {
+fn plan_of(view: &View, recorded: &RecordedUnit, id: &str) -> Result<Option<Arc<Plan>>, Error> {
     if let Some(plan) = advanced_plan(recorded) {
         return Ok(Some(plan));
     }
@@ -158,7 +158,7 @@ fn plan_of(view: &View, recorded: &Recorded, id: &str) -> Result<Option<Arc<Plan
 }
 
 /// Returns the plan whose next moves a unit began.
-fn advanced_plan(recorded: &Recorded) -> Option<Arc<Plan>> {
+fn advanced_plan(recorded: &RecordedUnit) -> Option<Arc<Plan>> {
     let (_, id) = recorded.unit.target.split_once('/')?;
     match changed_record(recorded, Kind::Plan, id)? {
         Record::Plan(plan) => Some(plan),
@@ -167,14 +167,14 @@ fn advanced_plan(recorded: &Recorded) -> Option<Arc<Plan>> {
 }
 
 /// Returns a shard before and after a unit, or `None` if the unit did not change it.
-fn shard_change<'a>(recorded: &'a Recorded, id: &str) -> Option<(Option<&'a Shard>, Option<&'a Shard>)> {
+fn shard_change<'a>(recorded: &'a RecordedUnit, id: &str) -> Option<(Option<&'a Shard>, Option<&'a Shard>)> {
     let mut all = recorded.unit.changes().iter();
     let change = all.find(|change| change.key().is_some_and(|(kind, key)| kind == Kind::Shard && key == id))?;
     Some((shard(change.before.as_ref()), shard(change.after.as_ref())))
 }
 
 /// Builds the history entry for one revision's change to a shard.
-fn entry(recorded: &Recorded, id: &str) -> Option<Entry> {
+fn entry(recorded: &RecordedUnit, id: &str) -> Option<Entry> {
     let unit = &recorded.unit;
     let (before, after) = shard_change(recorded, id)?;
     let owner = before.and_then(|before| before.owner.as_ref());

@@ -50,7 +50,11 @@ fn every_setting_is_listed_with_its_default_and_range() {
 #[test]
 fn every_guardrail_state_and_namespace_rule_is_listed() {
     assert_rows("Guardrails", 1, GuardrailRule::ALL.iter().map(|rule| rule.name()));
-    assert_rows("Controller states", 1, RebalancerState::ALL.map(RebalancerState::word));
+    assert_rows(
+        "Controller states",
+        1,
+        RebalancerState::ALL.map(RebalancerState::as_str),
+    );
     let policy = proto::descriptor::<v1::namespace::RebalancePolicy>();
     assert_rows(
         "Namespace rules",

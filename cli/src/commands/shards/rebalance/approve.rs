@@ -34,7 +34,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.plan,
         ..Default::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = client.approve_rebalance_plan(request).await?;
     report::show_change(app, response, &args.mutation, args.wait.limit()).await
 }

@@ -22,7 +22,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         namespace: args.namespace.unwrap_or_default(),
         ..Default::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let created = app.client()?.create_rebalance_plan(request).await?;
     start::confirm_and_start(app, created, &args.mutation, &args.wait).await
 }

@@ -22,7 +22,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.plan,
         ..Default::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let created = app.client()?.rollback_rebalance_plan(request).await?;
     start::confirm_and_start(app, created, &args.mutation, &args.wait).await
 }

@@ -31,7 +31,7 @@ pub async fn reject(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.plan,
         ..Default::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = app.client()?.reject_rebalance_plan(request).await?;
     report::show_change(app, response, &args.mutation, None).await
 }
@@ -41,7 +41,7 @@ pub async fn cancel(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.plan,
         ..Default::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = app.client()?.cancel_rebalance_plan(request).await?;
     report::show_change(app, response, &args.mutation, None).await
 }
@@ -51,7 +51,7 @@ pub async fn pause(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         id: args.plan,
         ..Default::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = app.client()?.pause_rebalance_plan(request).await?;
     report::show_change(app, response, &args.mutation, None).await
 }
@@ -61,7 +61,7 @@ pub async fn resume(app: &mut App<'_>, ResumeArgs { args, wait }: ResumeArgs) ->
         id: args.plan,
         ..Default::default()
     };
-    args.mutation.apply(&mut request);
+    args.mutation.copy_into(&mut request);
     let response = app.client()?.resume_rebalance_plan(request).await?;
     report::show_change(app, response, &args.mutation, wait.limit()).await
 }

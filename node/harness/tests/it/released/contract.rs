@@ -197,7 +197,7 @@ fn settings_contain_the_released_ones() {
         let holds = [
             today.min == number("min") && today.max == number("max"),
             today.default == number("default"),
-            setting["unit"] == today.unit.word(),
+            setting["unit"] == today.unit.as_str(),
             setting["doc"] == today.doc,
             choices.eq(today.unit.choices()),
         ];

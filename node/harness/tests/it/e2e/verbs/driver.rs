@@ -8,7 +8,7 @@ use std::{
 
 use proto::{
     codes::Code,
-    methods::{self, Form, Method, Scope},
+    methods::{self, Method, ResponseForm, Scope},
 };
 
 use super::{
@@ -76,7 +76,9 @@ fn complete(method: &Method, row: &Row) {
 pub fn run(world: &World<'_>) {
     let table = rows::all();
     table_is_whole(&table);
-    let (streams, others): (Vec<_>, Vec<_>) = table.iter().partition(|row| method(row.rpc).form == Form::Events);
+    let (streams, others): (Vec<_>, Vec<_>) = table
+        .iter()
+        .partition(|row| method(row.rpc).form == ResponseForm::Events);
     // Membership changes, alarms and log levels allow one change at a time, so they run on their own thread.
     let (nodes, others): (Vec<_>, Vec<_>) = others
         .into_iter()
@@ -147,12 +149,12 @@ fn success(world: &World<'_>, row: &Row, wire: Wire) {
     let came = call(world, row, wire, &ask, &[]);
     let reply = &came.reply;
     match method(row.rpc).form {
-        Form::Message | Form::Download => {
+        ResponseForm::Message | ResponseForm::Download => {
             assert!(reply.is_ok() && reply.status == 200, "{of}: {reply:?}");
             assert_eq!(reply.grpc, (!wire.is_rest()).then_some(0), "{of}");
         }
         // A watch runs until its timeout.
-        Form::Events => {
+        ResponseForm::Events => {
             let begun = reply.text.contains("begun") || reply.text.contains(wire.label());
             assert!(begun && reply.status == 200, "{of}: {reply:?}");
             let over = Code::DeadlineExceeded;
@@ -165,7 +167,7 @@ fn success(world: &World<'_>, row: &Row, wire: Wire) {
             }
         }
     }
-    if method(row.rpc).form == Form::Message {
+    if method(row.rpc).form == ResponseForm::Message {
         assert!(reply.json.is_object(), "{of}: {reply:?}");
         let has_etag = method(row.rpc).output.get_field_by_name("etag").is_some();
         assert!(!has_etag || !reply.etag().is_empty(), "{of}: no ETag: {reply:?}");

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use node_harness::{Mesh, wait_until};
 use prost::Message as _;
-use proto::{methods::Form, v1::AuditRecord};
+use proto::{methods::ResponseForm, v1::AuditRecord};
 use serde_json::{Value, json};
 
 use super::{
@@ -206,8 +206,8 @@ impl<'a> World<'a> {
         let counted = (method.action.clone(), api, wire.label());
         *lock(&self.sent).entry(counted).or_default() += 1;
         let reply = match method.form {
-            Form::Message => at.call(rpc, ask.request.clone()),
-            Form::Download | Form::Events => stream(&at, rpc, &ask.request),
+            ResponseForm::Message => at.call(rpc, ask.request.clone()),
+            ResponseForm::Download | ResponseForm::Events => stream(&at, rpc, &ask.request),
         };
         CallResult { request_id, reply }
     }

@@ -6,7 +6,7 @@ use tokio::io::AsyncWriteExt;
 use crate::env::{BoxStream, ConnInfo};
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
 use crate::net::identity::{Refusal, RefusalCode, authenticate_node};
-use crate::net::life::IncarnationReport;
+use crate::net::incarnation::IncarnationReport;
 use crate::net::message::{Lane, Message};
 use crate::net::version::{SUPPORTED, Versions};
 use crate::server::Server;

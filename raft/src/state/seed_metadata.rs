@@ -10,7 +10,7 @@ use statemachine::rows::history_key;
 use statemachine::seed::{Progress, Tail};
 use statemachine::{Hash, Revision};
 
-use crate::engine::checksum::seal;
+use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, Engine, EngineError, KeyRange, Table};
 use crate::state::generation::Generation;
 use crate::state::rows::{checked_value, full_key};
@@ -39,7 +39,7 @@ impl SeedMetadata {
     }
 
     pub(crate) fn put(&self, batch: &mut Batch, generation: u32) {
-        let row = seal(codec::encode(Format::Raft, self));
+        let row = append_checksum(codec::encode(Format::Raft, self));
         batch.put(Table::Index, full_key(generation, &[ANNEX]), row);
     }
 }
@@ -72,7 +72,11 @@ pub(crate) fn read_staging(engine: &dyn Engine) -> Result<Option<u32>, EngineErr
 
 pub(crate) fn put_staging(batch: &mut Batch, staging: Option<&Generation>) {
     match staging {
-        Some(staging) => batch.put(Table::StateMeta, STAGING, seal(codec::encode(Format::Raft, &staging.0))),
+        Some(staging) => batch.put(
+            Table::StateMeta,
+            STAGING,
+            append_checksum(codec::encode(Format::Raft, &staging.0)),
+        ),
         None => batch.delete(Table::StateMeta, STAGING),
     }
 }

@@ -85,21 +85,24 @@ impl RunningMoves {
 
     /// Returns true if the limits allow moving the shard, ignoring the target's limit.
     #[must_use]
-    pub fn admits_source(&self, mesh: &MeshState, shard: &Shard) -> bool {
+    pub fn can_move_from_owner(&self, mesh: &MeshState, shard: &Shard) -> bool {
         let (now, limit) = self.namespace_usage(mesh, &shard.id.namespace);
-        let owner = shard.owner.as_ref().is_none_or(|owner| self.has_room(mesh, owner));
+        let owner = shard
+            .owner
+            .as_ref()
+            .is_none_or(|owner| self.is_below_peer_limit(mesh, owner));
         self.all < mesh.settings().moves_max && now < limit && owner
     }
 
     /// Returns true if the limits allow moving the shard to the peer.
     #[must_use]
-    pub fn admits(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
-        self.admits_source(mesh, shard) && self.has_room(mesh, to)
+    pub fn can_move_to(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
+        self.can_move_from_owner(mesh, shard) && self.is_below_peer_limit(mesh, to)
     }
 
     /// Returns true if a peer may take part in one more move.
     #[must_use]
-    pub fn has_room(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+    pub fn is_below_peer_limit(&self, mesh: &MeshState, peer: &PeerId) -> bool {
         self.peer_moves(peer) < mesh.settings().moves_per_peer_max
     }
 

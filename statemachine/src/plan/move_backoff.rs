@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{room::MoveStart, shards::may_keep_shards};
+use super::{move_limits::MoveStart, shards::may_keep_shards};
 use crate::{
     MeshState, PeerId, Revision,
     record::{MoveStep, Shard, ShardId},
@@ -147,7 +147,7 @@ impl MoveBackoff {
 
     /// Returns the peers that get no shards now: their backoff has not ended, or a trial move to them is running.
     #[must_use]
-    pub fn avoided(&self, mesh: &MeshState, now_ms: u64) -> BTreeSet<&PeerId> {
+    pub fn peers_in_backoff(&self, mesh: &MeshState, now_ms: u64) -> BTreeSet<&PeerId> {
         let backoffs = self.backoffs.iter();
         let avoided =
             backoffs.filter(|(peer, backoff)| now_ms < backoff.until_ms || mesh.moving_to(peer).next().is_some());

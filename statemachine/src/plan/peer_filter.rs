@@ -1,4 +1,4 @@
-//! Decides which peers may hold a namespace's shards, by service and selector. Status and health are checked apart.
+//! Decides which peers may hold a namespace's shards, by service and selector. Does not check status or health.
 
 use crate::{
     MeshState, NamespaceId,
@@ -8,13 +8,13 @@ use crate::{
 
 /// Filter for the peers that may hold one namespace's shards.
 #[derive(Debug)]
-pub(crate) struct Holders<'a> {
+pub(crate) struct PeerFilter<'a> {
     namespace: &'a Namespace,
     /// None if the selector is invalid. It then selects no peer.
     selector: Option<Selector>,
 }
 
-impl<'a> Holders<'a> {
+impl<'a> PeerFilter<'a> {
     /// Returns the filter that the namespace would have under `spec`.
     pub fn new(mesh: &MeshState, namespace: &'a Namespace, spec: &NamespaceSpec) -> Self {
         let selector = Selector::parse(&spec.peers, mesh.feature_level()).ok();
@@ -36,16 +36,16 @@ impl<'a> Holders<'a> {
     }
 }
 
-/// Cache key: namespaces with equal keys have the same holders.
+/// Cache key: namespaces with equal keys select the same peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct HoldersKey<'a> {
+pub(crate) struct PeerFilterKey<'a> {
     selector: &'a str,
     admits_registered: bool,
     /// None if no peer has joined the service, so that namespaces of registered peers share a key.
     service: Option<&'a str>,
 }
 
-impl<'a> HoldersKey<'a> {
+impl<'a> PeerFilterKey<'a> {
     pub fn of(mesh: &MeshState, namespace: &'a Namespace) -> Self {
         Self {
             selector: &namespace.spec.peers,

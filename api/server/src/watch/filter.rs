@@ -1,8 +1,8 @@
-//! The subject of a watch: the records or audit entries that it selects, and their conversion to messages.
+//! The filter of a watch: the records or audit entries that it selects, and their conversion to messages.
 
 use prost_types::Duration as ProtoDuration;
 use proto::{methods::Method, v1};
-use statemachine::{Change, Epoch, Hash, MeshId, MeshState, Position, Record, Recorded, record::Kind};
+use statemachine::{Change, Epoch, Hash, MeshId, MeshState, Position, Record, RecordedUnit, record::Kind};
 
 use super::{
     confinement::Confinement,
@@ -43,11 +43,11 @@ pub(crate) struct WatchOptions {
     pub(crate) progress: Option<ProtoDuration>,
 }
 
-/// The selection of a watch. Watches with equal subjects receive the same messages.
+/// The selection of a watch. Watches with equal filters receive the same messages.
 #[derive(Debug)]
-pub(crate) struct Subject {
+pub(crate) struct WatchFilter {
     pub(crate) method: &'static Method,
-    /// The method and all filter parameters as text, which identify the subject.
+    /// The method and all filter parameters as text, which identify the filter.
     pub(crate) key: Vec<String>,
     /// The filter that its tokens are bound to.
     pub(crate) filter: Filter,
@@ -91,7 +91,7 @@ pub(super) fn records(kinds: &[Kind], mut filters: Filters) -> Selection {
     }
 }
 
-impl Subject {
+impl WatchFilter {
     /// Parses a watch request. The selector syntax depends on the feature `level`.
     ///
     /// # Errors
@@ -218,7 +218,7 @@ impl Subject {
     /// chain's hash before it. `current` is the state at that revision or a later one.
     pub(crate) fn event(
         &self,
-        recorded: &Recorded,
+        recorded: &RecordedUnit,
         previous: Hash,
         mesh: &MeshId,
         current: &MeshState,
@@ -342,7 +342,7 @@ impl Subject {
 }
 
 fn unit(
-    recorded: &Recorded,
+    recorded: &RecordedUnit,
     changes: Vec<v1::watch_message::Change>,
     endpoint_changes: Vec<v1::watch_message::EndpointChange>,
     shows_audit_fields: bool,
