@@ -43,7 +43,7 @@ struct Inner {
     mass_silence: Option<MassSilence>,
     /// Number of transitions into each health state since the process started.
     transitions: BTreeMap<Health, u64>,
-    condition_changed: Arc<Notify>,
+    peer_condition_signal: Arc<Notify>,
 }
 
 /// The response to a heartbeat.
@@ -78,7 +78,7 @@ impl HeartbeatTracker {
             Health::Unknown | Health::Suspect | Health::Dead => table.terms().fast_interval_ms(),
         };
         if changed {
-            inner.condition_changed.notify_one();
+            inner.peer_condition_signal.notify_one();
         }
         Some(HeartbeatResponse { lease_ms, next_ms })
     }
@@ -131,8 +131,8 @@ impl HeartbeatTracker {
     }
 
     /// Returns the signal that wakes the shards loop when a peer reports another condition.
-    pub(crate) fn condition_changed(&self) -> Arc<Notify> {
-        Arc::clone(&self.0.lock().condition_changed)
+    pub(crate) fn peer_condition_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.0.lock().peer_condition_signal)
     }
 
     /// Returns the latest heartbeat of each of these peers. All are `None` if this node is not tracking heartbeats.

@@ -62,7 +62,7 @@ impl Controller for Shards {
     }
 
     fn wake_signal(&self) -> Option<Arc<Notify>> {
-        Some(self.tracker.heartbeats().condition_changed())
+        Some(self.tracker.heartbeats().peer_condition_signal())
     }
 
     async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {

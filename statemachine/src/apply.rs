@@ -144,7 +144,7 @@ fn build_unit(state: &State, proposal: &Proposal, mode: RunMode<'_>) -> Result<(
         conditions: _,
         command,
     } = proposal;
-    let (mesh, admission) = (&state.mesh, gate::check_role_and_freeze(state, command)?);
+    let (mesh, revision_rule) = (&state.mesh, gate::check_role_and_freeze(state, command)?);
     let position = next_position(mesh, command).ok_or(Rejection::MeshNotInitialized)?;
     let stamp = Stamp {
         mesh_time_ms: stamp.mesh_time_ms.max(mesh.stamp.mesh_time_ms),
@@ -187,7 +187,7 @@ fn build_unit(state: &State, proposal: &Proposal, mode: RunMode<'_>) -> Result<(
         unit.position = final_position(mesh, position, &unit.outcome);
         bytes = unit.encode_at(level);
     }
-    admission.check(&unit.outcome)?;
+    revision_rule.check_outcome(&unit.outcome)?;
     Ok((unit, bytes))
 }
 

@@ -80,7 +80,7 @@ pub enum Refused {
     /// The step belongs to a seeding that has ended.
     #[error("the seeding was superseded by another one or by new revisions")]
     Superseded,
-    /// A node of this cluster could not read the seed.
+    /// A node of this cluster does not support the seed's feature level.
     #[error("the seed needs feature level {needed}, but a node of this cluster supports only {known}; upgrade it")]
     Level {
         /// The seed's level.

@@ -192,8 +192,8 @@ impl Environment {
     /// Returns a variable's value as [`get`](Self::get) does, after checking for misspellings.
     ///
     /// # Errors
-    /// `invalid_argument` if a misspelt variable has a different value. Ignoring it could connect to the wrong mesh or
-    /// use the wrong credential.
+    /// `invalid_argument` if a misspelling of `name` is set to another value than `name`. Ignoring it could connect to
+    /// the wrong mesh or use the wrong credential.
     pub fn read(&self, name: &'static str) -> Result<Option<&str>> {
         let value = self.get(name);
         let others = self.variables.iter().filter(|(_, other)| !other.is_empty());

@@ -1,4 +1,4 @@
-//! Tokens as they are pasted, and the permissions of files that hold secrets.
+//! Cleans up pasted tokens, and checks the permissions of files that hold secrets.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 

@@ -89,7 +89,7 @@ async fn failed_save_leaves_no_file() {
     for (fake, exit, said) in [
         (node(cut), 1, "is truncated"),
         (node(flipped), 1, "checksum"),
-        (node(b"something else altogether".to_vec()), 1, "no backup"),
+        (node(b"something else altogether".to_vec()), 1, "not a backup file"),
         (broken, 3, "broke"),
         (refusing, 4, "mesh.admin"),
     ] {

@@ -109,7 +109,10 @@ async fn the_watchdog_is_fed_while_entries_are_applied_and_not_while_apply_is_st
 
     // Without a cluster, the node is not ready and extends its start timeout.
     let waiting = listening.wait_for("EXTEND_TIMEOUT_USEC=30000000").await;
-    assert!(waiting.contains("STATUS=node 1: waits for its cluster"), "{waiting}");
+    assert!(
+        waiting.contains("STATUS=node 1: waiting to be contacted by its cluster"),
+        "{waiting}"
+    );
     let deadline = Instant::now() + Duration::from_secs(20);
     handle
         .initialize(vec![(NodeId(1), endpoint(1))], deadline)

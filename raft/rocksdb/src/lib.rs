@@ -51,7 +51,7 @@ impl RocksEngine {
     /// the directory: a torn journal is truncated before RocksDB checks its lock.
     ///
     /// # Errors
-    /// [`EngineError::Foreign`] if another process has it open. [`EngineError::Corrupt`], naming the file, on a bad
+    /// [`EngineError::Incompatible`] if another process has it open. [`EngineError::Corrupt`], naming the file, on a bad
     /// checksum or length.
     pub fn open(path: &Path, store: Store, options: &Options) -> Result<Self, EngineError> {
         let context = || format!("{} store in {}", store.as_str(), path.display());

@@ -34,7 +34,7 @@ pub(crate) fn check_forwardable(
     presented: Option<MemberKey>,
     entry: &Entry,
 ) -> Result<(), String> {
-    // Members of the first release do not check this, and use it to begin sessions.
+    // Below this level, members of the first release forward commands to begin sessions, and do not check this.
     if feature_level < LEVEL && !matches!(entry, Entry::Batch(_) | Entry::Seed(_)) {
         return Ok(());
     }

@@ -38,7 +38,7 @@ use crate::status::watchdog::StatusMonitor;
 use crate::status::{Status, serving};
 
 impl Node {
-    /// Starts a node. Must run in the scope of its seed.
+    /// Starts a node. Must run with the random numbers that are seeded with `Boot::seed`.
     pub(crate) async fn start(boot: Boot) -> Result<Self, Fatal> {
         let (own, config) = (boot.identity.node, &boot.config);
         let fatal = FatalLatch::new();

@@ -43,7 +43,7 @@ pub(super) struct Follower {
     pub last_progress: Option<Moment>,
     /// The commit time of the revision after `acknowledged`, as an earlier leader measured it.
     pub behind_since: Option<Moment>,
-    /// True until it has called this leader.
+    /// True if this entry comes from an earlier leader, and the follower has not yet called this one.
     pub inherited: bool,
     pub interruption: Option<Interruption>,
     pub endpoints: Vec<String>,

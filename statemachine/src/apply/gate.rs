@@ -8,28 +8,28 @@ use crate::{
     rows::RowChange,
 };
 
-/// The terms on which a command may run.
-pub(super) enum Admission {
+/// The condition under which a command takes a revision.
+pub(super) enum RevisionRule {
     /// It takes a revision, whatever its outcome.
-    Open,
+    Always,
     /// It takes a revision only if it takes effect. A replay gets this rejection.
     IfApplied(Rejection),
 }
 
-impl Admission {
+impl RevisionRule {
     /// Checks that a command with this outcome may take a revision.
-    pub(super) fn check(self, outcome: &Outcome) -> Result<(), Rejection> {
+    pub(super) fn check_outcome(self, outcome: &Outcome) -> Result<(), Rejection> {
         match (self, outcome) {
-            (Self::Open, _) | (Self::IfApplied(_), Outcome::Applied { .. }) => Ok(()),
+            (Self::Always, _) | (Self::IfApplied(_), Outcome::Applied { .. }) => Ok(()),
             (Self::IfApplied(_), Outcome::Rejected(rejection)) => Err(rejection.clone()),
             (Self::IfApplied(closed), Outcome::Replayed { .. } | Outcome::Staged { .. }) => Err(closed),
         }
     }
 }
 
-pub(super) fn check_role_and_freeze(state: &State, command: &Command) -> Result<Admission, Rejection> {
+pub(super) fn check_role_and_freeze(state: &State, command: &Command) -> Result<RevisionRule, Rejection> {
     match command {
-        _ if state.role() == Role::Empty => return Ok(Admission::Open),
+        _ if state.role() == Role::Empty => return Ok(RevisionRule::Always),
         // These run offline, possibly before the cluster knows its id.
         Command::RestoreMesh(_) | Command::RecoverMesh(_) => {
             return match state.mesh.is_replicated() {
@@ -37,7 +37,7 @@ pub(super) fn check_role_and_freeze(state: &State, command: &Command) -> Result<
                     "mesh",
                     "it has other clusters, so only a promotion begins a timeline",
                 )),
-                false => Ok(Admission::Open),
+                false => Ok(RevisionRule::Always),
             };
         }
         Command::Seize(seize) => {
@@ -49,7 +49,7 @@ pub(super) fn check_role_and_freeze(state: &State, command: &Command) -> Result<
             }
             check_epoch_is_highest(state, seize.epoch)?;
             if let Err(not_active) = state.check_active() {
-                return Ok(Admission::IfApplied(not_active));
+                return Ok(RevisionRule::IfApplied(not_active));
             }
         }
         Command::Reclaim(reclaim) => check_epoch_is_highest(state, reclaim.epoch)?,
@@ -57,14 +57,14 @@ pub(super) fn check_role_and_freeze(state: &State, command: &Command) -> Result<
     }
     state.check_active()?;
     let Some(failover) = state.mesh.failover().filter(|_| state.mesh.is_frozen()) else {
-        return Ok(Admission::Open);
+        return Ok(RevisionRule::Always);
     };
     let frozen = Rejection::HandingOver {
         operation: failover.operation.clone(),
         to: failover.to.clone(),
     };
     match command.is_role_change() {
-        true => Ok(Admission::IfApplied(frozen)),
+        true => Ok(RevisionRule::IfApplied(frozen)),
         false => Err(frozen),
     }
 }

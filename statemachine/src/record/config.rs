@@ -350,7 +350,7 @@ impl Definition {
         self.check_named(self.stored_name(), value)
     }
 
-    /// Checks a value against the range. The refusal calls the setting `name`.
+    /// Checks a value against the range. The rejection refers to the setting as `name`.
     pub(crate) fn check_named(&self, name: &str, value: u64) -> Result<(), Rejection> {
         if (self.min..=self.max).contains(&value) {
             return Ok(());

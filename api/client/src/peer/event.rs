@@ -51,7 +51,7 @@ pub enum Why {
     Lost,
     /// The lease expired, because the mesh was unreachable for too long.
     Lease,
-    /// It restarts at once under another token.
+    /// The shard's fencing token changed. The shard restarts at once under the new token.
     Token,
     /// The mesh's epoch is later than that of the view or the lease. The peer requests both again.
     Epoch,

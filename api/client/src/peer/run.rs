@@ -156,7 +156,8 @@ struct PeerTask {
 
 impl Drop for PeerTask {
     fn drop(&mut self) {
-        // After a panic or a cancellation, no watch update would ever stop an affinity shard.
+        // After a panic or a cancellation no watch update arrives. Without this, affinity shards would be served for
+        // ever.
         self.peer.serving.end_affinity();
     }
 }

@@ -190,7 +190,7 @@ impl Pipeline {
             );
             return Err(with_retry_advice(call.method, || has_key, error));
         };
-        Ok(grpc::normalise(response, &call.request_id))
+        Ok(grpc::convert_tonic_errors(response, &call.request_id))
     }
 }
 

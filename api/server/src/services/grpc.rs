@@ -215,7 +215,7 @@ pub(crate) fn error_response(error: Error, request_id: &str) -> Response<Body> {
 
 /// Converts errors that tonic generates itself, such as for an undecodable message or an unknown method, to the API's
 /// error form.
-pub(crate) fn normalise(response: Response<Body>, request_id: &str) -> Response<Body> {
+pub(crate) fn convert_tonic_errors(response: Response<Body>, request_id: &str) -> Response<Body> {
     let headers: &HeaderMap = response.headers();
     if headers.contains_key(CODE) || !headers.contains_key(Status::GRPC_STATUS) {
         return response;
@@ -280,7 +280,7 @@ mod tests {
             (Status::new(tonic::Code::Unimplemented, ""), Code::Unimplemented),
             (Status::internal("Missing request message."), Code::InvalidArgument),
         ] {
-            let normal = normalise(status.into_http(), "r");
+            let normal = convert_tonic_errors(status.into_http(), "r");
             assert_eq!(normal.headers()[CODE], code.as_str());
             let back = Error::from_status(&Status::from_header_map(normal.headers()).unwrap());
             assert_eq!(back.problem().request_id, "r");

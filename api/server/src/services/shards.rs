@@ -157,7 +157,7 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.with_routing(shard))
+            .map(|shard| self.with_endpoints_and_epoch(shard))
     }
 
     async fn cancel_move(&self, request: Request<v1::CancelMoveRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -169,7 +169,7 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.with_routing(shard))
+            .map(|shard| self.with_endpoints_and_epoch(shard))
     }
 
     async fn acknowledge_move(
@@ -186,7 +186,7 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.with_routing(shard))
+            .map(|shard| self.with_endpoints_and_epoch(shard))
     }
 
     async fn pause_shard(&self, request: Request<v1::PauseShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -195,7 +195,7 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.with_routing(shard))
+            .map(|shard| self.with_endpoints_and_epoch(shard))
     }
 
     async fn resume_shard(&self, request: Request<v1::ResumeShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -204,7 +204,7 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.with_routing(shard))
+            .map(|shard| self.with_endpoints_and_epoch(shard))
     }
 
     async fn disable_shard(&self, request: Request<v1::DisableShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -213,7 +213,7 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.with_routing(shard))
+            .map(|shard| self.with_endpoints_and_epoch(shard))
     }
 
     async fn enable_shard(&self, request: Request<v1::EnableShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -222,7 +222,7 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.with_routing(shard))
+            .map(|shard| self.with_endpoints_and_epoch(shard))
     }
 }
 
@@ -304,7 +304,7 @@ impl Api {
     }
 
     /// Adds the current mesh epoch and the owner's endpoints to the response to a mutation.
-    fn with_routing(&self, mut response: Response<v1::Shard>) -> Response<v1::Shard> {
+    fn with_endpoints_and_epoch(&self, mut response: Response<v1::Shard>) -> Response<v1::Shard> {
         let view = self.core.handle.view();
         let (mesh, shard) = (&view.state().mesh, response.get_mut());
         convert::add_routing(shard, mesh);

@@ -62,7 +62,7 @@ pub(crate) struct Hub {
     /// Notified when a feed is added, because the hub does not tick while it has no feeds.
     feed_added: Notify,
     lag: Gauge,
-    pub(super) contact: Arc<ContactMonitor>,
+    pub(super) mesh_contact: Arc<ContactMonitor>,
 }
 
 struct Inner {
@@ -92,7 +92,7 @@ impl Hub {
             count: AtomicU32::new(0),
             feed_added: Notify::new(),
             lag,
-            contact: Arc::default(),
+            mesh_contact: Arc::default(),
         }
     }
 
@@ -158,7 +158,7 @@ impl Hub {
                 _ = tick.tick(), if missed || self.has_feeds() => {
                     missed |= units.is_empty() && core.handle.view().position() != self.inner.lock().head;
                     let must_close = core.stop.is_cancelled() || core.check_state_intact().is_err();
-                    self.contact.tick(&core);
+                    self.mesh_contact.tick(&core);
                     self.tick(must_close);
                 }
                 () = self.feed_added.notified() => missed |= self.is_replaced(&core),

@@ -146,7 +146,7 @@ impl Watcher {
         self.core.check_state_intact()?;
         // A stale snapshot that the client asked for is sent to its end.
         if self.is_resumable {
-            self.hub.contact.check_not_lost_since(self.began)?;
+            self.hub.mesh_contact.check_not_lost_since(self.began)?;
         }
         self.core.check_not_revoked(&self.subscriber.call.principal)?;
         if self

@@ -80,7 +80,8 @@ impl Relief {
 
 /// Ends a pool's moves at the first one that relieves no overloaded peer, if the pool has an unrelieved peer.
 ///
-/// Such moves make room for load that may never arrive. One peer with wrong figures would unbalance all others.
+/// The dropped moves would only make room for load that may never arrive. If that peer's reports are wrong, they would
+/// unbalance all other peers.
 fn contain_unrelieved(input: &Observation<'_>, damping: &Damping, body: &mut PlanBody) {
     let overloaded: BTreeSet<&PeerId> = damping
         .due()

@@ -233,7 +233,7 @@ impl Control {
     /// Returns the rule that keeps the controller from planning for load in a peer's pool.
     pub(super) fn pool_guardrail(&self, input: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
         let pool = input.pool_of(peer)?;
-        // Each step of a fill would make a proposal stale before an operator has read it.
+        // Waits for a short ramp to end: each step of its fill would make a proposal stale before an operator reads it.
         let ramp = || {
             self.newcomers
                 .short_ramp(input, pool)

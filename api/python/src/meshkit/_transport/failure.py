@@ -50,7 +50,7 @@ class Outcome(Enum):
 
 
 class Failure(Exception):
-    """A failed attempt. `no_response` is true if the request was sent and no trustworthy response came."""
+    """A failed attempt. `broke` is true if the request was sent and no trustworthy response came."""
 
     def __init__(self, error: MeshError, outcome: Outcome, broke: bool = False) -> None:
         super().__init__(error)

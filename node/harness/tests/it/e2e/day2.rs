@@ -531,7 +531,7 @@ fn node_notifies_systemd_of_readiness_watchdog_and_stop() {
         .count();
     assert!(beats >= 3, "{told:?}");
     assert!(!told[..ready].iter().any(|message| message == "WATCHDOG=1"), "{told:?}");
-    assert_eq!(told.last().unwrap(), "STOPPING=1\nSTATUS=asked to");
+    assert_eq!(told.last().unwrap(), "STOPPING=1\nSTATUS=stop requested");
 }
 
 fn unit() -> String {

@@ -139,7 +139,7 @@ fn lost_nodes_that_return_together_after_a_recovery_exit() {
         let said = fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
         let last = said.lines().last().unwrap();
         assert!(
-            last.contains("node 1 says") && last.contains("mesh members invite"),
+            last.contains("node 1 reports") && last.contains("mesh members invite"),
             "{last}"
         );
     }
