@@ -39,7 +39,15 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let mut exported = Vec::new();
     for path in &args.checkpoints {
-        exported.extend(read_checkpoints(path)?);
+        let checkpoints = read_checkpoints(path)?;
+        if checkpoints.is_empty() {
+            let name = path.display().to_string();
+            let shown = sanitize(&name);
+            app.streams.eprint(&format!(
+                "warning: {shown} holds no checkpoint, so the trail is not compared with it"
+            ));
+        }
+        exported.extend(checkpoints);
     }
     let ca = match (&args.file, app.context()) {
         (_, Ok(context)) => context.read_ca()?,
@@ -183,7 +191,8 @@ fn show(app: &mut App<'_>, report: &Report) -> Result<(), Failure> {
 
 fn render_report(app: &App<'_>, report: &Report) -> String {
     let covered = match report.covered_through {
-        Some(revision) => match report.checkpoints + report.exported_matched {
+        // An exported checkpoint is usually one of the trail's own, so the sum would count it twice.
+        Some(revision) => match report.checkpoints.max(report.exported_matched) {
             1 => format!("signed through revision {revision} by 1 checkpoint"),
             checkpoints => format!("signed through revision {revision} by {checkpoints} checkpoints"),
         },

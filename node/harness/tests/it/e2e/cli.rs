@@ -672,6 +672,11 @@ fn the_audit_trail_is_verified_against_a_kept_checkpoint(mesh: &Mesh) {
         fs::write(&file, bad.to_string()).unwrap();
         mesh.mesh(["audit", "verify", "--checkpoint", file.to_str().unwrap()])
     };
+    let without_checkpoints = altered(&|bad| *bad = json!({"items": []})).ok().unwrap();
+    assert!(
+        without_checkpoints.stderr.contains("holds no checkpoint"),
+        "{without_checkpoints:?}"
+    );
     let hash = good["hash"].as_str().unwrap().to_owned();
     let other = format!("{}{}", if hash.starts_with('0') { '1' } else { '0' }, &hash[1..]);
     fails(altered(&|bad| bad["hash"] = other.clone().into()), 1, "audit_broken");
