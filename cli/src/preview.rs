@@ -1,5 +1,7 @@
 //! The preview of a dry run: its checks, and the requirements to commit it.
 
+mod titles;
+
 use api_client::{Error, Meta};
 use api_input::milliseconds::humanize_durations;
 use prost::{Message, Name};
@@ -9,6 +11,7 @@ use proto::{
 };
 use serde::Serialize;
 
+use self::titles::title_of;
 use crate::{
     app::App,
     failure::Failure,
@@ -89,7 +92,7 @@ fn table(preview: &Preview, colour: bool) -> String {
         let (word, paint) = match check.verdict() {
             Verdict::Passed => ("passed", style::GREEN),
             Verdict::Failed => ("FAILED", style::RED),
-            Verdict::NotMade | Verdict::Unspecified => ("not made", style::YELLOW),
+            Verdict::NotMade | Verdict::Unspecified => ("skipped", style::YELLOW),
         };
         let word = style::paint(colour, paint, &format!("{word:<8}"));
         let values = match (check.measured.as_str(), check.limit.as_str(), check.detail.as_str()) {
@@ -97,7 +100,7 @@ fn table(preview: &Preview, colour: bool) -> String {
             ("", "", why) => format!(": {}", sanitize(why)),
             (measured, limit, _) => humanize_durations(&format!(": {}, limit {}", sanitize(measured), sanitize(limit))),
         };
-        text.push_str(&format!("  {word} {}{values}\n", sanitize(&check.rule)));
+        text.push_str(&format!("  {word} {}{values}\n", sanitize(title_of(check))));
     }
     for (at, step) in preview.steps.iter().enumerate() {
         if at == 0 {
@@ -143,7 +146,7 @@ mod tests {
         assert_eq!(
             table(&preview, false),
             "checks:\n  passed   the peer\\nexists: 1, limit 1\n  FAILED   the peer\\nexists: 0\\u{1b}[2J, limit 1\n  \
-             not made the peer\\nexists: a check before it failed\n  passed   the peer\\nexists\nit has to be confirmed: \
+             skipped  the peer\\nexists: a check before it failed\n  passed   the peer\\nexists\nit has to be confirmed: \
              --confirm edge-1\n"
         );
     }

@@ -326,7 +326,7 @@ async fn a_dry_run_of_a_decision_shows_its_checks() {
             ran.out.contains("would be")
                 && ran
                     .out
-                    .contains("checks:\n  passed   it would do what it was asked to\n"),
+                    .contains("checks:\n  passed   the request's effects are unchanged\n"),
             "{line}: {}",
             ran.out
         );

@@ -18,7 +18,7 @@ macro_rules! drains {
                 "cluster `{cluster}` would be left with {left} active peers; at least {needed} have to stay"
             ),
             hint: format!(
-                "drain fewer at a time, or bring others back first (`mesh peers list --cluster {cluster}`); `--force` \
+                "select fewer peers, or bring others back first (`mesh peers list --cluster {cluster}`); `--force` \
                  skips this check, and `mesh config get policy.peers_active_min` shows the rule"
             ),
             measure: (left, needed),
