@@ -9,9 +9,12 @@
 //!
 //! Plain and full phases alternate, so that other load on the machine affects both. In a final full phase, the leader
 //! is killed. Then [`check`] compares the operators' [`journal`], the audit trail ([`trail_index`]) and the watchers' events.
+//!
+//! Operators choose at random, so a run may lack a rare event, such as a rejected request. Extra phases then follow.
 
 mod approvals;
 pub mod check;
+mod coverage;
 mod drains;
 pub mod journal;
 mod phase;
@@ -23,12 +26,7 @@ pub mod trail_index;
 pub mod watchers;
 mod work;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fmt::Write as _, sync::Arc, time::Duration};
 
 use api_client::Client;
 use node_harness::Mesh;
@@ -47,6 +45,12 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of concurrent mass drains.
 const MASS_DRAINS: usize = 2;
+
+/// Duration of an extra phase, which runs while a required kind of event is missing.
+const EXTRA_PHASE_LENGTH: Duration = Duration::from_secs(5);
+
+/// Maximum number of extra phases.
+const MAX_EXTRA_PHASES: usize = 12;
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]
@@ -144,7 +148,7 @@ impl Verdict {
                 "\nfull to plain: {ratio:.2} ({each}); by processor time {cpu:.2}\n"
             );
         }
-        for (what, times) in counts(&self.evidence) {
+        for (what, times) in coverage::counts(&self.evidence) {
             let _ = writeln!(text, "{what:<44} {times:>8}");
         }
         for missing in &self.missing {
@@ -166,40 +170,6 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
         values.get(values.len() / 2)?,
     );
     Some((low + high) / 2.0)
-}
-
-/// Counts the events of a run by kind.
-fn counts(evidence: &Evidence) -> BTreeMap<String, usize> {
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for entry in &evidence.journal {
-        let label = match &entry.outcome {
-            journal::CallOutcome::Done { replayed: true, .. }
-            | journal::CallOutcome::Staged { replayed: true, .. }
-            | journal::CallOutcome::Rejected { replayed: true, .. } => "replayed from the first attempt".to_owned(),
-            journal::CallOutcome::Done { .. } => format!("done: {}", entry.action),
-            journal::CallOutcome::Staged { .. } => format!("staged: {}", entry.action),
-            journal::CallOutcome::Rejected { code, .. } => format!("rejected: {code}"),
-            journal::CallOutcome::Refused => "refused: scope_missing".to_owned(),
-            journal::CallOutcome::Failed { code } => format!("failed: {code}"),
-            journal::CallOutcome::Unknown { code } => format!("unknown: {code}"),
-        };
-        *counts.entry(label).or_default() += 1;
-    }
-    for states in evidence.audit.approvals.values() {
-        if let Some((_, status)) = states.last() {
-            *counts.entry(format!("requests for approval: {status:?}")).or_default() += 1;
-        }
-    }
-    let (masses, peers) = evidence.audit.drains.succeeded();
-    counts.insert("mass drains that succeeded".to_owned(), masses);
-    counts.insert("peers drained by them".to_owned(), peers);
-    for watched in &evidence.watched {
-        *counts.entry(format!("received: {}", watched.name)).or_default() += watched.received.len();
-        *counts.entry("streams resumed".to_owned()).or_default() +=
-            usize::try_from(watched.interrupted).unwrap_or(usize::MAX);
-    }
-    counts.insert("audit records".to_owned(), evidence.audit.trail.len());
-    counts
 }
 
 /// Starts a mesh, runs the operators, and checks the result. If `keep` is true, the verdict includes the audit records.
@@ -239,20 +209,29 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
         phases.push(phase);
         watched.extend(received);
     }
-    progress("reading the trail");
-    let mut trail = Vec::new();
-    let evidence = runtime.block_on(collect_evidence(
-        &root,
-        &cluster,
-        work.into_journal(),
-        watched,
-        plan.kill,
-        |record| {
+    let max_phases = phases.len() + MAX_EXTRA_PHASES;
+    let (evidence, trail, missing) = loop {
+        progress("reading the trail");
+        let mut trail = Vec::new();
+        let evidence = collect_evidence(&root, &cluster, work.journal(), watched, plan.kill, |record| {
             if keep {
                 trail.push(record);
             }
-        },
-    ))?;
+        });
+        let evidence = runtime.block_on(evidence)?;
+        let missing = coverage::missing(plan, &evidence);
+        if missing.is_empty() || phases.len() >= max_phases {
+            break (evidence, trail, missing);
+        }
+        progress(&format!("extra phase, because the run lacks: {}", missing.join("; ")));
+        let (phase, received) = runtime.block_on(work.run_full(&mesh, &cluster, plan.watch_all, EXTRA_PHASE_LENGTH))?;
+        phases.push(Phase {
+            name: phase::EXTRA,
+            ..phase
+        });
+        watched = evidence.watched;
+        watched.extend(received);
+    };
     let mut violations = check(&evidence);
     for node in mesh.ids() {
         let verified = mesh.mesh_at(node, ["audit", "verify"])?;
@@ -264,7 +243,6 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
         }
     }
     violations.extend(runtime.block_on(check_digests(&cluster, &root))?);
-    let missing = missing_coverage(plan, &evidence);
     Ok(Verdict {
         phases,
         evidence,
@@ -347,38 +325,4 @@ async fn check_digests(cluster: &Cluster, root: &Client) -> Result<Option<String
     let statuses = cluster.wait_settled(root, SETTLE_TIMEOUT).await?;
     let digests: BTreeSet<_> = statuses.iter().map(|(_, status)| &status.digest).collect();
     Ok((digests.len() != 1).then(|| format!("the nodes' digests are {digests:?}")))
-}
-
-/// Returns the kinds of events that a run must have at least once, but did not.
-fn missing_coverage(plan: &Plan, evidence: &Evidence) -> Vec<String> {
-    let counts = counts(evidence);
-    let mut wanted = vec![
-        "done: peers.patch",
-        "done: peers.cordon",
-        "done: peers.uncordon",
-        "done: peers.drain",
-        "done: peers.undrain",
-        "done: peers.register",
-        "done: peers.deregister",
-        "done: approvals.approve",
-        "done: approvals.reject",
-        "staged: peers.drain_many",
-        "staged: config.set",
-        "staged: clusters.apply",
-        "requests for approval: Approved",
-        "requests for approval: Rejected",
-        "mass drains that succeeded",
-        "peers drained by them",
-        "rejected: etag_mismatch",
-        "rejected: idempotency_key_reused",
-        "rejected: approval_finished",
-        "replayed from the first attempt",
-        "refused: scope_missing",
-    ];
-    // Approval requests expire only after a minute.
-    if plan.length.saturating_mul(u32::try_from(plan.rounds).unwrap_or(1)) > Duration::from_secs(45) {
-        wanted.push("requests for approval: Expired");
-    }
-    let is_absent = |label: &&str| counts.get(*label).copied().unwrap_or(0) == 0;
-    wanted.into_iter().filter(is_absent).map(str::to_owned).collect()
 }

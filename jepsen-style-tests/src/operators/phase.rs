@@ -26,6 +26,8 @@ pub const PLAIN: &str = "plain";
 pub const FULL: &str = "full";
 /// The name of the phase in which the leader is killed.
 pub const KILLED: &str = "full, leader killed";
+/// The name of a full phase that runs because a required kind of event is missing. Ratios exclude it.
+pub const EXTRA: &str = "full, extra";
 
 /// The first 1/N of a phase is not measured, while caches fill and clients find the leader.
 const WARM_UP_SHARE: u32 = 8;
@@ -103,9 +105,9 @@ impl PhaseRunner {
     }
 
     /// Returns the journal of all operators.
-    pub fn into_journal(self) -> Vec<Entry> {
-        let all = self.operators.into_iter().chain(self.reader).chain([self.helper]);
-        all.flat_map(Operator::into_entries).collect()
+    pub fn journal(&self) -> Vec<Entry> {
+        let all = self.operators.iter().chain(&self.reader).chain([&self.helper]);
+        all.flat_map(|operator| &operator.entries).cloned().collect()
     }
 
     /// Runs a phase of plain changes.

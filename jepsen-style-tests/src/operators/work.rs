@@ -63,11 +63,6 @@ impl Operator {
         }
     }
 
-    /// Returns this operator's journal.
-    pub fn into_entries(self) -> Vec<Entry> {
-        self.entries
-    }
-
     /// Starts a new logical request with a unique number.
     pub(super) fn new_intent(&self, action: &'static str, target: String) -> Intent {
         Intent {

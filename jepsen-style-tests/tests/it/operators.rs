@@ -15,10 +15,8 @@ use proto::v1::{
     operation,
 };
 
-#[test]
-fn nothing_is_lost_or_doubled_among_many_operators() {
-    let _alone = super::registers::alone();
-    let plan = Plan {
+fn small_plan() -> Plan {
+    Plan {
         operators: 20,
         peers: 150,
         clusters: 24,
@@ -28,7 +26,13 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
         kill: true,
         seed: 1,
         environment: Vec::new(),
-    };
+    }
+}
+
+#[test]
+fn nothing_is_lost_or_doubled_among_many_operators() {
+    let _alone = super::registers::alone();
+    let plan = small_plan();
     let verdict = run(&plan, true, |_| {}).unwrap();
     assert!(verdict.passed(), "seed {}\n{}", plan.seed, verdict.summary());
     println!("{}", verdict.summary());
@@ -49,6 +53,19 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
             complaints.iter().take(5).collect::<Vec<_>>()
         );
     }
+}
+
+#[test]
+fn run_continues_until_every_required_event_has_happened() {
+    let _alone = super::registers::alone();
+    // The plan has no phase, so every required event is missing at first.
+    let plan = Plan {
+        kill: false,
+        ..small_plan()
+    };
+    let verdict = run(&plan, false, |_| {}).unwrap();
+    assert!(verdict.passed(), "seed {}\n{}", plan.seed, verdict.summary());
+    assert!(!verdict.phases.is_empty());
 }
 
 fn evidence(verdict: &Verdict, trail: Vec<AuditRecord>) -> Evidence {
