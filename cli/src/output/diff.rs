@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::{Message, Name};
+use proto::v1::audit_record;
 use serde_json::Value;
 
 use super::{sanitize, style};
@@ -10,19 +11,6 @@ use crate::failure::Failure;
 
 /// Metadata fields that change with every mutation and are left out of a diff.
 const IGNORED_FIELDS: [&str; 5] = ["etag", "changedAt", "changedRevision", "createdAt", "createdRevision"];
-/// Enum fields, whose values are shown in lower case.
-const ENUM_FIELDS: [&str; 10] = [
-    "status",
-    "health",
-    "state",
-    "kind",
-    "phase",
-    "strategy",
-    "policy.handOff",
-    "moving.step",
-    "moving.cause",
-    "moving.handOff",
-];
 
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,12 +92,25 @@ fn collect(value: &Value, path: String, leaves: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Formats a field's value for display.
+/// Formats a field's value for display. An enum value becomes lower case, without its enum's name as a prefix.
 pub fn format_field(field: &str, text: String) -> String {
-    match ENUM_FIELDS.contains(&field) {
-        true => super::enum_label(&text),
-        false => text,
+    match enum_name(field, &text) {
+        Some(_) if text.ends_with("_UNSPECIFIED") => super::enum_label(&text),
+        Some(name) => super::enum_label(text.strip_prefix(&(name.to_ascii_uppercase() + "_")).unwrap_or(&text)),
+        None => text,
     }
+}
+
+/// Returns the enum's name if some kind of record has an enum at the path `field`, and `value` belongs to it.
+fn enum_name(field: &str, value: &str) -> Option<String> {
+    proto::descriptor::<audit_record::Record>().fields().find_map(|record| {
+        let kind = field.split('.').try_fold(record.kind(), |kind, name| {
+            Some(kind.as_message()?.get_field_by_json_name(name)?.kind())
+        })?;
+        let descriptor = kind.as_enum()?;
+        descriptor.get_value_by_name(value)?;
+        Some(descriptor.name().to_owned())
+    })
 }
 
 fn to_text(value: &Value) -> String {
@@ -124,6 +125,20 @@ mod tests {
     use proto::v1::{Peer, peer::Status};
 
     use super::*;
+
+    #[test]
+    fn enum_values_are_lower_case_and_user_text_is_unchanged() {
+        for (field, value, shown) in [
+            ("status", "ACTIVE", "active"),
+            ("status", "STATUS_UNSPECIFIED", "-"),
+            ("ownership", "OWNERSHIP_EXCLUSIVE", "exclusive"),
+            ("kind", "DRAIN_PEER", "drain peer"),
+            ("labels.status", "ACTIVE", "ACTIVE"),
+            ("role", "ACTIVE", "ACTIVE"),
+        ] {
+            assert_eq!(format_field(field, value.to_owned()), shown, "{field}");
+        }
+    }
 
     #[test]
     fn only_what_differs_is_shown() {

@@ -286,7 +286,7 @@ async fn a_terminal_shows_what_is_approved_before_it_asks() {
             "{out}"
         );
         assert!(
-            out.contains("drain peer\\u{7}"),
+            out.contains("DRAIN_PEER\\u{7}"),
             "control characters are escaped: {out}"
         );
         let asked = node.asked();
