@@ -3,6 +3,7 @@
 pub mod alarms;
 pub mod approvals;
 pub mod audit;
+pub mod checks;
 pub mod clusters;
 pub mod config;
 pub mod diff;

@@ -7,7 +7,10 @@ use api_input::milliseconds::humanize_durations;
 use prost::{Message, Name};
 use proto::{
     json::{Json, dynamic},
-    v1::{Preview, preview::check::Verdict},
+    v1::{
+        Preview,
+        preview::{Check, check::Verdict},
+    },
 };
 use serde::Serialize;
 
@@ -15,7 +18,7 @@ use self::titles::title_of;
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, json, sanitize, style},
+    output::{Format, checks::describe_values, json, sanitize, style},
 };
 
 /// The RPC's response with the member `preview`, as REST returns it for a dry run.
@@ -95,11 +98,7 @@ fn table(preview: &Preview, colour: bool) -> String {
             Verdict::NotMade | Verdict::Unspecified => ("skipped", style::YELLOW),
         };
         let word = style::paint(colour, paint, &format!("{word:<8}"));
-        let values = match (check.measured.as_str(), check.limit.as_str(), check.detail.as_str()) {
-            ("", "", "") => String::new(),
-            ("", "", why) => format!(": {}", sanitize(why)),
-            (measured, limit, _) => humanize_durations(&format!(": {}, limit {}", sanitize(measured), sanitize(limit))),
-        };
+        let values = describe_check(check).map_or_else(String::new, |values| format!(": {values}"));
         text.push_str(&format!("  {word} {}{values}\n", sanitize(title_of(check))));
     }
     for (at, step) in preview.steps.iter().enumerate() {
@@ -117,17 +116,63 @@ fn table(preview: &Preview, colour: bool) -> String {
     text
 }
 
+/// Returns the text after a check's title, or `None` if the title and the verdict say everything.
+fn describe_check(check: &Check) -> Option<String> {
+    let Check {
+        code,
+        measured,
+        limit,
+        detail,
+        ..
+    } = check;
+    if measured.is_empty() && limit.is_empty() {
+        return (!detail.is_empty()).then(|| sanitize(detail).into_owned());
+    }
+    let passed = check.verdict() == Verdict::Passed;
+    let measured = match (code.as_str(), limit.as_str()) {
+        // These checks count a record that exists as 1.
+        ("not_found", "1") | ("already_exists", "0") => return None,
+        ("no_eligible_peer", _) if passed => return None,
+        // The title names the resource, so `3 peers` becomes `3`.
+        ("resource_exhausted", limit) if limit.parse::<u64>().is_ok() => measured.split(' ').next()?,
+        _ => measured,
+    };
+    Some(humanize_durations(&describe_values(code, passed, measured, limit)))
+}
+
 #[cfg(test)]
 mod tests {
-    use proto::v1::preview::Check;
-
     use super::*;
+
+    #[test]
+    fn values_are_shown_only_if_they_add_to_the_title() {
+        use Verdict::{Failed, Passed};
+        for (code, verdict, measured, limit, shown) in [
+            ("not_found", Failed, "0", "1", None),
+            ("already_exists", Failed, "1", "0", None),
+            ("no_eligible_peer", Passed, "4", "1", None),
+            ("no_eligible_peer", Failed, "0", "1", Some("0, limit 1")),
+            ("active_peers_low", Failed, "0", "1", Some("0, minimum 1")),
+            ("resource_exhausted", Passed, "1 peers", "10", Some("1, limit 10")),
+            ("peer_draining", Passed, "active", "not draining", Some("active")),
+            ("scope_missing", Failed, "read", "admin", Some("read, limit admin")),
+        ] {
+            let check = Check {
+                code: code.into(),
+                verdict: verdict.into(),
+                measured: measured.into(),
+                limit: limit.into(),
+                ..Check::default()
+            };
+            assert_eq!(describe_check(&check).as_deref(), shown, "{check:?}");
+        }
+    }
 
     #[test]
     fn each_check_is_one_escaped_line() {
         let check = |verdict: Verdict, measured: &str, detail: &str| Check {
             rule: "the peer\nexists".into(),
-            code: "not_found".into(),
+            code: "peer_owns_shards".into(),
             verdict: verdict.into(),
             measured: measured.into(),
             limit: if measured.is_empty() { "" } else { "1" }.into(),

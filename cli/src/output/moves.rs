@@ -3,7 +3,8 @@
 use proto::v1::{DiffShardsResponse, ShardChange, SimulateShardsResponse, simulate_shards_response::Guardrail};
 
 use super::{
-    DisplayOptions, Show as _, distribution, format_count, namespaces::duration, percent, sanitize, style, table,
+    DisplayOptions, Show as _, checks::describe_values, distribution, format_count, namespaces::duration, percent,
+    sanitize, style, table,
 };
 use crate::weights::Weights;
 
@@ -58,12 +59,17 @@ fn guardrail_line(guardrail: &Guardrail, colour: bool) -> String {
         true => ("passed", style::GREEN),
         false => ("FAILED", style::RED),
     };
+    let Guardrail {
+        rule,
+        passed,
+        measured,
+        limit,
+    } = guardrail;
     format!(
-        "  {} {}: {}, limit {}\n",
+        "  {} {}: {}\n",
         style::paint(colour, paint, word),
-        sanitize(&guardrail.rule),
-        sanitize(&guardrail.measured),
-        sanitize(&guardrail.limit)
+        sanitize(rule),
+        describe_values(rule, *passed, measured, limit)
     )
 }
 

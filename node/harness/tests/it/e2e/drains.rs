@@ -308,10 +308,7 @@ fn every_check_is_shown_over_every_wire(mesh: &Mesh) {
     // The CLI prints the checks, and exits with the refusal's code.
     let shown = mesh.mesh(["peers", "drain", "absent", "--dry-run"]);
     assert_eq!(shown.code, Some(1), "{shown:?}");
-    assert!(
-        shown.stdout.contains("FAILED   the peer exists: 0, limit 1"),
-        "{shown:?}"
-    );
+    assert!(shown.stdout.contains("FAILED   the peer exists\n"), "{shown:?}");
     let last = mesh.mesh(["peers", "drain", "-l", "zone=none-at-all", "--dry-run", "-o", "json"]);
     assert_eq!(last.code, Some(6), "{last:?}");
     assert_eq!(last.json().unwrap()["preview"]["accepted"], false);
