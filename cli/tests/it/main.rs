@@ -6,8 +6,8 @@ mod approvals;
 mod backup;
 mod binary;
 mod clusters;
-// The SDK's tests use the same node.
 mod drains;
+// The SDK's tests use the same node.
 #[path = "../../../api/client/tests/it/fake.rs"]
 mod fake;
 #[path = "../../../api/client/tests/it/fake_regions.rs"]
@@ -18,6 +18,8 @@ mod input;
 mod lists;
 mod members;
 mod pipes;
+#[path = "../../../api/client/tests/it/ports.rs"]
+mod ports;
 mod rebalance;
 mod records;
 mod regions;

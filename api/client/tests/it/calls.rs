@@ -10,7 +10,10 @@ use proto::v1::{
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::fake::{Fake, Reply};
+use crate::{
+    fake::{Fake, Reply},
+    ports::listen,
+};
 
 fn endpoint(address: SocketAddr) -> Endpoint {
     format!("http://{address}").parse().expect("an endpoint")
@@ -27,8 +30,7 @@ fn client(addresses: &[SocketAddr]) -> Client {
 }
 
 async fn closed_port() -> SocketAddr {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    listener.local_addr().expect("its address")
+    listen().await.local_addr().expect("its address")
 }
 
 fn peer(id: &str) -> Peer {
@@ -383,7 +385,7 @@ async fn change_without_a_key_is_not_retried() {
 
 /// Serves a node that refuses every stream, as one does before it closes the connection (RFC 9113 §8.7).
 async fn refusing_node() -> SocketAddr {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = listen().await;
     let address = listener.local_addr().expect("its address");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -568,7 +570,7 @@ async fn a_node_that_dies_between_calls_is_replaced_by_the_next() {
     let (first, second) = (Fake::default(), Fake::default());
     first.says("GetPeer", [Reply::ok(&peer("one"))]);
     second.says("GetPeer", [Reply::ok(&peer("two"))]);
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = listen().await;
     let address = listener.local_addr().expect("its address");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

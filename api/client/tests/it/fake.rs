@@ -164,9 +164,7 @@ impl Fake {
 
     /// Serves without TLS on a port of its own until the test ends.
     pub async fn serve(&self) -> SocketAddr {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-            .await
-            .unwrap_or_else(|error| panic!("{error}"));
+        let listener = crate::ports::listen().await;
         let address = listener.local_addr().unwrap_or_else(|error| panic!("{error}"));
         self.lock().listener = Some(tokio::spawn(self.clone().accept(listener)));
         address

@@ -11,7 +11,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     fake::{Fake, Reply},
-    http3::{Answers, LONG, builder, port, serve},
+    http3::{Answers, LONG, builder, serve},
+    ports::port,
     tls::{Authority, accept, server},
 };
 

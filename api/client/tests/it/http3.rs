@@ -17,15 +17,11 @@ use api_client::{
 use api_quic::{Body, Connection, SendStream, Side, Stopped, config, h3, quinn};
 use hyper::body::{Body as _, Bytes};
 use proto::v1::{BackupChunk, CordonPeerRequest, GetPeerRequest, Peer, SaveBackupRequest};
-use tokio::{
-    net::{TcpListener, UdpSocket},
-    sync::mpsc,
-    task::JoinHandle,
-    time::Instant,
-};
+use tokio::{net::UdpSocket, sync::mpsc, task::JoinHandle, time::Instant};
 
 use crate::{
     fake::{Fake, Reply},
+    ports::port,
     tls::{Authority, accept, node, server},
 };
 
@@ -40,18 +36,6 @@ pub enum Answers {
     Cut,
     /// Stalls after the first data, and signals when the client cancels.
     Stuck(mpsc::Sender<()>),
-}
-
-/// A port of this machine, for TCP and UDP.
-pub async fn port() -> (TcpListener, std::net::UdpSocket) {
-    for _ in 0..100 {
-        let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        if let Ok(udp) = std::net::UdpSocket::bind(tcp.local_addr().expect("its address")) {
-            udp.set_nonblocking(true).expect("a socket");
-            return (tcp, udp);
-        }
-    }
-    panic!("no port is free for both");
 }
 
 /// Serves HTTP/3 on a socket until the returned endpoint is dropped.

@@ -9,7 +9,10 @@ use rustls::{RootCertStore, ServerConfig, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
-use crate::fake::{Fake, Reply};
+use crate::{
+    fake::{Fake, Reply},
+    ports::listen,
+};
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -98,7 +101,7 @@ pub async fn accept(node: Fake, listener: tokio::net::TcpListener, tls: ServerCo
 
 /// Serves a peer over TLS to clients that the authority knows.
 async fn serve(authority: &Authority) -> SocketAddr {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = listen().await;
     let address = listener.local_addr().expect("its address");
     tokio::spawn(accept(node(), listener, server(authority)));
     address
