@@ -40,6 +40,15 @@ impl ReadCancellation {
     pub(crate) fn is_cancelled(&self) -> bool {
         self.caller_left.is_cancelled() || Instant::now() >= self.deadline
     }
+
+    /// Returns a cancellation whose deadline is `remaining` from now.
+    #[cfg(test)]
+    pub(crate) fn after(remaining: std::time::Duration) -> Self {
+        Self {
+            deadline: Instant::now() + remaining,
+            caller_left: CancellationToken::new(),
+        }
+    }
 }
 
 impl History {

@@ -172,16 +172,7 @@ impl Api {
             ),
         };
         let (view, max) = (page.view.clone(), page.limit.saturating_add(1));
-        let read = move |cancellation: &ReadCancellation| {
-            let mut versions = Vec::new();
-            for revision in view.changes_before(Kind::Config, Config::ID, below, max)? {
-                if cancellation.is_cancelled() {
-                    return Err(crate::read::history::deadline_error());
-                }
-                versions.extend(view.unit(revision)?.as_deref().and_then(version));
-            }
-            Ok(versions)
-        };
+        let read = move |cancellation: &ReadCancellation| read_versions(&view, below, max, cancellation);
         let call = &rpc.call;
         let found: Vec<v1::ConfigVersion> = self.core.history.read(&call.request_id, call.deadline, read).await?;
         let (items, next_cursor) = page.fill(&self.core.pager, None, found.into_iter(), |last| {
@@ -197,6 +188,25 @@ impl Api {
         };
         Ok(self.respond_page(&page, response))
     }
+}
+
+/// Returns up to `max` settings versions below a revision, newest first.
+///
+/// A cancelled read fails, because a client would take a short page for the end of the list.
+fn read_versions(
+    view: &View,
+    below: Revision,
+    max: usize,
+    cancellation: &ReadCancellation,
+) -> Result<Vec<v1::ConfigVersion>, Error> {
+    let mut versions = Vec::new();
+    for revision in view.changes_before(Kind::Config, Config::ID, below, max)? {
+        if cancellation.is_cancelled() {
+            return Err(crate::read::history::deadline_error());
+        }
+        versions.extend(view.unit(revision)?.as_deref().and_then(version));
+    }
+    Ok(versions)
 }
 
 /// Returns the settings version that a revision created.
@@ -272,4 +282,46 @@ fn setting_change(name: &str, definition: &Definition, before: u64, after: u64) 
         before_text: convert::setting_text(definition, before),
         after_text: convert::setting_text(definition, after),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use statemachine::{Conditions, InitMesh, NodeId, Origin, TimelineId};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn read_of_versions_fails_at_its_deadline_instead_of_ending_early() {
+        let (handle, _disks) = raft::testing::single().await.unwrap();
+        let identity = raft::testing::identity(1);
+        let init = InitMesh {
+            mesh: identity.mesh,
+            cluster: identity.cluster,
+            timeline: TimelineId(7),
+            settings: Overrides::new(),
+            feature_level: statemachine::FEATURE_LEVEL,
+        };
+        let request = statemachine::Request {
+            origin: Origin::system("test", NodeId(1), 0),
+            conditions: Conditions::default(),
+            command: init.into(),
+        };
+        let patience = Duration::from_secs(60);
+        handle.propose(request, Instant::now() + patience).await.unwrap();
+        let view = handle
+            .read(raft::Consistency::Linearizable, Instant::now() + patience)
+            .await
+            .unwrap();
+
+        let below = view.position().revision.next();
+        let read = |remaining| read_versions(&view, below, 10, &ReadCancellation::after(remaining));
+        assert_eq!(read(patience).unwrap().len(), 1);
+        assert_eq!(
+            read(Duration::ZERO).unwrap_err().code(),
+            proto::codes::Code::DeadlineExceeded
+        );
+    }
 }
