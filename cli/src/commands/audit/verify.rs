@@ -189,15 +189,20 @@ fn show(app: &mut App<'_>, report: &Report) -> Result<(), Failure> {
     Ok(())
 }
 
-fn render_report(app: &App<'_>, report: &Report) -> String {
-    let covered = match report.covered_through {
-        // An exported checkpoint is usually one of the trail's own, so the sum would count it twice.
-        Some(revision) => match report.checkpoints.max(report.exported_matched) {
-            1 => format!("signed through revision {revision} by 1 checkpoint"),
-            checkpoints => format!("signed through revision {revision} by {checkpoints} checkpoints"),
-        },
-        None => "no signed checkpoint yet".to_owned(),
+/// Describes how far the trail is signed, given the numbers of its own and of exported checkpoints that matched.
+fn describe_signatures(covered_through: Option<u64>, own: u64, exported: u64) -> String {
+    let Some(revision) = covered_through else {
+        return "no signed checkpoint yet".to_owned();
     };
+    // An exported checkpoint is usually one of the trail's own, so the sum would count it twice.
+    match own.max(exported) {
+        1 => format!("signed through revision {revision} by 1 checkpoint"),
+        checkpoints => format!("signed through revision {revision} by {checkpoints} checkpoints"),
+    }
+}
+
+fn render_report(app: &App<'_>, report: &Report) -> String {
+    let covered = describe_signatures(report.covered_through, report.checkpoints, report.exported_matched);
     let begins = match (report.anchored, report.first_revision) {
         (true, 1) => "at the mesh's beginning",
         (true, _) => "after a signed checkpoint",
@@ -230,4 +235,19 @@ fn render_report(app: &App<'_>, report: &Report) -> String {
         style::paint(colour, style::GREEN, "the audit trail is valid"),
         table::details(&lines, colour)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exported_checkpoint_counts_once() {
+        for (own, exported, counted) in [(1, 1, "1 checkpoint"), (3, 1, "3 checkpoints"), (0, 1, "1 checkpoint")] {
+            assert_eq!(
+                describe_signatures(Some(9), own, exported),
+                format!("signed through revision 9 by {counted}")
+            );
+        }
+    }
 }

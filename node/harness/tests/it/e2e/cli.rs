@@ -650,7 +650,6 @@ fn the_audit_trail_is_verified_against_a_kept_checkpoint(mesh: &Mesh) {
     });
     exported.unwrap();
     for node in mesh.ids() {
-        let table = mesh.mesh_at(node, ["audit", "verify", "--checkpoint", kept]).unwrap();
         let verified = mesh
             .mesh_at(node, ["audit", "verify", "--checkpoint", kept, "-o", "json"])
             .unwrap();
@@ -664,13 +663,6 @@ fn the_audit_trail_is_verified_against_a_kept_checkpoint(mesh: &Mesh) {
             (&json!(true), &json!(true), &json!(1))
         );
         assert_eq!(report["firstRevision"], 1, "{report}");
-        // The exported checkpoint is one of the trail's own, and counts once. The later report may have more.
-        let counted = table
-            .stdout
-            .split_once(" by ")
-            .and_then(|(_, rest)| rest.split(' ').next());
-        let counted: u64 = counted.unwrap().parse().unwrap();
-        assert!(counted <= report["checkpoints"].as_u64().unwrap(), "{table:?} {report}");
     }
     let good: Value = serde_json::from_str(&fs::read_to_string(kept).unwrap()).unwrap();
     let altered = |change: &dyn Fn(&mut Value)| {
