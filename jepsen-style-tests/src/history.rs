@@ -251,6 +251,8 @@ struct Inner {
     file: File,
     history: History,
     next: u64,
+    /// The number of operations that have ended.
+    ended: u64,
     /// The first write error.
     failed: Option<std::io::Error>,
 }
@@ -269,6 +271,7 @@ impl Recorder {
             file,
             history: History::default(),
             next: 0,
+            ended: 0,
             failed: None,
         };
         Ok(Self {
@@ -298,12 +301,19 @@ impl Recorder {
     /// Records the end of an operation.
     pub fn end(&self, op: u64, end: End) {
         let mut inner = self.inner.lock();
+        inner.ended += 1;
         let event = Event::End {
             at_us: self.at_us(),
             op,
             end,
         };
         inner.push(event);
+    }
+
+    /// Returns true if no operation is in flight.
+    pub fn is_idle(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.ended == inner.next
     }
 
     /// Records an action of the nemesis.

@@ -82,6 +82,11 @@ impl Nemesis<'_> {
     }
 
     fn kill(&mut self, killed: Vec<u64>, before: Leader, rng: &mut StdRng) -> Result<Leader> {
+        // Clients pause most of the time, and a kill should hit an operation.
+        let start = Instant::now();
+        while self.recorder.is_idle() && start.elapsed() < LEADER_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         self.recorder.record_fault(format!(
             "kill -9 of {killed:?}; node {} leads term {}",
             before.node, before.term

@@ -26,7 +26,12 @@ pub mod trail_index;
 pub mod watchers;
 mod work;
 
-use std::{collections::BTreeSet, fmt::Write as _, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt::Write as _,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use api_client::Client;
 use node_harness::Mesh;
@@ -40,8 +45,11 @@ pub use check::{Evidence, check};
 pub use phase::Phase;
 use stage::SharedState;
 
-/// Timeout for the nodes to agree at the end.
+/// Timeout for the nodes to agree at the end, and to commit their last refusals.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Interval between reads of the trail while refusals are missing from it.
+const REREAD_PERIOD: Duration = Duration::from_millis(500);
 
 /// Number of concurrent mass drains.
 const MASS_DRAINS: usize = 2;
@@ -210,6 +218,7 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
         watched.extend(received);
     }
     let max_phases = phases.len() + MAX_EXTRA_PHASES;
+    let mut last_phase_ended = Instant::now();
     let (evidence, trail, missing) = loop {
         progress("reading the trail");
         let mut trail = Vec::new();
@@ -219,6 +228,12 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
             }
         });
         let evidence = runtime.block_on(evidence)?;
+        // A node commits its refusals once a second, so the last ones may not be in the trail yet.
+        if last_phase_ended.elapsed() < SETTLE_TIMEOUT && !check::check_refusals(&evidence).is_empty() {
+            std::thread::sleep(REREAD_PERIOD);
+            watched = evidence.watched;
+            continue;
+        }
         let missing = coverage::missing(plan, &evidence);
         if missing.is_empty() || phases.len() >= max_phases {
             break (evidence, trail, missing);
@@ -231,6 +246,7 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
         });
         watched = evidence.watched;
         watched.extend(received);
+        last_phase_ended = Instant::now();
     };
     let mut violations = check(&evidence);
     for node in mesh.ids() {

@@ -270,7 +270,7 @@ fn check_approvals(audit: &TrailIndex) -> Vec<String> {
 }
 
 /// Checks that each refusal is recorded exactly once.
-fn check_refusals(evidence: &Evidence) -> Vec<String> {
+pub(super) fn check_refusals(evidence: &Evidence) -> Vec<String> {
     let mut violations = Vec::new();
     let mut expected: BTreeMap<String, u32> = BTreeMap::new();
     for entry in &evidence.journal {

@@ -328,6 +328,14 @@ fn endless(recording: &mut Recording) -> Option<()> {
 /// Returns the refusal records, after adjusting the recording as if no refusal had been lost with a killed node.
 fn refusals(recording: &mut Recording) -> impl Iterator<Item = &mut AuditRecord> {
     recording.evidence.killed = false;
+    // Refusals that were only counted leave the journal below, so their count must go too.
+    for record in &mut recording.trail {
+        if record.action == "audit.refusals"
+            && let Some(at) = record.detail.find("; and ")
+        {
+            record.detail.truncate(at);
+        }
+    }
     let noted = book(&recording.trail).refusals;
     recording.evidence.journal.retain(|entry| {
         let line = format!("{} {} {}", entry.actor, entry.action, entry.target);
