@@ -18,12 +18,12 @@ use super::{
     drain::start_with_slow_drains,
     shared::on_one_mesh,
     wire::Wire,
-    world::{SOON, admin, caller, client, drains_take, finished, leader, register, unique, wait},
+    world::{SOON, admin, caller, client, finished, leader, register, stable_leader_with_drains, unique, wait},
 };
 
 on_one_mesh! {
     || {
-        let mut options = drains_take(Duration::from_millis(1_500));
+        let mut options = stable_leader_with_drains(Duration::from_millis(1_500));
         options.environment.push(("MESHKIT_RETENTION__AUDIT_CHECKPOINT_RECORDS".to_owned(), "5".to_owned()));
         options
     };

@@ -10,12 +10,13 @@ use super::{
     shared::on_one_mesh,
     wire::Wire,
     world::{
-        SOON, admin, agreed, audit, caller, client, drains_take, finished, leader, register, unique, verify_audit, wait,
+        SOON, admin, agreed, audit, caller, client, drains_take, finished, leader, register, stable_leader_with_drains,
+        unique, verify_audit, wait,
     },
 };
 
 on_one_mesh! {
-    || drains_take(Duration::from_millis(1_000));
+    || stable_leader_with_drains(Duration::from_millis(1_000));
     the_cli_drains_through_any_node,
     an_undrained_peer_is_as_it_was_before,
     draining_twice_follows_the_same_operation,

@@ -20,11 +20,14 @@ use super::{
     drain::start_with_slow_drains,
     shared::on_one_mesh,
     wire::Wire,
-    world::{SOON, admin, agreed, audit, caller, client, drains_take, finished, leader, unique, verify_audit, wait},
+    world::{
+        SOON, admin, agreed, audit, caller, client, drains_take, finished, leader, stable_leader_with_drains, unique,
+        verify_audit, wait,
+    },
 };
 
 on_one_mesh! {
-    || drains_take(Duration::from_millis(1_500));
+    || stable_leader_with_drains(Duration::from_millis(1_500));
     a_deadline_fails_the_drain_and_returns_the_peer,
     a_waiter_sees_that_several_drains_were_cancelled,
     every_check_is_shown_over_every_wire,

@@ -119,16 +119,15 @@ pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
 
 /// Fills a disk until only `leave` bytes are free.
 fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
-    let found = rustix::fs::statvfs(directory).unwrap();
-    let free = found.f_bavail * found.f_frsize;
     let file = directory.join(name);
-    let length = (free - leave).to_string();
-    let done = Command::new("fallocate")
-        .args(["-l", &length])
-        .arg(&file)
-        .output()
-        .unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    // A node may write between the measurement and the allocation.
+    let filled = wait_until(SOON, "the disk to be filled", || {
+        let found = rustix::fs::statvfs(directory).unwrap();
+        let length = (found.f_bavail * found.f_frsize - leave).to_string();
+        let status = Command::new("fallocate").args(["-l", &length]).arg(&file).status();
+        status.unwrap().success()
+    });
+    filled.unwrap();
     file
 }
 

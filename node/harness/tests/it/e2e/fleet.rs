@@ -358,7 +358,7 @@ fn load_follows_shards_through_a_hand_over_and_the_returned_peer_is_filled() {
         .map(|shard| shard.shard)
         .collect();
     assert!(!heavy.is_empty());
-    assert_eq!(shards_at(2_500), heavy);
+    wait_until(SOON, "the heavy shards to be reported", || shards_at(2_500) == heavy).unwrap();
 
     fleet.order("stop peer-0001", FILLED_WITHIN);
     assert_eq!(owned_by(&mesh, "peer-0001"), 0, "a stopping peer hands its shards over");

@@ -246,10 +246,13 @@ async fn stall(at: Caller) -> Result<StatusCode, String> {
 fn stalled_requests_release_their_slots(mesh: &Mesh) {
     let probe = anonymous(mesh, Wire::H1);
     let started = Instant::now();
-    let held: Vec<_> = (0..SLOTS)
-        .map(|_| runtime().spawn(stall(anonymous(mesh, Wire::Grpc))))
-        .collect();
-    let full = wait_until(SOON, "all places to be taken", || {
+    let hold = || runtime().spawn(stall(anonymous(mesh, Wire::Grpc)));
+    let mut held: Vec<_> = (0..SLOTS).map(|_| hold()).collect();
+    let full = wait_until(SOON, "all slots to be taken", || {
+        // A request is refused if the probe has the last slot at that moment.
+        for ended in held.iter_mut().filter(|request| request.is_finished()) {
+            *ended = hold();
+        }
         ["/livez", "/readyz"].iter().all(|page| {
             let asked = Instant::now();
             let answer = probe.get(page);

@@ -12,7 +12,10 @@ use std::{
 
 use node_harness::{Mesh, Options};
 
-use super::{wire::Wire, world::caller};
+use super::{
+    wire::Wire,
+    world::{caller, stable_leader},
+};
 
 /// Time limit for all examples of one page.
 const PAGE: Duration = Duration::from_secs(240);
@@ -184,7 +187,7 @@ pub fn counted(mesh: &Mesh, node: u64, words: &[&str]) -> u64 {
 #[test]
 fn curl_examples_match_the_guide() {
     let Some(clients) = clients("api") else { return };
-    let mesh = Mesh::start(Options::default()).unwrap();
+    let mesh = Mesh::start(stable_leader()).unwrap();
     type_page(&mesh, &clients, "rest.md");
     assert!(
         counted(
@@ -213,7 +216,7 @@ fn curl_examples_match_the_guide() {
 #[test]
 fn python_examples_match_the_guide() {
     let Some(clients) = clients("api") else { return };
-    let mesh = Mesh::start(Options::default()).unwrap();
+    let mesh = Mesh::start(stable_leader()).unwrap();
     std::os::unix::fs::symlink(root().join("proto"), mesh.scratch().join("proto")).unwrap();
     type_page(&mesh, &clients, "python.md");
     let blocks = blocks("python.md");
@@ -275,7 +278,7 @@ fn rust_example_matches_the_guide() {
 #[test]
 fn shard_examples_match_the_guide() {
     let Some(clients) = clients("api") else { return };
-    let mesh = Mesh::start(Options::default()).unwrap();
+    let mesh = Mesh::start(stable_leader()).unwrap();
     let stubs = mesh.scratch();
     std::os::unix::fs::symlink(root().join("proto"), stubs.join("proto")).unwrap();
     type_page(&mesh, &clients, "shards.md");
@@ -327,7 +330,7 @@ fn shard_examples_match_the_guide() {
 #[test]
 fn rebalancer_examples_print_what_the_guide_shows() {
     let Some(clients) = clients("api") else { return };
-    let mesh = Mesh::start(Options::default()).unwrap();
+    let mesh = Mesh::start(stable_leader()).unwrap();
     type_page(&mesh, &clients, "rebalancer.md");
     mesh.mesh(["audit", "export", "trail.jsonl"]).ok().unwrap();
     mesh.mesh(["audit", "verify", "--file", "trail.jsonl"]).ok().unwrap();

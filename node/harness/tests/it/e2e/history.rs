@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use node_harness::{Mesh, Options, wait_for};
+use node_harness::{Mesh, wait_for};
 use serde_json::{Value, json};
 
 use super::{
     wire::{Caller, Wire},
-    world::{SOON, agreed, caller, client, follower, leader, register, unique, verify_audit, wait},
+    world::{SOON, agreed, caller, client, follower, leader, register, stable_leader, unique, verify_audit, wait},
 };
 
 /// The minimum retention of idempotency keys. Younger history cannot be compacted.
@@ -43,11 +43,9 @@ fn write(mesh: &Mesh, rounds: usize) {
 #[test]
 fn compaction_removes_old_history_and_keeps_the_rest_verifiable() {
     let often = ("MESHKIT_RETENTION__AUDIT_CHECKPOINT_RECORDS".to_owned(), "5".to_owned());
-    let mut mesh = Mesh::start(Options {
-        environment: vec![often],
-        ..Options::default()
-    })
-    .unwrap();
+    let mut options = stable_leader();
+    options.environment.push(often);
+    let mut mesh = Mesh::start(options).unwrap();
     let leads = at(&mesh, Wire::H2);
     let once = json!({ "id": "kept", "endpoints": ["127.0.0.1:9000"], "idempotencyKey": "kept-1" });
     leads.call("RegisterPeer", once.clone()).ok();

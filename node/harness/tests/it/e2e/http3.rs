@@ -16,7 +16,7 @@ use api_quic::{Body, Client, Error, config::Transport, h3::error::Code, quinn};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
-use node_harness::{Mesh, Options, wait_until};
+use node_harness::{Mesh, Options, free_addresses, wait_until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::{net::UdpSocket, task::JoinHandle};
@@ -145,7 +145,9 @@ impl UdpOnly {
     pub fn to(node: SocketAddr) -> Self {
         let deaf = Arc::new(AtomicBool::new(false));
         let (address, passing) = runtime().block_on(async {
-            let front = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+            // An ephemeral UDP port could have the number of another test's TCP listener.
+            let [reserved, _] = free_addresses().unwrap();
+            let front = Arc::new(UdpSocket::bind(reserved).await.unwrap());
             let address = front.local_addr().unwrap();
             (address, tokio::spawn(pass(front, node, deaf.clone())))
         });

@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
-use node_harness::{Mesh, Options, wait_for, wait_until};
+use node_harness::{Mesh, wait_for, wait_until};
 use proto::v1::HeartbeatRequest;
 use serde_json::{Value, json};
 
 use super::{
     moves::{as_peer, create},
     wire::{Caller, Wire},
-    world::{SOON, admin, caller, follower, register, wait},
+    world::{SOON, admin, caller, follower, register, stable_leader, wait},
 };
 
 /// Peers, and the GiB of memory that each uses. All report the same load.
@@ -59,7 +59,7 @@ fn draft(at: &Caller) -> Value {
 
 #[test]
 fn third_party_scorer_changes_the_plan_once_it_has_a_weight() {
-    let mesh = Mesh::start_as(Options::default(), "meshkit-sample-scorer").unwrap();
+    let mesh = Mesh::start_as(stable_leader(), "meshkit-sample-scorer").unwrap();
     let set = |setting: &str| mesh.mesh(["config", "set", setting, "--yes", "--reason", "test"]);
     set("rebalance.newcomers=off").ok().unwrap();
     let _heartbeats = PEERS.map(|(peer, memory_gib)| send_heartbeats(&mesh, peer, memory_gib));

@@ -18,13 +18,13 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use node_harness::{Mesh, Options, wait_for};
+use node_harness::{Mesh, wait_for};
 use prost::Message;
 use tokio::{net::TcpListener, task::JoinHandle};
 
 use super::{
     wire::{Wire, runtime},
-    world::{SOON, caller, follower, leader, registration, unique},
+    world::{SOON, caller, follower, leader, registration, stable_leader, unique},
 };
 
 /// The fields of `opentelemetry.proto.collector.trace.v1.ExportTraceServiceRequest` that the test reads.
@@ -195,11 +195,9 @@ fn a_command_is_one_trace_down_to_where_it_is_applied() {
         "MESHKIT_TELEMETRY__OTLP_ENDPOINT".to_owned(),
         collector.endpoint.clone(),
     );
-    let mesh = Mesh::start(Options {
-        environment: vec![endpoint],
-        ..Options::default()
-    })
-    .unwrap();
+    let mut options = stable_leader();
+    options.environment.push(endpoint);
+    let mesh = Mesh::start(options).unwrap();
     let (leads, follows) = (leader(&mesh), follower(&mesh));
     let (leader, follower) = (format!("meshkit-node {leads}"), format!("meshkit-node {follows}"));
 
@@ -258,7 +256,9 @@ fn a_command_is_one_trace_down_to_where_it_is_applied() {
     assert!(started.elapsed() < Duration::from_secs(20));
     let kept = collector.spans();
     assert!(
-        !kept.iter().any(|seen| seen.span.trace.starts_with(&[0x1a, 0xf7])),
+        !kept
+            .iter()
+            .any(|seen| seen.span.trace.starts_with(&[0x1a, 0xf7, 0x65, 0x19, 0x16, 0xcd])),
         "{kept:#?}"
     );
     mesh.stop().unwrap();

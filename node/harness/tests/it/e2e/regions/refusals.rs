@@ -2,7 +2,7 @@
 
 use node_harness::{RegionOptions, Regions, wait_until};
 
-use super::operator::{attempt, run};
+use super::operator::{attempt, run, when_ready};
 use crate::e2e::{
     wire::Wire,
     world::{SOON, caller, registration},
@@ -40,7 +40,7 @@ fn passive_names_the_active_cluster_and_bad_promotions_get_typed_refusals() {
             "active_still_alive",
         ),
     ] {
-        let output = attempt(&regions, 0, &format!("clusters {command}"));
+        let output = when_ready(|| attempt(&regions, 0, &format!("clusters {command}")));
         assert!(!output.success() && output.stderr.contains(code), "{code}: {output:?}");
     }
 
