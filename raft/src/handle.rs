@@ -346,7 +346,7 @@ impl Handle {
         self.node.fatal.wait()
     }
 
-    /// Stops the node, flushes the state store, and waits for all its tasks to end.
+    /// Stops the node, flushes the state store, and waits for the log writer to end. Other tasks are aborted.
     ///
     /// # Errors
     /// The flush failed, or the shutdown timed out. No acknowledged write is lost in either case.

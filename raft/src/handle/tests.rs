@@ -51,6 +51,11 @@ async fn cluster_with(network: &Network, disks: &[Disks], config: crate::Config)
         };
         propose(node, describe).await;
     }
+    let deadline = soon();
+    while nodes.iter().any(|node| node.status().recovering) {
+        assert!(Instant::now() < deadline, "a node cannot vote yet");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     nodes
 }
 

@@ -101,6 +101,8 @@ impl World {
             feature_level,
         };
         world.propose(request(init.into())).await;
+        let can_vote = |node: &Handle| !node.status().recovering;
+        until("every node can vote", || world.nodes.values().all(can_vote)).await;
         world
     }
 

@@ -10,7 +10,7 @@ use statemachine::{
     cluster::{self, AlarmKind},
 };
 
-use crate::world::{World, register, soon};
+use crate::world::{World, register, soon, until};
 
 async fn raise(world: &World, node: NodeId, kind: AlarmKind) {
     let command = cluster::Command::RaiseAlarm {
@@ -21,14 +21,6 @@ async fn raise(world: &World, node: NodeId, kind: AlarmKind) {
     };
     world.leader().await.propose_cluster(command, soon()).await.unwrap();
     world.agree().await;
-}
-
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = soon();
-    while !holds() {
-        assert!(tokio::time::Instant::now() < deadline, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

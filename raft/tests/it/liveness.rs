@@ -7,7 +7,7 @@ use meshkit_raft::{Config, Consistency, Error, Handle, Role, Safeguard, Status};
 use statemachine::NodeId;
 use tokio::time::Instant;
 
-use crate::world::{World, register, soon};
+use crate::world::{World, register, soon, until};
 
 /// Returns a configuration with the default timeouts.
 fn defaults() -> Config {
@@ -21,14 +21,6 @@ fn defaults() -> Config {
 
 const DISTANT: Duration = Duration::from_millis(90);
 const JITTER: Duration = Duration::from_millis(20);
-
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = soon() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
 
 async fn reads_everywhere(world: &World) {
     for node in world.nodes.values() {
@@ -178,19 +170,22 @@ async fn leader_without_majority_steps_down_and_reports_reason() {
         ..defaults()
     };
     let world = World::start_on(network.clone(), 3, config).await;
-    let leader = world.leader().await;
-    let others = world.followers(&leader);
     // Followers report no state until they have applied the first revision, and a leader stays for nodes that it rebuilds.
-    until("the followers to report their state", || {
-        let status = leader.status();
+    let knows_followers = |status: Status| {
         let is_known = |member: &meshkit_raft::Member| member.node == status.node || member.round_trip.is_some();
-        status.applied_index == status.last_log_index
+        status.is_leader()
+            && status.applied_index == status.last_log_index
             && status
                 .members
                 .iter()
                 .all(|member| is_known(member) && member.rebuild.is_none())
+    };
+    until("the followers to report their state", || {
+        world.nodes.values().map(Handle::status).any(knows_followers)
     })
     .await;
+    let leader = world.leader().await;
+    let others = world.followers(&leader);
     for other in &others {
         network.partition(leader.node().0, other.node().0);
     }
@@ -205,8 +200,8 @@ async fn leader_without_majority_steps_down_and_reports_reason() {
     for other in &others {
         network.heal(leader.node().0, other.node().0);
     }
-    world.agree().await;
     until("it to be well again", || leader.status().trouble.is_none()).await;
+    world.agree().await;
 }
 
 /// Starts a cluster with one wiped node that cannot recover yet, and as many others down as the quorum allows.

@@ -11,7 +11,7 @@ use raft_rocksdb::{Options, RocksEngine};
 use statemachine::NodeId;
 use tempfile::TempDir;
 
-use crate::world::{init, register, soon};
+use crate::world::{init, register, soon, until};
 
 #[test]
 fn the_suite_passes_on_the_simulated_engine() {
@@ -47,7 +47,10 @@ async fn boot(folder: &Path) -> Result<Handle, Fatal> {
 /// Returns the directory of a stopped single-node cluster with a few peers.
 async fn written() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let handle = boot(folder.path()).await.unwrap();
+    let engines = open(folder.path()).unwrap();
+    let handle = testing::start_node(&Network::default(), 1, engines.clone(), testing::config())
+        .await
+        .unwrap();
     handle
         .initialize(vec![(NodeId(1), testing::endpoint(1))], soon())
         .await
@@ -59,6 +62,10 @@ async fn written() -> TempDir {
         handle.propose(register(n), soon()).await.unwrap();
     }
     handle.shutdown(Duration::from_secs(10)).await.unwrap();
+    drop(handle);
+    // Aborted tasks may still hold the stores.
+    let is_closed = || Arc::strong_count(&engines.log) == 1 && Arc::strong_count(&engines.state) == 1;
+    until("the stores to be closed", is_closed).await;
     folder
 }
 

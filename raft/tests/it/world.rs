@@ -15,6 +15,15 @@ pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(20)
 }
 
+/// Waits until a condition holds.
+pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(40);
+    while !holds() {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 pub fn request(command: Command) -> Request {
     let origin = Origin {
         actor: "alice".into(),
@@ -85,6 +94,12 @@ impl World {
         let members = (1..=n).map(|node| (NodeId(node), testing::endpoint(node))).collect();
         world.nodes[&1].initialize(members, soon()).await.unwrap();
         world.propose(init()).await;
+        // A node that missed the first vote cannot vote until it has recovered, which needs a leader.
+        let has_joined = |node: &Handle| {
+            let status = node.status();
+            status.initialized && status.leader.is_some() && !status.recovering
+        };
+        until("all nodes to join", || world.nodes.values().all(has_joined)).await;
         world
     }
 
@@ -110,7 +125,9 @@ impl World {
     }
 
     pub async fn leader(&self) -> Handle {
+        let deadline = Instant::now() + Duration::from_secs(120);
         loop {
+            assert!(Instant::now() < deadline, "no leader was elected");
             for handle in self.nodes.values() {
                 let status = handle.status();
                 if status.is_leader() && status.quorum.ok {
