@@ -254,10 +254,12 @@ async fn prompting_commands_act_only_after_confirmation() {
                 1,
                 "[y/N] \nerror: not confirmed; nothing was changed\n  code: declined\n",
             ),
-            ("\u{3}", 130, "[y/N] ^C\nerror: interrupted\n  code: interrupted\n"),
+            ("\u{3}", 130, "[y/N] \nerror: interrupted\n  code: interrupted\n"),
         ] {
             let node = node();
             let (ended, seen) = on_terminal(&node, command.line, typed).await;
+            // The kernel sends SIGINT before it echoes `^C`, so the echo may follow the program's output.
+            let seen = seen.replace("^C", "");
             let of = format!("{} and {typed:?}: {seen}", command.line);
             assert_eq!(ended, exit, "{of}");
             assert!(seen.contains(command.question) && seen.contains(said), "{of}");

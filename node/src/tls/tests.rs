@@ -50,7 +50,7 @@ impl Mesh {
             ca_file: self.directory.path().join("ca.crt"),
             cert_file: path("crt"),
             key_file: path("key"),
-            handshake_timeout_ms: 300,
+            handshake_timeout_ms: 10_000,
             handshakes_max: 4,
             reload_interval_ms: 100,
         }
@@ -225,7 +225,11 @@ async fn silent_connections_do_not_block_others() {
         mesh.certificates(node("m", "c", 1)),
         mesh.certificates(node("m", "c", 2)),
     );
-    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let impatient = Tls {
+        handshake_timeout_ms: 300,
+        ..one.1
+    };
+    let mut listener = listen(ListenerKind::Raft, &(one.0, impatient)).await;
     let mut silent = Vec::new();
     for _ in 0..4 {
         silent.push(

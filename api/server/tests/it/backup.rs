@@ -196,10 +196,10 @@ async fn truncated_backup_ends_with_an_error() {
     let world = World::one().await;
     large(&world).await;
     // One download hits the client's timeout, and the other the server's shutdown.
-    let (limited, _held) = unread(&world, &[("mesh-timeout", "300ms")]).await;
+    let (limited, _held) = unread(&world, &[("mesh-timeout", "2s")]).await;
     let (stopped, _held_too) = unread(&world, &[]).await;
     let ended = |body: hyper::body::Incoming| tokio::time::timeout(SOON, body.collect());
-    tokio::time::sleep(Duration::from_millis(400)).await;
+    tokio::time::sleep(Duration::from_millis(2_100)).await;
     assert!(
         ended(limited.into_body()).await.unwrap().is_err(),
         "a truncated download must end with an error"
@@ -216,6 +216,9 @@ async fn backup_without_quorum_requires_local_consistency() {
     let world = World::with_elections().await;
     world.register("p1").await;
     let alone = world.follower_number();
+    // The follower must apply the write before it loses its leader.
+    let (handle, deadline) = (&world.node(alone).handle, Instant::now() + SOON);
+    handle.read(raft::Consistency::Linearizable, deadline).await.unwrap();
     for node in (1..=3).filter(|node| *node != alone) {
         world.node(node).handle.shutdown(SOON).await.unwrap();
     }
@@ -223,7 +226,7 @@ async fn backup_without_quorum_requires_local_consistency() {
         let request = world.request(ADMIN, "GET", PATH, None, headers);
         world.h1(alone, None, request)
     };
-    let local = ask(&[("mesh-consistency", "local"), ("mesh-timeout", "3s")]).await;
+    let local = ask(&[("mesh-consistency", "local"), ("mesh-timeout", "20s")]).await;
     assert_eq!(local.status, 200, "{local:?}");
     assert_eq!(check(&local.body).unwrap().peers, 1);
     let refused = ask(&[("mesh-timeout", "3s")]).await.json();

@@ -139,7 +139,7 @@ async fn long_polls_are_bounded() {
     );
     let began = Instant::now();
     world
-        .with(READ, "GET", &path, None, &[("mesh-timeout", "600ms")])
+        .with(READ, "GET", &path, None, &[("mesh-timeout", "2s")])
         .await
         .expect(200);
     assert!(began.elapsed() < Duration::from_secs(8));

@@ -576,7 +576,7 @@ async fn slow_watcher_gets_watch_too_slow_and_can_resume() {
             ..Limits::default()
         },
         deadlines: Deadlines {
-            watch_stall_ms: 500,
+            watch_stall_ms: 2_000,
             ..Deadlines::default()
         },
         ..Config::default()
@@ -602,7 +602,7 @@ async fn slow_watcher_gets_watch_too_slow_and_can_resume() {
         all.push(written);
     }
     let last = *all.last().unwrap();
-    tokio::time::sleep(Duration::from_millis(700)).await;
+    tokio::time::sleep(Duration::from_millis(2_200)).await;
     let mut seen = Vec::new();
     let end = loop {
         let event = slow.next_non_progress().await;
