@@ -14,8 +14,8 @@ use std::{
 
 use tokio::net::TcpListener;
 
-/// Below the ephemeral range (from 32768), from which clients take their own ports.
-const PORT_RANGE: Range<u64> = 10_000..32_000;
+/// Above the ephemeral range, from which clients take their own ports. The nodes of end-to-end tests stay below it.
+const PORT_RANGE: Range<u64> = 61_000..65_536;
 /// Maximum number of attempts to find a free port.
 const ATTEMPTS: u32 = 1_000;
 
