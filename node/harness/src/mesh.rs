@@ -319,7 +319,13 @@ impl Mesh {
             let unready = ["has no vote yet", "does not know of this start yet"];
             output.success() && !unready.iter().any(|why| output.stdout.contains(why))
         });
-        ready.map_err(|_| Error::new(format!("node {id} is not ready after {timeout:?}; last: {last}")))
+        let log = &self.node(id)?.log;
+        ready.map_err(|_| {
+            Error::new(format!(
+                "node {id} is not ready after {timeout:?}; last: {last}{}",
+                log_tail(log)
+            ))
+        })
     }
 
     /// Returns a context file for the CLI with every endpoint and the token of `principal`: `read`, `observe`,
