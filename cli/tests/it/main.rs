@@ -18,8 +18,6 @@ mod input;
 mod lists;
 mod members;
 mod pipes;
-#[path = "../../../api/client/tests/it/ports.rs"]
-mod ports;
 mod rebalance;
 mod records;
 mod regions;

@@ -10,10 +10,7 @@ use proto::v1::{
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::{
-    fake::{Fake, Reply},
-    ports::listen,
-};
+use crate::fake::{Fake, Reply, keep_closed};
 
 fn endpoint(address: SocketAddr) -> Endpoint {
     format!("http://{address}").parse().expect("an endpoint")
@@ -29,8 +26,8 @@ fn client(addresses: &[SocketAddr]) -> Client {
     builder(addresses).build().expect("a client")
 }
 
-async fn closed_port() -> SocketAddr {
-    listen().await.local_addr().expect("its address")
+fn closed_port() -> SocketAddr {
+    keep_closed(([127, 0, 0, 1], 0).into())
 }
 
 fn peer(id: &str) -> Peer {
@@ -114,14 +111,14 @@ async fn retryable_answers_are_retried_under_one_key() {
 async fn endpoints_are_tried_in_order_and_named_when_none_answers() {
     let node = Fake::default();
     node.says("GetPeer", [Reply::ok(&peer("p1"))]);
-    let dead = closed_port().await;
+    let dead = closed_port();
     let answer = client(&[dead, node.serve().await])
         .get_peer(get("p1"))
         .await
         .expect("the second endpoint");
     assert_eq!(answer.meta.attempts, 2);
 
-    let other = closed_port().await;
+    let other = closed_port();
     let started = Instant::now();
     let error = client(&[dead, other])
         .get_peer(get("p1"))
@@ -392,7 +389,7 @@ async fn change_without_a_key_is_not_retried() {
 
 /// Serves a node that refuses every stream, as one does before it closes the connection (RFC 9113 §8.7).
 async fn refusing_node() -> SocketAddr {
-    let listener = listen().await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -577,7 +574,7 @@ async fn a_node_that_dies_between_calls_is_replaced_by_the_next() {
     let (first, second) = (Fake::default(), Fake::default());
     first.says("GetPeer", [Reply::ok(&peer("one"))]);
     second.says("GetPeer", [Reply::ok(&peer("two"))]);
-    let listener = listen().await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

@@ -21,6 +21,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{Code, Request, Response, Status, body::Body};
 use tower::Service as _;
 
+/// Binds a TCP port without listening, until the process ends. Returns its address, at which connections are refused.
+///
+/// Closing a socket is not enough, because the kernel may give its port to another test at once.
+pub fn keep_closed(address: SocketAddr) -> SocketAddr {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).expect("an option");
+    socket.bind(address).expect("a port");
+    let address = socket.local_addr().expect("its address");
+    std::mem::forget(socket);
+    address
+}
+
 /// The node's reply to one request.
 #[derive(Clone)]
 #[allow(clippy::large_enum_variant, reason = "a handful of them, in tests")]
@@ -112,7 +124,7 @@ struct State {
     asked: Vec<RecordedRequest>,
     routing: Option<v1::Routing>,
     is_paused: bool,
-    listener: Option<tokio::task::JoinHandle<()>>,
+    listener: Option<(SocketAddr, tokio::task::JoinHandle<()>)>,
 }
 
 impl Fake {
@@ -157,16 +169,19 @@ impl Fake {
 
     /// Closes the port.
     pub async fn stop(&self) {
-        let listener = self.lock().listener.take().expect("it serves");
+        let (address, listener) = self.lock().listener.take().expect("it serves");
         listener.abort();
         drop(listener.await);
+        keep_closed(address);
     }
 
     /// Serves without TLS on a port of its own until the test ends.
     pub async fn serve(&self) -> SocketAddr {
-        let listener = crate::ports::listen().await;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
         let address = listener.local_addr().unwrap_or_else(|error| panic!("{error}"));
-        self.lock().listener = Some(tokio::spawn(self.clone().accept(listener)));
+        self.lock().listener = Some((address, tokio::spawn(self.clone().accept(listener))));
         address
     }
 

@@ -11,8 +11,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     fake::{Fake, Reply},
-    http3::{Answers, LONG, builder, serve},
-    ports::port,
+    http3::{Answers, LONG, builder, port, serve},
     tls::{Authority, accept, server},
 };
 

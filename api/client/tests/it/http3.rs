@@ -17,11 +17,15 @@ use api_client::{
 use api_quic::{Body, Connection, SendStream, Side, Stopped, config, h3, quinn};
 use hyper::body::{Body as _, Bytes};
 use proto::v1::{BackupChunk, CordonPeerRequest, GetPeerRequest, Peer, SaveBackupRequest};
-use tokio::{net::UdpSocket, sync::mpsc, task::JoinHandle, time::Instant};
+use tokio::{
+    net::{TcpListener, UdpSocket},
+    sync::mpsc,
+    task::JoinHandle,
+    time::Instant,
+};
 
 use crate::{
     fake::{Fake, Reply},
-    ports::port,
     tls::{Authority, accept, node, server},
 };
 
@@ -36,6 +40,18 @@ pub enum Answers {
     Cut,
     /// Stalls after the first data, and signals when the client cancels.
     Stuck(mpsc::Sender<()>),
+}
+
+/// A port of this machine, for TCP and UDP.
+pub async fn port() -> (TcpListener, std::net::UdpSocket) {
+    for _ in 0..100 {
+        let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        if let Ok(udp) = std::net::UdpSocket::bind(tcp.local_addr().expect("its address")) {
+            udp.set_nonblocking(true).expect("a socket");
+            return (tcp, udp);
+        }
+    }
+    panic!("no port is free for both");
 }
 
 /// Serves HTTP/3 on a socket until the returned endpoint is dropped.
@@ -310,7 +326,8 @@ async fn a_closed_port_is_noticed_at_once() {
     let (authority, fake) = (Authority::new(), node());
     let (tcp, udp) = port().await;
     let address = tcp.local_addr().unwrap();
-    drop(udp);
+    // A connected socket keeps its port, but the kernel refuses datagrams from any other sender.
+    udp.connect(address).unwrap();
     tokio::spawn(accept(fake.clone(), tcp, server(&authority)));
     let auto = client(&authority, address, Transport::Auto);
     let answer = auto.get_peer(get()).await.expect("an answer over TCP");

@@ -8,7 +8,6 @@ mod fake;
 mod fake_regions;
 mod goaway;
 mod http3;
-mod ports;
 mod regions;
 mod released;
 mod tls;

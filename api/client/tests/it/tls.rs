@@ -9,10 +9,7 @@ use rustls::{RootCertStore, ServerConfig, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
-use crate::{
-    fake::{Fake, Reply},
-    ports::listen,
-};
+use crate::fake::{Fake, Reply};
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -101,7 +98,7 @@ pub async fn accept(node: Fake, listener: tokio::net::TcpListener, tls: ServerCo
 
 /// Serves a peer over TLS to clients that the authority knows.
 async fn serve(authority: &Authority) -> SocketAddr {
-    let listener = listen().await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
     tokio::spawn(accept(node(), listener, server(authority)));
     address
