@@ -24,6 +24,9 @@ const REQUESTS_PER_MILLE: u32 = 15;
 /// Probability that an operator decides on a pending request when it could, in percent.
 const DECIDED_PERCENT: u32 = 30;
 
+/// Probability that an operator repeats the request for a mass drain, in percent.
+const REPEATED_PERCENT: u32 = 50;
+
 /// Maximum number of peers that one mass drain drains at once.
 pub const AT_ONCE: u32 = 5;
 
@@ -61,6 +64,17 @@ impl Operator {
         let Some(batch) = self.shared.claim_batch(from) else {
             return false;
         };
+        if !self.request_drain(batch).await {
+            self.shared.set_batch(batch, BatchState::Free);
+        } else if self.rng.random_range(0..100) < REPEATED_PERCENT {
+            // A repeat under a new key joins the first request, if that is still pending.
+            self.request_drain(batch).await;
+        }
+        true
+    }
+
+    /// Requests the drain of a batch. Returns true if the request was staged.
+    async fn request_drain(&mut self, batch: usize) -> bool {
         let selector = stage::selector(batch);
         let mut intent = self.new_intent("peers.drain_many", "peers/".to_owned() + &selector);
         intent.mark = Some(format!("drain/{}", intent.number));
@@ -70,10 +84,7 @@ impl Operator {
             ..DrainPeersRequest::default()
         };
         let response = self.send::<DrainPeers>(intent, request).await;
-        if !self.queue_if_staged(&response, false, Some(batch)) {
-            self.shared.set_batch(batch, BatchState::Free);
-        }
-        true
+        self.queue_if_staged(&response, false, Some(batch))
     }
 
     async fn edit_settings(&mut self) {

@@ -67,7 +67,7 @@ pub fn check(evidence: &Evidence) -> Vec<String> {
             ));
         }
     }
-    violations.extend(check_marks(&evidence.journal, &evidence.audit));
+    violations.extend(check_marks(&by_number, &evidence.audit));
     violations.extend(check_approvals(&evidence.audit));
     violations.extend(check_refusals(evidence));
     violations.extend(evidence.audit.drains.check_final());
@@ -91,6 +91,15 @@ fn by_number(journal: &[Entry]) -> BTreeMap<u64, Vec<&Entry>> {
     by_number
 }
 
+/// Returns the call that says most about the fate of a logical request. One call may fail while its twin succeeds.
+fn most_conclusive<'e>(entries: &[&'e Entry]) -> Option<&'e Entry> {
+    entries.iter().copied().max_by_key(|entry| match entry.outcome {
+        CallOutcome::Refused | CallOutcome::Failed { .. } => 0,
+        CallOutcome::Unknown { .. } => 1,
+        CallOutcome::Done { .. } | CallOutcome::Staged { .. } | CallOutcome::Rejected { .. } => 2,
+    })
+}
+
 /// Compares all calls of one logical request with its audit records.
 fn check_request(number: u64, entries: &[&Entry], rows: &[Row], audit: &TrailIndex) -> Vec<String> {
     let mut violations = Vec::new();
@@ -103,6 +112,10 @@ fn check_request(number: u64, entries: &[&Entry], rows: &[Row], audit: &TrailInd
         report("applied more than once".to_owned());
     }
     let original = originals.first();
+    let outcome = most_conclusive(entries).map(|entry| &entry.outcome);
+    if original.is_some() && matches!(outcome, Some(CallOutcome::Refused | CallOutcome::Failed { .. })) {
+        report("refused or failed, but in the trail".to_owned());
+    }
     let mut replays = 0;
     let mut requests = Some(0);
     for entry in entries {
@@ -126,7 +139,6 @@ fn check_request(number: u64, entries: &[&Entry], rows: &[Row], audit: &TrailInd
             {
                 Some("rejected, but the trail disagrees")
             }
-            (CallOutcome::Refused | CallOutcome::Failed { .. }, Some(_)) => Some("refused or failed, but in the trail"),
             _ => None,
         };
         if let Some(wrong) = wrong {
@@ -197,17 +209,19 @@ fn is_version(audit: &TrailIndex, (kind, id, content): &(&'static str, String, u
 }
 
 /// Checks that every acknowledged change left its mark once, at its revision, and that failed changes left none.
-fn check_marks(journal: &[Entry], audit: &TrailIndex) -> Vec<String> {
+fn check_marks(by_number: &BTreeMap<u64, Vec<&Entry>>, audit: &TrailIndex) -> Vec<String> {
     let mut violations = Vec::new();
     let mut known = BTreeSet::new();
     let mut counted: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for entry in journal {
+    for entry in by_number.values().filter_map(|entries| most_conclusive(entries)) {
         let Some(mark) = &entry.mark else { continue };
-        let first = known.insert(mark);
+        known.insert(mark);
         let none = Vec::new();
         let found = audit.marks.get(mark).unwrap_or(&none);
         let wrong = match &entry.outcome {
             CallOutcome::Done { revision, .. } => found != &[*revision],
+            // A drain's mark is its ticket, and the operation gets the ticket of the first request.
+            CallOutcome::Staged { .. } if audit.joined.contains(&entry.number) => !found.is_empty(),
             CallOutcome::Staged { approval, .. } => *found != applied_at(audit, approval),
             CallOutcome::Rejected { .. } | CallOutcome::Refused | CallOutcome::Failed { .. } => !found.is_empty(),
             CallOutcome::Unknown { .. } => found.len() > 1,
@@ -218,7 +232,7 @@ fn check_marks(journal: &[Entry], audit: &TrailIndex) -> Vec<String> {
                 "W-{number} ({end:?}) left its mark {mark} at revisions {found:?}"
             ));
         }
-        if mark.starts_with("label/") && first {
+        if mark.starts_with("label/") {
             let count = counted.entry(&entry.target).or_default();
             count.0 += u64::from(matches!(entry.outcome, CallOutcome::Done { .. }));
             count.1 += u64::from(matches!(entry.outcome, CallOutcome::Unknown { .. }));

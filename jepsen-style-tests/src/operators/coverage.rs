@@ -26,6 +26,7 @@ pub fn counts(evidence: &Evidence) -> BTreeMap<String, usize> {
             *counts.entry(format!("requests for approval: {status:?}")).or_default() += 1;
         }
     }
+    counts.insert("joined a pending request".to_owned(), evidence.audit.joined.len());
     let (masses, peers) = evidence.audit.drains.succeeded();
     counts.insert("mass drains that succeeded".to_owned(), masses);
     counts.insert("peers drained by them".to_owned(), peers);
@@ -56,6 +57,7 @@ pub fn missing(plan: &Plan, evidence: &Evidence) -> Vec<String> {
         "staged: clusters.apply",
         "requests for approval: Approved",
         "requests for approval: Rejected",
+        "joined a pending request",
         "mass drains that succeeded",
         "peers drained by them",
         "rejected: etag_mismatch",

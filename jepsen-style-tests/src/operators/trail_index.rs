@@ -3,7 +3,7 @@
 //! Reading also checks the trail's own consistency. No revision may be missing, and the hash chain must be intact. Each
 //! change must start from the record's previous version, and mass drains must respect their limits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api_client::Client;
 use proto::v1::{
@@ -74,6 +74,8 @@ pub struct TrailIndex {
     pub versions: BTreeMap<(String, String), Vec<Version>>,
     /// The states of each request for approval, in order.
     pub approvals: BTreeMap<String, Vec<(u64, approval::Status)>>,
+    /// The numbers of requests that joined an identical pending request, instead of creating one.
+    pub joined: BTreeSet<u64>,
     /// Number of recorded refusals for a missing scope, by `actor action target`.
     pub refusals: BTreeMap<String, u32>,
     /// Number of refusals that were only counted.
@@ -82,6 +84,8 @@ pub struct TrailIndex {
     pub drains: Drains,
     /// Violations of the trail's own consistency.
     pub violations: Vec<String>,
+    /// The pending requests for approval, by id.
+    pending: BTreeMap<String, v1::Approval>,
     hash: String,
 }
 
@@ -188,12 +192,29 @@ impl TrailIndex {
                 record.outcome()
             ));
         }
+        if record.outcome() == Outcome::Staged && record.changes.is_empty() {
+            self.add_joined(record);
+        }
         for change in &record.changes {
             self.add_change(revision, change);
         }
         for violation in self.drains.check_revision(revision) {
             self.add_violation(violation);
         }
+    }
+
+    /// Adds a request that was staged without a change. The same person must have the same request pending.
+    fn add_joined(&mut self, record: &AuditRecord) {
+        let is_same = self.pending.get(&record.approval).is_some_and(|first| {
+            (&first.requester, &first.action, &first.target) == (&record.actor, &record.action, &record.target)
+        });
+        if !is_same {
+            let (revision, approval) = (record.revision, &record.approval);
+            self.add_violation(format!(
+                "revision {revision} joins {approval}, which is not an identical pending request"
+            ));
+        }
+        self.joined.extend(journal::parse_ticket(&record.ticket));
     }
 
     fn add_violation(&mut self, violation: String) {
@@ -260,6 +281,11 @@ impl TrailIndex {
             Some(Form::Approval(approval)) => {
                 let states = self.approvals.entry(approval.id.clone()).or_default();
                 states.push((revision, approval.status()));
+                if approval.status() == approval::Status::PendingApproval {
+                    self.pending.insert(approval.id.clone(), approval);
+                } else {
+                    self.pending.remove(&approval.id);
+                }
             }
             Some(Form::Operation(operation)) => self.drains.record(revision, &operation),
             _ => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meshkit_jepsen_style_tests::operators::{
     Evidence, Plan, Verdict, check,
-    journal::{self, CallOutcome},
+    journal::{self, CallOutcome, Entry},
     run,
     trail_index::TrailIndex,
 };
@@ -37,6 +37,9 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
     assert!(verdict.passed(), "seed {}\n{}", plan.seed, verdict.summary());
     println!("{}", verdict.summary());
     assert_eq!(check(&evidence(&verdict, verdict.trail.clone())), Vec::<String>::new());
+    let mut with_twins = verdict.evidence.clone();
+    add_failed_twins(&mut with_twins.journal);
+    assert_eq!(check(&with_twins), Vec::<String>::new());
     for (name, plant, found) in PLANTED {
         let mut planted = Recording {
             trail: verdict.trail.clone(),
@@ -66,6 +69,22 @@ fn run_continues_until_every_required_event_has_happened() {
     let verdict = run(&plan, false, |_| {}).unwrap();
     assert!(verdict.passed(), "seed {}\n{}", plan.seed, verdict.summary());
     assert!(!verdict.phases.is_empty());
+}
+
+fn failed() -> CallOutcome {
+    CallOutcome::Failed {
+        code: "not_leader".to_owned(),
+    }
+}
+
+/// Puts a failed call before each successful one. That is no violation: a call may fail while its twin succeeds.
+fn add_failed_twins(journal: &mut Vec<Entry>) {
+    let twins = journal.iter().filter(|entry| done(&entry.outcome)).map(|entry| Entry {
+        outcome: failed(),
+        ..entry.clone()
+    });
+    let twins: Vec<_> = twins.collect();
+    journal.splice(0..0, twins);
 }
 
 fn evidence(verdict: &Verdict, trail: Vec<AuditRecord>) -> Evidence {
@@ -118,6 +137,16 @@ const PLANTED: &[(&str, Plant, &str)] = &[
     ("another actor in the trail", wrong_actor, "wrong actor"),
     ("a request that is carried out twice", approved_twice, "went through"),
     ("a request that takes effect unapproved", unapproved, "left its mark"),
+    (
+        "a request that joins another person's request",
+        joined_another,
+        "not an identical pending request",
+    ),
+    (
+        "a failed call that took effect",
+        failed_applied,
+        "refused or failed, but in the trail",
+    ),
     ("a mass drain beyond its bound", beyond_bound, "at once, not"),
     ("a mass drain that never ended", endless, "has not ended"),
     (
@@ -292,6 +321,22 @@ fn unapproved(recording: &mut Recording) -> Option<()> {
     let before = changes.len();
     changes.retain(|change| change.kind != "approval");
     (changes.len() < before).then_some(())
+}
+
+fn joined_another(recording: &mut Recording) -> Option<()> {
+    let mut records = recording.trail.iter_mut();
+    let joined = records.find(|record| record.outcome() == Outcome::Staged && record.changes.is_empty())?;
+    joined.actor = "another".to_owned();
+    Some(())
+}
+
+fn failed_applied(recording: &mut Recording) -> Option<()> {
+    let journal = &mut recording.evidence.journal;
+    let number = journal.iter().find(|entry| done(&entry.outcome))?.number;
+    for entry in journal.iter_mut().filter(|entry| entry.number == number) {
+        entry.outcome = failed();
+    }
+    Some(())
 }
 
 /// Returns the operations in the trail's changes.
