@@ -8,8 +8,8 @@ use api_client::{
     methods::{ApplyCluster, ApproveApproval, DrainPeers, PatchConfig, RejectApproval},
 };
 use proto::v1::{
-    ApplyClusterRequest, Approval, ApproveApprovalRequest, DrainPeersRequest, GetClusterRequest, PatchConfigRequest,
-    RejectApprovalRequest, approval,
+    ApplyClusterRequest, Approval, ApproveApprovalRequest, DrainPeersRequest, GetClusterRequest, Operation,
+    PatchConfigRequest, RejectApprovalRequest, approval,
 };
 use rand::Rng as _;
 
@@ -64,17 +64,18 @@ impl Operator {
         let Some(batch) = self.shared.claim_batch(from) else {
             return false;
         };
-        if !self.request_drain(batch).await {
+        let mut response = self.request_drain(batch).await;
+        // A repeat under a new key joins the first request, unless that is already stale.
+        if self.rng.random_range(0..100) < REPEATED_PERCENT {
+            response = self.request_drain(batch).await;
+        }
+        if !self.queue_if_staged(&response, false, Some(batch)) {
             self.shared.set_batch(batch, BatchState::Free);
-        } else if self.rng.random_range(0..100) < REPEATED_PERCENT {
-            // A repeat under a new key joins the first request, if that is still pending.
-            self.request_drain(batch).await;
         }
         true
     }
 
-    /// Requests the drain of a batch. Returns true if the request was staged.
-    async fn request_drain(&mut self, batch: usize) -> bool {
+    async fn request_drain(&mut self, batch: usize) -> Result<Answer<Operation>, Error> {
         let selector = stage::selector(batch);
         let mut intent = self.new_intent("peers.drain_many", "peers/".to_owned() + &selector);
         intent.mark = Some(format!("drain/{}", intent.number));
@@ -83,8 +84,7 @@ impl Operator {
             at_once: AT_ONCE,
             ..DrainPeersRequest::default()
         };
-        let response = self.send::<DrainPeers>(intent, request).await;
-        self.queue_if_staged(&response, false, Some(batch))
+        self.send::<DrainPeers>(intent, request).await
     }
 
     async fn edit_settings(&mut self) {
