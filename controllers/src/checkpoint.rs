@@ -64,9 +64,9 @@ impl Controller for Checkpoint {
             return Ok(PassOutcome::Idle);
         };
         let head = mesh.position().revision;
-        // Counts from the revision that recorded the last checkpoint, so that a checkpoint does not trigger another.
-        let recorded = mesh.last_checkpoint().map_or(0, |last| last.meta.created.revision.0);
-        let uncovered = head.0.saturating_sub(recorded);
+        // Leaves out the last checkpoint's own record, so that a checkpoint does not trigger another.
+        let covered = mesh.last_checkpoint().map_or(0, |last| last.revision.next().0);
+        let uncovered = head.0.saturating_sub(covered);
         let due =
             uncovered >= self.schedule.every_records || (uncovered > 0 && self.last.elapsed() >= self.schedule.every);
         if !due {

@@ -386,3 +386,21 @@ async fn idle_loop_backs_off_under_load_and_reacts_at_once_after_it() {
     sleep(PASS_GAP).await;
     assert!(passes.lock().contains(&(began, 202)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_between_signing_and_recording_gets_a_checkpoint() {
+    let fixture = Fixture::start().await;
+    let spec = fixture.mesh().peer(&peer(0)).unwrap().spec.clone();
+    let mut ids = (1..).map(peer);
+    // In a burst, the next write overtakes the checkpoint of the previous one.
+    for burst in 1..=6 {
+        for id in ids.by_ref().take(burst) {
+            let spec = spec.clone();
+            fixture.commit(RegisterPeer { id, spec }).await;
+        }
+        sleep(Duration::from_secs(3)).await;
+        let mesh = fixture.mesh();
+        let signed = mesh.last_checkpoint().unwrap().revision;
+        assert_eq!(signed.next(), mesh.position().revision, "after {burst} writes");
+    }
+}
