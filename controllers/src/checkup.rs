@@ -80,6 +80,7 @@ impl Checkup {
                 node: *node,
                 voter: *voter,
                 digest: checkup.vitals.digest.filter(|_| is_intact(*node)),
+                has_clock_alarm: view.state().cluster.has_alarm(*node, AlarmKind::Clock),
                 offset_ms: checkup.offset_ms,
                 uncertainty_ms: checkup.uncertainty_ms,
             })

@@ -11,6 +11,8 @@ pub(crate) struct MemberReport {
     pub voter: bool,
     /// Its digest at the requested revision, if it has one.
     pub digest: Option<Hash>,
+    /// True if its clock is already known to be wrong.
+    pub has_clock_alarm: bool,
     /// Its clock offset from the leader, in ms. Positive if it is ahead.
     pub offset_ms: i64,
     /// Maximum error of the offset.
@@ -76,15 +78,8 @@ impl ClockOffset {
 
 /// Compares every clock with the median of the voters' clocks. One outlier barely moves the median.
 pub(crate) fn clock_offsets(reports: &[MemberReport]) -> Vec<ClockOffset> {
-    let mut voters: Vec<i64> = reports.iter().filter(|a| a.voter).map(|a| a.offset_ms).collect();
-    voters.sort_unstable();
-    let middle = voters.len() / 2;
-    let median = match (
-        voters.len().checked_sub(1).and_then(|last| voters.get(last / 2)),
-        voters.get(middle),
-    ) {
-        (Some(low), Some(high)) => low.midpoint(*high),
-        _ => return Vec::new(),
+    let Some(median) = median_offset(reports) else {
+        return Vec::new();
     };
     let offset = |report: &MemberReport| ClockOffset {
         node: report.node,
@@ -92,6 +87,21 @@ pub(crate) fn clock_offsets(reports: &[MemberReport]) -> Vec<ClockOffset> {
         uncertainty_ms: report.uncertainty_ms,
     };
     reports.iter().map(offset).collect()
+}
+
+/// Returns the median of the voters' offsets. An even count has two middle clocks, and an alarm breaks that tie.
+///
+/// An alarm does not exclude a clock. Otherwise one wrong clock without an alarm could outvote two repaired ones.
+fn median_offset(reports: &[MemberReport]) -> Option<i64> {
+    let mut voters: Vec<_> = reports.iter().filter(|report| report.voter).collect();
+    voters.sort_unstable_by_key(|report| (report.offset_ms, report.node));
+    let low = voters.get(voters.len().checked_sub(1)? / 2)?;
+    let high = voters.get(voters.len() / 2)?;
+    Some(match (low.has_clock_alarm, high.has_clock_alarm) {
+        (false, true) => low.offset_ms,
+        (true, false) => high.offset_ms,
+        (false, false) | (true, true) => low.offset_ms.midpoint(high.offset_ms),
+    })
 }
 
 #[cfg(test)]
@@ -107,6 +117,7 @@ mod tests {
             node: NodeId(node),
             voter,
             digest,
+            has_clock_alarm: false,
             offset_ms,
             uncertainty_ms: 5,
         }
@@ -178,6 +189,24 @@ mod tests {
         ]);
         assert_eq!(seen.iter().map(|o| o.offset_ms).collect::<Vec<_>>(), [-20, 20, 4_980]);
         assert_eq!(clock_offsets(&[]), []);
+    }
+
+    #[test]
+    fn alarm_breaks_a_tie_but_does_not_outvote_a_majority() {
+        let offsets = |clocks: &[(bool, i64)]| -> Vec<i64> {
+            let reports = (1..)
+                .zip(clocks)
+                .map(|(node, (has_clock_alarm, offset_ms))| MemberReport {
+                    has_clock_alarm: *has_clock_alarm,
+                    ..answer(node, true, None, *offset_ms)
+                });
+            let seen = clock_offsets(&reports.collect::<Vec<_>>());
+            seen.iter().map(|clock| clock.offset_ms).collect()
+        };
+        assert_eq!(offsets(&[(false, 0), (true, 6_000)]), [0, 6_000]);
+        assert_eq!(offsets(&[(true, 0), (false, 6_000)]), [-6_000, 0]);
+        assert_eq!(offsets(&[(true, 0), (true, 6_000)]), [-3_000, 3_000]);
+        assert_eq!(offsets(&[(true, 0), (true, 0), (false, 6_000)]), [0, 0, 6_000]);
     }
 
     #[test]

@@ -132,6 +132,16 @@ impl World {
         text.lines().find_map(|line| line.strip_prefix(&begins)?.parse().ok())
     }
 
+    /// Waits until the leader has measured this offset of the odd node's clock.
+    fn wait_for_offset(&self, offset_s: i64) {
+        let mut last = None;
+        let measured = wait_until(SOON, "the measured offset", || {
+            last = self.measured();
+            last.is_some_and(|offset| (offset - offset_s as f64).abs() < MEASURED_WITHIN_S)
+        });
+        measured.unwrap_or_else(|error| panic!("{error}: {last:?}"));
+    }
+
     /// Returns name, node and detail of each alarm, read from a node with a correct clock.
     fn alarms(&self) -> Vec<(String, u64, String)> {
         let reply = at(&self.mesh, self.sound()[0], TIMELESS).call("ListAlarms", json!({}));
@@ -285,8 +295,7 @@ fn a_node_an_hour_off_does_everything_but_lead() {
     world.clock.set(HOUR_S);
     world.wait_for_alarm(HOUR_S);
     world.wait_for_another_leader();
-    let offset = wait_for(SOON, "a measured clock", || world.measured()).unwrap();
-    assert!((offset - HOUR_S as f64).abs() < MEASURED_WITHIN_S, "{offset}");
+    world.wait_for_offset(HOUR_S);
     for command in [status, alarms] {
         let shown = typed(&world.mesh, command);
         assert!(
@@ -304,6 +313,8 @@ fn a_node_an_hour_off_does_everything_but_lead() {
     world.load.goes_on("writes of two");
     // If only the odd node has the last entry, it wins the election and then hands over.
     world.wait_for_another_leader();
+    // Two clocks have no majority, so the one without an alarm is the reference.
+    world.wait_for_offset(HOUR_S);
     world.mesh.restart(gone).unwrap();
     world.mesh.wait_ready(gone, SOON).unwrap();
 
