@@ -154,8 +154,7 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(u32, &Trial)) -> Result<Report>
 
 fn run_trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client, load: &Load) -> Result<Trial> {
     // Wait until the followers have caught up and the writers have found the leader.
-    let before = runtime.block_on(cluster.wait_leader(client, 0, TIMEOUT))?;
-    runtime.block_on(wait_all_follow(cluster, client, before))?;
+    let before = runtime.block_on(wait_all_follow(cluster, client))?;
     std::thread::sleep(Duration::from_millis(500));
     let survivors: Vec<_> = cluster
         .nodes()
@@ -219,10 +218,11 @@ fn patch(id: &str, value: u64) -> PatchPeerRequest {
     }
 }
 
-/// Waits until every node follows `leader` with little lag.
-async fn wait_all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> Result<()> {
+/// Waits until every node follows one leader with little lag. Returns that leader.
+async fn wait_all_follow(cluster: &Cluster, client: &Client) -> Result<Leader> {
     let start = Instant::now();
     loop {
+        let leader = cluster.wait_leader(client, 0, TIMEOUT).await?;
         let statuses = cluster.statuses(client).await;
         let follow = statuses.iter().all(|(_, status)| {
             status.as_ref().is_ok_and(|status| {
@@ -239,7 +239,7 @@ async fn wait_all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> 
             .zip(revisions.iter().min())
             .map_or(u64::MAX, |(max, min)| max - min);
         if follow && spread < 1_000 {
-            return Ok(());
+            return Ok(leader);
         }
         if start.elapsed() > TIMEOUT {
             return Err(Error::Timeout {

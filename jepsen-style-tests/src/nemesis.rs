@@ -129,8 +129,14 @@ impl Nemesis<'_> {
             reason: "a test".to_owned(),
             ..Default::default()
         };
-        let handed = self.runtime.block_on(self.client.transfer_leadership(request));
-        handed.doing("handing leadership over")?;
+        // The leader refuses while no follower responds in time.
+        let start = Instant::now();
+        while let Err(error) = self.runtime.block_on(self.client.transfer_leadership(request.clone())) {
+            if start.elapsed() >= LEADER_TIMEOUT {
+                return Err(error).doing("handing leadership over");
+            }
+            std::thread::sleep(RETRY_DELAY);
+        }
         let after = self.wait_leader(before.term)?;
         self.recorder
             .record_fault(format!("node {} leads term {}", after.node, after.term));

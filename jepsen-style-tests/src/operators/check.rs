@@ -24,8 +24,8 @@ pub struct Evidence {
     pub watched: Vec<WatchLog>,
     /// The records that remain at the end, by kind.
     pub final_lists: Vec<FinalList>,
-    /// True if a node was killed. A refusal may then be recorded twice, or only in the dead node's file.
-    pub killed: bool,
+    /// True if the leader changed. A refusal may then be recorded twice, or only in a killed node's file.
+    pub leader_changed: bool,
 }
 
 /// The records of one kind, as a list shows them.
@@ -287,8 +287,9 @@ fn check_approvals(audit: &TrailIndex) -> Vec<String> {
 pub(super) fn check_refusals(evidence: &Evidence) -> Vec<String> {
     let mut violations = Vec::new();
     let mut expected: BTreeMap<String, u32> = BTreeMap::new();
+    // If an attempt has an unknown outcome, the trail may have any number of its refusals.
+    let mut uncertain = BTreeSet::new();
     for entry in &evidence.journal {
-        // If an earlier attempt has an unknown outcome, the refusal may or may not be recorded.
         let times = match &entry.outcome {
             CallOutcome::Refused => 1,
             CallOutcome::Unknown { .. } => 0,
@@ -298,13 +299,16 @@ pub(super) fn check_refusals(evidence: &Evidence) -> Vec<String> {
             | CallOutcome::Failed { .. } => continue,
         };
         let line = format!("{} {} {}", entry.actor, entry.action, entry.target);
+        if times == 0 {
+            uncertain.insert(line.clone());
+        }
         *expected.entry(line).or_default() += times;
     }
     let mut missing = 0;
     for (line, times) in &expected {
         let recorded = evidence.audit.refusals.get(line).copied().unwrap_or(0);
         missing += u64::from(times.saturating_sub(recorded));
-        if recorded > *times && !evidence.killed {
+        if recorded > *times && !evidence.leader_changed && !uncertain.contains(line) {
             violations.push(format!("the refusal `{line}` is in the trail {recorded} times"));
         }
     }
@@ -319,7 +323,7 @@ pub(super) fn check_refusals(evidence: &Evidence) -> Vec<String> {
         ));
     }
     // The excess of a burst is only counted. Refusals that a killed node had not committed are only in its file.
-    if missing > evidence.audit.suppressed && !evidence.killed {
+    if missing > evidence.audit.suppressed && !evidence.leader_changed {
         violations.push(format!(
             "{missing} refusals are not in the trail, which counts only {} as suppressed",
             evidence.audit.suppressed

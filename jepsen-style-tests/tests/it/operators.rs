@@ -372,13 +372,19 @@ fn endless(recording: &mut Recording) -> Option<()> {
 
 /// Returns the refusal records, after adjusting the recording as if no refusal had been lost with a killed node.
 fn refusals(recording: &mut Recording) -> impl Iterator<Item = &mut AuditRecord> {
-    recording.evidence.killed = false;
+    recording.evidence.leader_changed = false;
     // Refusals that were only counted leave the journal below, so their count must go too.
     for record in &mut recording.trail {
         if record.action == "audit.refusals"
             && let Some(at) = record.detail.find("; and ")
         {
             record.detail.truncate(at);
+        }
+    }
+    // A call with an unknown outcome may have any number of refusals, which would hide a planted one.
+    for entry in &mut recording.evidence.journal {
+        if &*entry.actor == "reader" && matches!(entry.outcome, CallOutcome::Unknown { .. }) {
+            entry.outcome = CallOutcome::Refused;
         }
     }
     let noted = book(&recording.trail).refusals;
@@ -391,7 +397,12 @@ fn refusals(recording: &mut Recording) -> impl Iterator<Item = &mut AuditRecord>
 }
 
 fn refusal_lost(recording: &mut Recording) -> Option<()> {
-    refusals(recording).next()?.detail.clear();
+    // A batch may be recorded twice, so remove the line everywhere.
+    let records: Vec<_> = refusals(recording).collect();
+    let line = records.first()?.detail.split("; ").next()?.to_owned();
+    for record in records {
+        record.detail = record.detail.replace(&line, "");
+    }
     Some(())
 }
 
