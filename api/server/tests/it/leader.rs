@@ -176,7 +176,7 @@ async fn every_node_reads_what_was_written() {
 
 #[tokio::test]
 async fn status_and_leadership() {
-    let world = World::with_elections().await;
+    let world = World::three().await;
     let (leader, follower) = (world.leader_number(), world.follower_number());
     // A follower forwards to the leader, which alone knows the other nodes' lag.
     let status = world

@@ -15,7 +15,9 @@ use super::{
     docs::commands_under,
     rotation::{bytes, play},
     wire::{Caller, Reply, Tls, Wire},
-    world::{SOON, agreed, audit, caller, client, dev_file, finished, leader, register, verify_audit, wait},
+    world::{
+        SOON, agreed, audit, caller, client, dev_file, finished, leader, register, stable_leader, verify_audit, wait,
+    },
 };
 
 /// Starts a mesh with two peers that stay active, so that other peers can be drained.
@@ -84,10 +86,11 @@ fn waits(reply: Reply) -> Value {
 fn approval_by_a_second_person_works_over_every_wire() {
     // The binding has no subject, so each certificate's own name is the principal.
     let binding = r#"[{ spiffe = "spiffe://dev/client/*", scopes = ["mesh.admin"] }]"#;
-    let mesh = start(Options {
-        environment: vec![("MESHKIT_AUTH__BINDING".to_owned(), binding.to_owned())],
-        ..Options::default()
-    });
+    let mut options = stable_leader();
+    options
+        .environment
+        .push(("MESHKIT_AUTH__BINDING".to_owned(), binding.to_owned()));
+    let mesh = start(options);
     rule(&mesh, "approvals.peers.drain", "admin");
     for (n, wire) in Wire::ALL.into_iter().enumerate() {
         let peer = format!("p{n}");

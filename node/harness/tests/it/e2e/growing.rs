@@ -17,6 +17,7 @@ use proto::v1::RegisterPeerRequest;
 
 use super::{
     docs::commands_of,
+    purging::write_until_purged,
     world::{SOON, admin, agreed, client, leader, register, short_logs, status_of, unique, verify_audit, wait},
 };
 
@@ -212,10 +213,9 @@ fn every_node_is_replaced_without_a_failed_write() {
 #[test]
 fn a_node_far_behind_is_built_by_snapshot() {
     let mut mesh = Mesh::start(short_logs(&[("SNAPSHOT_CHUNK_BYTES", "4096")])).unwrap();
+    write_until_purged(&mesh, &mesh.ids(), 200);
     mesh.new_node(4).unwrap();
     let load = Load::start(&mesh);
-    // Enough writes to purge each log several times.
-    wait_until(JOINED, "writes", || load.written.load(Ordering::Relaxed) > 400).unwrap();
     grow(&mut mesh, 4);
     let said = fs::read_to_string(&mesh.node(4).unwrap().log).unwrap();
     assert!(said.contains("a snapshot begins"), "it came from the log: {said}");

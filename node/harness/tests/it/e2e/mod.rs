@@ -53,6 +53,7 @@ mod moves;
 mod operators;
 mod partition;
 mod peers;
+mod purging;
 mod rebalance;
 mod rebinding;
 mod rebuilt;

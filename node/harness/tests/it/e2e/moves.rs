@@ -219,7 +219,7 @@ impl SimulatedPeer {
                 if speaks.load(Ordering::Relaxed) {
                     life.beats();
                 }
-                life.looks(acknowledges.load(Ordering::Relaxed));
+                life.looks(&acknowledges);
                 std::thread::sleep(Duration::from_millis(50));
             }
         });
@@ -290,7 +290,7 @@ impl PeerState {
         self.lease_end = self.lease_end.max(sent + lease);
     }
 
-    fn looks(&mut self, acknowledges: bool) {
+    fn looks(&mut self, acknowledges: &AtomicBool) {
         if self.lease_end <= Instant::now() {
             self.served.serves(&self.id, &BTreeSet::new(), self.lease_end);
         }
@@ -310,7 +310,8 @@ impl PeerState {
         };
         let serving = all.iter().filter(serves).map(|shard| shard.shard).collect();
         self.served.serves(&self.id, &serving, self.lease_end);
-        for shard in all.iter().filter(|_| acknowledges) {
+        // Reads the flag after the list, which may have waited for a new leader.
+        for shard in all.iter().filter(|_| acknowledges.load(Ordering::Relaxed)) {
             let Some(moving) = &shard.moving else { continue };
             let waits_for = match moving.step() {
                 Step::Preparing => &moving.to,
@@ -571,7 +572,9 @@ fn every_node_reports_the_mass_silence(mesh: &Mesh, count: usize) {
     let said = wait_for(SOON, "every node says so", || {
         let said = mass_silences(mesh);
         let mut alarms = said.iter().flat_map(|said| &said.alarms);
-        alarms.all(Option::is_some).then_some(said)
+        // A follower has the alarm before it has applied the last suspicion.
+        let is_current = |said: &SilenceReport| said.status["peersByHealth"]["suspect"] == count;
+        (alarms.all(Option::is_some) && said.iter().all(is_current)).then_some(said)
     });
     for SilenceReport { alarms, status } in said.unwrap() {
         for alarm in alarms.iter().flatten() {

@@ -10,17 +10,15 @@ use serde_json::{Value, json};
 
 use super::{
     growing::Load,
+    purging::{log_index, write_until_purged},
     trail::{files_of, lines},
     views::{History, lists},
     watchers::{Form, Watcher},
-    wire::Wire,
-    world::{SOON, admin, agreed, caller, client, follower, register, status_of, unique, verify_audit, wait},
+    world::{SOON, admin, agreed, client, follower, register, status_of, unique, verify_audit, wait},
 };
 
 /// The log message of a node that starts to receive a snapshot.
 const BY_SNAPSHOT: &str = "a snapshot begins";
-/// Time limit for writes to purge the logs past the partitioned node.
-const LOGS_ARE_CUT_WITHIN: Duration = Duration::from_secs(60);
 /// The minimum retention of idempotency keys, and so of history.
 const HISTORY_IS_NEEDED: Duration = Duration::from_secs(60);
 
@@ -91,13 +89,7 @@ impl Partitioned {
 
     /// Writes until all other nodes have purged `entry`, so that a node that needs it gets a snapshot.
     fn logs_are_cut_behind(&self, entry: u64) {
-        let load = Load::start(&self.mesh);
-        let cut = wait_until(LOGS_ARE_CUT_WITHIN, "logs that are cut", || {
-            let purged = |node| log_index(&self.mesh, node, "purged");
-            self.others().into_iter().all(|node| purged(node) > entry)
-        });
-        cut.unwrap();
-        load.end();
+        write_until_purged(&self.mesh, &self.others(), entry);
     }
 
     /// Returns true if a node's log reaches back to the partitioned node's last entry.
@@ -135,14 +127,6 @@ impl Partitioned {
 fn snapshots(mesh: &Mesh, node: u64) -> usize {
     let said = fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
     said.matches(BY_SNAPSHOT).count()
-}
-
-/// Returns a log index from a node's metrics, or 0 if it is absent.
-fn log_index(mesh: &Mesh, node: u64, at: &str) -> u64 {
-    let begins = format!("meshkit_raft_log_index{{at=\"{at}\"}} ");
-    let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
-    let found = text.lines().find_map(|line| line.strip_prefix(&begins)?.parse().ok());
-    found.unwrap_or_default()
 }
 
 /// Runs operations in addition to the load, so that some revisions change several records.
@@ -273,7 +257,15 @@ fn watchers_of_a_partitioned_node_restart_after_compaction() {
     let stood = parted.at;
     let mesh = parted.healed();
     for watcher in &attached {
-        let told = wait_until(SOON, "a refusal", || watcher.refusals() == ["compacted"]);
+        // The new watch needs a read index, and the node's own link to the leader may still be down.
+        let is_told = || {
+            watcher
+                .refusals()
+                .iter()
+                .filter(|code| *code != "unavailable")
+                .eq(["compacted"])
+        };
+        let told = wait_until(SOON, "a refusal", is_told);
         told.unwrap_or_else(|error| panic!("{error}: {}: {:?}", watcher.name, watcher.refusals()));
         // The new snapshot has to come before the revision that is checked.
         watcher.reaches(floor);

@@ -14,7 +14,10 @@ use node_harness::{Mesh, Options, wait_for, wait_until};
 use proto::v1::{ListPeersRequest, PatchPeerRequest};
 use rustix::process::Signal;
 
-use super::world::{SOON, agreed, client, follower, leader, register, short_logs, unique, verify_audit, wait};
+use super::{
+    purging::write_until_purged,
+    world::{SOON, agreed, client, follower, leader, register, short_logs, unique, verify_audit, wait},
+};
 
 /// The log message of a node that starts to receive a snapshot.
 const BY_SNAPSHOT: &str = "a snapshot begins";
@@ -59,10 +62,7 @@ fn waits_for_a_leader(mesh: &mut Mesh, wiped: u64) {
 #[test]
 fn wiped_node_is_rebuilt_by_snapshot() {
     let mut mesh = Mesh::start(short_logs(&[("SNAPSHOT_CHUNK_BYTES", "4096")])).unwrap();
-    // Enough writes to purge each log several times.
-    let id = unique("many");
-    register(&mesh, &id);
-    patch(&mesh, &id, 400);
+    write_until_purged(&mesh, &mesh.ids(), 200);
     agreed(&mesh);
     let wiped = leader(&mesh);
     let told = rebuilt_under_writes(&mut mesh, wiped);
@@ -142,19 +142,6 @@ pub fn write_some_mib(mesh: &Mesh) {
         wait(sdk.patch_peer(PatchPeerRequest {
             id: id.clone(),
             metadata: metadata.collect(),
-            ..Default::default()
-        }))
-        .unwrap();
-    }
-}
-
-/// Makes `times` acknowledged changes to one peer.
-fn patch(mesh: &Mesh, id: &str, times: u64) {
-    let sdk = client(mesh, "operate");
-    for n in 0..times {
-        wait(sdk.patch_peer(PatchPeerRequest {
-            id: id.to_owned(),
-            labels: [("n".to_owned(), n.to_string())].into(),
             ..Default::default()
         }))
         .unwrap();

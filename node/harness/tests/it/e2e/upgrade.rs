@@ -23,10 +23,11 @@ use serde_json::{Value, json};
 
 use super::{
     growing::{caught_up, invite, promote, shrink},
+    purging::{log_index, write_until_purged},
     rotation::rekey,
     wire::Wire,
     world::{
-        SOON, admin, agreed, builder, caller, client, follower, leader, register, registration, short_logs, unique,
+        SOON, admin, agreed, builder, caller, follower, leader, register, registration, short_logs, unique,
         verify_audit, wait,
     },
 };
@@ -420,16 +421,8 @@ fn the_released_program_does_not_take_a_newer_snapshot() {
     let away = follower(&mesh);
     stopped(&mut mesh, away);
     mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
-    let (id, sdk) = (unique("many"), client(&mesh, "operate"));
-    register(&mesh, &id);
-    for n in 0..400 {
-        let request = PatchPeerRequest {
-            id: id.clone(),
-            labels: [("n".to_owned(), n.to_string())].into(),
-            ..PatchPeerRequest::default()
-        };
-        wait(sdk.patch_peer(request)).unwrap();
-    }
+    let others: Vec<_> = mesh.ids().into_iter().filter(|node| *node != away).collect();
+    write_until_purged(&mesh, &others, log_index(&mesh, leader(&mesh), "last"));
     let said = refuses_to_run(&mut mesh, away, &format!("the mesh is at feature level {NEW_LEVEL}"));
     assert!(said.contains("a snapshot begins"), "it came from the log: {said}");
     // Its data is unharmed, and today's program continues from it.
