@@ -178,6 +178,8 @@ test("a retry after a lost response is applied once", async ({ page }) => {
 });
 
 test("a peer that falls silent appears in the overview, the search and the map", async ({ page }) => {
+  // The peer stays suspect until its lease has expired.
+  await mesh().set({ "presence.lease": "60s" });
   await mesh().addStalledPeer("mute-1", { pool: "mute" });
   await mesh().createNamespace("mute", { shards: 2, selector: "pool=mute" });
   await signIn(page, mesh(), "observe", "/namespaces/mute");

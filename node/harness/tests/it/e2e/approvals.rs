@@ -16,7 +16,8 @@ use super::{
     rotation::{bytes, play},
     wire::{Caller, Reply, Tls, Wire},
     world::{
-        SOON, agreed, audit, caller, client, dev_file, finished, leader, register, stable_leader, verify_audit, wait,
+        SOON, agreed, audit, caller, client, dev_file, finished, leader, register, stable_leader_with, verify_audit,
+        wait,
     },
 };
 
@@ -86,11 +87,7 @@ fn waits(reply: Reply) -> Value {
 fn approval_by_a_second_person_works_over_every_wire() {
     // The binding has no subject, so each certificate's own name is the principal.
     let binding = r#"[{ spiffe = "spiffe://dev/client/*", scopes = ["mesh.admin"] }]"#;
-    let mut options = stable_leader();
-    options
-        .environment
-        .push(("MESHKIT_AUTH__BINDING".to_owned(), binding.to_owned()));
-    let mesh = start(options);
+    let mesh = start(stable_leader_with(&[("MESHKIT_AUTH__BINDING", binding)]));
     rule(&mesh, "approvals.peers.drain", "admin");
     for (n, wire) in Wire::ALL.into_iter().enumerate() {
         let peer = format!("p{n}");

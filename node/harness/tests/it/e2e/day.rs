@@ -26,7 +26,7 @@ use super::{
 };
 
 /// Duration of a drain step: long enough to observe it and kill the leader.
-const SETTLE: Duration = Duration::from_millis(1_500);
+const SETTLE: Duration = Duration::from_secs(3);
 /// Maximum number of drains to start until one is observed at the wanted step.
 const ATTEMPTS: usize = 5;
 

@@ -11,12 +11,12 @@ use std::{
     process::Stdio,
 };
 
-use node_harness::{Mesh, Options, Output};
+use node_harness::{Mesh, Output};
 use serde_json::Value;
 
 use super::{
     wire::Wire,
-    world::{caller, register},
+    world::{caller, register, stable_leader_with},
 };
 
 /// Commands that build or test the tree, and so cannot run inside a test.
@@ -120,15 +120,8 @@ fn without_comment(command: &str) -> String {
 #[test]
 fn every_command_in_the_documents_works() {
     // Signs often, so that there is a checkpoint to export.
-    let often = (
-        "MESHKIT_RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS".to_owned(),
-        "500".to_owned(),
-    );
-    let mesh = Mesh::start(Options {
-        environment: vec![often],
-        ..Options::default()
-    })
-    .unwrap();
+    let often = ("MESHKIT_RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS", "500");
+    let mesh = Mesh::start(stable_leader_with(&[often])).unwrap();
     let mut run = 0;
     for document in documents() {
         // Each document starts from the same peers.

@@ -162,7 +162,7 @@ fn draining_twice_follows_the_same_operation(mesh: &Mesh) {
 /// The leader dies at each persisted step of a drain. The next leader continues, and repeats no step.
 #[test]
 fn a_drain_outlives_its_leader_at_each_step() {
-    let mut mesh = Mesh::start(drains_take(Duration::from_millis(1_500))).unwrap();
+    let mut mesh = Mesh::start(drains_take(Duration::from_secs(3))).unwrap();
     // Version 1: started; 2: moved; 3: confirmed and drained.
     for version in 1..=3 {
         let id = unique("outliving");

@@ -21,7 +21,7 @@ const ZONES: usize = 3;
 const PEERS_OF_A_ZONE: usize = 4;
 const SHARDS: u32 = 600;
 /// Duration of a drain step: long enough to kill a leader.
-const SETTLE: Duration = Duration::from_millis(400);
+const SETTLE: Duration = Duration::from_millis(1_500);
 
 /// Owner and epoch of each shard.
 type Map = BTreeMap<u32, (String, u64)>;

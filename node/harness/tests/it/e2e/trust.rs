@@ -4,7 +4,7 @@
 use std::fs;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use node_harness::{Mesh, Options, wait_until};
+use node_harness::{Mesh, wait_until};
 use serde::Serialize;
 use serde_json::json;
 use statemachine::{
@@ -17,7 +17,7 @@ use super::{
     http3::counted,
     rotation::{bytes, play, rekey},
     wire::{Caller, Tls, Wire, runtime},
-    world::{SOON, agreed, caller, dev_file, leader, registration, unique},
+    world::{SOON, agreed, caller, dev_file, leader, registration, stable_leader_with, unique},
 };
 
 /// A certificate and its key.
@@ -268,14 +268,11 @@ fn forwards(mesh: &Mesh, by: u64) {
 #[test]
 fn certificates_of_strangers_and_replaced_keys_are_refused() {
     let binding = r#"[{ spiffe = "spiffe://dev/client/*", scopes = ["mesh.operate"] }]"#;
-    let mesh = Mesh::start(Options {
-        environment: vec![
-            ("MESHKIT_TLS__RELOAD_INTERVAL_MS".to_owned(), "200".to_owned()),
-            ("MESHKIT_AUTH__BINDING".to_owned(), binding.to_owned()),
-        ],
-        ..Options::default()
-    })
-    .unwrap();
+    let settings = [
+        ("MESHKIT_TLS__RELOAD_INTERVAL_MS", "200"),
+        ("MESHKIT_AUTH__BINDING", binding),
+    ];
+    let mesh = Mesh::start(stable_leader_with(&settings)).unwrap();
     strangers_are_refused(&mesh);
     replaced_keys_are_refused(&mesh);
     agreed(&mesh);

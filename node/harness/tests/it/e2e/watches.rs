@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use node_harness::{Mesh, Options, wait_until};
-use proto::v1;
 use rustix::process::Signal;
 
 use super::{
     growing::Load,
+    purging::write_until_purged,
     views::History,
     watchers::{Form, Watcher},
-    world::{SOON, client, drains_take, follower, leader, register, unique, wait},
+    world::{SOON, drains_take, follower, leader, register, unique},
 };
 
 /// Drains, cancels and configures, so that revisions change several records of several kinds.
@@ -88,14 +88,10 @@ fn watchers_have_no_gap_after_their_node_installs_a_snapshot() {
         watcher.reaches(first);
     }
     mesh.signal(sleeper, Signal::STOP).unwrap();
+    let awake: Vec<_> = mesh.ids().into_iter().filter(|node| *node != sleeper).collect();
     let load = Load::start(&mesh);
-    let sdk = client(&mesh, "read");
-    let request = || v1::GetStatusRequest {};
-    let written = || {
-        let status = wait(sdk.call::<api_client::methods::GetStatus>(request(), Default::default()));
-        status.is_ok_and(|status| status.message.revision > first + 600)
-    };
-    wait_until(Duration::from_secs(60), "logs that are cut several times over", written).unwrap();
+    // The paused node's socket may buffer some entries, so purge well past them.
+    write_until_purged(&mesh, &awake, first + 500);
     mesh.signal(sleeper, Signal::CONT).unwrap();
     load.goes_on("writes with it");
     load.end();

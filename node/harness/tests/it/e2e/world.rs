@@ -14,7 +14,7 @@ use node_harness::{Mesh, Options, wait_for};
 use proto::v1::{GetStatusRequest, Operation, Peer, RegisterPeerRequest, Status};
 use serde_json::{Value, json};
 
-use super::wire::{Caller, Tls, Wire, runtime};
+use super::wire::{Caller, Reply, Tls, Wire, runtime};
 
 /// A timeout that covers an election on a slow machine.
 pub const SOON: Duration = Duration::from_secs(30);
@@ -38,6 +38,16 @@ pub fn stable_leader() -> Options {
         environment: [("MIN", "2000"), ("MAX", "8000")].map(set).into(),
         ..Options::default()
     }
+}
+
+/// Adds settings to [`stable_leader`], by the names of their variables.
+pub fn stable_leader_with(settings: &[(&str, &str)]) -> Options {
+    let mut options = stable_leader();
+    let more = settings
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    options.environment.extend(more);
+    options
 }
 
 /// Combines [`stable_leader`] and [`drains_take`].
@@ -118,6 +128,14 @@ pub fn leader(mesh: &Mesh) -> u64 {
         })
     });
     found.unwrap()
+}
+
+/// Repeats a read, or a change with a key, while the node is unavailable. A follower learns of a new leader late.
+pub fn retried(at: &Caller, rpc: &str, request: &Value) -> Reply {
+    let available = wait_for(SOON, "an available node", || {
+        Some(at.call(rpc, request.clone())).filter(|reply| reply.code() != "unavailable")
+    });
+    available.unwrap_or_else(|_| at.call(rpc, request.clone()))
 }
 
 /// Returns the id of a follower.
