@@ -133,7 +133,7 @@ pub fn leader(mesh: &Mesh) -> u64 {
 /// Repeats a read, or a change with a key, while the node is unavailable. A follower learns of a new leader late.
 pub fn retried(at: &Caller, rpc: &str, request: &Value) -> Reply {
     let available = wait_for(SOON, "an available node", || {
-        Some(at.call(rpc, request.clone())).filter(|reply| reply.code() != "unavailable")
+        Some(at.call(rpc, request.clone())).filter(|reply| !matches!(reply.code(), "unavailable" | "not_leader"))
     });
     available.unwrap_or_else(|_| at.call(rpc, request.clone()))
 }
