@@ -8,8 +8,8 @@ set -euo pipefail
 # shellcheck source=scripts/setup.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/setup.sh"
 
-version=0.1.0
-commit=a5d19723e73c293b91e9e37368d5f91c43c5ea25
+version=0.2.0
+commit=af786037ffd16dd6c032f8c75b516c891dfdc3f8
 programs=(meshkit-node mesh)
 kept=$MESHKIT_CACHE/meshkit-$version-${commit:0:7}-$(uname -m)
 

@@ -35,7 +35,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: init
-          image: meshkit:0.2.0
+          image: meshkit:0.3.0
           args: [init, --config, /etc/meshkit/node.toml]
           env:
             - {name: MESHKIT_NODE__ID, value: "1"}

@@ -66,7 +66,7 @@ spec:
             matchLabels: {app: meshkit}
       containers:
         - name: node
-          image: meshkit:0.2.0
+          image: meshkit:0.3.0
           args: [--config, /etc/meshkit/node.toml]
           env:
             - name: MESHKIT_NODE__ID

@@ -26,7 +26,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: cache
-          image: meshkit-cache:0.2.0
+          image: meshkit-cache:0.3.0
           args: ["8080", --host, $(POD_IP)]
           env:
             - name: POD_IP

@@ -24,7 +24,7 @@ pub struct InitMesh {
 }
 
 /// The highest feature level that this build supports. New meshes start at this level.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// The owner of the first cluster until an operator sets one.
 const FIRST_OWNER: &str = "operators";
