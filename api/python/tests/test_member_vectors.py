@@ -25,6 +25,8 @@ def apply(core: Core, now: int, event: Json) -> None:
             core.on_heartbeat_failed(now)
         case "refused":
             core.on_heartbeat_refused(now)
+        case "diverged":
+            core.forget_history(now)
         case "begun":
             core.on_watch_opened(now, event["mesh"], event["epoch"])
         case "snapshot":

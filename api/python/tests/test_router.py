@@ -51,6 +51,32 @@ def test_cached_map_resumes_and_never_goes_back(node: FakeNode, tmp_path: Path) 
     assert [request.message.token for request in node.requests["WatchShards"]] == ["", "t9", "", "", ""]
 
 
+def test_diverged_history_drops_the_map_and_its_file(node: FakeNode, tmp_path: Path) -> None:
+    cache = tmp_path / "map"
+    first = node.reply("WatchShards", begun(epoch=2), snapshot(9, shard("b", 5)))
+    second = node.reply("WatchShards")
+    with Router.connect("orders", context=node.context(), cache=cache) as router:
+        wait_for(cache.exists)
+        first.messages.put(v1.Problem(code="diverged", detail="timeline 7 was cut off"))
+        wait_for(lambda: not cache.exists())
+        with pytest.raises(NoOwner, match="has dropped its map: timeline 7 was cut off"):
+            router.owner("key")
+        second.messages.put(begun(epoch=2))
+        second.messages.put(snapshot(4, shard("a", 3)))
+        assert router.call("key", lambda owner: (owner.peer, owner.token)) == ("a", Token(2, 3))
+
+
+def test_cache_of_a_mesh_that_was_founded_anew_is_replaced(node: FakeNode, tmp_path: Path) -> None:
+    cache = tmp_path / "map"
+    node.reply("WatchShards", begun(epoch=7), snapshot(9, shard("b", 5)))
+    Router.connect("orders", context=node.context(), cache=cache).close()
+    node.reply("WatchShards", v1.Problem(code="diverged"))
+    node.reply("WatchShards", begun(epoch=1), snapshot(4, shard("a")))
+    with Router.connect("orders", context=node.context(), cache=cache) as router:
+        wait_for(lambda: router.revision == 4)
+        assert router.owner("key") == Owner("a", ("a:80",), 0, Token(1, 1), believed=False)
+
+
 def test_unusable_cache_is_ignored(node: FakeNode, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     def connect(namespace: str, owner: str, cache: Path) -> None:
         node.reply("WatchShards", begun(), snapshot(5, shard(owner)))

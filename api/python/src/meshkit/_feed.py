@@ -43,6 +43,11 @@ class Broken:
 
     error: MeshError
 
+    @property
+    def is_diverged(self) -> bool:
+        """True if the mesh does not continue the client's history. The state so far is void, and a snapshot follows."""
+        return self.error.code == "diverged"
+
 
 @dataclass
 class Feed:
@@ -53,6 +58,7 @@ class Feed:
     revision: int = 0
     resume_token: str = ""
     _pieces: list[v1.Shard] = field(default_factory=list)
+    _has_begun: bool = False
 
     def take(self, message: v1.WatchMessage) -> list[Begun | Update]:
         """Returns the events of one message. Raises MeshError if the watch has to be opened again."""
@@ -75,6 +81,9 @@ class Feed:
         self._pieces = []
         if code in ("compacted", "diverged", "token_mismatch"):
             self.resume_token = ""
+        if code == "diverged":
+            # The epoch stays, so that no token falls, unless only a cache file has named it.
+            self.epoch, self.revision = self.epoch if self._has_begun else 0, 0
 
     def _begin(self, begun: v1.WatchMessage.Begun) -> None:
         if self.mesh and begun.mesh != self.mesh:
@@ -86,7 +95,7 @@ class Feed:
         if begun.epoch > self.epoch:
             # A failover may have lost revisions, so lower ones are not older.
             self.epoch, self.revision = begun.epoch, 0
-        self.mesh = begun.mesh
+        self.mesh, self._has_begun = begun.mesh, True
 
     def _assemble(self, message: v1.WatchMessage) -> Update | None:
         if message.HasField("snapshot"):
@@ -108,7 +117,8 @@ class Feed:
 
 
 def _behind(detail: str) -> MeshError:
-    return MeshError("future", detail, "if the mesh was founded anew, restart without the old cache file", True)
+    hint = "if the mesh was restored or founded anew at a lower epoch, restart this process"
+    return MeshError("future", detail, hint, True)
 
 
 async def shard_feed(
@@ -135,5 +145,7 @@ async def shard_feed(
                 raise
             watch.avoid_node()
             feed.fail(error.code)
-            yield Broken(error)
-            await asyncio.sleep(_PAUSE)
+            yield (broken := Broken(error))
+            # The client has no view until the snapshot arrives. A watch without a token cannot diverge again.
+            if not broken.is_diverged:
+                await asyncio.sleep(_PAUSE)

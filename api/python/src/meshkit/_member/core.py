@@ -109,13 +109,17 @@ class Core:
         if self.phase in _HANDING_OVER:
             self._enter(now, Phase.HAND_OVER_UNSUPPORTED)
 
+    def forget_history(self, now: float) -> None:
+        """Voids the view and the lease, because the mesh does not continue their history."""
+        self.view_position, self._required_position, self._lease = None, Position(), None
+        self._mesh_since = self._heartbeat_at = now
+
     def on_watch_opened(self, now: float, mesh: str, epoch: int) -> None:
         if self._mesh and self._mesh != mesh:
             # Epochs, revisions and leases of one mesh mean nothing in another.
-            self._epoch, self._lease = 0, None
-            self.view_position, self._required_position = None, Position()
-            self._mesh_since = self._heartbeat_at = now
+            self._epoch = 0
             self.shards.clear()
+            self.forget_history(now)
         self._mesh, self._watch_epoch = mesh, epoch
         self._observe_epoch(now, epoch)
 

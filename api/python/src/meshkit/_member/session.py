@@ -138,7 +138,12 @@ class Session:
                     return
 
     def _apply(self, item: Begun | Update | Broken) -> None:
-        if isinstance(item, Broken):
+        if isinstance(item, Broken) and item.is_diverged:
+            _log.warning("peer %s drops its view: the mesh does not continue its history: %s", self._peer, item.error)
+            self.core.forget_history(self._now())
+            # A refusal of the next node's epoch is worth a warning too.
+            self._failing.clear()
+        elif isinstance(item, Broken):
             self._log_failure("shard watch", item.error)
         elif isinstance(item, Begun):
             self.core.on_watch_opened(self._now(), item.mesh, item.epoch)

@@ -64,6 +64,10 @@ class _Lookup:
         namespace = self._follower.namespace
         if self._follower.is_closed:
             return MeshError("closed", f"cannot look up a key: the router of {namespace} is closed")
+        if not shards.mesh and (error := self._follower.error):
+            return NoOwner(
+                "unavailable", f"the router of {namespace} has dropped its map: {error.detail}", error.hint, True
+            )
         if not shards.count:
             return NoOwner("unavailable", f"namespace {namespace} has no shards", "see `mesh namespaces list`", True)
         if shards.owners[shard] == DISABLED:

@@ -54,7 +54,7 @@ class Follower:
                 self._writer = asyncio.create_task(self._keep_file(self._path, self.map))
             self._watcher = asyncio.create_task(self._follow())
             while not self.map.is_complete():
-                if self.error and not is_transient(self.error) and not self.map.mesh:
+                if self.error and not is_transient(self.error) and self.error.code != "diverged" and not self.map.mesh:
                     raise self.error
                 if monotonic() >= deadline:
                     cause = self.error or MeshError("deadline_exceeded", "the mesh has not sent all shards")
@@ -93,9 +93,11 @@ class Follower:
                         if isinstance(event, Update):
                             await self._apply(event, feed)
                         elif isinstance(event, Broken):
+                            if event.is_diverged:
+                                self._drop_map(f"the mesh does not continue its history: {event.error}")
                             self._report(event.error)
-                        elif event.mesh != self.map.mesh:
-                            self.map = ShardMap()
+                        elif self.map.mesh not in ("", event.mesh):
+                            self._drop_map(f"the node serves mesh {event.mesh}, not {self.map.mesh}")
             except MeshError as error:
                 self._report(error)
                 await asyncio.sleep(_RETRY_AFTER)
@@ -110,6 +112,10 @@ class Follower:
             _log.info("router of %s follows the mesh again", self.namespace)
         self.error = None
         self.changed.notify()
+
+    def _drop_map(self, reason: str) -> None:
+        _log.warning("router of %s has dropped its map: %s", self.namespace, reason)
+        self.map = ShardMap()
 
     def _report(self, error: MeshError) -> None:
         is_new = self.error is None or self.error.code != error.code
@@ -133,10 +139,11 @@ class Follower:
             current, is_last = self.map, self.is_closed
             has_changed = current.owners is not written.owners or current.epoch != written.epoch
             is_due = has_changed or is_last or monotonic() - written_at >= _WRITE_IDLE_EVERY
-            if current is written or not current.mesh or not is_due:
+            if current is written or not is_due:
                 continue
             try:
-                await in_thread(partial(cache.store, path, self.namespace, current))
+                store = partial(cache.store, path, self.namespace, current)
+                await in_thread(store if current.mesh else partial(path.unlink, missing_ok=True))
                 written, written_at, has_failed = current, monotonic(), False
             except OSError as error:
                 if not has_failed:
