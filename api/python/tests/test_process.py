@@ -6,7 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from devmesh import PATIENCE, wait_for
+import pytest
+from devmesh import PATIENCE, DevMesh, run, wait_for
 from fake_node import FakeNode, begun, shard, snapshot
 
 from meshkit._router import cache
@@ -72,3 +73,93 @@ def test_fork_works_before_connecting_and_fails_clearly_after(node: FakeNode) ->
     serve_map(node)
     code, output, errors = play(node, FORKS)
     assert (code, output) == (0, "a\nforked\nforked\na True\n"), errors
+
+
+HOST_STATE = """
+import asyncio, gc, logging, os, random, signal, socket, sys, threading, warnings
+
+def host_state():
+    stack_size = threading.stack_size()
+    threading.stack_size(stack_size)
+    umask = os.umask(0o22)
+    os.umask(umask)
+    return {
+        "environment": dict(os.environ),
+        "signals": [signal.getsignal(number) for number in signal.valid_signals()],
+        "mask": signal.pthread_sigmask(signal.SIG_BLOCK, []),
+        "logging": (logging.root.level, list(logging.root.handlers), logging.getLoggerClass(), logging.lastResort),
+        "hooks": (sys.excepthook, sys.unraisablehook, threading.excepthook, sys.get_asyncgen_hooks()),
+        "limits": (stack_size, umask, sys.getrecursionlimit(), sys.getswitchinterval(), socket.getdefaulttimeout()),
+        "modules": (list(sys.path), list(warnings.filters), random.getstate(), gc.isenabled()),
+    }
+
+threading.stack_size(3 << 20)
+before = host_state()
+import meshkit
+with meshkit.Router.connect("orders"):
+    print([name for name, value in host_state().items() if value != before[name]])
+"""
+
+OWN_GRPC = """
+import grpc
+
+def call():
+    channel = grpc.insecure_channel(os.environ["MESH_ENDPOINTS"].removeprefix("http://"), [("grpc.use_local_subchannel_pool", 1)])
+    channel.unary_unary("/meshkit.v1.StatusService/GetStatus")(b"", timeout=20, wait_for_ready=True)
+    return channel
+
+kept = call()
+if os.fork() == 0:
+    signal.alarm(30)
+    call()
+    os._exit(0)
+print(os.wait()[1])
+"""
+
+MANY_CHILDREN = """
+import asyncio, os, signal, sys, time
+import meshkit
+
+async def fork_often(client):
+    watch = client.watch_peers(meshkit.v1.WatchPeersRequest(snapshot=True))
+    await anext(watch)
+    statuses = set()
+    for _ in range(40):
+        if os.fork() == 0:
+            signal.alarm(30)
+            time.sleep(0.05)  # gRPC's threads fail the parent's calls meanwhile.
+            os._exit(0)
+        statuses.add(os.wait()[1])
+    await anext(watch)
+    await watch.aclose()
+    print(statuses)
+
+async def main():
+    async with meshkit.aio.Client(sys.argv[1]) as client:
+        await fork_often(client)
+
+asyncio.run(main())
+"""
+
+
+@pytest.fixture
+def default_grpc(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("GRPC_ENABLE_FORK_SUPPORT", raising=False)
+
+
+@pytest.mark.usefixtures("default_grpc")
+def test_import_and_connection_change_no_setting_of_the_process(node: FakeNode) -> None:
+    serve_map(node)
+    assert run(sys.executable, "-c", HOST_STATE, env=os.environ | {"MESH_ENDPOINTS": node.endpoint}) == "[]\n"
+
+
+@pytest.mark.parametrize("use", ["", "Router.connect('orders').close()"])
+def test_own_grpc_code_of_the_program_works_after_a_fork(node: FakeNode, use: str) -> None:
+    serve_map(node)
+    code, output, errors = play(node, use + OWN_GRPC)
+    assert (code, output) == (0, "0\n"), errors
+
+
+@pytest.mark.usefixtures("default_grpc")
+def test_children_of_a_connected_process_do_not_crash(mesh: DevMesh) -> None:
+    assert run(sys.executable, "-c", MANY_CHILDREN, mesh.context) == "{0}\n"

@@ -11,6 +11,7 @@ import grpc
 from meshkit import _loop
 from meshkit._context.endpoint import is_tls
 from meshkit._errors import MeshError, invalid
+from meshkit._fork import smaller_stack
 from meshkit._tasks import cancel
 
 CONNECT_TIMEOUT = 2.0
@@ -58,7 +59,9 @@ class Pool:
         self._loop = self._loop or asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("cannot use a MeshKit client in a second event loop: create one client per loop")
-        connection = self._current.get(endpoint) or Connection(endpoint, self._channel(endpoint))
+        if (connection := self._current.get(endpoint)) is None:
+            with smaller_stack():
+                connection = Connection(endpoint, self._channel(endpoint))
         if len(self._current) < _CHANNELS_MAX:
             self._current[endpoint] = connection
         self._open.add(connection)
