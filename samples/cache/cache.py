@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from threading import Lock
 
-from meshkit import Listener, Member, MeshError, NotOwner, Shard, Source, StopReason, Token
+from meshkit import Claim, Listener, Member, MeshError, NotOwner, Shard, Source, StopReason, Token
 from transport import Reply, Server, request
 
 ENTRIES_PER_SHARD_MAX, ENTRY_BYTES_MAX = 1000, 2048
@@ -55,10 +55,15 @@ class Cache(Listener):
                 request(successor, "PUT", f"/shards/{shard:d}", json.dumps(changes))
 
     def respond(self, member: Member, method: str, path: str, body: str) -> Reply:
+        if method in ("GET", "PUT") and path.startswith("/keys/"):
+            key = path.removeprefix("/keys/")
+            with member.hold(key) as claim, self.lock:  # `stop` waits for the end of this block
+                if claim is None:
+                    raise NotOwner
+                member.record(claim.shard)  # the rebalancer evens out this load
+                return self.access(claim, key, body if method == "PUT" else None)
         with self.lock:
             match [method, *path[1:].split("/", 1)]:
-                case ["GET" | "PUT", "keys", key]:
-                    return self.access(member, key, body if method == "PUT" else None)
                 case ["POST", "shards", number] if int(number) in self.serving:
                     self.exported[int(number)] = body, dict(self.serving[int(number)])
                     return Reply(200, json.dumps(self.serving[int(number)]))
@@ -72,12 +77,8 @@ class Cache(Listener):
                     return Reply(200, json.dumps({"peer": member.id, "pid": os.getpid(), "shards": len(member.shards)}))
             return Reply(404, "use GET or PUT /keys/KEY\n")
 
-    def access(self, member: Member, key: str, value: str | None) -> Reply:
+    def access(self, claim: Claim, key: str, value: str | None) -> Reply:
         """Reads a key, or writes it if there is a value. A full shard evicts its oldest key."""
-        claim = member.claim(key)
-        if claim is None:
-            raise NotOwner
-        member.record(claim.shard)  # the rebalancer evens out this load
         entries = self.serving[claim.shard]
         if value is None:
             return Reply(200 if key in entries else 404, entries.get(key, ""), claim.believed)

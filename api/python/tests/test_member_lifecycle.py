@@ -327,3 +327,79 @@ async def test_heartbeats_carry_the_recorded_load_and_the_report(wire: FakeWire)
             member.record(1, float("nan"))
         with pytest.raises(ValueError, match="cannot report load"):
             member.report(load=2**53)
+
+
+@pytest.mark.parametrize(
+    ("change", "why"),
+    [(outgoing(8), "moving"), (owned(8, status="DISABLED"), "lost"), (owned(8, owner="b"), "lost"), (None, "leaving")],
+)
+@virtual
+async def test_stop_waits_for_held_claims(
+    wire: FakeWire, listener: Recorder, change: v1.Shard | None, why: str
+) -> None:
+    wire.put(owned(8))
+    async with await join(listener) as member:
+        with member.hold(KEY) as claim:
+            async with member.hold(KEY) as second:
+                assert claim == second == (Shard("orders", 8), Token(1, 1), False)
+                if change:
+                    wire.put(change)
+                else:
+                    await member.stop()
+                await sleep(4)
+            await sleep(4)
+            with member.hold(KEY) as late:
+                assert late is None
+            assert listener.calls == ["start 8 1.1"] and not wire.acks and not wire.has_left
+        await sleep(0.01)
+        assert listener.calls[1:] == [f"stop 8 {why}"]
+        assert len(wire.acks) == (why == "moving")
+    assert wire.has_left
+
+
+@virtual
+async def test_stop_of_the_member_waits_for_a_cancelled_request_in_another_task(wire: FakeWire) -> None:
+    async def request() -> None:
+        with member.hold(KEY):
+            await sleep(HANGS)
+
+    wire.put(owned(8))
+    member = await join()
+    running = asyncio.create_task(request())
+    await sleep(0.1)
+    clock().call_later(5, running.cancel)
+    await member.stop()
+    assert running.cancelled() and wire.has_left
+
+
+@virtual
+async def test_held_claim_does_not_extend_the_lease_and_delays_the_restart(wire: FakeWire, listener: Recorder) -> None:
+    wire.put(owned(8))
+    async with await join(listener) as member:
+        with member.hold(KEY):
+            wire.errors["heartbeat"] = "unavailable"
+            await sleep(11)
+            with member.hold(KEY) as late:
+                assert late is None
+            wire.errors.clear()
+            await sleep(5)
+            assert listener.calls == ["start 8 1.1"] and not member.shards
+        await sleep(1)
+        assert listener.calls[1:] == ["stop 8 lease", "start 8 1.1"] and member.claim(KEY)
+
+
+@virtual
+async def test_claim_that_is_never_released_ends_the_member_without_giving_the_shard_up(
+    wire: FakeWire, listener: Recorder
+) -> None:
+    wire.put(owned(1), owned(8))
+    member = await join(listener)
+    with member.hold(KEY):
+        wire.put(outgoing(8))
+        await sleep(25)
+        assert list(member.shards) == [1]
+        await sleep(25)
+        assert listener.calls[2:] == ["stop 1 leaving", "failed deadline_exceeded"]
+    with pytest.raises(MeshError, match="cannot stop shard orders/8: a claim is still held after 30 s"):
+        await member.wait(0)
+    assert not wire.acks and not wire.has_left

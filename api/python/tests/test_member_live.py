@@ -6,9 +6,13 @@ import re
 import signal
 import subprocess
 import sys
+import threading
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -87,6 +91,41 @@ def test_namesake_waits_and_takes_over_under_a_higher_token(service: DevMesh, ca
 
     with join(service, 9001) as first, Router.connect("orders", context=service.context, timeout=PATIENCE) as router:
         asyncio.run(replace(first, router))
+
+
+def test_next_owner_starts_only_after_the_last_request_of_the_old_one(service: DevMesh) -> None:
+    running: list[int] = []
+    running_at_start: list[int] = []
+    ended = threading.Event()
+    listener = SimpleNamespace(start=lambda _: running_at_start.append(len(running)))
+
+    def serve(member: Member, number: int) -> None:
+        while not ended.wait(0.001):
+            with member.hold("key") as claim:
+                if claim:
+                    running.append(number)
+                    time.sleep(0.3)
+                    running.remove(number)
+
+    def serve_load(member: Member) -> None:
+        wait_for(lambda: len(running) == 4 and member.shards)
+
+    with (
+        join(service, 9006, listener=listener) as first,
+        join(service, 9007, listener=listener) as second,
+        ThreadPoolExecutor(8) as pool,
+    ):
+        try:
+            workers = [pool.submit(serve, member, number) for number, member in enumerate([first, second] * 4)]
+            for member in (first, second, first):
+                move(service, member.id)
+                serve_load(member)
+            first.stop()
+            serve_load(second)
+        finally:
+            ended.set()
+        assert not any(worker.exception() for worker in workers)
+    assert len(running_at_start) >= 4 and not any(running_at_start)
 
 
 def test_documented_plain_grpc_peer_receives_and_gives_up_a_shard(service: DevMesh, tmp_path: Path) -> None:

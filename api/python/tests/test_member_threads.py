@@ -81,6 +81,21 @@ def test_listener_may_use_and_stop_its_member(wire: FakeWire) -> None:
     assert observed == [{}]
 
 
+def test_stop_inside_a_hold_does_not_wait_for_itself(wire: FakeWire) -> None:
+    wire.put(owned(8))
+    member = Member.join("orders", ENDPOINT)
+    wait_for(lambda: member.shards)
+    with pytest.raises(TypeError, match="test the claim"):
+        bool(member.hold(KEY))
+    with member.hold(KEY):
+        member.stop()
+        with pytest.raises(RuntimeError, match="inside `hold`"):
+            member.wait()
+        wait_for(lambda: not member.shards)
+        assert not wire.has_left
+    assert member.wait(PATIENCE) and wire.has_left
+
+
 def test_exception_in_a_thread_reaches_wait(wire: FakeWire) -> None:
     member = Member.join("orders", ENDPOINT, SimpleNamespace(start=sys.exit))
     wire.put(owned(8))

@@ -9,6 +9,7 @@ from meshkit._client import Client
 from meshkit._context import Context
 from meshkit._errors import MeshError, NoOwner, NotOwner
 from meshkit._keys import shard_of
+from meshkit._member.claims import Hold
 from meshkit._member.member import Member
 from meshkit._member.model import Claim, Listener, Shard, Source, StopReason
 from meshkit._router import Owner, Router
@@ -19,6 +20,7 @@ __all__ = [
     "Claim",
     "Client",
     "Context",
+    "Hold",
     "Listener",
     "Member",
     "MeshError",

@@ -1,10 +1,11 @@
-"""Runs each shard's callbacks in order, and publishes its claim between `start` and `stop`."""
+"""Runs each shard's callbacks in order, and publishes its claim between `start` and `stop`. A stop waits for held claims."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from meshkit._errors import MeshError
 from meshkit._member.actions import Prepare, Start
 from meshkit._member.claims import ClaimTable
 from meshkit._member.invoker import Invoker
@@ -15,7 +16,9 @@ from meshkit._member.tasks import Tasks
 class Callbacks:
     """Outlives a rejoin. The core awaits the result of `prepare` and `stop`, which bounds each shard's queue."""
 
-    def __init__(self, invoker: Invoker, claims: ClaimTable, fail: Callable[[BaseException], None]) -> None:
+    def __init__(
+        self, invoker: Invoker, claims: ClaimTable, hold_timeout: float, fail: Callable[[BaseException], None]
+    ) -> None:
         self.tasks = Tasks(fail)
         # The listener's state: started without a completed stop, and prepared without a start or abandon.
         self.unstopped: set[ShardKey] = set()
@@ -25,6 +28,7 @@ class Callbacks:
         self._queue_tails: dict[ShardKey, asyncio.Task[None]] = {}
         self._invoker = invoker
         self._claims = claims
+        self._hold_timeout = hold_timeout
         self._fail = fail
         self._closed = False
 
@@ -67,8 +71,11 @@ class Callbacks:
 
     def stop(self, shard: ShardKey, reason: StopReason, done: Callable[[bool], None]) -> None:
         order = self._orders.pop(shard)
+        released = self._claims.remove(shard)
 
         async def job() -> None:
+            if released:
+                await self._wait_for_holds(shard, released)
             if isinstance(order, Prepare) or shard not in self.unstopped:
                 await self._abandon(shard)
             elif (error := await self._invoker.call("stop", shard, order.token, reason)) is None:
@@ -78,7 +85,6 @@ class Callbacks:
                 self._fail(error)
             done(shard not in self.unstopped)
 
-        self._claims.remove(shard)
         self._enqueue(shard, job)
 
     def release_all(self, reason: StopReason) -> None:
@@ -89,6 +95,13 @@ class Callbacks:
     async def close(self) -> None:
         self._closed = True
         await self.tasks.cancel()
+
+    async def _wait_for_holds(self, shard: ShardKey, released: asyncio.Future[None]) -> None:
+        """Never returns while a claim is held. At the time limit the member ends, which cancels this wait."""
+        if not (await asyncio.wait([released], timeout=self._hold_timeout))[0]:
+            detail = f"cannot stop shard {shard[0]}/{shard[1]}: a claim is still held after {self._hold_timeout:g} s"
+            self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))
+            await released
 
     async def _abandon(self, shard: ShardKey) -> None:
         def retry(_: object) -> None:

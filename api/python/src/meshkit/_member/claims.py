@@ -5,23 +5,18 @@ Only the event loop changes the table. Readers take no lock, so signal handlers 
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import heapq
 import math
-import time
 from collections.abc import Callable
 from functools import partial
 
 from meshkit import v1
+from meshkit._clock import Clock
 from meshkit._keys import shard_of
 from meshkit._member.model import FIGURE_MAX, Claim, Shard, ShardKey
 from meshkit._token import Token
-
-Clock = Callable[[], float]
-
-# Unlike time.monotonic, Linux's boot clock keeps counting while the machine is suspended.
-LEASE_CLOCK: Clock = (
-    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
-)
 
 _CAPACITY_DEFAULT = 1_000_000
 _HOTTEST_MAX = 16
@@ -31,13 +26,17 @@ _SPAN_MIN_S = 0.25
 
 
 class _Entry:
-    """A served shard and its cost counter."""
+    """A served shard, its held claims and its cost counter."""
 
-    __slots__ = ("affinity", "claim", "cost", "current", "previous")
+    __slots__ = ("affinity", "claim", "cost", "current", "holds", "on_release", "previous")
 
     def __init__(self, claim: Claim, affinity: bool, now: float) -> None:
         self.claim = claim
         self.affinity = affinity
+        self.holds: set[Hold] = set()
+        # Set once the shard stops. A reader adds its hold before it loads this, and the writer sets this before it
+        # looks for holds. So the reader gives up, or the writer sees the hold.
+        self.on_release: Callable[[], object] | None = None
         self.cost = 0.0
         # The time and the counter's value at the start of the last two periods.
         self.previous = self.current = (now, 0.0)
@@ -51,15 +50,61 @@ class _Entry:
         return max(cost - before, 0) / max(now - since, _SPAN_MIN_S)
 
 
+class Hold:
+    """A claim that delays its shard's stop until a `with` or `async with` block ends. Entering returns the claim or None."""
+
+    __slots__ = ("_entry", "_key", "_namespace", "_table", "holder")
+
+    def __init__(self, table: ClaimTable, namespace: str, key: bytes | str) -> None:
+        self._table = table
+        self._namespace = namespace
+        self._key = key
+        self._entry: _Entry | None = None
+        self.holder: object = None
+
+    def __enter__(self) -> Claim | None:
+        if self._entry:
+            raise RuntimeError("cannot enter a hold twice: call `hold` for each request")
+        entry, claim = self._table.find(self._namespace, self._key)
+        if entry is None or claim is None:
+            return None
+        self._entry, self.holder = entry, self._table.caller()
+        entry.holds.add(self)
+        if entry.on_release:
+            self.__exit__()
+            return None
+        return claim
+
+    def __exit__(self, *exception: object) -> None:
+        if entry := self._entry:
+            self._entry = None
+            entry.holds.discard(self)
+            if entry.on_release and not entry.holds:
+                with contextlib.suppress(RuntimeError):  # The loop has been closed.
+                    entry.on_release()
+
+    def __bool__(self) -> bool:
+        raise TypeError("cannot test a hold: write `with member.hold(key) as claim`, and test the claim")
+
+    async def __aenter__(self) -> Claim | None:
+        return self.__enter__()
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.__exit__()
+
+
 class ClaimTable:
     """Checks the clock on every read: after a stall, a request may run before the event loop does."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, caller: Callable[[], object]) -> None:
+        """`caller` identifies the current thread or task."""
         self.clock = clock
+        self.caller = caller
         # Readers load this before the entries, and the writer removes entries before it extends this.
         # A new lease therefore never covers a shard that was lost with the old one.
         self.confirmed_until = -math.inf
         self._entries: dict[ShardKey, _Entry] = {}
+        self._stopping: dict[ShardKey, _Entry] = {}
         self._shard_counts: dict[str, int] = {}
         self._has_costs = False
 
@@ -67,18 +112,37 @@ class ClaimTable:
         self._shard_counts[key[0]] = shard_count
         self._entries[key] = _Entry(Claim(Shard(*key), token, False), affinity, self.clock())
 
-    def remove(self, key: ShardKey) -> None:
-        self._entries.pop(key, None)
+    def remove(self, key: ShardKey) -> asyncio.Future[None] | None:
+        """Refuses further claims. If some are held, returns a future that resolves once all are released."""
+        if (entry := self._entries.get(key)) is None:
+            return None
+        loop = asyncio.get_running_loop()
+        released: asyncio.Future[None] = loop.create_future()
 
-    def claim(self, namespace: str, key: bytes | str) -> Claim | None:
+        def check() -> None:
+            if not entry.holds and not released.done():
+                del self._stopping[key]
+                released.set_result(None)
+
+        entry.on_release = partial(loop.call_soon_threadsafe, check)
+        self._stopping[key] = entry
+        del self._entries[key]
+        check()
+        return None if released.done() else released
+
+    def is_held_by_caller(self) -> bool:
+        caller, entries = self.caller(), [*self._entries.copy().values(), *self._stopping.copy().values()]
+        return any(hold.holder == caller for entry in entries for hold in entry.holds.copy())
+
+    def find(self, namespace: str, key: bytes | str) -> tuple[_Entry | None, Claim | None]:
         until = self.confirmed_until
         count = self._shard_counts.get(namespace)
         entry = self._entries.get((namespace, shard_of(key, count or 1)))
         if entry is None or not count:
-            return None
+            return None, None
         if self.clock() < until:
-            return entry.claim
-        return entry.claim._replace(believed=True) if entry.affinity else None
+            return entry, entry.claim
+        return entry, entry.claim._replace(believed=True) if entry.affinity else None
 
     def tokens(self) -> dict[Shard, Token]:
         until = self.confirmed_until

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import math
 import threading
@@ -10,9 +11,10 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, ClassVar, TypedDict
 
 from meshkit import _loop
+from meshkit._clock import LEASE_CLOCK
 from meshkit._context import ContextLike
 from meshkit._errors import MeshError
-from meshkit._member.claims import LEASE_CLOCK, ClaimTable
+from meshkit._member.claims import ClaimTable, Hold
 from meshkit._member.invoker import Invoker
 from meshkit._member.listener import find_methods
 from meshkit._member.model import Claim, Report, Shard
@@ -35,7 +37,7 @@ class JoinOptions(TypedDict, total=False):
     timeout: float
     """Seconds to wait for the control plane, or for the name to become free; 30 by default."""
     listener_timeout: float
-    """Seconds after which a callback counts as failed; 30 by default."""
+    """Seconds after which a callback, or the wait of a stop for held claims, counts as failed; 30 by default."""
     stop_within: float
     """Seconds that `stop` may spend on the hand-over; 25 by default."""
 
@@ -62,13 +64,18 @@ class _BaseMember:
         methods = find_methods(listener, allow_async=self._ALLOWS_ASYNC)
         attach = methods.pop("attach", None)
         self._invoker = Invoker(methods, self._options.listener_timeout, allow_async=self._ALLOWS_ASYNC)
-        self._runner = Runner(self._options, self._invoker, ClientWire(context), LEASE_CLOCK)
+        self._runner = Runner(self._options, self._invoker, ClientWire(context), ClaimTable(LEASE_CLOCK, self._caller))
         if attach:
             attach(self)
         self._created()
 
     def _created(self) -> None:
         """Runs at the end of the constructor."""
+
+    @staticmethod
+    def _caller() -> object:
+        """Identifies the thread or task that a call to `stop` or `wait` would block."""
+        return threading.get_ident()
 
     @property
     def id(self) -> str:
@@ -80,9 +87,17 @@ class _BaseMember:
         """A copy of the shards that may be served at this moment, with their fencing tokens."""
         return self._claims().tokens()
 
+    def hold(self, key: bytes | str, *, namespace: str | None = None) -> Hold:
+        """Serve each request inside `with member.hold(key) as claim`, and refuse it if `claim` is None.
+
+        The shard's stop waits for the end of the block. The lease does not: send `claim.token` with every write.
+        `namespace` defaults to the service's name.
+        """
+        return Hold(self._claims(), namespace or self._options.service, key)
+
     def claim(self, key: bytes | str, *, namespace: str | None = None) -> Claim | None:
-        """Returns the right to serve `key` now, or None. `namespace` defaults to the service's name."""
-        return self._claims().claim(namespace or self._options.service, key)
+        """Returns the right to serve `key` at this instant, or None. Unlike `hold`, it does not delay a hand-over."""
+        return self._claims().find(namespace or self._options.service, key)[1]
 
     def record(self, shard: int, cost: float = 1) -> None:
         """Adds a request's cost to a shard's load, for the rebalancer. All peers must use the same unit."""
@@ -114,6 +129,8 @@ class _BaseMember:
         self._check_usable()
         if self._invoker.in_callback():
             raise RuntimeError("cannot wait for a member in its own listener: the member waits for the callback")
+        if self._runner.shared.claims.is_held_by_caller():
+            raise RuntimeError("cannot wait for a member inside `hold`: the member waits for the claim")
 
     def _request_stop(self) -> bool:
         """Returns true if the caller can wait for the end. A forked child must not stop its parent's member."""
@@ -122,7 +139,7 @@ class _BaseMember:
             return False
         with contextlib.suppress(RuntimeError):  # The loop has been closed.
             task.get_loop().call_soon_threadsafe(self._runner.stop)
-        return not self._invoker.in_callback()
+        return not self._invoker.in_callback() and not self._runner.shared.claims.is_held_by_caller()
 
     def _outcome(self, ended: bool) -> bool:
         if ended and self._runner.error:
@@ -160,7 +177,7 @@ class Member(_BaseMember):
     def stop(self, *, wait: bool = True) -> None:
         """Hands the shards over and leaves. Keep serving requests until the member has stopped.
 
-        Safe to repeat, and safe in a signal handler. In a callback it never waits.
+        Safe to repeat, and safe in a signal handler. In a callback or inside `hold` it never waits.
         """
         limit = self._options.stop_within + STOP_OVERRUN_MAX_S
         if self._request_stop() and wait and not self._wait_for_end(limit):
@@ -223,7 +240,7 @@ class AsyncMember(_BaseMember):
         return self._outcome(await self._runner.wait(timeout))
 
     async def stop(self) -> None:
-        """Hands the shards over and leaves, even if the caller is cancelled. In a callback it never waits."""
+        """Hands the shards over and leaves, even if the caller is cancelled. In a callback or `hold` it never waits."""
         if self._request_stop():
             await self._runner.wait()
 
@@ -239,3 +256,10 @@ class AsyncMember(_BaseMember):
 
     async def __aexit__(self, *exception: object) -> None:
         await self.stop()
+
+    @staticmethod
+    def _caller() -> object:
+        try:
+            return asyncio.current_task()
+        except RuntimeError:  # The caller is another thread.
+            return None

@@ -134,7 +134,7 @@ class Listener:
         return None
 
     def stop(self, shard: Shard, token: Token, why: StopReason, /) -> Awaitable[None] | None:
-        """Finishes the work on a shard. Claims already fail. In a planned move, the next owner waits for the return."""
+        """Closes a shard, once no claim is held. In a planned move, the next owner waits for the return."""
         return None
 
     def failed(self, error: MeshError, /) -> Awaitable[None] | None:

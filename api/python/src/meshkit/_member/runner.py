@@ -11,7 +11,7 @@ from collections.abc import Callable
 from meshkit._backoff import Backoff
 from meshkit._errors import MeshError
 from meshkit._member.callbacks import Callbacks
-from meshkit._member.claims import ClaimTable, Clock
+from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Phase
 from meshkit._member.invoker import Invoker
 from meshkit._member.options import Options
@@ -33,16 +33,16 @@ STOP_OVERRUN_MAX_S = _STOP_GRACE_S + 4 * _FAREWELL_S
 class Runner:
     """Call its methods on the event loop. Other threads may read `peer`, `error` and the claims."""
 
-    def __init__(self, options: Options, invoker: Invoker, wire: Wire, clock: Clock) -> None:
+    def __init__(self, options: Options, invoker: Invoker, wire: Wire, claims: ClaimTable) -> None:
         self._request = options.join_request()
         self.peer = ""
         self.error: MeshError | None = None
         self.task: asyncio.Task[None] | None = None
-        claims = ClaimTable(clock)
-        self.shared = SharedState(wire, claims, Callbacks(invoker, claims, self._fail), self._fail)
+        callbacks = Callbacks(invoker, claims, options.listener_timeout, self._fail)
+        self.shared = SharedState(wire, claims, callbacks, self._fail)
         self._options = options
         self._invoker = invoker
-        self._clock = clock
+        self._clock = claims.clock
         self._tasks = Tasks(self._fail)
         self._session: Session | None = None
         self._has_joined = False
@@ -207,7 +207,9 @@ class Runner:
         await callbacks.close()
         if callbacks.unstopped:
             _log.warning(
-                "peer %s could not stop %d shards: they move after its lease", self.peer, len(callbacks.unstopped)
+                "peer %s could not stop %d shards, which move after its lease: a claim is held or listener.stop failed",
+                self.peer,
+                len(callbacks.unstopped),
             )
         elif self.peer:
             try:
