@@ -34,9 +34,12 @@ spec:
   replicas: 3
   # Pod meshkit-N is node N.
   ordinals: {start: 1}
-  # Readiness needs a quorum, so the pods must start together. Updates still replace one pod at a time.
+  # Readiness needs a quorum, so the pods must start together.
   podManagementPolicy: Parallel
-  # Lets cached DNS answers for a replaced pod expire before the next pod stops.
+  # A RollingUpdate ignores the disruption budget, and stops a ready pod while another is down. Use roll.sh instead.
+  # The null removes the default that an earlier RollingUpdate has left.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  # Lets cached DNS answers for a replaced pod expire before roll.sh stops the next pod.
   minReadySeconds: 30
   selector:
     matchLabels: {app: meshkit}
@@ -86,7 +89,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
-          # Does not depend on a quorum.
+          # Does not depend on a quorum, and passes at every connection limit.
           livenessProbe:
             httpGet: {scheme: HTTPS, port: api, path: /livez}
             timeoutSeconds: 5

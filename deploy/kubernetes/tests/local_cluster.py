@@ -159,6 +159,10 @@ class Cluster:
         assert pods, f"no pod has the label app={app}"
         return pods
 
+    def wait_until_ready(self, app: str) -> None:
+        for pod in self.select(app):
+            pod.wait_for("readinessProbe")
+
     def create(self, resource: Resource) -> None:
         match resource:
             case {"kind": "ConfigMap", "metadata": {"name": name}, "data": files}:
@@ -186,9 +190,10 @@ class Cluster:
             case ["wait", "--for=condition=complete", _, "job", "-l", label]:
                 for pod in self.select(label.removeprefix("app=")):
                     pod.wait_for_success()
-            case ["rollout", "status", workload]:
-                for pod in self.select(workload.split("/")[1]):
-                    pod.wait_for("readinessProbe")
+            case ["rollout", "status", workload] if workload.startswith("deployment/"):
+                self.wait_until_ready(workload.split("/")[1])
+            case ["wait", "--for=jsonpath={.status.readyReplicas}=3", _, workload]:
+                self.wait_until_ready(workload.split("/")[1])
             case ["exec", "-i", name, "--", *command, "<", stdin]:
                 self.pods[name].execute(command, stdin)
             case _:

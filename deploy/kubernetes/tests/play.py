@@ -25,7 +25,7 @@ def mesh(pod: Pod, arguments: str) -> Any:
 
 
 def assert_mesh_survived(cluster: Cluster) -> None:
-    cluster.kubectl("rollout status statefulset/meshkit")
+    cluster.wait_until_ready("meshkit")
     for node in cluster.select("meshkit"):
         mesh(node, "namespaces get orders")
         assert "the cluster is founded" not in node.log.read_text()

@@ -32,6 +32,10 @@ class Manifests(unittest.TestCase):
             with self.subTest(wrong), self.assertRaises((ValidationError, SchemaNotFoundError)):
                 validate_all(self.text.replace(right, wrong), OLDEST_KUBERNETES)
 
+    def test_controller_replaces_no_node_by_itself(self) -> None:
+        (nodes,) = (found for found in yaml.safe_load_all(self.text) if found["kind"] == "StatefulSet")
+        self.assertEqual(nodes["spec"]["updateStrategy"]["type"], "OnDelete")
+
     def test_image_tags_are_the_workspace_version(self) -> None:
         (tag,) = set(re.findall(r"image: .*:(.*)", self.text))
         self.assertIn(f'version = "{tag}"', (MANIFESTS.parents[1] / "Cargo.toml").read_text().splitlines())
