@@ -8,6 +8,7 @@ from devmesh import PATIENCE, wait_for
 from fake_node import FakeNode, begun, change, retryable, shard, snapshot
 
 from meshkit import MeshError, NoOwner, NotOwner, Owner, Router, Token, aio, v1
+from meshkit._clock import LEASE_CLOCK
 from meshkit._feed import Update
 from meshkit._router.shard_map import ShardMap
 
@@ -17,6 +18,14 @@ def _no_progress_needed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The scripted node sends no progress messages."""
     for limit in ("_transport.watch.SILENCE_MIN", "_transport.call.ATTEMPT_TIMEOUT", "_router.follower._CONFIRMED_FOR"):
         monkeypatch.setattr(f"meshkit.{limit}", 10 * PATIENCE)
+
+
+def test_answer_is_believed_after_a_suspend(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.reply("WatchShards", begun(), snapshot(5, shard("a")))
+    with Router.connect("orders", context=node.context()) as router:
+        assert not router.owner("key").believed
+        monkeypatch.setattr("meshkit._router.LEASE_CLOCK", lambda: LEASE_CLOCK() + 10 * PATIENCE)
+        assert router.owner("key").believed
 
 
 def test_answer_is_believed_while_the_watch_is_broken(node: FakeNode) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from meshkit import _loop
 from meshkit._backoff import Backoff
+from meshkit._clock import LEASE_CLOCK
 from meshkit._context import ContextLike
 from meshkit._errors import MeshError, NoOwner, NotOwner, check_timeout
 from meshkit._keys import shard_of
@@ -50,7 +51,7 @@ class _Lookup:
         """Returns the owner of `key` from memory. Raises NoOwner if no peer serves its shard."""
         follower = self._follower
         # Read before the map, so that an old map is never reported as confirmed.
-        believed = monotonic() > follower.confirmed_until
+        believed = LEASE_CLOCK() > follower.confirmed_until
         shards = follower.map
         shard = shard_of(key, shards.count)
         peer = shards.peers.get(shards.owners[shard]) if shards.count else None

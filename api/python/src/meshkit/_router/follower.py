@@ -12,6 +12,7 @@ from time import monotonic
 
 from meshkit import v1
 from meshkit._client import AsyncClient
+from meshkit._clock import LEASE_CLOCK
 from meshkit._context import ContextLike
 from meshkit._errors import MeshError, check_timeout, invalid
 from meshkit._feed import Broken, Feed, Update, shard_feed
@@ -103,7 +104,7 @@ class Follower:
                 await asyncio.sleep(_RETRY_AFTER)
 
     async def _apply(self, update: Update, feed: Feed) -> None:
-        received = monotonic()
+        received = LEASE_CLOCK()
         build = partial(self.map.updated, update, feed.mesh, feed.epoch, feed.resume_token)
         # A large snapshot would stall the loop, which may also carry a member's heartbeats.
         self.map = await in_thread(build) if update.is_snapshot else build()
