@@ -13,14 +13,7 @@ pub struct Document {
 impl Document {
     /// Reads a file of at most `mebibytes_max`. The content decides the format, because standard input has no name.
     pub fn read(path: &Path, mebibytes_max: u64) -> Result<Self, String> {
-        let (mut bytes, bytes_max) = (Vec::new(), mebibytes_max << 20);
-        File::open(path)
-            .and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
-            .map_err(|error| error.to_string())?;
-        if bytes.len() as u64 > bytes_max {
-            return Err(format!("larger than {mebibytes_max} MiB"));
-        }
-        Self::parse(&api_input::text::decode(&bytes).map_err(|error| error.to_string())?)
+        Self::parse(&read_text(path, mebibytes_max)?)
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -58,6 +51,19 @@ impl Document {
     pub fn decode<M: Message + Name + Default>(&self) -> Result<M, String> {
         proto::json::from_slice(self.value.to_string().as_bytes()).map_err(|error| error.to_string())
     }
+}
+
+/// Reads a text file of at most `mebibytes_max`, in UTF-8 or UTF-16.
+pub fn read_text(path: &Path, mebibytes_max: u64) -> Result<String, String> {
+    let (mut bytes, bytes_max) = (Vec::new(), mebibytes_max << 20);
+    File::open(path)
+        .and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
+        .map_err(|error| error.to_string())?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(format!("larger than {mebibytes_max} MiB"));
+    }
+    let text = api_input::text::decode(&bytes).map_err(|error| error.to_string())?;
+    Ok(text.into_owned())
 }
 
 /// Returns true if the first line with content is a YAML marker or `key: value`.

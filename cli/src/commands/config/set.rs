@@ -1,24 +1,33 @@
 //! `mesh config set`
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use prost_types::{Value, value::Kind};
 use proto::v1::{GetConfigRequest, PatchConfigRequest};
 
 use crate::{
     app::App,
+    document,
     failure::Failure,
     history_loss, labels,
     mutation::{self, MutationArgs, ResultVerb},
 };
+
+const FILE_MEBIBYTES_MAX: u64 = 1;
 
 /// Arguments of `mesh config set`. Settings that are not named stay unchanged.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Depending on the setting: an integer, a duration (15m, 1h30m), a percentage (20%, 0.5%), HOST:PORT, or a word
     /// (admin, auto). A duration without a unit is in milliseconds
-    #[arg(value_name = "NAME=VALUE", value_parser = pair, required_unless_present = "reset")]
+    #[arg(value_name = "NAME=VALUE", value_parser = pair, required_unless_present_any = ["reset", "file"])]
     settings: Vec<(String, String)>,
+    /// Read one NAME=VALUE per line from a file, with `#` comments; `-` is standard input. Arguments override it
+    #[arg(short, long, value_name = "FILE", value_parser = crate::values::input_file())]
+    file: Option<PathBuf>,
     /// Reset a setting to its default (repeatable)
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
@@ -27,9 +36,11 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    let mut settings = args.file.as_deref().map(read_file).transpose()?.unwrap_or_default();
+    settings.extend(build_patch(args.settings, args.reset)?);
     let client = app.client()?;
     let mut request = PatchConfigRequest {
-        settings: build_patch(args.settings, args.reset)?,
+        settings,
         ..PatchConfigRequest::default()
     };
     args.mutation.copy_into(&mut request);
@@ -50,6 +61,32 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
 
 fn pair(text: &str) -> Result<(String, String), String> {
     labels::pair(text).map_err(|_| "write NAME=VALUE without spaces, such as limits.peers=8000".to_owned())
+}
+
+/// Reads a file of settings as a patch.
+fn read_file(path: &Path) -> Result<BTreeMap<String, Value>, Failure> {
+    let invalid = |why: String| {
+        let detail = format!("cannot read settings from {}: {why}", path.display());
+        Failure::usage(detail, "write one NAME=VALUE per line, such as limits.peers=8000")
+    };
+    let text = document::read_text(path, FILE_MEBIBYTES_MAX).map_err(invalid)?;
+    let mut pairs = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        // No name or value contains a `#`.
+        let line = line.split('#').next().unwrap_or_default().trim();
+        match line.split_once('=') {
+            Some((name, value)) if !name.is_empty() && !value.contains('=') => {
+                let value = value.trim().trim_matches(['"', '\'']);
+                pairs.push((name.trim().to_owned(), value.to_owned()));
+            }
+            None if line.is_empty() => {}
+            Some(_) | None => return Err(invalid(format!("line {number} is not one NAME=VALUE"))),
+        }
+    }
+    if pairs.is_empty() {
+        return Err(invalid("it has no settings".to_owned()));
+    }
+    build_patch(pairs, Vec::new())
 }
 
 /// Builds the patch. Values are sent as text, because only the mesh knows each setting's type.
