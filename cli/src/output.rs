@@ -100,12 +100,20 @@ pub trait Show: prost::Message + prost::Name {
 }
 
 /// Returns true for characters that a terminal interprets. Control characters can move the cursor or change colours,
-/// and bidirectional overrides can disguise text.
+/// and bidirectional overrides and invisible characters can disguise text. Joiners stay, because scripts and emoji need them.
 pub fn is_unsafe(character: char) -> bool {
     character.is_control()
         || matches!(
             character,
-            '\u{061c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+            '\u{061c}'
+                | '\u{200b}'
+                | '\u{200e}'
+                | '\u{200f}'
+                | '\u{2028}'..='\u{202e}'
+                | '\u{2060}'..='\u{206f}'
+                | '\u{feff}'
+                | '\u{fff9}'..='\u{fffb}'
+                | '\u{e0000}'..='\u{e007f}'
         )
 }
 

@@ -2,6 +2,8 @@
 //!
 //! A document may be printed to a terminal, so control characters are escaped. Parsers still read the same strings.
 
+use std::collections::BTreeSet;
+
 use prost::{Message, Name};
 use proto::{json::Json, v1::Problem};
 use serde::Serialize;
@@ -44,7 +46,9 @@ fn escape(json: String) -> String {
     let mut out = String::with_capacity(json.len() + 16);
     for character in json.chars() {
         if needs_escape(character) {
-            out.push_str(&format!("\\u{:04x}", u32::from(character)));
+            for unit in character.encode_utf16(&mut [0; 2]) {
+                out.push_str(&format!("\\u{unit:04x}"));
+            }
         } else {
             out.push(character);
         }
@@ -58,9 +62,28 @@ pub fn yaml<M: Message + Name>(message: &M) -> Result<String, Failure> {
     document_yaml(&Json(&message))
 }
 
-/// Formats any serializable value as YAML, with a final newline. The library escapes control characters itself.
+/// Formats any serializable value as YAML, with a final newline.
 pub fn document_yaml(document: &impl Serialize) -> Result<String, Failure> {
     let mut text = serde_saphyr::to_string(document).map_err(format_failure)?;
+    // The library escapes only control characters, and the others can be escaped only in double quotes.
+    // A NUL before each of them makes it quote the string, and is then replaced with it.
+    let is_raw = |character: &char| is_unsafe(*character) && !character.is_control();
+    let raw: BTreeSet<char> = text.chars().filter(is_raw).collect();
+    if !raw.is_empty() {
+        let json = serde_json::to_string(document).map_err(format_failure)?;
+        let marked = raw
+            .iter()
+            .fold(json, |json, raw| json.replace(*raw, &format!("\\u0000{raw}")));
+        let marked: Value = serde_json::from_str(&marked).map_err(format_failure)?;
+        let quoted = serde_saphyr::to_string(&marked).map_err(format_failure)?;
+        text = raw.into_iter().fold(quoted, |quoted, raw| {
+            let escape = match u32::from(raw) {
+                code @ ..=0xffff => format!("\\u{code:04x}"),
+                code => format!("\\U{code:08x}"),
+            };
+            quoted.replace(&format!("\\0{raw}"), &escape)
+        });
+    }
     if !text.ends_with('\n') {
         text.push('\n');
     }
@@ -101,18 +124,19 @@ mod tests {
     fn documents_escape_control_characters_and_round_trip() {
         let all: String = (0..=0xa0)
             .filter_map(char::from_u32)
-            .chain("\u{202e}\u{2066}\u{200e}\u{61c} ä 日 \\u009b".chars())
+            .chain("\u{202e}\u{2066}\u{200e}\u{61c}\u{2028}\u{feff}\u{e0041} ä 日 \\u009b".chars())
             .collect();
         let peer = Peer {
             id: "p1".into(),
             role: all.clone(),
+            labels: [("a\u{202e}".into(), "two\nlines \\0\u{200b}".into())].into(),
             ..Peer::default()
         };
         let texts = [pretty(&peer), line(&peer), yaml(&peer)].map(|text| text.unwrap_or_default());
         for text in &texts {
             let raw: Vec<char> = text
                 .chars()
-                .filter(|character| *character != '\n' && character.is_control())
+                .filter(|character| *character != '\n' && is_unsafe(*character))
                 .collect();
             assert!(raw.is_empty() && text.contains('ä'), "{raw:?} in {text}");
         }
@@ -124,6 +148,8 @@ mod tests {
             let read: Value = serde_json::from_str(text).unwrap_or_default();
             assert_eq!(read["role"], all.as_str());
         }
+        let read: Value = serde_saphyr::from_str(&texts[2]).unwrap();
+        assert_eq!(read, proto::json::to_value(&peer).unwrap());
         let problem = problem(&Problem {
             code: "not_found".into(),
             detail: "\u{9b}31m".into(),

@@ -512,11 +512,7 @@ async fn control_characters_from_the_server_are_escaped() {
             let ran = mesh(&node, &format!("{line} -o {format}")).await;
             let said = format!("{}{}", ran.out, ran.err);
             assert!(!said.is_empty());
-            // YAML escapes control characters, but not bidirectional overrides.
-            let acts = |character: &char| match format {
-                "yaml" => character.is_control(),
-                _ => meshkit_cli::output::is_unsafe(*character),
-            };
+            let acts = |character: &char| meshkit_cli::output::is_unsafe(*character);
             let found: Vec<char> = said.chars().filter(|c| *c != '\n').filter(acts).collect();
             assert!(found.is_empty(), "{line} -o {format}: {found:?} in {said:?}");
         }
