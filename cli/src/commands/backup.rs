@@ -151,7 +151,7 @@ fn show(app: &mut App<'_>, headline: &str, document: &Document) -> Result<(), Fa
             format!(
                 "{}\n{}",
                 style::paint(colour, style::GREEN, headline),
-                table::details(&document.lines(), colour)
+                table::fields(&document.lines(), app.display_options())
             )
         }
     };

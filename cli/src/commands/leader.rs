@@ -50,14 +50,14 @@ fn show(app: &mut App<'_>, status: &Status) -> Result<(), Failure> {
         Format::Jsonl => json::line(status)?,
         Format::Yaml => json::yaml(status)?,
         Format::Name => format!("node/{}\n", leader.id),
-        Format::Table | Format::Wide => table::details(
+        Format::Table | Format::Wide => table::fields(
             &[
                 ("leader", format!("node {}{cluster}", leader.id).into()),
                 ("api", table::Text::new(&sanitize(&leader.api))),
                 ("term", status.term.into()),
                 ("answered by", format!("node {}", status.answered_by).into()),
             ],
-            display.colour,
+            display,
         ),
     };
     Ok(app.print(&text)?)

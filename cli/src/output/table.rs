@@ -155,24 +155,47 @@ fn render_full_width(header: &[&str], rows: &[Vec<Text>], widths: &[usize], colo
     for row in rows {
         table.add_row(row.iter().map(|cell| Cell::new(&cell.text)));
     }
-    finish(&mut table, rows, 1, colour)
+    finish(&mut table, rows, colour)
 }
 
-/// Names and values, one pair on a line, aligned.
+/// Lays out aligned names and values. A value that is too long for the terminal continues on the next lines.
+pub fn fields(lines: &[(&str, Text)], display: DisplayOptions) -> String {
+    let label_width = lines.iter().map(|(name, _)| display_width(name)).max().unwrap_or(0) + 2;
+    let width = display.width.unwrap_or(usize::MAX);
+    let field = |(name, value): &(&str, Text)| {
+        let label = format!("{name}:{}", " ".repeat(label_width - 1 - display_width(name)));
+        fit::wrap(&label, value, label_width, width, display.colour)
+    };
+    lines.iter().map(field).collect()
+}
+
+/// Lays out an indented line of a list. If it is too long for the terminal, it continues with a deeper indent.
+pub fn indented(indent: usize, text: &str, display: DisplayOptions) -> String {
+    let (label, width) = (
+        " ".repeat(indent.saturating_sub(1)),
+        display.width.unwrap_or(usize::MAX),
+    );
+    fit::wrap(&label, &Text::new(text), indent + 3, width, false)
+}
+
+/// Lays out aligned names and values, one pair on a line.
 pub fn details(lines: &[(&str, Text)], colour: bool) -> String {
-    let mut table = borderless_table();
-    let mut cells = Vec::with_capacity(lines.len());
-    for (name, value) in lines {
-        table.add_row([Cell::new(format!("{name}:")), Cell::new(&value.text)]);
-        cells.push(vec![Text::new(name), value.clone()]);
-    }
-    finish(&mut table, &cells, 0, colour)
+    let (wide, now, width) = (false, jiff::Timestamp::UNIX_EPOCH, None);
+    fields(
+        lines,
+        DisplayOptions {
+            wide,
+            colour,
+            now,
+            width,
+        },
+    )
 }
 
 /// Lays out the details of a record. Lines without a value are left out, unless the format is `wide`.
 pub fn record(mut lines: Vec<(&str, Text)>, display: DisplayOptions) -> String {
     lines.retain(|(_, value)| display.wide || !value.is_empty());
-    details(&lines, display.colour)
+    fields(&lines, display)
 }
 
 fn borderless_table() -> Table {
@@ -184,14 +207,14 @@ fn borderless_table() -> Table {
 }
 
 /// Lays out the table first and colours it afterwards, so that escape sequences do not count as width.
-fn finish(table: &mut Table, rows: &[Vec<Text>], header_lines: usize, colour: bool) -> String {
+fn finish(table: &mut Table, rows: &[Vec<Text>], colour: bool) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
     let mut out = String::new();
     for (index, line) in table.lines().enumerate() {
         let line = line.trim_end();
-        match index.checked_sub(header_lines).and_then(|row| rows.get(row)) {
+        match index.checked_sub(1).and_then(|row| rows.get(row)) {
             Some(cells) if colour => out.push_str(&paint_line(line, cells)),
             _ => out.push_str(line),
         }
@@ -283,8 +306,33 @@ mod tests {
     #[test]
     fn details_line_up() {
         assert_eq!(
-            details(&[("id", Text::new("p1")), ("status", Text::new("active"))], false),
+            fields(&[("id", Text::new("p1")), ("status", Text::new("active"))], LOOK),
             "id:      p1\nstatus:  active\n"
         );
+    }
+
+    #[test]
+    fn long_values_wrap_but_words_and_commands_stay_whole() {
+        let display = DisplayOptions {
+            width: Some(28),
+            ..LOOK
+        };
+        for (value, expected) in [
+            (
+                "one two three four five six",
+                "detail:  one two three four\n         five six\n",
+            ),
+            ("0123456789abcdef01234567", "detail:\n    0123456789abcdef01234567\n"),
+            (
+                "first run `mesh peers list`, then",
+                "detail:  first run\n         `mesh peers list`,\n         then\n",
+            ),
+            (
+                "4 silent: mesh presence list",
+                "detail:  4 silent:\n         mesh presence list\n",
+            ),
+        ] {
+            assert_eq!(fields(&[("detail", Text::new(value))], display), expected);
+        }
     }
 }

@@ -24,9 +24,9 @@ pub fn render(upgrade: &Upgrade, display: DisplayOptions) -> String {
         }
         Some(_) | None => Text::new("nothing to finalize"),
     };
-    let mut out = table::details(
+    let mut out = table::fields(
         &[("feature level", upgrade.feature_level.into()), ("next", next)],
-        display.colour,
+        display,
     );
     out.push('\n');
     let rows = upgrade.nodes.iter().map(|node| {

@@ -100,7 +100,7 @@ fn show(app: &mut App<'_>, document: &Document) -> Result<(), Failure> {
             format!(
                 "{}\n{}",
                 style::paint(colour, style::GREEN, "the export is complete"),
-                table::details(&lines, colour)
+                table::fields(&lines, app.display_options())
             )
         }
     };

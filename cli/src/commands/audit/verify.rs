@@ -233,7 +233,7 @@ fn render_report(app: &App<'_>, report: &Report) -> String {
     format!(
         "{}\n{}",
         style::paint(colour, style::GREEN, "the audit trail is valid"),
-        table::details(&lines, colour)
+        table::fields(&lines, app.display_options())
     )
 }
 

@@ -43,7 +43,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
                 ("scopes", table::Text::new(&response.scopes.join(", "))),
                 ("needed", table::Text::new(&response.needed)),
             ];
-            format!("{word}\n{}", table::details(&lines, colour))
+            format!("{word}\n{}", table::fields(&lines, app.display_options()))
         }
     };
     app.print(&text)?;

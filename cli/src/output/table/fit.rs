@@ -1,6 +1,6 @@
 //! Layout of a table that is wider than the terminal. No value is lost: a cell without room follows its row as `name: value`.
 
-use super::{Text, display_width};
+use super::{Text, display_width, paint};
 
 const GAP: &str = "  ";
 /// A column is not narrowed below this width.
@@ -67,7 +67,7 @@ impl Layout {
         let mut text = self.line(cells, colour);
         for ((name, cell), width) in header.iter().zip(cells).zip(&self.widths) {
             if cell.width() > *width && !cell.is_empty() {
-                text.push_str(&self.wrap_below_row(name, cell));
+                text.push_str(&wrap(&format!("{GAP}{name}:"), cell, 3, self.terminal_width, false));
             }
         }
         text
@@ -82,23 +82,52 @@ impl Layout {
         }
         format!("{}\n", line.trim_end())
     }
+}
 
-    /// Wraps `name: value` at blanks. A word is never split, so that it can be copied.
-    fn wrap_below_row(&self, name: &str, cell: &Text) -> String {
-        let mut text = format!("{GAP}{name}:");
-        let mut used = text.len();
-        for word in cell.paint(false).split(' ') {
-            let width = 1 + display_width(word);
-            if used + width > self.terminal_width {
-                text.push_str("\n   ");
-                used = 3;
-            }
-            text.push(' ');
-            text.push_str(word);
-            used += width;
+/// Returns `label` and the words of `cell`, each after a blank. Further lines begin with `indent` blanks, or with fewer
+/// if their first word needs the room. A word is never split, so that it can be copied.
+pub fn wrap(label: &str, cell: &Text, indent: usize, terminal_width: usize, colour: bool) -> String {
+    let (mut text, mut line) = (String::new(), label.to_owned());
+    let mut used = display_width(label);
+    for word in words(&cell.text) {
+        let width = 1 + display_width(word);
+        if used + width > terminal_width {
+            text = text + line.trim_end() + "\n";
+            used = indent.min(terminal_width.saturating_sub(width)).max(1);
+            line = " ".repeat(used);
         }
-        text + "\n"
+        line.push(' ');
+        line.push_str(word);
+        used += width;
     }
+    text = text + line.trim_end() + "\n";
+    match cell.style.filter(|_| colour) {
+        Some(style) => {
+            let (label, value) = text.split_at(label.trim_end().len());
+            let painted = value.lines().map(|line| {
+                let words = line.trim_start();
+                format!("{}{}\n", &line[..line.len() - words.len()], paint(true, style, words))
+            });
+            label.to_owned() + &painted.collect::<String>()
+        }
+        None => text,
+    }
+}
+
+/// Splits text at blanks. A command is one word, because a pasted line break would run a part of it.
+fn words(text: &str) -> Vec<&str> {
+    let is_command = |rest: &str| rest.starts_with("mesh ") || rest.starts_with("meshkit-node ");
+    let (mut words, mut start, mut is_quoted) = (Vec::new(), 0, false);
+    for (at, character) in text.char_indices() {
+        is_quoted ^= character == '`';
+        let may_be_command = start == 0 || text[..start].ends_with(": ");
+        if character == ' ' && !is_quoted && !(may_be_command && is_command(&text[start..])) {
+            words.push(&text[start..at]);
+            start = at + 1;
+        }
+    }
+    words.push(&text[start..]);
+    words
 }
 
 fn line_width(widths: &[usize]) -> usize {
