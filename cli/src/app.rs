@@ -116,6 +116,18 @@ impl<'a> App<'a> {
         client.iter().flat_map(Client::warnings).cloned().collect()
     }
 
+    /// Prints the client's new warnings about its credentials. A command that runs for long calls this as it goes.
+    pub fn print_credential_warnings(&mut self) {
+        // With JSON output, a program may parse standard error.
+        if self.format().is_json() && !self.streams.err_is_terminal {
+            return;
+        }
+        let client = self.client.get_mut().unwrap_or_else(PoisonError::into_inner);
+        for warning in client.iter().flat_map(Client::take_credential_warnings) {
+            self.streams.eprint(&format!("warning: {}", sanitize(&warning)));
+        }
+    }
+
     /// Returns a note on the age of the data, if a local read was served by a cluster that is not active.
     pub fn staleness_note(&mut self) -> Option<String> {
         let client = self.client.get_mut().unwrap_or_else(PoisonError::into_inner).as_ref()?;

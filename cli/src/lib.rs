@@ -156,6 +156,10 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
         Err(Failure::Problem(error)) => preview::print_rejection(&mut app, &error).and(Err(Failure::Problem(error))),
         other => other,
     };
+    // An error names an expired credential itself.
+    if result.is_ok() {
+        app.print_credential_warnings();
+    }
     let (note, staleness, warnings) = (app.take_downgrade_note(), app.staleness_note(), app.warnings());
     let result = result.and_then(|()| Ok(streams.flush()?));
     // With JSON output, a program may parse standard error.

@@ -155,6 +155,7 @@ where
                 Err(_) => return Ok(app.streams.flush()?),
             },
         };
+        app.print_credential_warnings();
         match event {
             Event::Message { part, message } => {
                 if part == Part::Begun {

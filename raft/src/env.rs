@@ -14,6 +14,7 @@ use statemachine::NodeId;
 use statemachine::cluster::MemberKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// A node's monotonic and wall clocks.
 pub trait Clock: Send + Sync + 'static {
@@ -187,8 +188,18 @@ pub struct Target {
     pub purpose: Purpose,
 }
 
+/// The time that a caller who retries anyway waits for [`Dial::resolve`]. It is short, so that DNS is reported as the cause.
+pub const LOOKUP_WAIT: Duration = Duration::from_millis(500);
+
 /// Opens connections.
 pub trait Dial: Send + Sync + 'static {
+    /// Looks up the name in `address`, and waits until `deadline` at most. Call it before [`Dial::dial`], outside the
+    /// connect timeout. The lookup continues after the deadline, and a later call gets its result.
+    fn resolve<'a>(&'a self, address: &'a str, deadline: Instant) -> BoxFuture<'a, io::Result<()>> {
+        let _ = (address, deadline);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Connects and completes the handshake, if any. The caller sets the deadline. Dropping the future cancels the
     /// attempt.
     fn dial<'a>(&'a self, to: &'a Target) -> BoxFuture<'a, io::Result<(BoxStream, ConnInfo)>>;

@@ -1,6 +1,6 @@
 //! The client: its endpoints, credential and call entry points.
 
-use std::{ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -10,11 +10,12 @@ use proto::{
     codec::Wire as _,
     v1::{GetOperationRequest, Operation},
 };
-use secrecy::{ExposeSecret as _, SecretString};
+use secrecy::SecretString;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
     Answer, Consistency, Context, Downgrade, Endpoint, Entropy, Error, Meta, Method, Result, Transport,
+    credentials::{Credentials, Header, bearer},
     error::Attempt,
     methods::{self, ErasedRequest, Rpc, TypedRequest},
     pool::Pool,
@@ -25,8 +26,10 @@ use crate::{
 mod attempt;
 mod builder;
 mod call;
+mod connect;
 mod outcome;
 mod probe;
+mod renewal;
 mod route;
 mod scope;
 mod stream;
@@ -54,9 +57,10 @@ struct Shared {
     endpoints: Vec<Endpoint>,
     pool: Arc<Pool>,
     transport: Transport,
-    credential: Token,
-    /// The client certificate's period of validity, in seconds since 1970.
-    certificate_validity: Option<RangeInclusive<u64>>,
+    /// The credentials of the context.
+    credentials: Arc<Credentials>,
+    /// The token of [`Client::with_token`], which is sent instead of the context's.
+    token: Option<Header>,
     warnings: Vec<String>,
     timeout: Duration,
     connect_timeout: Duration,
@@ -72,17 +76,6 @@ struct Shared {
     recent: Arc<Mutex<target::RecentEndpoints>>,
     /// The source and age of the last read from a cluster that is not active.
     staleness: Arc<Mutex<Option<(String, Duration)>>>,
-}
-
-/// The bearer token and its source.
-#[derive(Clone)]
-enum Token {
-    None,
-    Fixed(MetadataValue<Ascii>),
-    File {
-        path: PathBuf,
-        last: Arc<Mutex<MetadataValue<Ascii>>>,
-    },
 }
 
 /// Options of one call. The default suits most calls.
@@ -131,7 +124,7 @@ impl Client {
     /// `invalid_argument` if the token contains invalid bytes.
     pub fn with_token(&self, token: &SecretString) -> Result<Self> {
         let shared = Shared {
-            credential: Token::Fixed(bearer(token)?),
+            token: Some(bearer(token)?),
             recent: Arc::new(Mutex::new(self.shared.recent.lock().clone())),
             ..Shared::clone(&self.shared)
         };
@@ -184,6 +177,17 @@ impl Client {
     /// Returns faults of the context's files that do not stop the client: a world-readable key, an expired CA.
     pub fn warnings(&self) -> &[String] {
         &self.shared.warnings
+    }
+
+    /// Returns the warnings about credentials since the last call: one that expires soon or has expired, or a changed
+    /// file that cannot be used. The client also logs them.
+    pub fn take_credential_warnings(&self) -> Vec<String> {
+        self.shared.credentials.take_warnings()
+    }
+
+    /// Returns true if the token or certificate has changed in its file since the client was made.
+    pub(crate) fn has_new_credential(&self) -> bool {
+        self.shared.credentials.has_new_credential()
     }
 
     /// Returns the configured endpoints.
@@ -276,47 +280,28 @@ impl Shared {
     fn cannot_connect(&self, attempts: Vec<Attempt>) -> Error {
         let error = Error::cannot_connect(attempts);
         let error = match self.transport {
+            _ if is_lookup_error(&error) => error.with_hint(
+                "check the name, and the name servers in /etc/resolv.conf; if they are only slow, raise --request-timeout",
+            ),
             Transport::Auto | Transport::H2 => error,
             Transport::H3 => error.with_hint(
                 "`transport` is h3, so nothing else was tried: use auto or h2 for TCP, or check that UDP reaches \
                  the node on that port, and that it serves HTTP/3 (`[api] http3`)",
             ),
         };
-        validity::add_renewal_hint(error, self.certificate_validity.as_ref())
+        self.add_renewal_hint(error)
     }
 
-    fn authorization(&self) -> Option<MetadataValue<Ascii>> {
-        match &self.credential {
-            Token::None => None,
-            Token::Fixed(value) => Some(value.clone()),
-            Token::File { last, .. } => Some(last.lock().clone()),
-        }
-    }
-
-    /// Reads the token file again. Returns true if the token has changed.
-    fn reload_token(&self) -> bool {
-        let Token::File { path, last } = &self.credential else {
-            return false;
-        };
-        let Ok(value) = crate::context::read_token(path).and_then(|token| bearer(&token)) else {
-            return false;
-        };
-        let mut last = last.lock();
-        let changed = *last != value;
-        *last = value;
-        changed
+    fn add_renewal_hint(&self, error: Error) -> Error {
+        validity::add_renewal_hint(error, self.pool.connector().certificate_validity().as_ref())
     }
 }
 
-/// Returns the value of the `authorization` header, marked sensitive so that it is never logged.
-fn bearer(token: &SecretString) -> Result<MetadataValue<Ascii>> {
-    let token = api_input::secret::token(token.expose_secret());
-    let mut value = MetadataValue::try_from(format!("Bearer {token}")).map_err(|_| {
-        Error::invalid(
-            "cannot send the token: it contains a line break or another control character",
-            "give the token as it was issued, on one line",
-        )
-    })?;
-    value.set_sensitive(true);
-    Ok(value)
+/// Returns true if DNS gave no address for any endpoint that was tried.
+fn is_lookup_error(error: &Error) -> bool {
+    !error.attempts().is_empty() && error.attempts().iter().all(is_failed_lookup)
+}
+
+fn is_failed_lookup(attempt: &Attempt) -> bool {
+    attempt.why.starts_with(api_quic::LookupError::PREFIX)
 }

@@ -3,7 +3,10 @@
 use std::{fmt, ops::RangeInclusive};
 
 use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::Instant,
+};
 
 use crate::{Downgrade, Endpoint};
 
@@ -19,6 +22,13 @@ pub type BoxStream = Box<dyn ByteStream>;
 ///
 /// The caller applies a timeout, and drops the future when it expires.
 pub trait Connect: Send + Sync + 'static {
+    /// Looks up the name of `endpoint`, and waits until `deadline` at most. The caller does this before it connects,
+    /// outside the connect timeout.
+    fn resolve(&self, endpoint: &Endpoint, deadline: Instant) -> BoxFuture<'static, Result<(), ConnectError>> {
+        let _ = (endpoint, deadline);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Opens one stream to `endpoint`.
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>>;
 

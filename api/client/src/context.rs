@@ -116,7 +116,7 @@ pub enum Credential {
     None,
     /// A bearer token.
     Token(SecretString),
-    /// A file that holds a bearer token; read again when the token is refused.
+    /// A file that holds a bearer token; read again when it changes.
     TokenFile(PathBuf),
     /// A client certificate (PEM chain) and its key (PEM).
     Certificate {
@@ -301,17 +301,6 @@ impl Context {
     pub fn read_ca(&self) -> Result<Option<Vec<u8>>> {
         self.ca.value.as_deref().map(|path| read(path, "ca")).transpose()
     }
-
-    /// Reads the PEMs of the client certificate and key, if the context names them.
-    pub(crate) fn read_identity(&self) -> Result<Option<(Vec<u8>, SecretString)>> {
-        let Credential::Certificate { cert, key } = &self.credential.value else {
-            return Ok(None);
-        };
-        Ok(Some((
-            read(cert, "cert")?,
-            read_text(key, "key", "give the key as PEM")?.into(),
-        )))
-    }
 }
 
 pub(crate) fn no_endpoints() -> Error {
@@ -333,14 +322,15 @@ pub(crate) fn read_token(path: &Path) -> Result<SecretString> {
 }
 
 /// Reads a text file in any encoding that editors and shells produce.
-fn read_text(path: &Path, key: &str, hint: &str) -> Result<String> {
+pub(crate) fn read_text(path: &Path, key: &str, hint: &str) -> Result<String> {
     let bytes = read(path, key)?;
     let text = api_input::text::decode(&bytes);
     text.map(Cow::into_owned)
         .map_err(|error| Error::invalid(format!("`{key}` {}: {error}", path.display()), hint))
 }
 
-fn read(path: &Path, key: &str) -> Result<Vec<u8>> {
+/// Reads the file that the context names under `key`.
+pub(crate) fn read(path: &Path, key: &str) -> Result<Vec<u8>> {
     use std::io::Read as _;
     let failed = |error: &std::io::Error| {
         Error::invalid(

@@ -43,6 +43,7 @@ mod code;
 mod connect;
 mod consistency;
 pub mod context;
+mod credentials;
 mod downgrade;
 pub mod duration;
 mod endpoint;

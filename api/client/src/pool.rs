@@ -57,6 +57,17 @@ impl Pool {
         }
     }
 
+    pub(crate) fn connector(&self) -> &dyn Connect {
+        &*self.connector
+    }
+
+    /// Returns true if a connection to `endpoint` is alive.
+    pub(crate) fn is_connected(&self, endpoint: &Endpoint) -> bool {
+        let slots = self.slots.lock();
+        let live = slots.get(endpoint).map(|slot| slot.live.lock());
+        live.is_some_and(|live| live.as_ref().is_some_and(Connection::is_alive))
+    }
+
     /// Returns the connection to `endpoint`, and opens one if none is alive. Fails at `deadline` at the latest.
     pub(crate) async fn get(&self, endpoint: &Endpoint, deadline: Instant) -> Result<Connection, ConnectError> {
         let slot = self.slot(endpoint);

@@ -70,6 +70,13 @@ impl Directory {
         }
     }
 
+    /// Keeps the file valid for the next process, which starts with this CA bundle.
+    pub(crate) fn set_ca(&self, ca: &[u8]) {
+        if let Some(file) = &self.file {
+            file.set_ca(ca);
+        }
+    }
+
     /// Marks the clusters that are due for a probe as being probed, and returns them.
     pub(crate) fn begin_probes(&self, interval: ProbeInterval, except: Option<&str>) -> Vec<String> {
         let mut clusters = self.table().cluster_ids();

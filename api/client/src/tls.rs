@@ -3,11 +3,12 @@
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration};
 
 use api_input::pem;
-use api_quic::{ClientConnection, DialError, config::Transport, quinn};
+use api_quic::{ClientConnection, DialError, Resolver, config::Transport, quinn};
+use arc_swap::ArcSwapOption;
 use futures::{FutureExt as _, future::BoxFuture};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::Instant};
 use tokio_rustls::TlsConnector;
 
 use crate::{
@@ -25,13 +26,21 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// Maximum number of addresses tried per host name.
 const ADDRESSES_MAX: usize = 4;
+/// Maximum wait for DNS if the caller connects without [`Connect::resolve`].
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Connects over TCP with TLS 1.3 or 1.2, and over QUIC with TLS 1.3. A loopback `http` endpoint is connected without
 /// TLS, over TCP.
 #[derive(Clone)]
 pub struct TlsConnect {
-    tls: Option<TlsConnector>,
-    quic: Option<quinn::ClientConfig>,
+    /// Empty without a CA.
+    settings: Arc<ArcSwapOption<Settings>>,
+    resolver: Resolver,
+}
+
+struct Settings {
+    tls: TlsConnector,
+    quic: quinn::ClientConfig,
     certificate_validity: Option<RangeInclusive<u64>>,
 }
 
@@ -44,18 +53,18 @@ impl TlsConnect {
     /// `invalid_argument` if a PEM holds no certificate or key, or if they do not match.
     pub fn new(ca: Option<&[u8]>, identity: Option<(&[u8], &[u8])>) -> Result<Self, Error> {
         let identity = identity.map(|(cert, key)| (Pem::new("cert", cert), Pem::new("key", key)));
-        Self::from_files(ca.map(|ca| Pem::new("ca", ca)), identity)
+        let connector = Self {
+            settings: Arc::default(),
+            resolver: Resolver::new(|error| tracing::warn!(%error, "DNS lookups are slow or fail")),
+        };
+        if let Some(ca) = ca {
+            connector.configure(Pem::new("ca", ca), identity)?;
+        }
+        Ok(connector)
     }
 
-    /// As [`TlsConnect::new`], with errors that name the files.
-    pub(crate) fn from_files(ca: Option<Pem<'_>>, identity: Option<(Pem<'_>, Pem<'_>)>) -> Result<Self, Error> {
-        let Some(ca) = ca else {
-            return Ok(Self {
-                tls: None,
-                quic: None,
-                certificate_validity: None,
-            });
-        };
+    /// Sets the CA and the identity of later connections, in all clones. After an error nothing has changed.
+    pub(crate) fn configure(&self, ca: Pem<'_>, identity: Option<(Pem<'_>, Pem<'_>)>) -> Result<(), Error> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -86,11 +95,12 @@ impl TlsConnect {
         let quic = api_quic::config::client(&config, &transport)
             .map_err(|error| Error::invalid(format!("cannot set up TLS: {error}"), ""))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self {
-            tls: Some(TlsConnector::from(Arc::new(config))),
-            quic: Some(quic),
+        self.settings.store(Some(Arc::new(Settings {
+            tls: TlsConnector::from(Arc::new(config)),
+            quic,
             certificate_validity,
-        })
+        })));
+        Ok(())
     }
 }
 
@@ -127,13 +137,25 @@ impl<'f> Pem<'f> {
         }
     }
 
-    pub(crate) fn with_path(self, path: Option<&'f Path>) -> Self {
-        Self { path, ..self }
+    pub(crate) fn with_path(self, path: &'f Path) -> Self {
+        Self {
+            path: Some(path),
+            ..self
+        }
     }
 
     fn certificates(self) -> Result<Vec<CertificateDer<'static>>, Error> {
         let hint = "give a PEM file with one or more certificates";
         pem::certificates(self.file).map_err(|problem| self.unusable_error(&problem, hint))
+    }
+
+    /// Returns the period of validity that ends last.
+    pub(crate) fn last_period(self) -> Option<RangeInclusive<u64>> {
+        let certificates = self.certificates().ok()?;
+        certificates
+            .iter()
+            .filter_map(period::period)
+            .max_by_key(|period| *period.end())
     }
 
     /// Returns a warning if no certificate of a CA file is valid now. Rustls ignores the dates of trust anchors.
@@ -159,11 +181,17 @@ impl<'f> Pem<'f> {
 }
 
 impl Connect for TlsConnect {
+    fn resolve(&self, endpoint: &Endpoint, deadline: Instant) -> BoxFuture<'static, Result<(), ConnectError>> {
+        let (resolver, endpoint) = (self.resolver.clone(), endpoint.clone());
+        async move { resolve(&resolver, &endpoint, deadline).await.map(drop) }.boxed()
+    }
+
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>> {
         let endpoint = endpoint.clone();
-        let tls = self.tls.clone();
+        let tls = self.settings.load_full().map(|settings| settings.tls.clone());
+        let resolver = self.resolver.clone();
         async move {
-            let tcp = dial(&endpoint).await?;
+            let tcp = dial(&resolver, &endpoint).await?;
             if !endpoint.is_tls() {
                 return Ok(Box::new(tcp) as BoxStream);
             }
@@ -186,20 +214,25 @@ impl Connect for TlsConnect {
     }
 
     fn connect_h3(&self, endpoint: &Endpoint) -> Option<BoxFuture<'static, Result<ClientConnection, QuicError>>> {
-        let config = self.quic.clone().filter(|_| endpoint.is_tls())?;
-        Some(dial_h3(endpoint.clone(), config).boxed())
+        let config = self.settings.load_full().filter(|_| endpoint.is_tls())?.quic.clone();
+        Some(dial_h3(self.resolver.clone(), endpoint.clone(), config).boxed())
     }
 
     fn certificate_validity(&self) -> Option<RangeInclusive<u64>> {
-        self.certificate_validity.clone()
+        self.settings.load_full()?.certificate_validity.clone()
     }
 }
 
 /// Tries the addresses that the host resolves to, in order, over UDP.
-async fn dial_h3(endpoint: Endpoint, config: quinn::ClientConfig) -> Result<ClientConnection, QuicError> {
+async fn dial_h3(
+    resolver: Resolver,
+    endpoint: Endpoint,
+    config: quinn::ClientConfig,
+) -> Result<ClientConnection, QuicError> {
     let mut last_error = no_address();
     let mut why = Downgrade::Unreachable;
-    for address in resolve(&endpoint).await.map_err(|error| QuicError { why, error })? {
+    let addresses = resolve(&resolver, &endpoint, Instant::now() + LOOKUP_TIMEOUT).await;
+    for address in addresses.map_err(|error| QuicError { why, error })? {
         match api_quic::dial(address, endpoint.host(), config.clone()).await {
             Ok(connection) => return Ok(connection),
             Err(error) => {
@@ -219,6 +252,7 @@ async fn dial_h3(endpoint: Endpoint, config: quinn::ClientConfig) -> Result<Clie
             }
         }
     }
+    last_error.detail += &resolver.stale_note(endpoint.host());
     Err(QuicError { why, error: last_error })
 }
 
@@ -229,18 +263,18 @@ fn no_address() -> ConnectError {
     }
 }
 
-async fn resolve(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, ConnectError> {
-    let addresses = tokio::net::lookup_host((endpoint.host(), endpoint.port())).await;
+async fn resolve(resolver: &Resolver, endpoint: &Endpoint, deadline: Instant) -> Result<Vec<SocketAddr>, ConnectError> {
+    let addresses = resolver.resolve(endpoint.host(), endpoint.port(), deadline).await;
     let addresses = addresses.map_err(|error| ConnectError::new(Stage::Network, &error))?;
-    Ok(addresses.take(ADDRESSES_MAX).collect())
+    Ok(addresses.into_iter().take(ADDRESSES_MAX).collect())
 }
 
 /// Tries the addresses that the host resolves to, in order, over TCP.
-async fn dial(endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
+async fn dial(resolver: &Resolver, endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
     const ADDRESS_TIMEOUT: Duration = Duration::from_millis(1_500);
     let network = |error: std::io::Error| ConnectError::new(Stage::Network, &error);
     let mut last_error = no_address();
-    for address in resolve(endpoint).await? {
+    for address in resolve(resolver, endpoint, Instant::now() + LOOKUP_TIMEOUT).await? {
         match tokio::time::timeout(ADDRESS_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
                 stream.set_nodelay(true).map_err(network)?;
@@ -255,5 +289,6 @@ async fn dial(endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
             }
         }
     }
+    last_error.detail += &resolver.stale_note(endpoint.host());
     Err(last_error)
 }

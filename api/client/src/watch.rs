@@ -195,10 +195,13 @@ impl<M: WatchMethod> Watch<M> {
 
     /// Handles the end of a stream. Returns the error if the watch cannot resume.
     fn on_interrupted(&mut self, error: Error) -> Result<Event<M::Response>> {
+        // A node ends a stream when the credential that opened it lapses. The next stream presents the current one.
+        let is_renewed =
+            self.stream.is_some() && error.code() == "credential_expired" && self.client.has_new_credential();
         self.elsewhere();
         let since = *self.failing_since.get_or_insert_with(Instant::now);
         let is_timed_out = self.patience.is_some_and(|patience| since.elapsed() >= patience);
-        if is_timed_out || !is_resumable(&error) {
+        if is_timed_out || !(is_renewed || is_resumable(&error)) {
             return Err(error);
         }
         let anew = self.token.is_empty();

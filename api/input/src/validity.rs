@@ -20,6 +20,13 @@ pub fn expired(not_after_s: u64, now_s: u64) -> String {
     format!("expired on {} ({ago} ago)", date(not_after_s))
 }
 
+/// Returns `expires on 2026-03-01T12:00:00Z (in 3 d)`.
+#[must_use]
+pub fn expires(not_after_s: u64, now_s: u64) -> String {
+    let left = format_rounded(not_after_s.saturating_sub(now_s));
+    format!("expires on {} (in {left})", date(not_after_s))
+}
+
 /// Returns `is not valid before 2026-03-01T12:00:00Z (in 5 min)`.
 #[must_use]
 pub fn not_yet_valid(not_before_s: u64, now_s: u64) -> String {

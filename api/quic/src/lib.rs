@@ -1,6 +1,6 @@
 //! HTTP/3 over QUIC for the API's server and clients. [`Connection`] adapts quinn to `h3`, [`Body`] detects truncated
 //! bodies, and [`config`] builds QUIC settings. [`Client`] and [`Requests`] are the client and server ends of a
-//! connection.
+//! connection. [`Resolver`] finds the addresses to dial.
 //!
 //! Listeners, limit values and policy belong to `api/server`, `node` and `api/client`.
 //!
@@ -18,6 +18,7 @@ mod connection;
 mod dial;
 mod error;
 mod frames;
+mod resolver;
 mod server;
 mod socket;
 mod stream;
@@ -27,6 +28,7 @@ pub use client::Client;
 pub use connection::{Connection, Opener, Side, Stopped, Stops};
 pub use dial::{ClientConnection, CloseReason, DialError, Dialled, dial};
 pub use error::Error;
+pub use resolver::{LookupError, Resolver};
 pub use server::Requests;
 pub use stream::{BidiStream, RecvStream, SendStream};
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use raft::env::Transport;
+use raft::env::{LOOKUP_WAIT, Transport};
 use replication::{Lane, Link, LinkError, Remote};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -139,10 +139,13 @@ impl Link for Pool {
 
 /// Connects, and keeps the connection until it is retired or idle.
 async fn maintain(connector: Arc<Connector>, address: String, publish: watch::Sender<Attempt>, used: Arc<Notify>) {
-    let result = timeout(CONNECT_TIMEOUT, connector.connect(&address)).await;
-    let result = result
-        .unwrap_or_else(|_| Err(unreachable(&address, "connecting timed out")))
-        .map(Arc::new);
+    let result = match connector.dial.resolve(&address, Instant::now() + LOOKUP_WAIT).await {
+        Ok(()) => timeout(CONNECT_TIMEOUT, connector.connect(&address))
+            .await
+            .unwrap_or_else(|_| Err(unreachable(&address, "connecting timed out")))
+            .map(Arc::new),
+        Err(error) => Err(unreachable(&address, &error.to_string())),
+    };
     publish.send_replace(Some(result.clone()));
     let tcp = match result {
         Ok(connection) => connection,

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use api_input::duration::humanize;
+use api_quic::Resolver;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use raft::env::{BoxStream, ConnInfo, Dial, PeerIdentity, Purpose, Target, Transport};
@@ -29,18 +31,30 @@ pub struct TlsDial {
     certificates: Arc<Certificates>,
     /// Timeout for connecting and the handshake together.
     timeout: Duration,
+    resolver: Resolver,
 }
 
 impl TlsDial {
     /// Creates a dialler that uses `certificates`. Each attempt ends after `timeout`.
     pub fn new(certificates: Arc<Certificates>, timeout: Duration) -> Self {
-        Self { certificates, timeout }
+        Self {
+            certificates,
+            timeout,
+            resolver: Resolver::new(|error| tracing::warn!(%error, "DNS lookups are slow or fail")),
+        }
     }
 
-    async fn connect(&self, to: &Target) -> io::Result<(BoxStream, ConnInfo)> {
-        let (host, port) =
-            host_and_port(&to.address).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
-        let stream = TcpStream::connect((host, port)).await?;
+    /// Returns the host of `address`, and the socket addresses to try.
+    async fn look_up<'a>(&self, address: &'a str, deadline: Instant) -> io::Result<(&'a str, Vec<SocketAddr>)> {
+        let (host, port) = host_and_port(address).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+        let addresses = self.resolver.resolve(host, port, deadline).await;
+        Ok((host, addresses.map_err(io::Error::other)?))
+    }
+
+    async fn connect(&self, to: &Target, host: &str, addresses: &[SocketAddr]) -> io::Result<(BoxStream, ConnInfo)> {
+        let stream = TcpStream::connect(addresses).await;
+        let stream = stream
+            .map_err(|error| io::Error::new(error.kind(), format!("{error}{}", self.resolver.stale_note(host))))?;
         stream.set_nodelay(true)?;
         let peer = stream.peer_addr()?;
         let current = self.certificates.current();
@@ -123,9 +137,14 @@ impl QuicDial for TlsDial {
 }
 
 impl Dial for TlsDial {
+    fn resolve<'a>(&'a self, address: &'a str, deadline: Instant) -> BoxFuture<'a, io::Result<()>> {
+        async move { self.look_up(address, deadline).await.map(drop) }.boxed()
+    }
+
     fn dial<'a>(&'a self, to: &'a Target) -> BoxFuture<'a, io::Result<(BoxStream, ConnInfo)>> {
         async move {
-            match tokio::time::timeout(self.timeout, self.connect(to)).await {
+            let (host, addresses) = self.look_up(&to.address, Instant::now() + self.timeout).await?;
+            match tokio::time::timeout(self.timeout, self.connect(to, host, &addresses)).await {
                 Ok(connected) => connected,
                 Err(_) => Err(io::Error::new(
                     io::ErrorKind::TimedOut,

@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::env::{BoxStream, Clock, Dial, PeerIdentity, Purpose, Target};
+use crate::env::{BoxStream, Clock, Dial, LOOKUP_WAIT, PeerIdentity, Purpose, Target};
 use crate::net::conn::Conn;
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
 use crate::net::identity::{Identity, RefusalCode, authenticate_node, check_not_expired};
@@ -110,19 +110,7 @@ async fn maintain_connection(
     let mut backoff = BACKOFF_FIRST;
     loop {
         wanted.notified().await;
-        let attempt = dialer.connect(node, &endpoint, lane);
-        let outcome = match timeout(dialer.limits.connect_timeout, attempt).await {
-            Ok(outcome) => outcome,
-            Err(_) => {
-                let within = dialer.limits.connect_timeout.as_millis();
-                let why = format!(
-                    "{} does not answer within {within} ms (connect_timeout_ms)",
-                    endpoint.raft
-                );
-                Err(NetError::Unreachable(why))
-            }
-        };
-        match outcome {
+        match dialer.resolve_and_connect(node, &endpoint, lane).await {
             Ok((conn, identity)) => {
                 backoff = BACKOFF_FIRST;
                 state.send_replace(LinkState::Up(conn.clone()));
@@ -173,6 +161,23 @@ impl Dialer {
                 return "the other side's key was replaced";
             }
         }
+    }
+
+    async fn resolve_and_connect(
+        &self,
+        node: u64,
+        endpoint: &Endpoint,
+        lane: Lane,
+    ) -> Result<(Arc<Conn>, Option<PeerIdentity>), NetError> {
+        let (address, within) = (&endpoint.raft, self.limits.connect_timeout);
+        let resolved = self.dial.resolve(address, Instant::now() + LOOKUP_WAIT).await;
+        resolved.map_err(|error| NetError::Unreachable(format!("{address}: {error}")))?;
+        timeout(within, self.connect(node, endpoint, lane)).await.map_err(|_| {
+            let within = within.as_millis();
+            NetError::Unreachable(format!(
+                "{address} does not answer within {within} ms (connect_timeout_ms)"
+            ))
+        })?
     }
 
     async fn connect(

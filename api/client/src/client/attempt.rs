@@ -13,13 +13,12 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
-use super::Shared;
+use super::{Shared, renewal::Renewal};
 use crate::{
     Answer, CallOptions, Consistency, Downgrade, Endpoint, Error, Meta,
     connect::{ConnectError, Stage},
     methods::Rpc,
     pool::{Connection, is_unprocessed},
-    tls::validity,
 };
 
 /// Maximum size of a response. A page of 1,000 records of the largest size stays far below it.
@@ -44,6 +43,11 @@ pub(super) enum AttemptError {
 }
 
 impl AttemptError {
+    /// Returns true if the node refused the token or the client certificate.
+    pub(super) fn is_refused_credential(&self) -> bool {
+        matches!(self, Self::RequestFailed { error, .. } if matches!(error.code(), "unauthenticated" | "credential_expired"))
+    }
+
     /// A request that was sent, and whose response is missing or cannot be trusted.
     pub(super) fn unconfirmed(detail: String) -> Self {
         let error = Error::local("unavailable", Code::Unavailable, detail, "").into_retryable();
@@ -54,23 +58,18 @@ impl AttemptError {
     }
 }
 
-/// Sends `request` to `endpoint` and waits until `deadline` at most.
+/// Sends `request`, which has the idempotency key `key`, to `endpoint` and waits until `deadline` at most.
 pub(super) async fn send(
     shared: &Shared,
+    renewal: &mut Renewal,
     endpoint: &Endpoint,
     rpc: Rpc,
-    request: &Bytes,
-    key: &str,
+    (request, key): (&Bytes, &str),
     options: &CallOptions,
     deadline: Instant,
 ) -> Result<Answer<Bytes>, AttemptError> {
-    let connect_by = deadline.min(Instant::now() + shared.connect_timeout);
-    let connection = shared
-        .pool
-        .get(endpoint, connect_by)
-        .await
-        .map_err(AttemptError::NotConnected)?;
-    let mut request = build_request(shared, rpc, request, options, connection.downgrade, deadline)?;
+    let connection = shared.connect(endpoint, deadline).await?;
+    let mut request = build_request(shared, renewal, rpc, request, options, connection.downgrade, deadline)?;
     let version = add_routing_headers(shared, endpoint, rpc, &mut request);
     let sent = SendMark::now(&connection);
     let mut grpc =
@@ -86,6 +85,7 @@ pub(super) async fn send(
     };
     let status = match tokio::time::timeout_at(deadline, unary).await {
         Ok(Ok(response)) => {
+            renewal.on_accepted(shared);
             update_routing(shared, endpoint, response.metadata(), version == 0);
             if !key.is_empty() && outlasted_lease(response.metadata(), sent.at.elapsed()) {
                 let detail = format!("{endpoint} responded after its cluster's lease may have ended");
@@ -107,19 +107,15 @@ pub(super) async fn send(
 /// Opens a stream at `endpoint` by `deadline`. The stream itself has no deadline.
 pub(super) async fn open(
     shared: &Shared,
+    renewal: &mut Renewal,
     endpoint: &Endpoint,
     rpc: Rpc,
     request: &Bytes,
     options: &CallOptions,
     deadline: Instant,
 ) -> Result<(Meta, tonic::Streaming<Bytes>), AttemptError> {
-    let connect_by = deadline.min(Instant::now() + shared.connect_timeout);
-    let connection = shared
-        .pool
-        .get(endpoint, connect_by)
-        .await
-        .map_err(AttemptError::NotConnected)?;
-    let mut request = build_request(shared, rpc, request, options, connection.downgrade, deadline)?;
+    let connection = shared.connect(endpoint, deadline).await?;
+    let mut request = build_request(shared, renewal, rpc, request, options, connection.downgrade, deadline)?;
     let version = add_routing_headers(shared, endpoint, rpc, &mut request);
     request.metadata_mut().remove("grpc-timeout");
     let sent = SendMark::now(&connection);
@@ -136,6 +132,7 @@ pub(super) async fn open(
     };
     match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(response)) => {
+            renewal.on_accepted(shared);
             update_routing(shared, endpoint, response.metadata(), version == 0);
             let meta = response_meta(shared, response.metadata(), endpoint, &connection);
             Ok((meta, response.into_inner()))
@@ -261,13 +258,14 @@ async fn classify_failure(
     let why = close_reason.unwrap_or_else(|| error.detail().to_owned());
     let error = connection_error(endpoint, &why, status.code());
     AttemptError::RequestFailed {
-        error: validity::add_renewal_hint(error, shared.certificate_validity.as_ref()),
+        error: shared.add_renewal_hint(error),
         no_response,
     }
 }
 
 fn build_request(
     shared: &Shared,
+    renewal: &mut Renewal,
     rpc: Rpc,
     message: &Bytes,
     options: &CallOptions,
@@ -277,7 +275,7 @@ fn build_request(
     let mut request = Request::new(message.clone());
     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
     let metadata = request.metadata_mut();
-    if let Some(authorization) = shared.authorization() {
+    if let Some(authorization) = renewal.authorization(shared) {
         metadata.insert("authorization", authorization);
     }
     metadata.insert("user-agent", shared.user_agent.clone());

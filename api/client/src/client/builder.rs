@@ -2,17 +2,16 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
-use secrecy::{ExposeSecret as _, SecretString};
+use secrecy::SecretString;
 use tonic::metadata::MetadataValue;
 
-use super::{Client, Shared, Token, bearer};
+use super::{Client, Shared};
 use crate::{
     Connect, Consistency, Context, Endpoint, Entropy, Error, Result, SystemEntropy, TlsConnect, Transport,
     context::Credential,
+    credentials::{Credentials, TlsFiles, Token},
     pool::Pool,
     routing::{Directory, RoutingFile},
-    tls::Pem,
 };
 
 /// Builds a [`Client`] with options that a [`Context`] does not have.
@@ -21,6 +20,7 @@ pub struct Builder {
     connector: Arc<dyn Connect>,
     transport: Transport,
     credential: Credential,
+    tls_files: Option<TlsFiles>,
     timeout: Duration,
     connect_timeout: Duration,
     attempt_timeout: Duration,
@@ -40,6 +40,7 @@ impl Client {
             connector,
             transport: Transport::Auto,
             credential: Credential::None,
+            tls_files: None,
             timeout: Self::TIMEOUT,
             connect_timeout: Duration::from_secs(2),
             attempt_timeout: Duration::from_secs(4),
@@ -60,39 +61,28 @@ impl Builder {
     /// `invalid_argument` if the context names no endpoint, or its files cannot be read or used.
     pub fn from_context(context: &Context) -> Result<Self> {
         let endpoints = context.require_endpoints()?;
-        let ca = context.read_ca()?;
-        if ca.is_none() && endpoints.iter().any(Endpoint::is_tls) {
+        if context.ca().value.is_none() && endpoints.iter().any(Endpoint::is_tls) {
             return Err(Error::invalid(
                 "the context names no `ca`, so no server can be verified",
                 "set `ca` in the context, MESH_CA or --ca to the mesh's CA certificate (PEM)",
             ));
         }
-        let routing_file = RoutingFile::for_context(context, ca.as_deref().unwrap_or_default());
-        let identity = context.read_identity()?;
-        let (cert, key) = match context.credential() {
-            Credential::Certificate { cert, key } => (Some(cert.as_path()), Some(key.as_path())),
-            Credential::None | Credential::Token(_) | Credential::TokenFile(_) => (None, None),
+        let files = TlsFiles::read(context)?;
+        let routing_file = RoutingFile::for_context(context, files.as_ref().map(TlsFiles::ca).unwrap_or_default());
+        let connector = match &files {
+            Some(files) => files.connector.clone(),
+            None => TlsConnect::new(None, None)?,
         };
-        let identity = identity.as_ref().map(|(cert_pem, key_pem)| {
-            let key_pem = key_pem.expose_secret().as_bytes();
-            (
-                Pem::new("cert", cert_pem).with_path(cert),
-                Pem::new("key", key_pem).with_path(key),
-            )
-        });
-        let ca = ca
-            .as_deref()
-            .map(|pem| Pem::new("ca", pem).with_path(context.ca().value.as_deref()));
-        let connector = TlsConnect::from_files(ca, identity)?;
         let mut builder = Client::builder(endpoints, Arc::new(connector));
         builder.credential = context.credential().clone();
         builder.timeout = context.timeout();
         builder.transport = context.transport().value;
         builder.routing_file = routing_file;
-        builder
-            .warnings
-            .extend(key.and_then(api_input::secret::permission_warning));
-        builder.warnings.extend(ca.and_then(Pem::validity_warning));
+        if let Credential::Certificate { key, .. } = context.credential() {
+            builder.warnings.extend(api_input::secret::permission_warning(key));
+        }
+        builder.warnings.extend(files.as_ref().and_then(TlsFiles::ca_warning));
+        builder.tls_files = files;
         Ok(builder)
     }
 
@@ -120,7 +110,7 @@ impl Builder {
         self
     }
 
-    /// Sets the timeout of one connection attempt; 2 s by default.
+    /// Sets the timeout of one connection attempt; 2 s by default. It does not include the DNS lookup.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
@@ -179,27 +169,25 @@ impl Builder {
         if self.endpoints.is_empty() {
             return Err(crate::context::no_endpoints());
         }
-        let credential = match self.credential {
-            Credential::None | Credential::Certificate { .. } => Token::None,
-            Credential::Token(token) => Token::Fixed(bearer(&token)?),
-            Credential::TokenFile(path) => {
-                let last = Arc::new(Mutex::new(bearer(&crate::context::read_token(&path)?)?));
-                Token::File { path, last }
-            }
+        let token = match self.credential {
+            Credential::None | Credential::Certificate { .. } => None,
+            Credential::Token(token) => Some(Token::fixed(&token)?),
+            Credential::TokenFile(path) => Some(Token::from_file(path)?),
         };
         let user_agent = MetadataValue::try_from(self.user_agent.as_str())
             .map_err(|_| Error::invalid("the user agent is not ASCII", ""))?;
         let traceparent = self.traceparent.as_deref().map(MetadataValue::try_from).transpose();
         let traceparent = traceparent.map_err(|_| Error::invalid("the traceparent is not ASCII", ""))?;
+        let directory = Arc::new(Directory::new(self.endpoints.clone(), self.routing_file));
         Ok(Client {
             shared: Arc::new(Shared {
-                directory: Arc::new(Directory::new(self.endpoints.clone(), self.routing_file)),
+                credentials: Arc::new(Credentials::new(self.tls_files, token, Arc::clone(&directory))),
+                token: None,
+                directory,
                 endpoints: self.endpoints,
-                certificate_validity: self.connector.certificate_validity(),
                 warnings: self.warnings,
                 pool: Arc::new(Pool::new(self.connector, self.transport)),
                 transport: self.transport,
-                credential,
                 timeout: self.timeout,
                 connect_timeout: self.connect_timeout,
                 attempt_timeout: self.attempt_timeout,

@@ -9,6 +9,7 @@ use super::{
     Client, Shared,
     attempt::{self, AttemptError},
     outcome::{Verdict, classify_outcome},
+    renewal::Renewal,
     route::NextStep,
     target::Target,
 };
@@ -46,7 +47,7 @@ pub(super) struct Call<'a> {
     outcome_unknown: bool,
     /// True if the last failure itself, and not an earlier one, leaves the outcome unknown.
     last_may_have_applied: bool,
-    token_reloaded: bool,
+    renewal: Renewal,
     /// True if the caller chose the key, and so can safely repeat the change with it.
     key_given: bool,
     /// True if the key is a ULID that this call generated.
@@ -100,7 +101,7 @@ impl<'a> Call<'a> {
             last_error: None,
             outcome_unknown: false,
             last_may_have_applied: false,
-            token_reloaded: false,
+            renewal: Renewal::default(),
             key_given,
             is_key_generated,
             options,
@@ -111,28 +112,7 @@ impl<'a> Call<'a> {
         let mut endpoint = self.target.first_endpoint()?;
         loop {
             self.attempts += 1;
-            // Double the timeout after each timed-out attempt. Otherwise a slow request would never complete.
-            let default_limit = if self.is_unsafe_to_retry() {
-                self.timeout
-            } else if self.request.cluster().is_some() {
-                self.shared.attempt_timeout.max(TAKEOVER_ATTEMPT_TIMEOUT)
-            } else {
-                self.shared
-                    .attempt_timeout
-                    .saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX))
-            };
-            let limit = self.options.attempt_timeout.unwrap_or(default_limit);
-            let deadline = self.deadline.min(Instant::now() + limit);
-            let request = attempt::send(
-                self.shared,
-                &endpoint,
-                self.rpc,
-                &self.bytes,
-                &self.key,
-                &self.options,
-                deadline,
-            );
-            let result = self.target.attempt(&endpoint, deadline, Box::pin(request)).await;
+            let result = self.attempt(&endpoint).await;
             let next = match result.and_then(|response| {
                 self.target
                     .check_responder(&endpoint, &response.meta)
@@ -159,6 +139,34 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Sends the request once. The DNS lookup counts against the call's deadline, but not against the attempt's.
+    async fn attempt(&mut self, endpoint: &Endpoint) -> std::result::Result<Answer<Bytes>, AttemptError> {
+        let endpoints = self.target.route.endpoints();
+        self.shared.resolve(endpoint, endpoints, self.deadline).await?;
+        // Double the timeout after each timed-out attempt. Otherwise a slow request would never complete.
+        let default_limit = if self.is_unsafe_to_retry() {
+            self.timeout
+        } else if self.request.cluster().is_some() {
+            self.shared.attempt_timeout.max(TAKEOVER_ATTEMPT_TIMEOUT)
+        } else {
+            self.shared
+                .attempt_timeout
+                .saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX))
+        };
+        let limit = self.options.attempt_timeout.unwrap_or(default_limit);
+        let deadline = self.deadline.min(Instant::now() + limit);
+        let request = attempt::send(
+            self.shared,
+            &mut self.renewal,
+            endpoint,
+            self.rpc,
+            (&self.bytes, self.key.as_str()),
+            &self.options,
+            deadline,
+        );
+        self.target.attempt(endpoint, deadline, Box::pin(request)).await
+    }
+
     /// Returns true for a change without an idempotency key, which a retry could apply twice.
     fn is_unsafe_to_retry(&self) -> bool {
         self.is_change && self.key.is_empty()
@@ -166,6 +174,7 @@ impl<'a> Call<'a> {
 
     /// Records a failure and returns the next step.
     fn after_failure(&mut self, endpoint: &Endpoint, failed: AttemptError) -> NextStep {
+        let is_renewed = self.renewal.should_retry(self.shared, endpoint, &failed);
         match failed {
             AttemptError::NotConnected(error) => self.target.on_connect_error(endpoint, error),
             AttemptError::RequestFailed { error, no_response } => {
@@ -185,13 +194,7 @@ impl<'a> Call<'a> {
                     return NextStep::Stop;
                 }
                 let redirect = error.code() == "not_leader";
-                if self.reload_rejected_token(&error) {
-                    return NextStep::Retry {
-                        endpoint: endpoint.clone(),
-                        delay: Duration::ZERO,
-                    };
-                }
-                if self.replace_expired_key(&error) {
+                if is_renewed || self.replace_expired_key(&error) {
                     return NextStep::Retry {
                         endpoint: endpoint.clone(),
                         delay: Duration::ZERO,
@@ -208,16 +211,6 @@ impl<'a> Call<'a> {
                 next
             }
         }
-    }
-
-    /// Returns true, once per call, if the token was rejected and its file now holds a new one.
-    fn reload_rejected_token(&mut self, error: &Error) -> bool {
-        let refused = matches!(error.code(), "unauthenticated" | "credential_expired");
-        if !refused || self.token_reloaded {
-            return false;
-        }
-        self.token_reloaded = true;
-        self.shared.reload_token()
     }
 
     /// Handles a fresh key that the mesh rejects as expired, once per call. A ULID contains its creation time, so this
@@ -249,7 +242,10 @@ impl<'a> Call<'a> {
         let suffix = format!(" (gave up after {waited} and {} attempts)", self.attempts);
         match self.last_error.take() {
             Some(error) => {
-                self.last_error = Some(error);
+                // A follower's redirect must not hide that the leader's name has no address.
+                let lookups = self.target.route.attempts().into_iter().filter(super::is_failed_lookup);
+                self.last_error =
+                    Some(lookups.fold(error, |error, lookup| error.with_detail(&format!("; {}", lookup.why))));
                 self.give_up(&suffix)
             }
             None => {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::{
     Client, Shared,
     attempt::{self, AttemptError},
+    renewal::Renewal,
 };
 use crate::{
     Answer, CallOptions, Consistency, Endpoint, Error, Method, Result,
@@ -23,6 +24,8 @@ use crate::{
 
 /// The head start of each endpoint over the next one.
 const STAGGER: Duration = Duration::from_millis(150);
+/// Maximum wait for DNS. It outlasts one silent name server, and ends before a call's default timeout.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Probe rate while the active cluster does not serve a call.
 const SEARCH_INTERVAL: ProbeInterval = ProbeInterval {
     after_success: Duration::from_secs(1),
@@ -80,12 +83,23 @@ pub(super) async fn first_live(shared: &Shared, endpoints: &[Endpoint]) -> Optio
     select_ok(probes).await.ok().map(|(endpoint, _)| endpoint)
 }
 
-/// Succeeds if the endpoint responds and accepts the credential.
+/// Succeeds if the endpoint responds and accepts a credential of the client.
+///
+/// A node sends its routing table only to a caller that it accepts. A failover or a restore may have lost a member's
+/// secret, so the probe falls back to the context's credential.
 pub(super) async fn ping(shared: &Shared, endpoint: &Endpoint) -> std::result::Result<(), AttemptError> {
     let request = CanIRequest {
         what: "mesh.read".to_owned(),
     };
-    match send::<CanI>(shared, endpoint, request).await {
+    let mut result = send::<CanI>(shared, endpoint, request.clone()).await;
+    if shared.token.is_some() && result.as_ref().is_err_and(AttemptError::is_refused_credential) {
+        let as_context = Shared {
+            token: None,
+            ..shared.clone()
+        };
+        result = Box::pin(send::<CanI>(&as_context, endpoint, request)).await;
+    }
+    match result {
         Ok(_) => Ok(()),
         Err(AttemptError::RequestFailed {
             error,
@@ -156,6 +170,13 @@ async fn send<M: Method>(
         is_probe: true,
         ..Rpc::of::<M>()
     };
-    let deadline = Instant::now() + shared.connect_timeout;
-    attempt::send(shared, endpoint, rpc, &request.to_wire(), "", &options, deadline).await
+    shared.resolve(endpoint, &[], Instant::now() + LOOKUP_TIMEOUT).await?;
+    let (request, mut renewal) = (request.to_wire(), Renewal::default());
+    loop {
+        let deadline = Instant::now() + shared.connect_timeout;
+        match attempt::send(shared, &mut renewal, endpoint, rpc, (&request, ""), &options, deadline).await {
+            Err(failure) if renewal.should_retry(shared, endpoint, &failure) => {}
+            result => return result,
+        }
+    }
 }

@@ -13,11 +13,13 @@ use tokio::time::Instant;
 use super::{
     Client, Shared,
     attempt::{self, AttemptError},
+    renewal::Renewal,
     route::NextStep,
     target::{self, Target},
 };
 use crate::{
     CallOptions, Consistency, Error, Meta, Method, Result,
+    credentials::Credentials,
     methods::{Rpc, SaveBackup},
 };
 
@@ -30,6 +32,8 @@ pub struct Stream<T> {
     pub meta: Meta,
     messages: tonic::Streaming<Bytes>,
     silence_max: Duration,
+    /// A client that only reads a stream must also notice that its credentials change or expire.
+    credentials: Arc<Credentials>,
     message_type: PhantomData<fn() -> T>,
 }
 
@@ -60,6 +64,7 @@ impl<T: Wire> Stream<T> {
     }
 
     async fn next_bytes(&mut self) -> Result<Option<Bytes>> {
+        self.credentials.check();
         match tokio::time::timeout(self.silence_max, self.messages.message()).await {
             Ok(Ok(message)) => Ok(message),
             Ok(Err(status)) => {
@@ -115,6 +120,7 @@ impl Client {
             meta,
             messages,
             silence_max: SILENCE_MAX,
+            credentials: Arc::clone(&self.shared.credentials),
             message_type: PhantomData,
         })
     }
@@ -129,9 +135,21 @@ async fn open(
     let deadline = Instant::now() + options.timeout.unwrap_or(shared.timeout);
     let mut target = Target::new(shared, rpc, &options, None, deadline).await?;
     let mut endpoint = target.first_endpoint()?;
+    let mut renewal = Renewal::default();
     loop {
-        let opening = Box::pin(attempt::open(shared, &endpoint, rpc, &request, &options, deadline));
-        let opened = target.attempt(&endpoint, deadline, opening).await;
+        let opened = match shared.resolve(&endpoint, target.route.endpoints(), deadline).await {
+            Ok(()) => {
+                let opening = attempt::open(shared, &mut renewal, &endpoint, rpc, &request, &options, deadline);
+                target.attempt(&endpoint, deadline, Box::pin(opening)).await
+            }
+            Err(failure) => Err(failure),
+        };
+        if opened
+            .as_ref()
+            .is_err_and(|failure| renewal.should_retry(shared, &endpoint, failure))
+        {
+            continue;
+        }
         let (error, next) =
             match opened.and_then(|stream| target.check_responder(&endpoint, &stream.0).map(|()| stream)) {
                 Ok(stream) => return Ok(stream),

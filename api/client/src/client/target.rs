@@ -297,6 +297,7 @@ impl<'a> Target<'a> {
     pub(super) fn add_outage_hint(&self, error: Error) -> Error {
         let is_outage = !error.is_remote() && matches!(error.code(), "unavailable" | "deadline_exceeded");
         if !is_outage
+            || super::is_lookup_error(&error)
             || validity::is_server_validity_error(&error)
             || self.shared.directory.table().cluster_ids().len() < 2
         {

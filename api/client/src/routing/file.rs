@@ -10,6 +10,7 @@ use std::{
 };
 
 use aws_lc_rs::digest::{Digest, SHA256, SHA256_OUTPUT_LEN, digest};
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::table::{Saved, recency};
@@ -24,8 +25,8 @@ static WRITES: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct RoutingFile {
     path: PathBuf,
-    /// The CA bundle. It is part of the checksum, so that the file of a mesh with another CA is ignored.
-    ca: Vec<u8>,
+    /// The context's CA bundle. It is part of the checksum, so that the file of a mesh with another CA is ignored.
+    ca: Option<Mutex<Vec<u8>>>,
     /// False if a flag or variable overrides the context's endpoints. A call to another mesh must not evict the saved
     /// table.
     pub(super) replaces_other_mesh: bool,
@@ -35,7 +36,7 @@ impl RoutingFile {
     pub(crate) fn at(path: PathBuf) -> Self {
         Self {
             path,
-            ca: Vec::new(),
+            ca: None,
             replaces_other_mesh: true,
         }
     }
@@ -47,9 +48,19 @@ impl RoutingFile {
         path.push(".routing");
         Some(Self {
             path: path.into(),
-            ca: ca.to_vec(),
+            ca: Some(Mutex::new(ca.to_vec())),
             replaces_other_mesh: matches!(context.endpoints().origin, Origin::File { .. }),
         })
+    }
+
+    /// Changes the CA bundle, and rewrites a file that was valid under the old one.
+    pub(super) fn set_ca(&self, new: &[u8]) {
+        let Some(ca) = &self.ca else { return };
+        let saved = self.load();
+        new.clone_into(&mut ca.lock());
+        if let Some(Err(error)) = saved.map(|saved| self.replace(&saved.encode_to_vec())) {
+            tracing::info!(path = %self.path.display(), %error, "cannot store the routing table");
+        }
     }
 
     pub(super) fn load(&self) -> Option<Saved> {
@@ -102,6 +113,7 @@ impl RoutingFile {
     }
 
     fn checksum(&self, payload: &[u8]) -> Digest {
-        digest(&SHA256, &[FORMAT, &self.ca, payload].concat())
+        let ca = self.ca.as_ref().map(|ca| ca.lock().clone()).unwrap_or_default();
+        digest(&SHA256, &[FORMAT, &ca, payload].concat())
     }
 }

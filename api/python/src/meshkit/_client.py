@@ -13,8 +13,8 @@ from meshkit._errors import MeshError, check_timeout
 from meshkit._generated.methods import AsyncMethods, BlockingMethods
 from meshkit._transport import probe
 from meshkit._transport.call import ATTEMPT_TIMEOUT
-from meshkit._transport.credentials import Bearer
 from meshkit._transport.session import RecentEndpoints, Session
+from meshkit._transport.token import bearer
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -33,7 +33,7 @@ class AsyncClient(AsyncMethods):
     def with_token(self, token: str) -> Self:
         """Returns a client with another bearer token. It shares the connections, so closing either closes both."""
         client = copy(self)
-        client._session = replace(self._session, bearer=Bearer(token))
+        client._session = replace(self._session, token=bearer(token))
         return client
 
     def in_cluster(self, cluster: str) -> Self:
@@ -44,7 +44,7 @@ class AsyncClient(AsyncMethods):
 
     def reload_token(self) -> bool:
         """Reads the token file again, as a refused call does. Returns True if the token changed."""
-        return self._session.bearer.reload()
+        return self._session.token is None and self._session.credentials.reload_token()
 
     @property
     def routing_epoch(self) -> int | None:

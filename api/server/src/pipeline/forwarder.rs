@@ -199,6 +199,8 @@ impl Forwarder {
                 .with(|problem| problem.retry_after_ms = 200)
                 .hint("nothing was changed; try again, or send the request to the leader itself")
         };
+        let resolved = self.dial.resolve(to.address(), deadline).await;
+        resolved.map_err(|error| unreachable(error.to_string()))?;
         let started = Instant::now();
         let connecting = self.connect_lock(to);
         let connect = async {

@@ -1,5 +1,6 @@
 """Text, token and PEM files as editors and shells save them. No error shows their content."""
 
+import os
 import re
 from pathlib import Path
 
@@ -21,6 +22,11 @@ def read_bytes(path: Path, key: str) -> bytes:
     if len(data) > _BYTES_MAX:
         raise invalid(f"cannot read `{key}` {path}: it is larger than 1 MiB", "name another file")
     return data
+
+
+def is_read_once(path: Path) -> bool:
+    """Returns True for a pipe or a device, which cannot be read a second time."""
+    return os.path.exists(path) and not os.path.isfile(path)
 
 
 def _encoding(data: bytes) -> str:

@@ -35,6 +35,7 @@ class Attempt(Generic[M]):
         self._rpc = rpc
         self._options = options
         self._version = 0 if rpc.is_probe else session.directory.table.version_for(endpoint)
+        self._authorization = session.token or session.credentials.token.header
         self._connection = session.pool.acquire(endpoint)
         self._stream: grpc.aio.UnaryStreamCall[bytes, bytes] | None = None
 
@@ -76,6 +77,8 @@ class Attempt(Generic[M]):
     async def read(self, silence_max: float) -> M | None:
         """Returns the stream's next message, or None after the last."""
         assert self._stream is not None
+        # A client that only reads a stream must also notice that its credentials change or expire.
+        self._session.credentials.check()
         with self._translate_errors():
             data = await within(silence_max, self._stream.read())
             return self._rpc.response.FromString(data) if isinstance(data, bytes) else None
@@ -99,12 +102,12 @@ class Attempt(Generic[M]):
         except TimeoutError:
             reason = "timed out"
             self._session.pool.discard_if_silent(self._connection)
-        raise unsent(self._endpoint, reason)
+        raise unsent(self._endpoint, reason + self._session.pool.resolver.stale_note(self._endpoint))
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         table = self._session.directory.table
         headers = {
-            "authorization": self._session.bearer.header,
+            "authorization": self._authorization,
             "mesh-routing": str(self._version),
             "mesh-root-timeline": table.root if table.is_listed(self._endpoint) else None,
             "mesh-consistency": None if self._rpc.mutation else self._options.consistency,
@@ -139,6 +142,7 @@ class Attempt(Generic[M]):
             self._session.pool.discard_if_silent(self._connection)
         elif failure.broke:
             self._session.pool.discard(self._connection)
+        failure.authorization = self._authorization
         raise failure from None
 
     def _learn_routing(self, headers: Headers, is_expected: bool) -> None:
@@ -149,6 +153,7 @@ class Attempt(Generic[M]):
                 table.mark_foreign(self._endpoint)
 
     def _accept(self, headers: Headers) -> None:
+        self._session.credentials.token.on_accepted(self._authorization)
         self._learn_routing(headers, self._version == 0)
         self.meta = Meta(
             endpoint=self._endpoint,

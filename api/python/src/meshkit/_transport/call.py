@@ -15,11 +15,12 @@ from meshkit._errors import MeshError, check_timeout, invalid
 from meshkit._tasks import within
 from meshkit._transport import probe
 from meshkit._transport.attempt import Attempt
-from meshkit._transport.credentials import Bearer
 from meshkit._transport.failure import Failure, Outcome
+from meshkit._transport.renewal import Renewal
 from meshkit._transport.rpc import M, Options, Rpc, copy_of
 from meshkit._transport.session import Session
 from meshkit._transport.target import Scope, Step, Target
+from meshkit._transport.token import bearer
 
 ATTEMPT_TIMEOUT = 4.0
 # Shorter than the 60 s for which a node remembers a ULID key.
@@ -45,7 +46,7 @@ def _named_cluster(request: Message) -> str | None:
 
 class Call(Generic[M]):
     def __init__(self, session: Session, rpc: Rpc[M], request: Message, options: Options) -> None:
-        self._session = session if options.token is None else replace(session, bearer=Bearer(options.token))
+        self._session = session if options.token is None else replace(session, token=bearer(options.token))
         self._rpc = rpc
         self._request: Any = copy_of(request)
         self._options = options
@@ -64,7 +65,7 @@ class Call(Generic[M]):
         # Without a key, a second attempt could apply the change twice.
         self._is_unrepeatable = self._changes and not self._key
         self._may_replace_key = bool(self._key) and not self._is_key_given
-        self._may_reload_token = True
+        self._renewal = Renewal(self._session)
         self._is_outcome_unknown = False
         self._doublings = 0
         self._deadline = monotonic() + self._timeout
@@ -85,11 +86,10 @@ class Call(Generic[M]):
         target = Target(self._session, self._rpc, await self._scope(), self._options.once)
         endpoint = target.start()
         for attempts in count(1):
-            header = self._session.bearer.header
             try:
                 return await self._attempt(target, endpoint, is_stream)
             except Failure as failure:
-                step = self._after_failure(target, endpoint, failure, header)
+                step = self._after_failure(target, endpoint, failure)
                 error = target.connect_error() if failure.outcome is Outcome.UNSENT else failure.error
             if step is None:
                 break
@@ -117,6 +117,8 @@ class Call(Generic[M]):
         return cluster
 
     async def _attempt(self, target: Target, endpoint: str, is_stream: bool) -> Attempt[M]:
+        # The DNS lookup counts against the call's deadline, but not against the attempt's.
+        await self._session.prepare(endpoint, target.endpoints(), self._deadline)
         if self._is_unrepeatable or self._rpc.name == "SaveBackup":
             limit = self._timeout
         elif _named_cluster(self._request):
@@ -136,7 +138,7 @@ class Call(Generic[M]):
             raise
         return attempt
 
-    def _after_failure(self, target: Target, endpoint: str, failure: Failure, sent_header: str | None) -> Step | None:
+    def _after_failure(self, target: Target, endpoint: str, failure: Failure) -> Step | None:
         if self._session.recent.leader == endpoint:
             self._session.recent.leader = None
         if failure.outcome is Outcome.UNSENT:
@@ -147,12 +149,8 @@ class Call(Generic[M]):
             self._is_outcome_unknown = self._changes and failure.outcome is Outcome.UNKNOWN
         if self._is_outcome_unknown and self._is_unrepeatable:
             return None
-        if code in ("unauthenticated", "credential_expired") and self._may_reload_token:
-            self._may_reload_token = False
-            self._session.bearer.reload()
-            # A concurrent call may have reloaded the token first.
-            if self._session.bearer.header != sent_header:
-                return Step(endpoint)
+        if self._renewal.should_retry(endpoint, failure):
+            return Step(endpoint)
         if code == "idempotency_key_expired" and self._may_replace_key and not self._is_outcome_unknown:
             # A fresh ULID looks expired only if the local clock is slow. With a prefix, a key carries no time.
             self._may_replace_key = False
@@ -162,6 +160,8 @@ class Call(Generic[M]):
         return None if code == "unauthenticated" else target.refused(endpoint, failure)
 
     def _explain(self, error: MeshError) -> MeshError:
+        if error.code == "unavailable" and error.problem is None:
+            error.detail = "; ".join([error.detail, *self._session.credentials.expired_certificates()])
         error.idempotency_key = self._key
         error.outcome_unknown = self._is_outcome_unknown
         if error.outcome_unknown:

@@ -1,69 +1,85 @@
-"""Bearer tokens and TLS material."""
+"""Keeps a client's credentials current: reads their files again, and warns before they expire.
+
+Calls and open streams drive the checks, so a client needs no task for them.
+"""
 
 import logging
-import os
-import ssl
-import stat
-from contextlib import suppress
-from pathlib import Path
-
-import grpc
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from time import monotonic
 
 from meshkit._context import Context
-from meshkit._context.endpoint import is_tls
-from meshkit._context.files import bare_token, pem_blocks, read_bytes, read_text
-from meshkit._errors import MeshError, invalid
+from meshkit._errors import MeshError
+from meshkit._transport.directory import Directory
+from meshkit._transport.tls import TlsFiles
+from meshkit._transport.token import ContextToken
 
+# In seconds: between routine checks, and between repetitions of a warning that still holds.
+_CHECK_INTERVAL = 2.0
+_REPEAT_INTERVAL = 3600.0
 _log = logging.getLogger("meshkit")
 
 
-class Bearer:
-    """The value of the `authorization` header, from a fixed token or a file."""
+class Credentials:
+    """The credentials of a context, shared by all clients that derive from one."""
 
-    def __init__(self, token: str | None, file: Path | None = None) -> None:
-        self._file = file
-        if file:
-            token = read_text(file, "token_file")
-        self.header = None if token is None else _header(token, f"`token_file` {file}" if file else "the token")
+    def __init__(self, context: Context, tls: TlsFiles, directory: Directory) -> None:
+        self.tls = tls
+        self.token = ContextToken(context.token, context.token_file)
+        self._directory = directory
+        self._checked_at = monotonic()
+        self._warnings: dict[str, tuple[str, float]] = {}
+        self._check_expiry()
 
-    def reload(self) -> bool:
-        """Reads the file again, and returns True if the token changed. An unusable file keeps the old token."""
-        before = self.header
-        if self._file and os.path.isfile(self._file):
-            with suppress(MeshError):
-                self.header = Bearer(None, self._file).header
-        return self.header != before
+    def check(self) -> None:
+        """Reads the files and checks the expiry times, if that is due."""
+        if monotonic() - self._checked_at >= _CHECK_INTERVAL:
+            self._checked_at = monotonic()
+            self.reload_tls()
+            self.reload_token()
+            self._check_expiry()
 
+    def reload_tls(self) -> None:
+        """Reads the CA, the certificate and the key again. New connections use them."""
+        with self._warn_if_unusable("ca file"):
+            self.tls.reload_ca()
+        self._directory.set_ca(self.tls.ca)
+        with self._warn_if_unusable("certificate files"):
+            self.tls.reload_identity()
 
-def _header(text: str, source: str) -> str:
-    token = bare_token(text)
-    if not (token and token.isascii() and token.isprintable()):
-        reason = "it contains a line break or another character that no token has" if token else "it is empty"
-        raise invalid(f"cannot use {source}: {reason}", "give the token as it was issued, on one line")
-    return f"Bearer {token}"
+    def reload_token(self) -> bool:
+        """Returns True if the token has changed."""
+        before = self.token.header
+        with self._warn_if_unusable("token file"):
+            self.token.reload()
+        return self.token.header != before
 
+    def replace_refused(self, sent: str | None) -> bool:
+        """Records that a node refused this token. Returns True if there is another one to try."""
+        self.reload_token()
+        with self._warn_if_unusable("refused token"):
+            self.token.on_refused(sent)
+        return self.token.header != sent
 
-def tls_credentials(context: Context, ca: bytes) -> grpc.ChannelCredentials | None:
-    """Returns credentials that trust only `ca`, the content of the context's CA file."""
-    if context.ca is None:
-        if any(map(is_tls, context.endpoints)):
-            hint = "set `ca` in the context or MESH_CA to the mesh's CA certificate (PEM)"
-            raise invalid("the context names no `ca`, so no server can be verified", hint)
-        return None
-    roots = _certificates(ca, f"`ca` {context.ca}")
-    if context.cert is None or context.key is None:
-        return grpc.ssl_channel_credentials(roots)
-    chain = _certificates(read_bytes(context.cert, "cert"), f"`cert` {context.cert}")
-    key = pem_blocks(read_bytes(context.key, "key"), "PRIVATE KEY", f"`key` {context.key}")
-    if os.path.isfile(context.key) and os.stat(context.key).st_mode & stat.S_IROTH:
-        _log.warning("%s holds a secret and is readable by every user; run `chmod o-rwx` on it", context.key)
-    return grpc.ssl_channel_credentials(roots, key, chain)
+    def expired_certificates(self) -> list[str]:
+        """Describes the expired certificates. gRPC reports them only as a connection that was closed."""
+        return [text for expiry in self.tls.expiries if expiry.has_expired() and (text := expiry.warning())]
 
+    def _check_expiry(self) -> None:
+        for expiry in self.tls.expiries + self.token.expiries():
+            if text := expiry.warning():
+                self._warn(expiry.credential, text)
 
-def _certificates(data: bytes, source: str) -> bytes:
-    pem = pem_blocks(data, "CERTIFICATE", source)
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode("ascii"))
-    except (ssl.SSLError, ValueError):
-        raise invalid(f"cannot use {source}: a certificate in it is damaged", "copy the file again") from None
-    return pem
+    @contextmanager
+    def _warn_if_unusable(self, topic: str) -> Iterator[None]:
+        try:
+            yield
+        except MeshError as error:
+            self._warn(topic, f"{error.detail}; the last good one stays in use")
+
+    def _warn(self, topic: str, text: str) -> None:
+        last, at = self._warnings.get(topic, ("", -math.inf))
+        if text != last or monotonic() - at >= _REPEAT_INTERVAL:
+            self._warnings[topic] = text, monotonic()
+            _log.warning("%s", text)

@@ -14,6 +14,7 @@ from meshkit._generated.private_pb2 import SavedRouting
 from meshkit._tasks import Signal
 from meshkit._transport.routing import RoutingTable, recency
 
+_FORMAT = b"meshkit routing 1"
 _FILE_BYTES_MAX = 256 * 1024
 _log = logging.getLogger("meshkit")
 
@@ -32,7 +33,7 @@ class Directory:
         self.table = RoutingTable(context.endpoints)
         self.changed = Signal()
         self.probes: dict[str, Probe] = {}
-        self._salt = b"meshkit routing 1" + ca
+        self._salt = _FORMAT + ca
         self._path: Path | None = None
         if context.file and os.path.isfile(context.file):
             self._path = Path(os.path.realpath(context.file) + ".routing")
@@ -51,6 +52,15 @@ class Directory:
             self.changed.notify()
             try:
                 self._store()
+            except OSError as error:
+                _log.info("cannot store the routing table in %s: %s", self._path, error)
+
+    def set_ca(self, ca: bytes) -> None:
+        """Keeps the file valid for the next process, which starts with this CA bundle."""
+        old, self._salt = self._salt, _FORMAT + ca
+        if old != self._salt and self._path and (payload := _checked_file.load(self._path, old, _FILE_BYTES_MAX)):
+            try:
+                _checked_file.store(self._path, self._salt, payload, sync=False)
             except OSError as error:
                 _log.info("cannot store the routing table in %s: %s", self._path, error)
 

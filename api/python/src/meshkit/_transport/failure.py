@@ -57,6 +57,12 @@ class Failure(Exception):
         self.error = error
         self.outcome = outcome
         self.broke = broke
+        self.authorization: str | None = None
+        """The header that the request carried."""
+
+    @property
+    def is_refused_credential(self) -> bool:
+        return self.error.code in ("unauthenticated", "credential_expired")
 
     @property
     def is_from_other_mesh(self) -> bool:

@@ -13,6 +13,8 @@ from meshkit._context.endpoint import is_tls
 from meshkit._errors import MeshError, invalid
 from meshkit._fork import smaller_stack
 from meshkit._tasks import cancel
+from meshkit._transport.resolver import Resolver
+from meshkit._transport.tls import TlsFiles
 
 CONNECT_TIMEOUT = 2.0
 _SILENCE_MAX = 4.0
@@ -33,16 +35,29 @@ _OPTIONS = (
 class Connection:
     endpoint: str
     channel: grpc.aio.Channel
+    settings: object
+    """The addresses and credentials that the channel was made with."""
     users: int = 0
     active_at: float = field(default_factory=monotonic)
     """The time of its creation or of its last message."""
 
 
+def _target(authority: str, addresses: tuple[str, ...]) -> str:
+    """Returns a gRPC target that needs no lookup. `addresses` is empty if the authority has an IP address."""
+    port = authority.rpartition(":")[2]
+    if not addresses:
+        return f"dns:///{authority}"
+    if not any(":" in address for address in addresses):
+        return "ipv4:" + ",".join(f"{address}:{port}" for address in addresses)
+    return "ipv6:" + ",".join(f"[{address if ':' in address else '::ffff:' + address}]:{port}" for address in addresses)
+
+
 class Pool:
     """Owns a client's channels and background tasks. A discarded channel stays open until its last call ends."""
 
-    def __init__(self, credentials: grpc.ChannelCredentials | None) -> None:
-        self._credentials = credentials
+    def __init__(self, tls: TlsFiles) -> None:
+        self.resolver = Resolver(self.spawn)
+        self._tls = tls
         self._current: dict[str, Connection] = {}
         self._open: set[Connection] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -53,28 +68,49 @@ class Pool:
         if self._is_closed:
             raise MeshError("closed", "cannot call the mesh: the client is closed")
 
-    def acquire(self, endpoint: str) -> Connection:
+    def is_connected(self, endpoint: str) -> bool:
         _loop.mark_grpc_used()
         self.check_open()
         self._loop = self._loop or asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("cannot use a MeshKit client in a second event loop: create one client per loop")
-        if (connection := self._current.get(endpoint)) is None:
-            with smaller_stack():
-                connection = Connection(endpoint, self._channel(endpoint))
+        connection = self._current.get(endpoint)
+        return connection is not None and connection.channel.get_state() is grpc.ChannelConnectivity.READY
+
+    def acquire(self, endpoint: str) -> Connection:
+        """Returns the channel to `endpoint`. One that has yet to connect uses the current addresses and credentials."""
+        if self.is_connected(endpoint):
+            connection = self._current[endpoint]
+        else:
+            addresses = self.resolver.addresses(endpoint)
+            settings = frozenset(addresses), self._tls.channel_credentials
+            if endpoint in self._current and self._current[endpoint].settings == settings:
+                connection = self._current[endpoint]
+            else:
+                self.forget(endpoint)
+                with smaller_stack():
+                    connection = Connection(endpoint, self._channel(endpoint, addresses), settings)
         if len(self._current) < _CHANNELS_MAX:
             self._current[endpoint] = connection
         self._open.add(connection)
         connection.users += 1
         return connection
 
-    def _channel(self, endpoint: str) -> grpc.aio.Channel:
-        target = "dns:///" + endpoint.partition("://")[2]
+    def _channel(self, endpoint: str, addresses: tuple[str, ...]) -> grpc.aio.Channel:
+        authority = endpoint.partition("://")[2]
+        # gRPC checks the server's certificate against the authority.
+        target, options = _target(authority, addresses), (*_OPTIONS, ("grpc.default_authority", authority))
         if not is_tls(endpoint):
-            return grpc.aio.insecure_channel(target, _OPTIONS)
-        if self._credentials is None:
+            return grpc.aio.insecure_channel(target, options)
+        if self._tls.channel_credentials is None:
             raise invalid(f"cannot verify {endpoint}: the context names no `ca`", "set `ca` or MESH_CA")
-        return grpc.aio.secure_channel(target, self._credentials, _OPTIONS)
+        return grpc.aio.secure_channel(target, self._tls.channel_credentials, options)
+
+    def forget(self, endpoint: str) -> None:
+        """Like `discard`, for a caller that does not hold the connection."""
+        if connection := self._current.pop(endpoint, None):
+            connection.users += 1
+            self.spawn(self.release(connection))
 
     def discard(self, connection: Connection) -> None:
         """Makes the next call to this endpoint connect again."""

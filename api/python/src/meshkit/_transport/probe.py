@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from time import monotonic
 
 from google.protobuf.message import Message
@@ -15,12 +16,15 @@ from meshkit._transport.attempt import Attempt
 from meshkit._transport.directory import Probe
 from meshkit._transport.failure import Failure
 from meshkit._transport.pool import CONNECT_TIMEOUT
+from meshkit._transport.renewal import Renewal
 from meshkit._transport.rpc import M, Options, Rpc
 from meshkit._transport.session import Session
 
 # The head start of each endpoint over the next one, in seconds.
 _STAGGER = 0.15
 _INTERVAL = 1.0
+# The wait for DNS outlasts one silent name server, and ends before a call's default timeout.
+_LOOKUP_TIMEOUT = 8.0
 _CAN_I = Rpc("/meshkit.v1.AuthService/CanI", v1.CanIRequest, v1.CanIResponse, is_probe=True)
 _GET_STATUS = Rpc("/meshkit.v1.ClusterService/GetStatus", v1.GetStatusRequest, v1.Status, is_probe=True)
 
@@ -47,14 +51,19 @@ async def _probe_cluster(session: Session, cluster: str, probe: Probe) -> None:
 
 
 async def first_live(session: Session, endpoints: list[str]) -> str | None:
-    """Returns the first endpoint that responds and accepts the credential."""
+    """Returns the first endpoint that responds and accepts a credential of the client.
 
-    async def is_live(endpoint: str) -> bool:
+    A node sends its routing table only to a caller that it accepts. A failover or a restore may have lost a member's
+    secret, so the probe falls back to the context's credential.
+    """
+
+    async def is_live(endpoint: str, caller: Session = session) -> bool:
         try:
-            await _send(session, endpoint, _CAN_I, v1.CanIRequest(what="mesh.read"))
+            await _send(caller, endpoint, _CAN_I, v1.CanIRequest(what="mesh.read"))
         except Failure as failure:
-            error = failure.error
-            return error.problem is not None and error.code not in ("unauthenticated", "credential_expired")
+            if failure.is_refused_credential:
+                return caller.token is not None and await is_live(endpoint, replace(caller, token=None))
+            return failure.error.problem is not None
         return True
 
     return await _race(endpoints, is_live)
@@ -100,9 +109,15 @@ async def _race(endpoints: list[str], test: Callable[[str], Awaitable[bool]]) ->
 
 
 async def _send(session: Session, endpoint: str, rpc: Rpc[M], request: Message) -> M:
-    attempt = Attempt(session, endpoint, rpc, Options(consistency="local"))
-    try:
-        await attempt.send(request, monotonic() + CONNECT_TIMEOUT)
-        return attempt.response
-    finally:
-        await attempt.close()
+    renewal = Renewal(session)
+    while True:
+        await session.prepare(endpoint, (), monotonic() + _LOOKUP_TIMEOUT)
+        attempt = Attempt(session, endpoint, rpc, Options(consistency="local"))
+        try:
+            await attempt.send(request, monotonic() + CONNECT_TIMEOUT)
+            return attempt.response
+        except Failure as failure:
+            if not renewal.should_retry(endpoint, failure):
+                raise
+        finally:
+            await attempt.close()

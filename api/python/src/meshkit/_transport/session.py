@@ -1,12 +1,13 @@
 """The state that the calls of one client share."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from meshkit._context import Context, ContextLike
-from meshkit._context.files import read_bytes
-from meshkit._transport.credentials import Bearer, tls_credentials
+from meshkit._transport.credentials import Credentials
 from meshkit._transport.directory import Directory
-from meshkit._transport.pool import Pool
+from meshkit._transport.pool import CONNECT_TIMEOUT, Pool
+from meshkit._transport.tls import TlsFiles
 
 
 @dataclass
@@ -24,7 +25,9 @@ class Session:
     context: Context
     pool: Pool
     directory: Directory
-    bearer: Bearer
+    credentials: Credentials
+    token: str | None = field(default=None, repr=False)
+    """The `authorization` header that is sent instead of the context's."""
     pinned: str | None = None
     """The only cluster that calls may go to."""
     recent: RecentEndpoints = field(default_factory=RecentEndpoints)
@@ -33,9 +36,16 @@ class Session:
     def open(cls, source: ContextLike) -> "Session":
         """Reads the context and its files. It does not connect."""
         context = source if isinstance(source, Context) else Context.load(source)
-        ca = read_bytes(context.ca, "ca") if context.ca else b""
-        pool = Pool(tls_credentials(context, ca))
-        return cls(context, pool, Directory(context, ca), Bearer(context.token, context.token_file))
+        tls = TlsFiles(context)
+        directory = Directory(context, tls.ca)
+        return cls(context, Pool(tls), directory, Credentials(context, tls, directory))
+
+    async def prepare(self, endpoint: str, alternatives: Sequence[str], deadline: float) -> None:
+        """Looks `endpoint` up and reads the TLS files again, unless it is connected. Call it before each attempt."""
+        self.credentials.check()
+        if not self.pool.is_connected(endpoint):
+            await self.pool.resolver.resolve(endpoint, alternatives, deadline, CONNECT_TIMEOUT)
+            self.credentials.reload_tls()
 
     def avoid(self, endpoint: str) -> None:
         """Makes the next read start at the endpoint after this one."""

@@ -83,7 +83,8 @@ class Target:
         self._backoff = Backoff(0.05, 0.25)
         self._throttle = Backoff(0.05, 1.0)
 
-    def _endpoints(self) -> list[str]:
+    def endpoints(self) -> list[str]:
+        """Returns the endpoints that may serve the call."""
         if isinstance(self._scope, str):
             return self._table.endpoints_of(self._scope)
         if self._scope is Scope.ACTIVE:
@@ -94,7 +95,7 @@ class Target:
 
     def start(self) -> str:
         """Returns the endpoint of the first attempt."""
-        endpoints, recent = self._endpoints(), self._session.recent
+        endpoints, recent = self.endpoints(), self._session.recent
         # Without a table the leader may be a node that is not configured.
         is_open = self._table.routing is None and not isinstance(self._scope, str)
         if self._rpc.leader and recent.leader and (is_open or recent.leader in endpoints):
@@ -125,7 +126,7 @@ class Target:
         """Checks that a fallback endpoint is in the home cluster: node ids repeat in every cluster."""
         with suppress(TimeoutError):
             is_live = await within(deadline - monotonic(), probe.first_live(self._session, [endpoint]))
-            if is_live and endpoint in self._endpoints():
+            if is_live and endpoint in self.endpoints():
                 return
         raise unsent(endpoint, "not known to be in the cluster of the first endpoint")
 
@@ -137,7 +138,7 @@ class Target:
                 await self._session.directory.changed.wait(_PROBE_AFTER)
             return True
         # The endpoint itself goes first, so a node that is only slow keeps the request.
-        live = await probe.first_live(self._session, sorted(self._endpoints(), key=lambda other: other != endpoint))
+        live = await probe.first_live(self._session, sorted(self.endpoints(), key=lambda other: other != endpoint))
         self._live = None if live == endpoint else live
         return self._live is not None
 
@@ -167,7 +168,7 @@ class Target:
         if failover := self._follow_failover(endpoint):
             return failover
         self._search(endpoint)
-        others = rotated(self._endpoints(), endpoint)
+        others = rotated(self.endpoints(), endpoint)
         if untried := [other for other in others if other not in self._tried]:
             return Step(untried[0])
         self._tried.clear()
@@ -214,7 +215,7 @@ class Target:
         if error.code in ("rate_limited", "resource_exhausted"):
             return Step(endpoint, max(asked, self._throttle.next()))
         # The leader that hands over is the first to know the result.
-        following = endpoint if error.code == "handing_over" else rotated(self._endpoints(), endpoint)[0]
+        following = endpoint if error.code == "handing_over" else rotated(self.endpoints(), endpoint)[0]
         return Step(following, max(asked, self._backoff.next()))
 
     def _is_final_not_active(self, endpoint: str, error: MeshError) -> bool:

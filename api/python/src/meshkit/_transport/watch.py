@@ -33,6 +33,7 @@ class Watch(Generic[M]):
         self._request: Any = copy_of(request)
         self._options = options
         self._revision = 0
+        self._has_run = False
         self._endpoint: str | None = None
         self._backoff = Backoff(0.2, 1.0)
 
@@ -72,10 +73,12 @@ class Watch(Generic[M]):
                         self._advance(message)
                         yield message
             except MeshError as error:
-                # A node ends a watch when its token expires. Opening the next one reads the token file again.
+                # A node ends a watch when its credential expires. Opening the next one reads the files again.
                 has_expired = self._endpoint is not None and error.code == "credential_expired"
+                # A watch that has run also waits for certificates that no longer match to be replaced.
+                is_cut_off = self._has_run and error.code == "unavailable"
                 self.avoid_node()
-                if not (is_transient(error) or has_expired):
+                if not (is_transient(error) or has_expired or is_cut_off):
                     raise
                 yield error
             await asyncio.sleep(self._backoff.next())
@@ -83,7 +86,7 @@ class Watch(Generic[M]):
     async def _read_stream(self) -> AsyncGenerator[M, None]:
         silence_max = max(SILENCE_MIN, 3 * self._request.progress_interval.ToMilliseconds() / 1000)
         stream = await Call(self._session, self._rpc, self._request, self._options).stream()
-        self._endpoint = stream.meta.endpoint
+        self._endpoint, self._has_run = stream.meta.endpoint, True
         table = self._session.directory.table
         epoch = table.epoch
         try:
