@@ -22,11 +22,17 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Golden files that a release has frozen.
-const RELEASED: [&str; 5] = [
+const RELEASED: [&str; 11] = [
     "level-1.txt",
     "level-2.txt",
+    "level-3.txt",
+    "level-3-joining.txt",
+    "level-3-regions.txt",
+    "level-3-revocations.txt",
     "texts-level-1.txt",
     "texts-level-2.txt",
+    "texts-level-3.txt",
+    "texts-level-3-rejections.txt",
     "texts-rejections.txt",
 ];
 
@@ -491,17 +497,19 @@ mod level_2 {
         assert_eq!(world.reload().head_row(), world.state.head_row());
     }
 
-    /// The released build, which may run beside this one, names level 2. Both hash the rejection.
+    /// A released build, which may run beside this one, names its own level. Both hash the rejection.
     #[test]
     fn lowering_a_released_level_is_rejected_in_the_released_words() {
-        let mut world = World::at_level(2);
-        let (mesh, to) = (MeshId::new("m1").unwrap(), 1);
-        let rejected = world.run(FinalizeUpgrade { mesh, to }.into()).unwrap_err();
-        let (asked, current, known) = (1, 2, 2);
-        assert_eq!(
-            rejected,
-            meshkit_statemachine::Rejection::FeatureLevelUnknown { asked, current, known }
-        );
+        for level in 2..FEATURE_LEVEL {
+            let mut world = World::at_level(level);
+            let (mesh, to) = (MeshId::new("m1").unwrap(), 1);
+            let rejected = world.run(FinalizeUpgrade { mesh, to }.into()).unwrap_err();
+            let (asked, current, known) = (1, level, level);
+            assert_eq!(
+                rejected,
+                meshkit_statemachine::Rejection::FeatureLevelUnknown { asked, current, known }
+            );
+        }
     }
 
     #[test]

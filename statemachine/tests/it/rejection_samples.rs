@@ -11,6 +11,11 @@ use statemachine::{
 
 /// Returns at least one sample of every rejection. Add samples of new rejections here.
 pub fn all() -> Vec<Rejection> {
+    of_level_3()
+}
+
+/// Returns the samples of feature level 3, in the order of `texts-level-3-rejections.txt`.
+pub fn of_level_3() -> Vec<Rejection> {
     let position = Position {
         timeline: TimelineId(7),
         revision: Revision(3),

@@ -1,8 +1,7 @@
-//! Pins every text that apply stores at feature levels 1 and 2. Nodes of two releases hash the same units, so a text
-//! may change only with a new level (docs/adding-a-command.md).
+//! Pins every text that apply stores at a released feature level. Nodes of two releases hash the same units, so a
+//! text may change only with a new level (docs/adding-a-command.md).
 //!
-//! The golden files come from the first release. Each line is one unit: its action, its outcome, its texts, and a
-//! prefix of its hash.
+//! Each line of a golden file is one unit: its action, its outcome, its texts, and a prefix of its hash.
 
 mod mesh;
 mod shards;
@@ -105,7 +104,16 @@ fn texts_of_level_1_are_those_of_the_first_release() {
 
 #[test]
 fn texts_of_level_2_are_those_of_the_first_release() {
-    let mut script = Script::at_level(2);
+    golden("texts-level-2.txt", &all_scenarios(2));
+}
+
+#[test]
+fn texts_of_level_3_are_those_of_the_second_release() {
+    golden("texts-level-3.txt", &all_scenarios(3));
+}
+
+fn all_scenarios(level: u32) -> String {
+    let mut script = Script::at_level(level);
     mesh::every_level(&mut script);
     let mut all = script.text;
     for scenario in [
@@ -119,9 +127,9 @@ fn texts_of_level_2_are_those_of_the_first_release() {
         shards::drains,
         shards::moves_that_drains_wait_for,
     ] {
-        let mut script = Script::at_level(2);
+        let mut script = Script::at_level(level);
         scenario(&mut script);
         all.push_str(&script.text);
     }
-    golden("texts-level-2.txt", &all);
+    all
 }

@@ -162,7 +162,7 @@ fn encodings_of_joining() {
         leave(0, 1).into(),
         ForgetPeers {}.into(),
     ];
-    let (mut world, mut text) = (World::new(), String::new());
+    let (mut world, mut text) = (World::at_level(3), String::new());
     for command in commands {
         assert_eq!(
             refusal(&mut World::at_level(2), command.clone()),

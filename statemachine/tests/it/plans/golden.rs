@@ -17,9 +17,13 @@ use crate::{
     encodings::{golden, hex},
 };
 
-/// Returns every command of the rebalancer, in an order that `lopsided(8)` accepts.
+fn lopsided_at_level_3() -> World {
+    lopsided_from(World::at_level(3), 8, &[])
+}
+
+/// Returns every command of the rebalancer, in an order that [`lopsided_at_level_3`] accepts.
 pub fn commands() -> Vec<Command> {
-    let mut world = lopsided(8);
+    let mut world = lopsided_at_level_3();
     let plan = draft(&world.state.mesh, spread(3));
     let (id, other) = (
         world.create_as("alice", plan.clone()),
@@ -83,7 +87,7 @@ pub fn commands() -> Vec<Command> {
 }
 
 fn after_all_commands() -> World {
-    let mut world = lopsided(8);
+    let mut world = lopsided_at_level_3();
     for command in commands() {
         world.must(command);
     }

@@ -30,7 +30,10 @@ fn lopsided(shards: u32) -> World {
 }
 
 fn lopsided_with_copies(shards: u32, copies: &[u8]) -> World {
-    let mut world = World::new();
+    lopsided_from(World::new(), shards, copies)
+}
+
+fn lopsided_from(mut world: World, shards: u32, copies: &[u8]) -> World {
     for peer in 0..4 {
         world.must(register(peer));
         world.must(observe(&peer_id(peer), Health::Unknown, Health::Alive));

@@ -29,3 +29,12 @@ fn sentence_of_every_rejection_is_that_of_the_first_release() {
     }
     golden("texts-rejections.txt", &text);
 }
+
+#[test]
+fn sentence_of_every_rejection_at_level_3_is_that_of_the_second_release() {
+    let mut text = String::new();
+    for rejection in rejection_samples::of_level_3() {
+        writeln!(text, "{}: {}", rejection.code(), rejection.detail_at(3)).unwrap();
+    }
+    golden("texts-level-3-rejections.txt", &text);
+}
