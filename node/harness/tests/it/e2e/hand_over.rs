@@ -83,7 +83,6 @@ impl<'a> Fleet<'a> {
         command
             .arg(peer)
             .env("MESH_CONTEXT", self.mesh.context("read"))
-            // A released node requires `mesh.observe` for the watch.
             .env("MESH_TOKEN", peer_token(self.mesh, peer).trim())
             .stdout(File::options().create(true).append(true).open(path).unwrap());
         self.processes.insert(peer.to_owned(), Running::start(command).unwrap());
@@ -235,7 +234,7 @@ fn start_map(mesh: &Mesh) -> ShardMap {
 }
 
 #[test]
-fn peer_and_router_work_with_a_released_leader_and_gain_endpoints_after_its_upgrade() {
+fn peer_and_router_work_with_a_released_leader_and_after_its_upgrade() {
     Programs::find().unwrap().check_released().unwrap();
     let mut mesh = Mesh::start_as(one_node(), Programs::RELEASED_NODE).unwrap();
     let mut fleet = Fleet::new(&mesh, &["p1"], 8);
@@ -248,13 +247,13 @@ fn peer_and_router_work_with_a_released_leader_and_gain_endpoints_after_its_upgr
     let endpoints = |map: &ShardMap| map.locate(NAMESPACE, b"key").unwrap().endpoints().join(",");
     let map = start_map(&mesh);
     wait(map.wait(SOON)).unwrap();
-    assert_eq!(endpoints(&map), "");
+    assert_eq!(endpoints(&map), endpoint("p1"));
     // A returning peer keeps the shards, however long the upgrade takes.
     fleet.start("p1");
     let _processes = fleet.processes;
     mesh.kill(1).unwrap();
     mesh.restart_as(1, "meshkit-node").unwrap();
-    wait_until(SOON, "endpoints", || endpoints(&map) == endpoint("p1")).unwrap();
+    mesh.wait_ready(1, SOON).unwrap();
 
     let patch = json!({ "id": "p1", "endpoints": ["moved.example:1"] });
     let revision = admin(&mesh).call("PatchPeer", patch).ok().revision();

@@ -125,17 +125,6 @@ fn change_of_settings_shows_parsed_values_and_deleted_history() {
     deletes(&["config", "rollback", &revision]);
     let history = mesh.mesh(["config", "history", "-o", "json"]).ok().unwrap();
     assert!(history.stdout.contains(r#""afterText": "1.5 s""#), "{history:?}");
-
-    // The released CLI behaves as before.
-    mesh.mesh(["config", "set", "--reset", "retention.history"])
-        .ok()
-        .unwrap();
-    mesh.programs().check_released().unwrap();
-    let mut released = mesh.programs().command(Programs::RELEASED_MESH);
-    released.env("MESH_CONTEXT", mesh.context("admin"));
-    released.args(["config", "set", "retention.history=1500"]);
-    let (code, _, told) = run(released, mesh.scratch(), b"");
-    assert_eq!(code, 0, "{told}");
     mesh.stop().unwrap();
 }
 

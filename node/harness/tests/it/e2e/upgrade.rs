@@ -36,8 +36,8 @@ use crate::released::includes;
 const RUNBOOK: &str = "../../docs/runbooks/upgrade-a-cluster.md";
 
 /// The version of the latest release, and the highest feature level that it supports.
-const OLD: &str = "0.1.0";
-const OLD_LEVEL: u32 = 2;
+const OLD: &str = "0.2.0";
+const OLD_LEVEL: u32 = 3;
 
 /// Today's version, and the level that its nodes raise a mesh to.
 const NEW: &str = env!("CARGO_PKG_VERSION");
@@ -116,7 +116,7 @@ fn refuses_to_run(mesh: &mut Mesh, node: u64, why: &str) -> String {
     let said = fs::read_to_string(&log).unwrap()[before..].to_owned();
     assert_eq!(status.code(), Some(3), "{said}");
     assert!(
-        said.contains(why) && said.contains(&format!("this program goes up to {OLD_LEVEL}")),
+        said.contains(why) && said.contains(&format!(" up to {OLD_LEVEL}")),
         "the reason is missing: {said}"
     );
     said
@@ -446,6 +446,7 @@ fn rolling_upgrade_works_under_load_and_finalizing_prevents_downgrade() {
 
     rolled(&mut mesh, &load);
     downgrade_and_upgrade_again(&mut mesh, &load);
+    all_rolled_back_and_upgraded_again(&mut mesh, &load);
     let away = finalized_without_one(&mut mesh, &load);
     the_released_program_stays_out(&mut mesh, &load, away);
 
@@ -540,6 +541,21 @@ fn downgrade_and_upgrade_again(mesh: &mut Mesh, load: &Load) {
     run(mesh, [NEW; 3]);
     load.goes_on(5);
     same(mesh, load);
+}
+
+/// Every node returns to the release, the leader first. So the release reads a vote and a log that today's leader
+/// wrote, and elects a leader among nodes of both versions.
+fn all_rolled_back_and_upgraded_again(mesh: &mut Mesh, load: &Load) {
+    for (program, version) in [(Programs::RELEASED_NODE, OLD), (TODAY, NEW)] {
+        let (first, mut order) = (leader(mesh), mesh.ids());
+        order.sort_by_key(|node| *node != first);
+        for node in order {
+            replaced(mesh, node, program);
+            load.goes_on(3);
+        }
+        run(mesh, [version; 3]);
+        same(mesh, load);
+    }
 }
 
 /// Finalizes by the runbook while one node is down that has reported support for the new level. Returns that node.
