@@ -4,6 +4,7 @@ import logging
 import os
 import ssl
 import stat
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -98,9 +99,8 @@ def _whole_certificates(data: bytes, source: str) -> bytes:
 
 def _is_pair(chain: bytes, key: bytes) -> bool:
     """Returns False if the key is not that of the first certificate. gRPC would notice that only when it connects."""
-    leaf = b"".join(chain.partition(b"-----END CERTIFICATE-----\n")[:2])
     try:
-        with _as_path(leaf) as cert_path, _as_path(key) as key_path:
+        with _as_path(chain) as cert_path, _as_path(key) as key_path:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(cert_path, key_path)
     except ssl.SSLError:
         return False
@@ -111,10 +111,9 @@ def _is_pair(chain: bytes, key: bytes) -> bool:
 
 @contextmanager
 def _as_path(data: bytes) -> Iterator[str]:
-    """Yields the path of a pipe that holds `data`. The `ssl` module reads only paths, and a key must stay off disks."""
-    source, sink = os.pipe()
-    with open(source, "rb"):
-        with open(sink, "wb", buffering=0) as writer:
-            os.set_blocking(sink, False)
-            writer.write(data)
-        yield f"/dev/fd/{source}"
+    """Yields the path of a file without a name that holds `data`. The `ssl` module reads only paths."""
+    create = getattr(os, "memfd_create", None)
+    with open(create("meshkit"), "w+b") if create else tempfile.TemporaryFile() as file:
+        file.write(data)
+        file.seek(0)
+        yield f"/dev/fd/{file.fileno()}"
