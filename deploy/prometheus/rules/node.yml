@@ -68,7 +68,12 @@ groups:
           description: Run `mesh alarms list` against the node to see the date, and renew it.
           runbook: docs/runbooks/node-alerts.md#meshkitcertificateexpiressoon
       - alert: MeshKitCaExpiresSoon
-        expr: min by (job, fingerprint) (meshkit_certificate_expiry_seconds{use="ca"}) - time() < 60 * 86400
+        # A short-lived authority counts only in the last quarter of its life.
+        expr: >-
+          min by (job, fingerprint) (
+            meshkit_certificate_expiry_seconds{use="ca"}
+            unless meshkit_certificate_expiry_seconds - time() > meshkit_certificate_lifetime_seconds / 4
+          ) - time() < 60 * 86400
         labels:
           severity: warning
         annotations:
@@ -77,9 +82,12 @@ groups:
           runbook: docs/runbooks/node-alerts.md#meshkitcaexpiressoon
       - alert: MeshKitCertificateExpiresThisWeek
         # The inner `max` ignores an old authority that stays in the bundle during a rotation.
+        # A short-lived certificate counts only in the last tenth of its life.
         expr: >-
           min by (job, node_cluster, instance) (
             max by (job, node_cluster, instance, use) (meshkit_certificate_expiry_seconds)
+            unless on (job, node_cluster, instance, use)
+            meshkit_certificate_expiry_seconds - time() > meshkit_certificate_lifetime_seconds / 10
           ) - time() < 7 * 86400
         labels:
           severity: critical

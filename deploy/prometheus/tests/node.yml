@@ -150,6 +150,25 @@ tests:
         eval_time: 5m
         exp_samples: []
 
+  - name: short-lived certificates fire only near their end
+    interval: 1m
+    input_series:
+      - series: 'meshkit_certificate_expiry_seconds{job="mesh", node_cluster="us", instance="a1", use="node", fingerprint="hour"}'
+        values: 3600x60
+      - series: 'meshkit_certificate_lifetime_seconds{job="mesh", node_cluster="us", instance="a1", use="node", fingerprint="hour"}'
+        values: 3600x60
+      - series: 'meshkit_certificate_expiry_seconds{job="mesh", node_cluster="us", instance="a1", use="ca", fingerprint="day"}'
+        values: 86400x60
+      - series: 'meshkit_certificate_lifetime_seconds{job="mesh", node_cluster="us", instance="a1", use="ca", fingerprint="day"}'
+        values: 86400x60
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 53m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples: [{labels: '{alertname="MeshKitCertificateExpiresThisWeek", job="mesh", node_cluster="us", instance="a1"}', value: 1}]
+
   - name: a certificate in its last week fires until the renewal
     interval: 1m
     input_series:
