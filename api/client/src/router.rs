@@ -30,7 +30,7 @@ impl Router {
         Self { map, namespace }
     }
 
-    /// Returns the route to the owner of `key`. It never waits and takes no lock.
+    /// Returns the route to the owner of `key`. It never waits for the mesh, and a hit takes no lock.
     ///
     /// # Errors
     /// `unavailable` (retryable) if the key's shard has no owner or is disabled. `not_found` if the namespace was deleted.
@@ -42,7 +42,9 @@ impl Router {
             Ok(located) if located.owner().is_some() => return Ok(Route { located, believed }),
             Ok(located) if located.cell().owner.is_some() => format!("shard {} is disabled", located.shard()),
             Ok(located) => format!("shard {} has no owner", located.shard()),
-            Err(Miss::Namespace) if !believed => return Err(unknown_namespace(namespace)),
+            // The map may have been dropped since `believed` was read.
+            Err(Miss::Namespace) if !believed && !self.believed() => return Err(unknown_namespace(namespace)),
+            Err(miss @ Miss::Namespace) => self.standing().trouble.unwrap_or_else(|| miss.to_string()),
             Err(miss) => miss.to_string(),
         };
         let detail = format!("cannot route a key of namespace {namespace:?}: {reason}");

@@ -8,7 +8,7 @@ from devmesh import vectors
 from google.protobuf.json_format import ParseDict
 
 from meshkit import MeshError, Token, shard_of, v1
-from meshkit._feed import Feed, Update
+from meshkit._feed import Broken, Feed, Update
 from meshkit._router.shard_map import ABSENT, ShardMap
 
 
@@ -43,6 +43,8 @@ def test_watch_resumes(case: dict[str, Any]) -> None:
     for step in case["steps"]:
         if "error" in step:
             feed.fail(step["error"])
+            if Broken(MeshError(step["error"], "")).is_diverged:
+                shards = ShardMap()
         elif "expect" in step:
             present = [describe(shards, number) for number, owner in enumerate(shards.owners) if owner != ABSENT]
             assert {"resumeToken": feed.resume_token, "revision": shards.revision, "shards": present} == step["expect"]

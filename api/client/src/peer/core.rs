@@ -99,7 +99,7 @@ pub struct Core {
     id: String,
     /// The mesh's id and the latest epoch seen in any response.
     known: Known,
-    /// The time of the last change of mesh. Responses to earlier requests are from the previous mesh.
+    /// The time of the last change of mesh or history. Responses to earlier requests are from the previous one.
     known_since: Duration,
     /// The epoch of the current watch; `None` before it begins.
     watch_epoch: Option<u64>,
@@ -364,15 +364,20 @@ impl Core {
         self.lease_until().is_some_and(|until| now < until)
     }
 
+    /// Voids the view and the lease, because the mesh does not continue their history. Call it if the watch fails with
+    /// `diverged`, and then pass an [`Event::Tick`].
+    pub fn forget_history(&mut self, now: Duration) {
+        (self.view_position, self.required_position, self.lease) = (None, Position::default(), None);
+        (self.known_since, self.heartbeat_due) = (now, Some(now));
+    }
+
     fn on_watch_started(&mut self, now: Duration, mesh: String, epoch: u64) {
         if !self.known.mesh.is_empty() && self.known.mesh != mesh {
             // No state carries over to another mesh, not even the epoch.
             self.known.epoch = 0;
-            self.known_since = now;
             self.view.clear();
             self.dirty = DirtyShards::All;
-            (self.view_position, self.required_position, self.lease) = (None, Position::default(), None);
-            self.heartbeat_due = Some(now);
+            self.forget_history(now);
         }
         self.known.mesh = mesh;
         self.watch_epoch = Some(epoch);

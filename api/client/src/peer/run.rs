@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     Error,
-    shards::{Heard, Known, Update},
+    shards::{Heard, Known, Update, is_diverged},
 };
 
 /// Maximum number of acknowledgements in flight.
@@ -195,13 +195,19 @@ impl PeerTask {
         match event {
             Heard::Update { update, .. } => self.handle_event(Event::View(update)),
             Heard::Begun { mesh, epoch } => self.handle_event(Event::Begun { mesh, epoch }),
-            Heard::Older(why) => tracing::info!(
+            Heard::Older(why) => tracing::warn!(
                 peer = self.peer.id,
                 why,
                 "node is behind the peer's view; trying another"
             ),
             Heard::Broken(error) => {
-                tracing::info!(peer = self.peer.id, %error, "shard watch interrupted");
+                if is_diverged(&error) {
+                    tracing::warn!(peer = self.peer.id, %error, "view dropped: the mesh does not continue its history");
+                    self.core.forget_history(self.started.elapsed());
+                    self.handle_event(Event::Tick);
+                } else {
+                    tracing::info!(peer = self.peer.id, %error, "shard watch interrupted");
+                }
                 self.contact.send_modify(|contact| contact.last_error = Some(error));
             }
         }

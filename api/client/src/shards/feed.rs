@@ -68,6 +68,8 @@ pub(crate) struct Feed {
     revision: u64,
     /// The received part of an incomplete snapshot.
     partial_snapshot: Vec<v1::Shard>,
+    /// True once a node has begun to serve the watch. Until then, a resume token comes from a cache file.
+    has_begun: bool,
 }
 
 impl Feed {
@@ -76,7 +78,7 @@ impl Feed {
         Self {
             known,
             revision,
-            partial_snapshot: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -88,6 +90,15 @@ impl Feed {
     /// Discards an incomplete snapshot after the stream broke.
     pub(crate) fn discard_partial(&mut self) {
         self.partial_snapshot.clear();
+    }
+
+    /// Forgets the position in a history that the mesh does not continue. The epoch stays, so that no token falls,
+    /// unless only a cache file has named it.
+    pub(crate) fn forget_history(&mut self) {
+        self.revision = 0;
+        if !self.has_begun {
+            self.known.epoch = 0;
+        }
     }
 
     /// Handles a message. Tokens in the returned update carry the current mesh epoch.
@@ -102,7 +113,8 @@ impl Feed {
                 let known = self.known.epoch;
                 if begun.epoch < known {
                     let why = format!(
-                        "node {} is at epoch {}, but epoch {known} is known",
+                        "node {} is at epoch {}, but epoch {known} is known; if the mesh was restored or founded anew at a \
+                         lower epoch, restart this process",
                         begun.node, begun.epoch
                     );
                     return Err(Older(why));
@@ -111,7 +123,7 @@ impl Feed {
                     // A new epoch may have another history, in which lower revisions are not older.
                     (self.known.epoch, self.revision) = (begun.epoch, 0);
                 }
-                self.known.mesh = begun.mesh;
+                (self.known.mesh, self.has_begun) = (begun.mesh, true);
                 Ok(None)
             }
             Some(watch_message::Message::Snapshot(snapshot)) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::v1::WatchShardsRequest;
 use tokio::sync::mpsc;
 
-use super::resume::{Cursor, Heard, Reopen, Start};
+use super::resume::{Cursor, Heard, Reopen, Start, is_diverged};
 use crate::{
     Client,
     watch::{Event, Watch, WatchShards},
@@ -74,8 +74,12 @@ impl WatchTask {
                 self.sender.send(event).await.ok()?;
             }
         };
+        // The receiver has no view until the snapshot arrives. A watch without a token cannot diverge again.
+        let is_urgent = matches!(&failure, Heard::Broken(why) if is_diverged(why));
         self.sender.send(failure).await.ok()?;
-        tokio::time::sleep(RETRY_DELAY).await;
+        if !is_urgent {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
         Some(())
     }
 }

@@ -16,6 +16,7 @@ use tonic::Code;
 use super::{
     Heard, Known, Options, Start, Update,
     cache::{self, Saved},
+    is_diverged,
     keep::{Shared, wall_ms},
     table::{ShardCount, View},
 };
@@ -144,6 +145,11 @@ impl Keeper {
                 self.shared.status.lock().lagging_nodes += 1;
                 self.on_interrupted(why, None);
             }
+            Heard::Broken(why) if is_diverged(&why) => {
+                let reason = format!("the map was dropped, because the mesh does not continue its history: {why}");
+                self.drop_map(reason.clone());
+                (self.caught_up, self.shared.status.lock().last_error) = (false, Some(reason));
+            }
             Heard::Broken(why) => {
                 let is_refusal = matches!(why.status(), Code::Unauthenticated | Code::PermissionDenied);
                 self.on_interrupted(why.to_string(), is_refusal.then_some(why));
@@ -195,18 +201,27 @@ impl Keeper {
     fn on_watch_started(&mut self, known: Known) {
         if !self.known.mesh.is_empty() && self.known.mesh != known.mesh {
             // Tokens of different meshes are not comparable.
-            let mut status = self.shared.status.lock();
-            status.cache_refused = Some(format!("it is for mesh {:?}, not {:?}", self.known.mesh, known.mesh));
-            status.confirmed = false;
-            (status.confirmed_at, status.confirmed_wall_ms) = (None, None);
-            drop(status);
-            self.shared.view.store(Arc::default());
-            self.shared.confirmed_revision.send_replace(None);
-            self.token.clear();
-            self.write_at = None;
-            self.end_counting();
+            self.drop_map(format!("it is for mesh {:?}, not {:?}", self.known.mesh, known.mesh));
         }
         self.known = known;
+    }
+
+    /// Empties the map until the next snapshot, and removes its file.
+    fn drop_map(&mut self, reason: String) {
+        tracing::warn!(reason, "shard map dropped");
+        self.shared.freshness.expire();
+        let mut status = self.shared.status.lock();
+        if !status.confirmed {
+            status.cache_refused = Some(reason);
+        }
+        status.confirmed = false;
+        (status.confirmed_at, status.confirmed_wall_ms) = (None, None);
+        drop(status);
+        self.shared.view.store(Arc::default());
+        self.shared.confirmed_revision.send_replace(None);
+        self.token.clear();
+        self.write_within(Duration::ZERO);
+        self.end_counting();
     }
 
     fn record_error(&self, why: String) {
@@ -282,9 +297,16 @@ impl Keeper {
 
     fn write(&mut self) {
         self.write_at = None;
-        let (Some(path), false) = (self.options.cache.clone(), self.token.is_empty()) else {
+        let Some(path) = self.options.cache.clone() else {
             return;
         };
+        if self.token.is_empty() {
+            self.writing = Some(tokio::task::spawn_blocking(move || match std::fs::remove_file(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed,
+            }));
+            return;
+        }
         let (keeper_io, view) = (Arc::clone(&self.keeper_io), self.shared.view.load_full());
         let (mesh, token) = (self.known.mesh.clone(), self.token.clone());
         let namespace = self.options.namespace.clone().unwrap_or_default();

@@ -2,8 +2,8 @@
 //!
 //! Routers hold a [`ShardMap`]. [`ShardMap::locate`] reads from memory in well under a microsecond, and each revision
 //! is applied atomically. The map keeps routing while no node is reachable, and [`Standing`] reports its age. It can
-//! start from the cache file of an earlier process. It never goes back to an older [`Token`] or mesh epoch, whether
-//! from an old file or a lagging node.
+//! start from the cache file of an earlier process. It never takes an older [`Token`] or mesh epoch from a lagging
+//! node. If the mesh does not continue the map's history, as after a restore, the map and its file are dropped.
 //!
 //! This module must not contain a peer's handling of its own shards; see [`crate::peer`].
 
@@ -27,7 +27,7 @@ use crate::{Client, Result};
 pub use feed::{Change, Known, Update};
 pub(crate) use follow::follow;
 pub use resume::Heard;
-pub(crate) use resume::Start;
+pub(crate) use resume::{Start, is_diverged};
 pub use statemachine_rules::hash::shard_of;
 pub use table::{Cell, Located, Miss};
 pub use token::Token;

@@ -24,8 +24,13 @@ pub enum Heard {
     },
     /// The node is behind the client, so another one is tried.
     Older(String),
-    /// The watch failed and is being retried.
+    /// The watch failed and is being retried. After `diverged`, the state so far is void, and a snapshot follows.
     Broken(Error),
+}
+
+/// Returns true if the error means that the mesh's history does not continue the client's.
+pub(crate) fn is_diverged(error: &Error) -> bool {
+    error.code() == "diverged"
 }
 
 /// The starting point of a watch.
@@ -70,6 +75,9 @@ impl Cursor {
         // The token's history is gone, so only a snapshot helps.
         if matches!(error.code(), "compacted" | "diverged" | "token_mismatch") {
             self.token.clear();
+        }
+        if is_diverged(&error) {
+            self.feed.forget_history();
         }
         Heard::Broken(error)
     }

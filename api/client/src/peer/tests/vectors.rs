@@ -39,7 +39,7 @@ fn event_of(event: &Value) -> Event {
     let time = |name: &str| Duration::from_millis(number(name));
     let shard = || key_of(&event["shard"]);
     match text("type") {
-        "tick" => Event::Tick,
+        "tick" | "diverged" => Event::Tick,
         "answered" => Event::Answered {
             sent: time("sent"),
             lease: time("lease"),
@@ -114,6 +114,9 @@ fn core_passes_the_lease_vectors() {
         let mut core = Core::new("a");
         for step in case["steps"].as_array().unwrap() {
             let now = Duration::from_millis(step["at"].as_u64().unwrap());
+            if step["event"]["type"] == "diverged" {
+                core.forget_history(now);
+            }
             let actions: Value = core
                 .on(now, event_of(&step["event"]))
                 .into_iter()
