@@ -175,6 +175,12 @@ fn encode_links(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &Repl
 /// Encodes the failover metrics. They come from the replicated state, so an outcome survives restarts and shows in
 /// every cluster.
 fn encode_failover(out: &mut DescriptorEncoder<'_>, mesh: &MeshState, status: &ReplicationStatus) -> fmt::Result {
+    gauge(
+        out,
+        "meshkit_failovers_left",
+        "Planned failovers that the mesh still allows",
+        mesh.failovers_left(),
+    )?;
     let running = status.failover.as_ref();
     let steps = ["preflight", "frozen", "handed_over"];
     let steps = steps.map(|step| {

@@ -28,6 +28,7 @@ impl Assessment {
         let preview = v1::Preview {
             revision: mesh.position().revision.0,
             epoch: Some(mesh.epoch().0),
+            notes: mesh.failovers_warning().into_iter().collect(),
             ..Default::default()
         };
         Self {

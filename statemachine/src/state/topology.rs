@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::MeshState;
 use crate::{
-    ClusterId, Position, Revision, Term, Timeline, TimelineId, audit,
+    ClusterId, PLANNED_TIMELINES_MAX, Position, Revision, Term, Timeline, TimelineId, audit,
     record::{ClusterPhase, EnrolledCluster, Failover, FailoverStep, Fencing, Topology, Voter},
     term::FIRST_RESTORED_SLOT,
 };
@@ -45,6 +45,24 @@ impl MeshState {
     #[must_use]
     pub fn timelines(&self) -> &[Timeline] {
         self.mesh().map_or(&[], |mesh| &mesh.timelines)
+    }
+
+    /// Returns the number of planned failovers that are still allowed. Every timeline counts against it.
+    #[must_use]
+    pub fn failovers_left(&self) -> u64 {
+        PLANNED_TIMELINES_MAX.saturating_sub(self.timelines().len() as u64)
+    }
+
+    /// Returns a warning if the mesh has used 90 % of its planned failovers.
+    #[must_use]
+    pub fn failovers_warning(&self) -> Option<String> {
+        let left = self.failovers_left();
+        (left < PLANNED_TIMELINES_MAX / 10).then(|| {
+            format!(
+                "this mesh has {left} of its {PLANNED_TIMELINES_MAX} planned failovers left; see \
+                 docs/runbooks/planned-failover.md#the-limit-of-failovers"
+            )
+        })
     }
 
     /// Returns the term of the last timeline.

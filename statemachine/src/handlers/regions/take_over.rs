@@ -199,6 +199,10 @@ fn check_new_epoch(view: &View<'_>, cluster: &ClusterId, from: Term, epoch: Epoc
             format!("cluster `{cluster}` cannot pick epoch {epoch}"),
         ));
     }
+    // A restored cluster may be the last copy of the mesh, and a promotion is its only way to serve.
+    if view.mesh.enrolled(cluster).is_none() && view.mesh.feature_level() >= 4 {
+        return Ok(());
+    }
     check_quota(
         view,
         check::TIMELINES_BELOW_LIMIT,

@@ -186,10 +186,9 @@ fn retry_after_a_hand_over_is_replayed_by_the_successor() {
     assert_eq!(b.propose(proposal).unit.outcome, Outcome::Replayed { of });
 }
 
-#[test]
-fn full_list_of_timelines_refuses_planned_failovers_but_not_emergencies() {
-    let (mut a, _) = pair();
-    let mut unit = applied(&mut a.clone(), reclaim(&a)).unit.clone();
+/// Pads the list of timelines, which saves thousands of failovers.
+fn pad_timelines(world: &mut World, count: usize) {
+    let mut unit = applied(&mut world.clone(), reclaim(world)).unit.clone();
     let Outcome::Applied { changes, .. } = &mut unit.outcome else {
         panic!("{unit:?}")
     };
@@ -197,9 +196,37 @@ fn full_list_of_timelines_refuses_planned_failovers_but_not_emergencies() {
         panic!("{changes:?}")
     };
     let timelines = &mut Arc::make_mut(mesh).timelines;
-    timelines.resize(statemachine::PLANNED_TIMELINES_MAX as usize, timelines[0].clone());
-    // Reverting installs the padded record, which saves 2,000 failovers.
-    a.state.mesh.revert(&unit);
+    timelines.resize(count, timelines[0].clone());
+    // Reverting installs the padded record.
+    world.state.mesh.revert(&unit);
+}
+
+#[test]
+fn full_list_of_timelines_refuses_planned_failovers_but_not_emergencies() {
+    let (mut a, _) = pair();
+    pad_timelines(&mut a, statemachine::PLANNED_TIMELINES_MAX as usize);
     assert_eq!(rejected(&a, begin(&a, "west")), "resource_exhausted");
     a.run(seize(&a).into()).unwrap();
+}
+
+#[test]
+fn mesh_warns_before_the_limit_of_failovers() {
+    let (mut a, _) = pair();
+    pad_timelines(&mut a, 1_800);
+    assert_eq!(a.state.mesh.failovers_warning(), None);
+    pad_timelines(&mut a, 1_801);
+    let warning = a.state.mesh.failovers_warning().unwrap();
+    assert!(warning.contains("199 of its 2000 planned failovers left"), "{warning}");
+}
+
+#[test]
+fn restored_cluster_is_promoted_at_the_limit_of_timelines() {
+    let (mut a, _) = pair();
+    pad_timelines(&mut a, 3_000);
+    assert_eq!(rejected(&a, seize(&a)), "resource_exhausted");
+    let mut restored = replica(&a, "south");
+    restored.state.mesh = a.state.mesh.clone();
+    fence(&mut restored, a.state.mesh.term(), FenceCause::Recovered);
+    restored.run(seize(&restored).into()).unwrap();
+    assert_eq!(restored.state.mesh.active_cluster(), Some(&id("south")));
 }
