@@ -6,7 +6,8 @@ use raft::{
     restore::Restore,
 };
 use statemachine::{
-    ClusterId, Conditions, Hash, MeshId, NodeId, Origin, Position, Proposal, RestoreMesh, Revision, Stamp, TimelineId,
+    ClusterId, Conditions, Epoch, Hash, MeshId, NodeId, Origin, Position, Proposal, RestoreMesh, Revision, Stamp,
+    TimelineId,
     backup::{BackupVerifier, Decoder, Part},
 };
 
@@ -100,7 +101,7 @@ fn restore(bytes: &[u8]) -> Result<BackupSummary, String> {
         restore.write_rows(rows).map_err(|error| error.to_string())?;
     }
     let members = [(identity.node, endpoint(identity.node))];
-    let done = restore.finish(&contents.header, &members, proposal);
+    let done = restore.finish(&contents.header, &members, proposal, Epoch(clock::EPOCH_MS));
     let done = done.map_err(|error| error.to_string())?;
     Ok(BackupSummary {
         position: mesh.position(),

@@ -9,7 +9,7 @@ use raft::{
     engine::{EngineError, memory::Disk},
     single::{OfflineNode, RecoveryRequest},
 };
-use statemachine::{ClusterId, MeshId, NodeId, Origin, TimelineId};
+use statemachine::{ClusterId, Epoch, MeshId, NodeId, Origin, TimelineId};
 
 use crate::{
     clock,
@@ -69,6 +69,7 @@ fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Resu
         origin: Origin::default(),
         timeline: TimelineId(3),
         wall_ms: clock::EPOCH_MS,
+        epoch_floor: Epoch(clock::EPOCH_MS),
     };
     offline
         .force_single(&*log, &identity, request)

@@ -42,6 +42,8 @@ mod clock;
 #[cfg(feature = "rocksdb")]
 pub mod dev;
 #[cfg(feature = "rocksdb")]
+mod epoch_floor;
+#[cfg(feature = "rocksdb")]
 pub mod join;
 #[cfg(feature = "rocksdb")]
 mod metrics_listener;

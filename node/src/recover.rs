@@ -12,6 +12,7 @@ use statemachine::{ClusterId, MeshId, NodeId};
 
 use crate::config::Config;
 use crate::directory::DataDirectory;
+use crate::epoch_floor::{EpochFloor, print_lease_pause, wait_for_clock};
 use crate::exit::{Exit, Failure};
 use crate::printing::println;
 use crate::restore::{engine_failure, local_origin, new_timeline, open_engine, print_fenced, wall_ms};
@@ -31,6 +32,8 @@ pub struct Options {
     /// Confirm the recovery by repeating the cluster's name.
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
+    #[command(flatten)]
+    floor: EpochFloor,
     /// Reason, for the audit trail.
     #[arg(long, default_value = "a majority of the nodes was lost")]
     reason: String,
@@ -60,6 +63,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let (log, state) = (log?, state?);
     let node_state = OfflineNode::read(&*log, &*state, &own).map_err(engine_failure)?;
     check_preconditions(&node_state, &own)?;
+    let epoch_floor = options.floor.choose(node_state.mesh(), node_state.has_other_clusters)?;
     print_plan(&node_state, &own);
     let Some(_) = &options.confirm else {
         return Err(usage_error(format!(
@@ -71,9 +75,15 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         origin,
         timeline: new_timeline(),
         wall_ms: wall_ms(),
+        epoch_floor,
     };
-    node_state.force_single(&*log, &own, request).map_err(engine_failure)?;
+    let epoch = node_state.force_single(&*log, &own, request).map_err(engine_failure)?;
     println!("Node {} is the only member of cluster {} now.", own.node, own.cluster);
+    if !node_state.has_other_clusters {
+        println!("The mesh continues in epoch {epoch}.");
+        wait_for_clock(epoch);
+        print_lease_pause(node_state.mesh());
+    }
     println!("Start it with: meshkit-node --config {}", options.config.display());
     println!(
         "The other nodes are removed and will be rejected. Grow the cluster again with new nodes that have new \

@@ -14,11 +14,13 @@ use raft_rocksdb::RocksEngine;
 use rand::RngCore as _;
 use statemachine::backup::{BackupVerifier, Contents, Damage, Decoder, Part, VerifiedBackup, VerifyError};
 use statemachine::{
-    ClusterId, Conditions, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId, record::ClusterPhase,
+    ClusterId, Conditions, Epoch, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId,
+    record::ClusterPhase,
 };
 
 use crate::config::Config;
 use crate::directory::RestoreDirectory;
+use crate::epoch_floor::{EpochFloor, print_lease_pause, wait_for_clock};
 use crate::exit::{Exit, Failure};
 use crate::printing::{eprintln, println};
 
@@ -37,6 +39,8 @@ pub struct Options {
     /// Confirm the restore by repeating the new cluster's name.
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
+    #[command(flatten)]
+    floor: EpochFloor,
     /// Reason, for the audit trail.
     #[arg(long, default_value = "")]
     reason: String,
@@ -58,11 +62,13 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
             config.mesh.cluster
         )));
     }
+    check_is_first_member(config)?;
     let backup = verify_backup(&options.backup)?;
     let origin = local_origin(config, &options.reason, &options.ticket)?;
     check_matches_config(&backup, config)?;
     let is_fenced = backup.state.mesh.is_replicated();
-    print_plan(&backup.contents, config, is_fenced);
+    let floor = options.floor.choose(&backup.state.mesh, is_fenced)?;
+    print_plan(&backup.contents, config, is_fenced, floor);
     // The state is rebuilt from the stores, so drop this copy to save memory.
     let contents = backup.contents;
     drop(backup.state);
@@ -73,7 +79,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         )));
     }
     let directory = RestoreDirectory::begin(config)?;
-    let restored = write_stores(&directory, options, config, &contents, origin)?;
+    let restored = write_stores(&directory, options, config, &contents, origin, floor)?;
     directory.finish()?;
     let epoch = restored.state.mesh.epoch();
     if is_fenced {
@@ -87,6 +93,8 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
          backup.",
             restored.to.revision, restored.to.timeline, restored.from.revision, restored.from.timeline
         );
+        wait_for_clock(epoch);
+        print_lease_pause(&restored.state.mesh);
     }
     println!(
         "Start this node with: meshkit-node --config {}",
@@ -228,6 +236,18 @@ fn verify_backup(file: &Path) -> Result<VerifiedBackup, Failure> {
     check.finish(end).map_err(|error| error_at(last, &error))
 }
 
+/// Admits one node of a cluster. Nodes that were restored separately would each have their own timeline and epoch.
+fn check_is_first_member(config: &Config) -> Result<(), Failure> {
+    match config.mesh.members.0.iter().map(|member| member.id).min() {
+        Some(first) if first < config.node.id => Err(usage_error(format!(
+            "cannot restore on node {}: only the first member, node {first}, is restored. Start this node with an empty \
+             data directory; it gets the state from node {first}",
+            config.node.id
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Checks that the backup matches this configuration.
 fn check_matches_config(backup: &VerifiedBackup, config: &Config) -> Result<(), Failure> {
     let header = &backup.contents.header;
@@ -251,7 +271,7 @@ fn cluster_id(config: &Config) -> Result<ClusterId, Failure> {
     ClusterId::new(&config.mesh.cluster).map_err(|error| usage_error(error.to_string()))
 }
 
-fn print_plan(contents: &Contents, config: &Config, is_fenced: bool) {
+fn print_plan(contents: &Contents, config: &Config, is_fenced: bool, floor: Epoch) {
     let header = &contents.header;
     println!(
         "The backup holds mesh {} as it was in cluster {} at revision {} (timeline {}, epoch {}): {} peers, {} \
@@ -274,10 +294,10 @@ fn print_plan(contents: &Contents, config: &Config, is_fenced: bool) {
         return;
     }
     println!(
-        "Restoring makes it cluster {} with epoch {}. Changes after revision {} are not included: cursors and tokens from \
+        "Restoring makes it cluster {} with an epoch above {}. Changes after revision {} are not included: cursors and tokens from \
          later revisions get `diverged`. Clusters that were {} or {} become {}.",
         config.mesh.cluster,
-        header.epoch.0.saturating_add(1),
+        header.epoch.max(floor),
         header.position.revision,
         ClusterPhase::Active.as_str(),
         ClusterPhase::Draining.as_str(),
@@ -292,6 +312,7 @@ fn write_stores(
     config: &Config,
     contents: &Contents,
     origin: Origin,
+    floor: Epoch,
 ) -> Result<RestoreSummary, Failure> {
     let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
     let own = raft::Identity {
@@ -335,7 +356,7 @@ fn write_stores(
         })
         .collect();
     restore
-        .finish(&contents.header, &members, proposal)
+        .finish(&contents.header, &members, proposal, floor)
         .map_err(|error| match error {
             RestoreError::Engine(error) => engine_failure(error),
             RestoreError::Rejected(rejection) => {

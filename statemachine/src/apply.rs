@@ -9,9 +9,9 @@ mod replicate;
 use std::sync::Arc;
 
 use crate::{
-    Change, Checks, Conditions, Effects, Entry, Event, FEATURE_LEVEL, Handler, Idempotency, MeshState, Origin, Outcome,
-    Position, Preview, Proposal, RecordedUnit, Rejection, ReplicationRefused, Revision, Rule, Stamp, State, Unit, View,
-    check, cluster,
+    Change, Checks, Conditions, Effects, Entry, Epoch, Event, FEATURE_LEVEL, Handler, Idempotency, MeshState, Origin,
+    Outcome, Position, Preview, Proposal, RecordedUnit, Rejection, ReplicationRefused, Revision, Rule, Stamp, State,
+    Unit, View, check, cluster,
     command::Command,
     idempotency::KeyLookup,
     record::{Kind, Meta},
@@ -83,6 +83,15 @@ pub fn apply(state: &mut State, entry: &Entry) -> ApplyOutput {
     ApplyOutput { outcome, rows }
 }
 
+/// Applies [`crate::RestoreMesh`] or [`crate::RecoverMesh`] outside the log, with a new epoch above `epoch_floor`.
+///
+/// The floor is not part of the command. Other nodes get the resulting unit or state, which every release can read.
+pub fn apply_offline(state: &mut State, proposal: &Proposal, epoch_floor: Epoch) -> ApplyOutput {
+    let mut rows = Vec::new();
+    let outcome = run_command(state, proposal, &mut rows, RunMode::Offline(epoch_floor));
+    ApplyOutput { outcome, rows }
+}
+
 /// Runs a command on a clone of the state, as if it had all required approvals.
 #[must_use]
 pub fn dry_run(state: &State, proposal: &Proposal) -> ApplyOutcome {
@@ -116,6 +125,8 @@ pub fn preview(state: &State, proposal: &Proposal) -> Preview {
 enum RunMode<'a> {
     /// Apply the command, or stage it for approval.
     Commit,
+    /// Apply a restore or a recovery, with an epoch above this one.
+    Offline(Epoch),
     /// Compute its effects only, and collect the checks if a collector is given.
     DryRun(Option<&'a Checks>),
 }
@@ -157,7 +168,7 @@ fn build_unit(state: &State, proposal: &Proposal, mode: RunMode<'_>) -> Result<(
         stamp,
         origin,
         checks: match mode {
-            RunMode::Commit => None,
+            RunMode::Commit | RunMode::Offline(_) => None,
             RunMode::DryRun(checks) => checks,
         },
     };
@@ -261,9 +272,13 @@ fn decide(view: &View<'_>, proposal: &Proposal, mode: RunMode<'_>) -> Result<Dec
         }
     }
     check_conditions(view, handler, conditions)?;
-    let effects = handler.validate(view)?;
+    let effects = match (mode, command) {
+        (RunMode::Offline(floor), Command::RestoreMesh(restore)) => restore.effects(view, floor)?,
+        (RunMode::Offline(floor), Command::RecoverMesh(recover)) => recover.effects(view, floor)?,
+        _ => handler.validate(view)?,
+    };
     Ok(Decision::Execute(match mode {
-        RunMode::Commit => staging::stage(view, command, conditions, effects)?,
+        RunMode::Commit | RunMode::Offline(_) => staging::stage(view, command, conditions, effects)?,
         RunMode::DryRun(_) => StagingResult::Immediate(effects),
     }))
 }

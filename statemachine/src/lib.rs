@@ -42,7 +42,9 @@ mod term;
 mod unit;
 
 pub use self::{
-    apply::{ApplyOutcome, ApplyOutput, CHANGES_MAX, UNIT_BYTES_MAX, apply, dry_run, preview, target_of},
+    apply::{
+        ApplyOutcome, ApplyOutput, CHANGES_MAX, UNIT_BYTES_MAX, apply, apply_offline, dry_run, preview, target_of,
+    },
     check::{Check, Checks, Preview, Rule},
     cluster::ClusterState,
     command::{Command, Effects, Handler, View},

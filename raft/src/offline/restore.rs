@@ -1,8 +1,8 @@
 //! Forms a new cluster from a backup.
 //!
 //! The restored state is placed at log index 0, like a new cluster's first membership. To Raft the cluster is newly
-//! formed, and its other, empty nodes receive the state as a snapshot. `RestoreMesh` is applied first, by the same
-//! `apply` as every other command.
+//! formed, and its other, empty nodes receive the state as a snapshot. `RestoreMesh` is applied first, outside the
+//! log.
 //!
 //! If the mesh has several clusters, one of them may know a longer history. The new cluster then begins no timeline and
 //! starts fenced.
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use statemachine::backup::{self, Header, Row};
 use statemachine::codec::{self, Format};
-use statemachine::{ApplyOutcome, Entry, NodeId, Outcome, Position, Proposal, Rejection, State, rows};
+use statemachine::{ApplyOutcome, ClusterId, Epoch, NodeId, Outcome, Position, Proposal, Rejection, State, rows};
 
 use crate::consensus::recovery;
 use crate::engine::checksum::append_checksum;
@@ -44,6 +44,7 @@ pub enum RestoreError {
 pub struct Restore {
     log: Arc<dyn Engine>,
     state: Arc<dyn Engine>,
+    cluster: ClusterId,
 }
 
 /// The result of a restore.
@@ -70,7 +71,11 @@ impl Restore {
                 detail: "holds a state already".to_owned(),
             });
         }
-        Ok(Self { log, state })
+        Ok(Self {
+            log,
+            state,
+            cluster: own.cluster.clone(),
+        })
     }
 
     /// Writes some rows.
@@ -100,7 +105,8 @@ impl Restore {
     }
 
     /// Reads all rows back, applies `proposal`, which must be `RestoreMesh`, and forms the cluster of `members`. If the
-    /// mesh has several clusters, the new one is fenced instead of applying `proposal`.
+    /// mesh has several clusters, the new one is fenced instead of applying `proposal`. Its next epoch is above
+    /// `epoch_floor` in both cases.
     ///
     /// # Errors
     /// The rows do not match the header, or the command is rejected.
@@ -109,6 +115,7 @@ impl Restore {
         header: &Header,
         members: &[(NodeId, Endpoint)],
         proposal: Proposal,
+        epoch_floor: Epoch,
     ) -> Result<RestoreSummary, RestoreError> {
         let mut current = CurrentRow {
             generation: GENERATION,
@@ -126,7 +133,7 @@ impl Restore {
         };
         let mut state = load::load_generation(&*self.state, &current)?;
         let mut batch = Batch::new();
-        for row in apply_first(&mut state, proposal)? {
+        for row in apply_first(&mut state, &self.cluster, &proposal, epoch_floor)? {
             let (table, key) = (engine_table(row.table), full_key(GENERATION, &row.key));
             match row.value {
                 Some(value) => batch.put(table, key, append_checksum(value)),
@@ -156,15 +163,20 @@ impl Restore {
 }
 
 /// Applies the new cluster's first entries, and returns their rows.
-fn apply_first(state: &mut State, proposal: Proposal) -> Result<Vec<rows::RowChange>, RestoreError> {
+fn apply_first(
+    state: &mut State,
+    own: &ClusterId,
+    proposal: &Proposal,
+    epoch_floor: Epoch,
+) -> Result<Vec<rows::RowChange>, RestoreError> {
     if state.mesh.is_replicated() {
-        let entries = fence::fencing_entries(&proposal, state.mesh.term());
+        let entries = fence::fencing_entries(proposal, own, state.mesh.term(), epoch_floor);
         return Ok(entries
             .iter()
             .flat_map(|entry| statemachine::apply(state, entry).rows)
             .collect());
     }
-    let applied = statemachine::apply(state, &Entry::Command(Box::new(proposal)));
+    let applied = statemachine::apply_offline(state, proposal, epoch_floor);
     match applied.outcome {
         ApplyOutcome::Recorded(unit) => match &unit.unit.outcome {
             Outcome::Rejected(rejection) => Err(RestoreError::Rejected(rejection.clone())),

@@ -11,7 +11,8 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use statemachine::codec::{self, Format};
 use statemachine::{
-    ApplyOutcome, Entry, NodeId, Origin, Position, Proposal, RecoverMesh, Stamp, State, TimelineId, cluster,
+    ApplyOutcome, Entry, Epoch, MeshState, NodeId, Origin, Position, Proposal, Reclaim, RecoverMesh, Replicated, Role,
+    Stamp, State, TimelineId, cluster, next_epoch,
 };
 
 use crate::consensus::recovery;
@@ -61,6 +62,8 @@ pub struct RecoveryRequest {
     pub timeline: TimelineId,
     /// This node's wall clock, ms since 1970.
     pub wall_ms: u64,
+    /// The cluster's next epoch is above this one.
+    pub epoch_floor: Epoch,
 }
 
 impl OfflineNode {
@@ -110,17 +113,27 @@ impl OfflineNode {
         })
     }
 
+    /// Returns the mesh state after the whole log.
+    pub fn mesh(&self) -> &MeshState {
+        &self.state.mesh
+    }
+
     /// Plants a bug: entries are appended at the log's end even if the state is ahead of it.
     #[cfg(feature = "simulation")]
     pub fn leave_gap(&mut self) {
         self.end.leave_gap();
     }
 
-    /// Makes `own` the only member, in one synced write. Blocks.
+    /// Makes `own` the only member, in one synced write. Returns the epoch after the next start. Blocks.
     ///
     /// # Errors
     /// The disk failed, or `own` is not a member, in which case nothing was changed.
-    pub fn force_single(&self, log: &dyn Engine, own: &Identity, request: RecoveryRequest) -> Result<(), EngineError> {
+    pub fn force_single(
+        &self,
+        log: &dyn Engine,
+        own: &Identity,
+        request: RecoveryRequest,
+    ) -> Result<Epoch, EngineError> {
         let Some(endpoint) = self.members.get(&own.node) else {
             return Err(EngineError::Incompatible {
                 place: "log store".to_owned(),
@@ -132,7 +145,9 @@ impl OfflineNode {
         let alone = Membership::new(vec![BTreeSet::from([own.node.0])], nodes)
             .map_err(|e| EngineError::corrupt("membership", e.to_string()))?;
         let mut payloads: Vec<Payload> = vec![EntryPayload::Membership(alone)];
+        let mut after = self.state.clone();
         payloads.extend(self.entries(own, &request).iter().map(|entry| {
+            statemachine::apply(&mut after, entry);
             let bytes = codec::encode(Format::Entry, entry);
             EntryPayload::Normal(Command(bytes.into()))
         }));
@@ -148,7 +163,8 @@ impl OfflineNode {
             append_checksum(codec::encode(Format::Raft, &vote)),
         );
         batch.delete(Table::LogMeta, recovery::KEY);
-        log.write(batch, Durability::Synced)
+        log.write(batch, Durability::Synced)?;
+        Ok(after.mesh.epoch())
     }
 
     /// Returns the entries that record the recovery in both trails, and list the lost nodes as removed.
@@ -157,6 +173,7 @@ impl OfflineNode {
             origin,
             timeline,
             wall_ms,
+            epoch_floor,
         } = request;
         // Apply takes the later of this and its own time.
         let stamp = Stamp {
@@ -184,10 +201,36 @@ impl OfflineNode {
             })
         });
         let first = match self.has_other_clusters {
-            true => fence::fencing_entries(&recover, self.state.mesh.term()),
-            false => vec![Entry::Command(Box::new(recover))],
+            true => fence::fencing_entries(&recover, &own.cluster, self.state.mesh.term(), *epoch_floor),
+            false => self.fork_entries(own, recover, request),
         };
         first.into_iter().chain(removals).collect()
+    }
+
+    /// Returns entries that apply `recover` above the floor, and that nodes of every release apply alike.
+    fn fork_entries(&self, own: &Identity, recover: Proposal, request: &RecoveryRequest) -> Vec<Entry> {
+        let (state, mesh) = (&self.state, &self.state.mesh);
+        if mesh.topology().is_none() || state.role() != Role::Active {
+            let applied = statemachine::apply_offline(&mut state.clone(), &recover, request.epoch_floor);
+            let units = applied.outcome.units().map(|recorded| Replicated {
+                unit: recorded.bytes.to_vec(),
+                chain: recorded.chain,
+            });
+            return units.map(Entry::Replicated).collect();
+        }
+        // An active cluster with a witness accepts no finished unit, so a command of its own raises the epoch first.
+        let voted = state.cluster.vote().map_or(Epoch(0), |vote| vote.epoch);
+        let above = request.epoch_floor.max(mesh.epoch()).max(voted);
+        let reclaim = Reclaim {
+            epoch: next_epoch(above, mesh.slot_of(&own.cluster)),
+            timeline: TimelineId(!request.timeline.0),
+            from: mesh.term(),
+        };
+        let raise = Proposal {
+            command: reclaim.into(),
+            ..recover.clone()
+        };
+        vec![Entry::Command(Box::new(raise)), Entry::Command(Box::new(recover))]
     }
 }
 

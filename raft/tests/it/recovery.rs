@@ -6,7 +6,7 @@ use meshkit_raft::Handle;
 use meshkit_raft::engine::Table;
 use meshkit_raft::single::{OfflineNode, RecoveryRequest};
 use meshkit_raft::testing::{self, Disks, Network, config, identity};
-use statemachine::{NodeId, Origin, TimelineId};
+use statemachine::{Epoch, NodeId, Origin, TimelineId};
 
 use crate::snapshots::{purged, short_log};
 use crate::world::{World, register, soon};
@@ -25,6 +25,7 @@ fn recover(disks: &Disks, node: u64) {
         },
         timeline: TimelineId(8),
         wall_ms: 1,
+        epoch_floor: Epoch(7_000),
     };
     let standing = read(disks, node);
     let log = disks.open().log;
@@ -101,6 +102,7 @@ async fn recover_at_every_step(wipe: bool) {
             if is_behind && behind <= 2 {
                 let handle = start(&disks, node).await;
                 assert_eq!(handle.view().state().mesh.peer_count(), 150, "step {number}");
+                assert_eq!(handle.view().state().mesh.epoch(), Epoch(7_001), "step {number}");
                 handle.propose(register(1000), soon()).await.unwrap();
                 handle.shutdown(Duration::from_secs(10)).await.unwrap();
             }

@@ -23,7 +23,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1500);
 #[derive(Debug, Clone)]
 pub(crate) struct Poll {
     pub claim: Claim,
-    /// The candidate's next epoch above all that were reported.
+    /// The candidate's next epoch above all that were reported. For a takeover it is also above the wall clock, in ms.
     pub epoch: Epoch,
     pub replies: BTreeMap<Voter, Result<ProbeReply, String>>,
 }
@@ -102,8 +102,10 @@ impl Fencing {
             .flatten()
             .map(|reply| reply.voter.known.highest_epoch())
             .max();
+        // A promotion without the voters, or a restore, may have used an epoch that no responder knows.
+        let floor = (bid == Bid::Seize).then(|| Epoch(self.ctx.clock.wall_ms()));
         let epoch = next_epoch(
-            highest.unwrap_or_default(),
+            highest.max(floor).unwrap_or_default(),
             view.state().mesh.slot_of(self.ctx.cluster_id()),
         );
         Ok(Poll { claim, epoch, replies })

@@ -46,6 +46,13 @@ impl Handler for RestoreMesh {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        self.effects(view, Epoch(0))
+    }
+}
+
+impl RestoreMesh {
+    /// Returns the command's effects, with a new epoch above `floor`.
+    pub(crate) fn effects(&self, view: &View<'_>, floor: Epoch) -> Result<Effects, Rejection> {
         if let Some(known) = view.mesh.cluster(&self.cluster) {
             return Err(Rejection::AlreadyExists {
                 kind: Kind::Cluster.as_str().to_owned(),
@@ -53,7 +60,7 @@ impl Handler for RestoreMesh {
                 current: known.meta.etag(),
             });
         }
-        let (mesh, timeline) = fork_at_next_epoch(view, &self.mesh, &self.cluster, self.timeline)?;
+        let (mesh, timeline) = fork_at_next_epoch(view, &self.mesh, &self.cluster, self.timeline, floor)?;
         let mut effects = Effects::default().put(Record::Mesh(mesh.into()));
         if let Some(config) = view.mesh.config().filter(|config| config.witness.is_some()) {
             // A restored copy that called the original's witness would fence the original.
@@ -112,19 +119,27 @@ impl Handler for RecoverMesh {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let (mesh, timeline) = fork_at_next_epoch(view, &self.mesh, &self.cluster, self.timeline)?;
+        self.effects(view, Epoch(0))
+    }
+}
+
+impl RecoverMesh {
+    /// Returns the command's effects, with a new epoch above `floor`.
+    pub(crate) fn effects(&self, view: &View<'_>, floor: Epoch) -> Result<Effects, Rejection> {
+        let (mesh, timeline) = fork_at_next_epoch(view, &self.mesh, &self.cluster, self.timeline, floor)?;
         Ok(Effects::default()
             .put(Record::Mesh(mesh.into()))
             .event(Event::MeshRecovered(timeline)))
     }
 }
 
-/// Returns the mesh's record with a new timeline, forked at the current position with the next epoch.
+/// Returns the mesh's record with a new timeline, forked at the current position with the next epoch above `floor`.
 fn fork_at_next_epoch(
     view: &View<'_>,
     id: &MeshId,
     cluster: &ClusterId,
     timeline: TimelineId,
+    floor: Epoch,
 ) -> Result<(Mesh, Timeline), Rejection> {
     let before = view.mesh.mesh().ok_or(Rejection::MeshNotInitialized)?;
     if before.id != *id {
@@ -133,9 +148,10 @@ fn fork_at_next_epoch(
             id: id.to_string(),
         });
     }
+    let above = before.epoch().max(floor);
     let epoch = match view.mesh.topology() {
-        Some(_) => next_epoch(before.epoch(), view.mesh.slot_of(cluster)),
-        None => Epoch(before.epoch().0.saturating_add(1)),
+        Some(_) => next_epoch(above, view.mesh.slot_of(cluster)),
+        None => Epoch(above.0.saturating_add(1)),
     };
     fork(view, cluster, timeline, epoch)
 }

@@ -3,7 +3,7 @@
 use meshkit_raft::restore::Restore;
 use meshkit_raft::single::{OfflineNode, RecoveryRequest};
 use meshkit_raft::testing::{config, identity};
-use statemachine::{Position, RestoreMesh, Revision, Role};
+use statemachine::{Epoch, Position, RestoreMesh, Revision, Role};
 
 use super::*;
 
@@ -38,6 +38,7 @@ async fn recovery_fences_even_if_only_the_log_knows_the_other_cluster() {
         origin: init().origin,
         timeline: TimelineId(8),
         wall_ms: 1,
+        epoch_floor: Epoch(0),
     };
     standing.force_single(&*engines.log, &identity(1), recovered).unwrap();
     let node = Region::on("c1", vec![disks], config()).await.leader().await;
@@ -63,7 +64,7 @@ async fn restore_fences_and_begins_no_timeline() {
     };
     let proposal = request(command.into()).stamp(header.stamp);
     restore
-        .finish(&header, &[(NodeId(1), testing::endpoint(1))], proposal)
+        .finish(&header, &[(NodeId(1), testing::endpoint(1))], proposal, Epoch(0))
         .unwrap();
     let node = Region::on("c3", vec![disks], config()).await.leader().await;
     assert_fenced_until_promoted(&node, header.position, "mesh.restore").await;

@@ -1,10 +1,15 @@
 use meshkit_replication::failover::TakeOver;
 use statemachine::cluster::{self, FenceCause};
-use statemachine::{Epoch, Role};
+use statemachine::{Epoch, Role, next_epoch};
 use tokio::time::{Instant, sleep};
 
 use super::{assert_refused, at_most_one, emergency, overriding};
 use crate::world::{World, secs, soon};
+
+/// Returns true if an epoch has this slot, and is above the time at which the wall clocks start.
+fn is_new_epoch_of(slot: u64, epoch: Epoch) -> bool {
+    epoch.0 % 1024 == slot && epoch.0 > u64::from(b'a') * 3_600_000
+}
 
 #[tokio::test(start_paused = true)]
 async fn promotion_waits_for_the_lease_and_the_old_active_returns_with_a_tail() {
@@ -18,10 +23,8 @@ async fn promotion_waits_for_the_lease_and_the_old_active_returns_with_a_tail() 
         .await
         .unwrap();
     assert!(started.elapsed() < secs(7), "{:?}", started.elapsed());
-    assert_eq!(
-        (world.serving(), world.state("b").mesh.epoch()),
-        (vec!["b"], Epoch(1026))
-    );
+    assert_eq!(world.serving(), ["b"]);
+    assert!(is_new_epoch_of(2, world.state("b").mesh.epoch()));
     assert_refused(world.take_over("b", emergency()).await, "already_active", "`b`");
 
     world.heal();
@@ -71,7 +74,8 @@ async fn dry_run_states_the_loss_and_a_refusal_casts_no_vote() {
             "peers get no lease for 99 s; all browser sessions end",
         ]
     );
-    assert_eq!((preview.revision, preview.epoch), (world.revision("b"), Some(1026)));
+    assert_eq!(preview.revision, world.revision("b"));
+    assert!(is_new_epoch_of(2, Epoch(preview.epoch.unwrap())));
     assert_eq!(world.row("b", "b").why, "may lose writes");
     assert_refused(
         world.take_over("b", careful).await,
@@ -146,11 +150,12 @@ async fn active_reclaims_the_epoch_of_an_abandoned_promotion() {
     };
     let (result, ()) = tokio::join!(world.take_over("b", emergency()), lose_the_witness_vote);
     assert_refused(result, "no_takeover_quorum", "witness w:1");
+    let abandoned = world.state("b").cluster.vote().unwrap().epoch;
     world.stop("b", 1).await;
     world.heal();
     world.until(12, "a reclaim", || world.serving() == ["a"]).await;
     let mesh = world.state("a").mesh;
-    assert_eq!((mesh.epoch(), mesh.last_cut()), (Epoch(2049), None));
+    assert_eq!((mesh.epoch(), mesh.last_cut()), (next_epoch(abandoned, 1), None));
     assert_eq!(mesh.topology().unwrap().voters.version.0, mesh.term());
 }
 

@@ -4,7 +4,7 @@ use meshkit_replication::failover::TakeOver;
 use raft::restore::Restore;
 use raft::{Identity, testing};
 use statemachine::backup::{Decoder, Part};
-use statemachine::{FEATURE_LEVEL, NodeId, Request, RestoreMesh, Role, TimelineId};
+use statemachine::{Epoch, FEATURE_LEVEL, NodeId, Request, RestoreMesh, Role, TimelineId};
 use tokio::time::sleep;
 
 use super::{assert_refused, emergency, overriding};
@@ -13,12 +13,17 @@ use crate::world::{World, endpoint, id, secs};
 impl World {
     /// Starts the cluster `r` from a backup of `a`.
     async fn restore(&mut self) {
+        self.restore_as("r", Epoch(0)).await;
+    }
+
+    /// Starts a cluster from a backup of `a`, with the operator's floor for its epoch.
+    async fn restore_as(&mut self, name: &'static str, floor: Epoch) {
         let own = Identity {
-            cluster: id("r"),
+            cluster: id(name),
             ..testing::identity(1)
         };
         let mut backup = self.leader("a").raft.backup().await.unwrap();
-        let disks = self.disks.entry(("r", 1)).or_default();
+        let disks = self.disks.entry((name, 1)).or_default();
         let mut restore = Restore::begin(disks.log.open(), disks.state.open(), &own).unwrap();
         let (mut decoder, mut header) = (Decoder::new(), None);
         while let Some(piece) = backup.next().await.unwrap() {
@@ -41,11 +46,13 @@ impl World {
             conditions: Default::default(),
             command: command.into(),
         };
-        let (header, members) = (header.unwrap(), [(NodeId(1), endpoint("r", 1))]);
-        restore.finish(&header, &members, request.stamp(header.stamp)).unwrap();
-        self.start("r", 1).await;
-        self.elected("r").await;
-        self.report_level("r", 1, FEATURE_LEVEL).await;
+        let (header, members) = (header.unwrap(), [(NodeId(1), endpoint(name, 1))]);
+        restore
+            .finish(&header, &members, request.stamp(header.stamp), floor)
+            .unwrap();
+        self.start(name, 1).await;
+        self.elected(name).await;
+        self.report_level(name, 1, FEATURE_LEVEL).await;
     }
 }
 
@@ -106,4 +113,34 @@ async fn returning_clusters_follow_the_restored_one_and_store_their_tails() {
         }
         world.keeps_serving("r", 8).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_cluster_exceeds_the_epochs_that_its_backup_does_not_know() {
+    let mut world = World::witnessed(1).await;
+    world.restore().await;
+    world.isolate("r");
+    for (lost, successor) in [("a", "b"), ("b", "a")] {
+        world.keeps_serving(lost, 15).await;
+        world.isolate(lost);
+        world.take_over(successor, emergency()).await.unwrap();
+        world.heal();
+        world.isolate("r");
+    }
+    world.isolate("a");
+    world.isolate("b");
+    world.take_over("r", overriding()).await.unwrap();
+    let (used, restored) = (world.state("a").mesh.epoch(), world.state("r").mesh.epoch());
+    assert!(restored > used, "{restored} after {used}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn promotion_of_a_restored_cluster_exceeds_the_named_floor() {
+    let (mut world, floor) = (World::manual(1, &["b"]).await, Epoch(1 << 50));
+    world.restore_as("r", floor).await;
+    world.isolate("a");
+    world.isolate("b");
+    world.take_over("r", overriding()).await.unwrap();
+    assert!(world.state("r").mesh.epoch() > floor);
+    world.write("r", 1).await;
 }

@@ -44,7 +44,7 @@ fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {
     );
     assert!(shown.contains("LOSS"), "{shown}");
     writer.wait_for_writes();
-    fleet.wait_until_serving(1026);
+    fleet.wait_until_serving_above(1);
     assert!(!peers(&regions, 1).contains("cut-off"));
 
     regions.restart(0).unwrap();

@@ -62,15 +62,15 @@ impl Fleet {
             &format!("namespaces create orders --shards {SHARDS} --selector tier=edge --wait"),
         );
         let fleet = Self { log, _peers: peers };
-        fleet.wait_until_serving(1);
+        fleet.wait_until_serving_above(0);
         fleet
     }
 
-    /// Waits until every shard is served under a mesh epoch. Fails if a shard had two servers or its token went back.
-    pub fn wait_until_serving(&self, epoch: u64) {
+    /// Waits until every shard is served above a mesh epoch. Fails if a shard had two servers or its token went back.
+    pub fn wait_until_serving_above(&self, epoch: u64) {
         wait_until(2 * SOON, "all shards to be served", || {
             let serving = self.log.serving.lock().unwrap();
-            serving.values().filter(|token| token.mesh_epoch == epoch).count() == SHARDS
+            serving.values().filter(|token| token.mesh_epoch > epoch).count() == SHARDS
         })
         .unwrap();
         assert_eq!(*self.log.violations.lock().unwrap(), [""; 0]);
