@@ -1,6 +1,10 @@
 //! Advances namespace operations in batches: creates shards, deletes them, and moves them to match a new spec.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use raft::Error;
 use statemachine::{
@@ -44,6 +48,8 @@ pub(crate) struct Namespaces {
     next: Option<OperationId>,
     /// Tracks the outcomes of earlier moves.
     avoid: MoveBackoff,
+    /// For each deletion: its `served_until_ms`, and the mesh time at which this leader first saw that value.
+    deletions: BTreeMap<OperationId, (u64, u64)>,
 }
 
 impl Namespaces {
@@ -55,7 +61,26 @@ impl Namespaces {
             layout: None,
             next: None,
             avoid: MoveBackoff::default(),
+            deletions: BTreeMap::new(),
         }
+    }
+
+    /// Removes the deletions that would free a name while a lease on a deleted shard may still run.
+    ///
+    /// Apply knows only the current `presence.lease`, and counts from before the commit. This wait covers longer, older
+    /// leases, and those granted until the commit.
+    fn hold_back_deletions(&mut self, mesh: &MeshState, running: &mut Vec<(OperationId, NamespaceId)>, now_ms: u64) {
+        let seen = std::mem::take(&mut self.deletions);
+        running.retain(|(id, namespace)| {
+            let Some(until_ms) = mesh.operation(id).and_then(|operation| operation.terms.served_until_ms) else {
+                return true;
+            };
+            let earlier = seen.get(id).filter(|(earlier_ms, _)| *earlier_ms == until_ms);
+            let since_ms = earlier.map_or(now_ms, |(_, since_ms)| *since_ms);
+            self.deletions.insert(id.clone(), (until_ms, since_ms));
+            self.tracker.heartbeats().leases_expired(since_ms, now_ms)
+                || !ShapeNamespace::may_end_deletion(mesh, namespace)
+        });
     }
 }
 
@@ -78,6 +103,7 @@ impl Controller for Namespaces {
         let now_ms = node.handle.mesh_time_ms()?;
         // Runs even when idle, so that the outcome of an old move does not count against its target later.
         self.avoid.update_backoffs(&view.state().mesh, now_ms);
+        self.hold_back_deletions(&view.state().mesh, &mut running, now_ms);
         if running.is_empty() {
             return Ok(PassOutcome::Idle);
         }

@@ -53,6 +53,8 @@ pub struct HeartbeatResponse {
     pub lease_ms: u64,
     /// Time until the peer's next heartbeat, in ms.
     pub next_ms: u64,
+    /// Time after which any lease has expired, in ms.
+    pub longest_expiry_ms: u64,
 }
 
 impl HeartbeatTracker {
@@ -77,10 +79,15 @@ impl HeartbeatTracker {
             Health::Alive => every_ms,
             Health::Unknown | Health::Suspect | Health::Dead => table.terms().fast_interval_ms(),
         };
+        let longest_expiry_ms = table.longest_expiry_ms();
         if changed {
             inner.peer_condition_signal.notify_one();
         }
-        Some(HeartbeatResponse { lease_ms, next_ms })
+        Some(HeartbeatResponse {
+            lease_ms,
+            next_ms,
+            longest_expiry_ms,
+        })
     }
 
     /// Returns true if a suspect peer's last lease has expired. False if this node is not tracking heartbeats.
@@ -91,6 +98,15 @@ impl HeartbeatTracker {
             .table
             .as_ref()
             .is_some_and(|table| table.lease_expired(peer, stored, now_ms))
+    }
+
+    /// Returns true if every lease granted up to `since_ms` has expired. False if this node is not tracking heartbeats.
+    pub(crate) fn leases_expired(&self, since_ms: u64, now_ms: u64) -> bool {
+        let inner = self.0.lock();
+        inner
+            .table
+            .as_ref()
+            .is_some_and(|table| table.leases_expired(since_ms, now_ms))
     }
 
     /// Returns the latest heartbeat of every peer, or `None` if this node is not tracking heartbeats.
@@ -285,7 +301,10 @@ impl Controller for Presence {
         }
         self.is_current = false;
         let now_ms = node.handle.mesh_time_ms()?;
-        let terms = Terms::of(mesh.settings());
+        let terms = Terms {
+            lease_ms: self.leases.grantable_ms(&view, now_ms)?,
+            ..Terms::of(mesh.settings())
+        };
         let outstanding = OutstandingLeases {
             longest_ms: self.leases.longest_ms(&view, now_ms)?,
             forked_ms: self.fork_time.at_ms(&view)?,

@@ -14,6 +14,7 @@ impl ports::Presence for Presence {
         Some(HeartbeatLease {
             lease_ms: lease.lease_ms,
             next_ms: lease.next_ms,
+            longest_expiry_ms: lease.longest_expiry_ms,
         })
     }
 

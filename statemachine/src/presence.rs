@@ -14,7 +14,7 @@
 //! exempt: their silence is expected, and their shards must move anyway.
 //!
 //! After the history is forked at an earlier revision, leases may exist that it does not record. No lease is granted
-//! and no peer is declared dead until the longest possible lease has expired.
+//! and no peer is declared dead until the longest lease that the remaining history allows has expired.
 
 mod census;
 mod replaced;
@@ -31,7 +31,7 @@ pub use statemachine_rules::HOTTEST_MAX;
 use crate::{
     ClusterId, PeerId, Revision,
     clock::SLEW_MS_PER_S,
-    record::{Health, Settings, ShardId},
+    record::{Health, Settings, ShardId, definition},
 };
 
 /// Maximum number of telemetry values in a report.
@@ -74,6 +74,19 @@ impl Terms {
     pub fn expiry_ms(&self, lease_ms: u64) -> u64 {
         let real_ms = lease_ms.saturating_add(self.drift_ms);
         real_ms.saturating_add(real_ms.saturating_mul(SLEW_MS_PER_S).div_ceil(1_000))
+    }
+
+    /// Returns the maximum of the setting `presence.lease`.
+    #[must_use]
+    pub fn lease_max_ms() -> u64 {
+        definition("presence.lease").map_or(u64::MAX, |lease| lease.max)
+    }
+
+    /// Returns the time for which waits still allow for a longer lease after the setting is lowered: twice the maximum
+    /// validity of a lease. Mesh time may run ahead of the peers' clocks, and old terms apply until the leader's next pass.
+    #[must_use]
+    pub fn lookback_ms(&self) -> u64 {
+        Self::lease_max_ms().saturating_add(self.drift_ms).saturating_mul(2)
     }
 
     /// Returns the heartbeat interval. Several intervals fit into a lease, and into the suspicion timeout.
@@ -416,9 +429,16 @@ impl Table {
         }
     }
 
+    /// Returns the time after which any lease has expired, even one that was granted under earlier settings.
+    #[must_use]
+    pub fn longest_expiry_ms(&self) -> u64 {
+        self.terms.expiry_ms(self.outstanding.longest_ms)
+    }
+
     /// Returns true if every lease granted up to `since_ms` has expired.
-    fn leases_expired(&self, since_ms: u64, now_ms: u64) -> bool {
-        now_ms.saturating_sub(since_ms) >= self.terms.expiry_ms(self.outstanding.longest_ms)
+    #[must_use]
+    pub fn leases_expired(&self, since_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(since_ms) >= self.longest_expiry_ms()
     }
 
     /// Returns true if a responding peer was silent so recently that others may still be reconnecting.

@@ -5,6 +5,7 @@ mod by_peer;
 mod changes;
 mod credentials;
 mod load;
+mod losses;
 mod plans;
 mod records;
 mod scrub;
@@ -19,7 +20,7 @@ use imbl::{OrdMap, OrdSet, Vector};
 
 pub use self::load::{LoadError, Loader};
 pub use self::scrub::{Mismatch, RowScrubber};
-use self::{approvals::Approvals, plans::Plans, services::Services, shards::Shards};
+use self::{approvals::Approvals, losses::Losses, plans::Plans, services::Services, shards::Shards};
 use crate::{
     ClusterId, ClusterState, Epoch, Hash, OperationId, PeerId, Position, Revision, Stamp,
     codec::{self, Format},
@@ -81,6 +82,7 @@ pub struct MeshState {
     sessions: OrdMap<Hash, Row<Session>>,
     revocations: OrdMap<String, Row<Revocation>>,
     shards: Shards,
+    losses: Losses,
     plans: Plans,
     checkpoints: OrdMap<Revision, Row<Checkpoint>>,
     pub(crate) idempotency: idempotency::Table,

@@ -128,6 +128,7 @@ pub fn config(config: &Config) -> v1::Config {
         changed_at: Some(time(meta.changed_wall_ms)),
         rollback_of: config.rollback_of.map_or(0, |revision| revision.0),
         history_loss: None,
+        lease_change: None,
     }
 }
 

@@ -93,6 +93,8 @@ pub struct HeartbeatLease {
     pub lease_ms: u64,
     /// The delay until the next heartbeat, in ms.
     pub next_ms: u64,
+    /// The time after which any lease has expired, in ms, even one that was granted under earlier settings.
+    pub longest_expiry_ms: u64,
 }
 
 /// The planner and the load estimates, which only the leader has.

@@ -314,6 +314,18 @@ async fn hand_over_does_not_end_the_lease_pause_after_a_cut() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn longer_lease_is_granted_only_once_the_passive_cluster_has_the_setting() {
+    let fixture = Fixture::start().await;
+    let revision = || Some(fixture.mesh().position().revision);
+    fixture.hold(revision()).await;
+    let set = [("presence.lease".to_owned(), 30_000)].into();
+    fixture.commit(SetConfig { set, reset: Vec::new() }).await;
+    assert_eq!(fixture.lease_after(3).await, Some(10_000));
+    fixture.hold(revision()).await;
+    assert_eq!(fixture.lease_after(1).await, Some(30_000));
+}
+
+#[tokio::test(start_paused = true)]
 async fn retention_compacts_up_to_a_hold_and_further_once_it_ends() {
     let fixture = Fixture::start().await;
     let held = fixture.mesh().position().revision;

@@ -1,9 +1,11 @@
 //! Bounds the length of outstanding leases, which earlier leaders may have granted under older settings.
+//! Also bounds new leases by the length that a passive cluster would wait for after an emergency promotion.
 
 use raft::{Error, View};
 use statemachine::{
     Revision, TimelineId,
-    record::{Config, Kind, Record, Settings, definition},
+    presence::Terms,
+    record::{Config, Kind, Record, Settings},
 };
 
 /// Maximum number of settings changes searched for a longer lease.
@@ -15,9 +17,30 @@ pub(super) struct Leases {
     /// The settings version for which the cached value is valid, and its expiry in mesh time.
     valid_for: Option<(u64, u64)>,
     longest_ms: u64,
+    /// The last result of [`shortest_from`], with its settings version and revision.
+    grantable: Option<((u64, Revision), u64)>,
 }
 
 impl Leases {
+    /// Returns the lease to grant, in ms. A longer setting applies only once every passive cluster has it, or its
+    /// history hold has expired.
+    ///
+    /// # Errors
+    /// History could not be read.
+    pub fn grantable_ms(&mut self, view: &View, now_ms: u64) -> Result<u64, Error> {
+        let mesh = &view.state().mesh;
+        let Some((replicated, _)) = mesh.oldest_hold(now_ms) else {
+            return Ok(mesh.settings().presence_lease_ms);
+        };
+        let key = (mesh.config().map_or(0, |config| config.meta.version), replicated);
+        let lease_ms = match self.grantable {
+            Some((cached, lease_ms)) if cached == key => lease_ms,
+            Some(_) | None => shortest_from(view, replicated)?,
+        };
+        self.grantable = Some((key, lease_ms));
+        Ok(lease_ms)
+    }
+
     /// Returns the longest lease that may still be valid, in ms.
     ///
     /// # Errors
@@ -29,9 +52,8 @@ impl Leases {
             .valid_for
             .is_none_or(|(cached, until)| cached != version || until <= now_ms)
         {
-            let max_ms = definition("presence.lease").map_or(u64::MAX, |lease| lease.max);
-            let since_ms = now_ms.saturating_sub(lookback_ms(max_ms, mesh.settings().presence_drift_ms));
-            self.longest_ms = longest_since(view, since_ms, max_ms)?;
+            let since_ms = now_ms.saturating_sub(Terms::of(mesh.settings()).lookback_ms());
+            self.longest_ms = longest_since(view, since_ms, Terms::lease_max_ms())?;
             let now_in_force = self.longest_ms == mesh.settings().presence_lease_ms;
             // An older, longer lease is rechecked every second until it is too old to matter.
             let until_ms = if now_in_force {
@@ -43,12 +65,6 @@ impl Leases {
         }
         Ok(self.longest_ms)
     }
-}
-
-/// Returns how far back a settings change matters: twice the maximum validity of a lease. Mesh time may run ahead of
-/// the peers' drifting clocks, and old terms apply until the leader's next pass.
-fn lookback_ms(max_ms: u64, drift_ms: u64) -> u64 {
-    max_ms.saturating_add(drift_ms).saturating_mul(2)
 }
 
 /// Cache of the mesh time at which history was last cut: by a restore, a recovery or an emergency promotion.
@@ -129,6 +145,22 @@ impl SettingsHistory for View {
         };
         Ok(Some(settings.presence_lease_ms))
     }
+}
+
+/// Returns the shortest lease length in force at a retained revision from `from` on.
+fn shortest_from(history: &impl SettingsHistory, from: Revision) -> Result<u64, Error> {
+    let mut shortest_ms = history.lease_ms();
+    let Some(last) = history.last_change().filter(|last| *last > from) else {
+        return Ok(shortest_ms);
+    };
+    let changes = history
+        .changes_before(last)?
+        .into_iter()
+        .filter(|revision| *revision > from);
+    for revision in changes.chain([from]) {
+        shortest_ms = shortest_ms.min(history.lease_ms_at(revision)?.unwrap_or(u64::MAX));
+    }
+    Ok(shortest_ms)
 }
 
 /// Returns the longest lease length in force since `since_ms`, or `max_ms` if history cannot determine it.
@@ -252,6 +284,16 @@ mod tests {
             oldest: 1,
         };
         assert_eq!((longer.since(20), longer.since(60)), (30_000, 30_000));
+    }
+
+    #[test]
+    fn grantable_lease_is_the_shortest_that_a_passive_cluster_may_have() {
+        let several = Changes {
+            changes: vec![(1, 8_000), (30, 5_000), (40, 15_000), (50, 30_000)],
+            oldest: 1,
+        };
+        let from = |revision| shortest_from(&several, Revision(revision)).unwrap();
+        assert_eq!([20, 39, 40, 49, 50].map(from), [5_000, 5_000, 15_000, 15_000, 30_000]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{require_namespace_operation, reshape_namespace::cancel_reshape};
 use crate::{
-    Effects, Event, Handler, NamespaceId, OperationId, PeerId, Record, Rejection, View,
+    Effects, Event, Handler, MeshState, NamespaceId, OperationId, PeerId, Record, Rejection, View,
     plan::shards::{PlacementStatus, placement_status},
     presence::Terms,
     record::{
@@ -43,6 +43,13 @@ pub struct ShapeNamespace {
 }
 
 impl ShapeNamespace {
+    /// Returns true if the next batch of a deletion can free the namespace's name.
+    #[must_use]
+    pub fn may_end_deletion(mesh: &MeshState, namespace: &NamespaceId) -> bool {
+        let mut shards = mesh.shards_of(namespace).enumerate();
+        shards.all(|(index, shard)| index + 1 < BATCH_MAX && !may_be_served(mesh, shard))
+    }
+
     fn outdated(&self) -> Rejection {
         Rejection::OperationMoved {
             operation: self.operation.clone(),
@@ -138,7 +145,7 @@ impl Handler for ShapeNamespace {
                 let shards: Vec<_> = view.mesh.shards_of(id).take(BATCH_MAX).collect();
                 let count = u32::try_from(shards.len()).unwrap_or(u32::MAX);
                 let mut next = before.clone();
-                if shards.iter().any(|shard| may_be_served(view, shard)) {
+                if shards.iter().any(|shard| may_be_served(view.mesh, shard)) {
                     let terms = Terms::of(view.mesh.settings());
                     let until_ms = view.stamp.mesh_time_ms.saturating_add(terms.expiry_ms(terms.lease_ms));
                     next.terms.served_until_ms = Some(until_ms);
@@ -180,16 +187,16 @@ impl Handler for ShapeNamespace {
 }
 
 /// Returns true if the owner may still serve a deleted shard under an unexpired lease.
-fn may_be_served(view: &View<'_>, shard: &Shard) -> bool {
-    let owner = shard.owner.as_ref().and_then(|owner| view.mesh.peer(owner));
+fn may_be_served(mesh: &MeshState, shard: &Shard) -> bool {
+    let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
     owner.is_some_and(|owner| match owner.health {
         Health::Alive | Health::Suspect => true,
         Health::Unknown | Health::Dead => false,
     })
 }
 
-/// Returns true if all leases on the shards that an operation deleted have expired. Until then the namespace keeps its
-/// name, so that no new shard gets the id of one that is still served.
+/// Returns true if the lease that was set when an operation deleted its shards has expired. Until then the namespace keeps
+/// its name, so that no new shard gets the id of one that is still served. The leader also waits for longer, older leases.
 #[must_use]
 pub fn have_leases_expired(operation: &Operation, now_ms: u64) -> bool {
     operation

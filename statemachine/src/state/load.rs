@@ -145,6 +145,7 @@ impl Loader {
         } = head;
         let mesh = &mut self.state.mesh;
         mesh.position = position;
+        mesh.losses.loaded_at = position.revision;
         mesh.stamp = stamp;
         mesh.chain = chain;
         mesh.vector = vector

@@ -17,6 +17,7 @@ impl MeshState {
         // The unit that raises the level is still encoded at the previous level.
         let level = self.feature_level();
         for change in unit.changes() {
+            self.index_loss(change, &unit);
             self.commit_change(change, &unit, level, rows);
         }
         self.position = unit.position;

@@ -1,5 +1,7 @@
 //! `ConfigService`
 
+mod lease_change;
+
 use std::collections::BTreeSet;
 
 use proto::v1::{self, config_service_server::ConfigService};
@@ -90,7 +92,7 @@ impl ConfigService for Api {
             Ok(command.into())
         };
         let response = self.core.mutate(request, command).await?;
-        Ok(self.with_history_loss(&call, before, response).await)
+        Ok(self.with_consequences(&call, before, response).await)
     }
 
     async fn list_config_versions(
@@ -118,13 +120,13 @@ impl ConfigService for Api {
             Ok(RollbackConfig { to, overrides }.into())
         };
         let response = self.core.mutate(request, command).await?;
-        Ok(self.with_history_loss(&call, before, response).await)
+        Ok(self.with_consequences(&call, before, response).await)
     }
 }
 
 impl Api {
-    /// Adds the history that a settings change deletes to its response. A replayed request deletes nothing more.
-    async fn with_history_loss(
+    /// Adds the deleted history and the effect of a new lease to the response. A replayed request changes nothing more.
+    async fn with_consequences(
         &self,
         call: &Call,
         before: View,
@@ -135,6 +137,7 @@ impl Api {
         }
         let items = response.get_ref().items.iter();
         let after = Settings::from_overrides(&items.map(|item| (item.name.clone(), item.value)).collect());
+        response.get_mut().lease_change = lease_change::describe(&before.state().mesh, &after);
         response.get_mut().history_loss = self
             .history_loss(call, before, RetainedHistory::BySettings(after.into()))
             .await;

@@ -1,6 +1,7 @@
 //! `PresenceService`
 
 mod hottest;
+mod outdated;
 mod shard_loads;
 
 use std::collections::BTreeMap;
@@ -10,15 +11,16 @@ use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
     presence::{
         Condition, HeartbeatState, MassSilence, ReplicatedHealth, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX,
+        Terms,
     },
     record::{Health, Peer, Topology},
 };
 use tonic::{Request, Response, Status};
 
+use self::outdated::PeerView;
 use super::{Api, ServiceRequest};
 use crate::{
     Error,
-    ports::HeartbeatLease,
     read::{cursor::Filter, paging::Page},
     telemetry::metrics::HeartbeatLabels,
     wire::{convert, headers},
@@ -72,19 +74,8 @@ impl Api {
         })?;
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
-        let beat = self
-            .core
-            .presence
-            .beat(&id, ReplicatedHealth::of(peer), received_ms, report);
-        let Some(HeartbeatLease { lease_ms, next_ms }) = beat else {
-            return Err(raft::Error::unavailable(
-                "this node has just become the leader and does not accept heartbeats yet",
-            )
-            .into());
-        };
-        let lease = if lease_ms > 0 { "renewed" } else { "none" };
-        let labels = HeartbeatLabels { lease };
-        self.core.metrics.heartbeats.get_or_create(&labels).inc();
+        let peer_view = self.peer_view(&rpc.call, &view, peer, report.seen_revision).await?;
+        let (lease_ms, next_ms) = self.grant_lease(mesh, peer, peer_view, received_ms, report)?;
         let revision = view.position().revision;
         let response = v1::HeartbeatResponse {
             lease: Some(convert::duration(lease_ms)),
@@ -96,6 +87,51 @@ impl Api {
             hottest_not_owned,
         };
         Ok(self.respond_at(revision, response))
+    }
+
+    /// Records a heartbeat. Returns the lease and the delay until the next heartbeat, in ms.
+    fn grant_lease(
+        &self,
+        mesh: &MeshState,
+        peer: &Peer,
+        peer_view: PeerView,
+        received_ms: u64,
+        report: Report,
+    ) -> Result<(u64, u64), Error> {
+        let count = |lease| {
+            self.core
+                .metrics
+                .heartbeats
+                .get_or_create(&HeartbeatLabels { lease })
+                .inc()
+        };
+        let terms = Terms::of(mesh.settings());
+        if let PeerView::OutdatedSince(since_ms) = peer_view
+            && received_ms.saturating_sub(since_ms) >= terms.lease_ms
+        {
+            // The peer cannot serve, so it counts as silent. Its shards move once it is declared dead.
+            count("outdated_view");
+            return Ok((0, terms.heartbeat_interval_ms()));
+        }
+        let beat = self
+            .core
+            .presence
+            .beat(&peer.id, ReplicatedHealth::of(peer), received_ms, report);
+        let beat = beat.ok_or_else(|| {
+            raft::Error::unavailable("this node has just become the leader and does not accept heartbeats yet")
+        })?;
+        let since_ms = match peer_view {
+            PeerView::Current => None,
+            PeerView::OutdatedSince(since_ms) => Some(since_ms),
+            // Its lease lapses once. The next one is then valid only for a view at `view_revision`.
+            PeerView::Unreported => {
+                mesh.first_unilateral_loss_since(&peer.id, received_ms.saturating_sub(beat.longest_expiry_ms))
+            }
+        };
+        let used_ms = since_ms.map_or(0, |since_ms| received_ms.saturating_sub(since_ms));
+        let lease_ms = beat.lease_ms.saturating_sub(used_ms);
+        count(if lease_ms > 0 { "renewed" } else { "none" });
+        Ok((lease_ms, beat.next_ms))
     }
 
     /// Returns true if no shard is moving to the peer, and none can move away from it.

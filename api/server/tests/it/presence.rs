@@ -1,12 +1,15 @@
 //! Load and hand-over in heartbeats, and the reads that show them.
 
+use std::time::Duration;
+
 use raft::{env::Clock as _, testing::SystemClock};
 use serde_json::{Value, json};
-use statemachine::{ObservePeers, PeerId, record::Health};
+use statemachine::{ObservePeers, PeerId, ShapeNamespace, record::Health};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     shards::{get, hold, populated, propose},
-    world::{READ, TestResponse, World},
+    world::{ADMIN, READ, TestResponse, World},
 };
 
 /// Returns four live peers. `p2` owns shards 1, 5 and 9 of `orders`.
@@ -26,6 +29,115 @@ pub async fn beat(world: &World, peer: &str, body: Value) -> TestResponse {
     let bearer = format!("Bearer {}", world.sign(&claims));
     request.headers_mut().insert("authorization", bearer.parse().unwrap());
     world.h1(1, None, request).await
+}
+
+fn revision(world: &World) -> u64 {
+    world.leader().handle.view().position().revision.0
+}
+
+/// Returns the lease for a view at `seen`, in seconds.
+async fn lease(world: &World, peer: &str, seen: u64) -> f64 {
+    let response = beat(world, peer, json!({ "seenRevision": seen })).await.expect(200);
+    let lease = response["lease"].as_str().unwrap();
+    lease.trim_end_matches('s').parse().unwrap()
+}
+
+/// Sends heartbeats until the lease for a view at `seen` is below `seconds`, and returns it.
+async fn lease_below(world: &World, peer: &str, seen: u64, seconds: f64) -> f64 {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    loop {
+        let lease = lease(world, peer, seen).await;
+        if lease < seconds {
+            return lease;
+        }
+        assert!(Instant::now() < deadline, "{peer} keeps a lease of {lease} s");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn change(world: &World, verb: &str, path: &str, body: Option<Value>) -> Value {
+    world
+        .call(ADMIN, verb, &format!("/meshkit/{path}"), body)
+        .await
+        .expect(200)
+}
+
+async fn observe(world: &World, peer: &str, from: Health, to: Health) {
+    let seen = vec![(PeerId::new(peer).unwrap(), from, to)];
+    propose(world, ObservePeers { seen }.into()).await;
+}
+
+/// Moves a shard to `p5`, which sends no heartbeats, so the move skips its first step.
+async fn move_away(world: &World, shard: &str) -> Value {
+    change(
+        world,
+        "POST",
+        &format!("shards/{shard}:move"),
+        Some(json!({ "to": "p5" })),
+    )
+    .await
+}
+
+#[tokio::test]
+async fn lease_ends_for_a_view_that_lacks_any_kind_of_loss() {
+    let world = alive().await;
+    world.register("p5").await;
+    let etag = get(&world, "/meshkit/config").await["etag"].clone();
+    let patch = json!({ "settings": { "presence.lease": "1s" }, "ifMatch": etag });
+    let config = change(&world, "PATCH", "config", Some(patch)).await;
+    assert_eq!(config["leaseChange"]["takesEffectAfter"], "122s");
+    let before = revision(&world);
+    // A shard of p2 is disabled and enabled, which only raises its token.
+    hold(&world, "orders/1", "disable").await;
+    hold(&world, "orders/1", "enable").await;
+    // p4 loses a shard while it is dead, and returns.
+    observe(&world, "p4", Health::Alive, Health::Dead).await;
+    assert_eq!(move_away(&world, "orders/3").await["owner"], "p5");
+    observe(&world, "p4", Health::Dead, Health::Alive).await;
+    // p1 must stop a shard.
+    assert_eq!(move_away(&world, "orders/0").await["moving"]["step"], "STOPPING");
+    for peer in ["p2", "p4", "p1"] {
+        lease_below(&world, peer, before, 0.001).await;
+    }
+    // p3 has lost nothing until its other namespace is deleted.
+    hold(&world, "orders/2", "pause").await;
+    assert!(lease(&world, "p3", before).await >= 10.0);
+    let deleted = change(&world, "DELETE", "namespaces/users?force=true&confirm=users", None).await;
+    let shape = ShapeNamespace {
+        operation: deleted["operation"].as_str().unwrap().parse().unwrap(),
+        done: 0,
+        placements: Vec::new(),
+    };
+    propose(&world, shape.into()).await;
+    lease_below(&world, "p3", before, 0.001).await;
+    for peer in ["p1", "p2", "p3", "p4"] {
+        assert!(lease(&world, peer, revision(&world)).await >= 10.0, "{peer}");
+    }
+}
+
+#[tokio::test]
+async fn lease_of_a_lagging_view_counts_from_the_first_loss_that_it_lacks() {
+    let world = alive().await;
+    let before = revision(&world);
+    hold(&world, "orders/1", "disable").await;
+    let between = revision(&world);
+    assert!(lease_below(&world, "p2", before, 9.5).await > 0.0);
+    hold(&world, "orders/5", "disable").await;
+    let (newer, older) = (lease(&world, "p2", between).await, lease(&world, "p2", before).await);
+    assert!(older < 9.5 && newer >= older + 0.5, "{older} s and {newer} s");
+}
+
+#[tokio::test]
+async fn lease_without_a_reported_view_runs_out_only_after_an_unacknowledged_loss() {
+    let world = alive().await;
+    world.register("p5").await;
+    move_away(&world, "orders/0").await;
+    hold(&world, "orders/1", "disable").await;
+    // A revision of another history counts as no report.
+    for seen in [0, revision(&world) + 1_000] {
+        lease_below(&world, "p2", seen, 10.0).await;
+        assert!(lease(&world, "p1", seen).await >= 10.0);
+    }
 }
 
 fn hot(shard: u32, load: u64) -> Value {

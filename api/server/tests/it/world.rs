@@ -115,10 +115,12 @@ impl Default for TestPresence {
 
 impl Presence for TestPresence {
     fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatLease> {
-        let lease_ms = self.0.lock().record_heartbeat(peer, known, received_ms, report);
+        let mut table = self.0.lock();
+        let lease_ms = table.record_heartbeat(peer, known, received_ms, report);
         Some(HeartbeatLease {
             lease_ms,
             next_ms: 1_000,
+            longest_expiry_ms: table.longest_expiry_ms(),
         })
     }
 

@@ -1,6 +1,8 @@
 //! Live peers send heartbeats, serve under leases and hand shards over. Meanwhile peers leave, die and fall
 //! silent together, and leaders are killed. Two peers must never serve one shard.
 
+mod leases;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
