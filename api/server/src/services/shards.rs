@@ -177,11 +177,13 @@ impl ShardService for Api {
         request: Request<v1::AcknowledgeMoveRequest>,
     ) -> Result<Response<v1::Shard>, Status> {
         let call = Call::of(&request)?;
+        let allowed = self.check_peer_of_namespace(&call, &request.get_ref().namespace).await;
         let command = |message: v1::AcknowledgeMoveRequest| {
             // Another process may have taken the name while the body was read.
             self.core
                 .check_owns_peer_id(&call, &self.core.handle.view().state().mesh)?;
-            Ok(acknowledgement(&call, &message)?.into())
+            let command = acknowledgement(&call, &message)?;
+            allowed.map(|()| command.into())
         };
         self.core
             .mutate(request, command)
@@ -265,6 +267,32 @@ fn acknowledgement(call: &Call, message: &v1::AcknowledgeMoveRequest) -> Result<
 }
 
 impl Api {
+    /// Refuses a peer that cannot hold shards of a namespace. Apply's rejection would take a revision, and name the peers
+    /// and tokens of another service.
+    async fn check_peer_of_namespace(&self, call: &Call, namespace: &str) -> Result<(), Error> {
+        let (Some(caller), Ok(id)) = (&call.principal.peer, namespace_id("namespace", namespace)) else {
+            // `acknowledgement` refuses these requests.
+            return Ok(());
+        };
+        let is_allowed = |view: &View| -> Result<bool, Error> {
+            let mesh = &view.state().mesh;
+            let namespace = require_namespace(mesh, &id)?;
+            Ok(mesh.peer(caller).is_some_and(|peer| namespace.allows_service_of(peer)))
+        };
+        // This node's state may lag, so only a current one justifies a refusal.
+        if matches!(is_allowed(&self.core.handle.view()), Ok(true))
+            || is_allowed(&self.core.read_active(call.deadline).await?)?
+        {
+            return Ok(());
+        }
+        let error = Error::scope_missing(
+            Scope::Peer,
+            &format!("peer {caller} cannot hold shards of namespace `{id}`"),
+        )
+        .hint("a peer acknowledges only moves in the namespaces of its own service");
+        Err(self.core.deny(call, format!("namespace/{id}"), error))
+    }
+
     /// Builds the command that cancels a shard's current move. If there is no move, it builds one that apply rejects,
     /// because only apply can recognise a retry.
     async fn cancel_command(&self, call: &Call, namespace: &str, index: u32) -> Result<EndMoveStep, Error> {

@@ -149,3 +149,35 @@ async fn namespace_recreated_for_another_service_is_hidden_in_both_directions() 
         .await
         .refused(410, "compacted");
 }
+
+#[tokio::test]
+async fn acknowledging_a_move_of_another_service_is_refused_before_apply() {
+    let world = World::one().await;
+    serve(&world, "carts", "shop", "EXCLUSIVE").await;
+    serve(&world, "bills", "billing", "EXCLUSIVE").await;
+    let admin = Caller::admin(&world);
+    let target = admin.join("shop", "target", 2).await;
+    let seen = vec![("target".parse().unwrap(), Health::Unknown, Health::Alive)];
+    propose(&world, ObservePeers { seen }.into()).await;
+    let shard = admin
+        .post("/meshkit/shards/carts/0:move", json!({ "to": "target" }))
+        .await
+        .expect(200);
+    let body = json!({ "begun": shard["moving"]["begun"], "step": "PREPARING", "token": shard["token"] });
+
+    let stranger = admin.join("billing", "billing", 1).await;
+    let position = || world.leader().handle.view().position();
+    let before = position();
+    for caller in [stranger.clone(), stranger.with("mesh-dry-run", "true")] {
+        let response = caller.post("/meshkit/shards/carts/0:acknowledge", body.clone()).await;
+        let problem = response.refused(403, "scope_missing").to_string();
+        assert!(!problem.contains("target") && !problem.contains("shop"), "{problem}");
+    }
+    let missing = stranger.post("/meshkit/shards/none/0:acknowledge", body.clone()).await;
+    missing.refused(404, "not_found");
+    assert_eq!(position(), before);
+    target
+        .post("/meshkit/shards/carts/0:acknowledge", body)
+        .await
+        .expect(200);
+}
