@@ -96,6 +96,16 @@ def test_response_after_the_cluster_lease_is_not_trusted(node: FakeNode) -> None
         assert client.cordon_peer().id == "confirmed"
 
 
+def test_suspend_during_a_call_counts_against_the_cluster_lease(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("meshkit._transport.attempt.LEASE_CLOCK", lambda: 7200 * len(node.requests["CordonPeer"]))
+    node.reply("CordonPeer", v1.Peer(id="late"), headers={"mesh-lease-ms": "3600000"})
+    node.reply("CordonPeer", v1.Peer(id="confirmed"))
+    with Client(node.context()) as client:
+        assert client.cordon_peer().id == "confirmed"
+
+
 def test_refused_token_is_read_again_from_its_file(node: FakeNode, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("old")
     with Client(node.context(token_file=tmp_path / "token")) as client:

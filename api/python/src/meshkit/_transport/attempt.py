@@ -11,6 +11,7 @@ from google.protobuf.message import DecodeError, Message
 from grpc import ChannelConnectivity
 
 from meshkit import v1
+from meshkit._clock import LEASE_CLOCK
 from meshkit._errors import MeshError
 from meshkit._tasks import within
 from meshkit._transport.failure import Failure, Headers, Outcome, from_status, parse_binary, unconfirmed, unsent
@@ -49,15 +50,15 @@ class Attempt(Generic[M]):
         with self._translate_errors():
             await self._connect(deadline)
             method: _UnaryMethod = self._connection.channel.unary_unary(self._rpc.path)
-            began = monotonic()
-            call = method(request.SerializeToString(), timeout=deadline - began, metadata=self._metadata())
+            began = LEASE_CLOCK()
+            call = method(request.SerializeToString(), timeout=deadline - monotonic(), metadata=self._metadata())
             self.response = self._rpc.response.FromString(await call)
             headers = _headers(await call.initial_metadata())
         self._accept(headers)
         lease_ms = _number(headers, "mesh-lease-ms")
         has_key = getattr(request, "idempotency_key", "") or self._options.idempotency_key
         # The lease counts from the request's arrival. Each of the two clocks may be off by 1 %.
-        if has_key and lease_ms is not None and (monotonic() - began) * 1000 > lease_ms * 99 / 101:
+        if has_key and lease_ms is not None and (LEASE_CLOCK() - began) * 1000 > lease_ms * 99 / 101:
             raise unconfirmed(f"{self._endpoint} responded after its cluster's lease may have ended")
 
     async def open(self, request: Message, deadline: float) -> None:
