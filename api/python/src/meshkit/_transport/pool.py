@@ -46,7 +46,8 @@ def _target(authority: str, addresses: tuple[str, ...]) -> str:
     """Returns a gRPC target that needs no lookup. `addresses` is empty if the authority has an IP address."""
     port = authority.rpartition(":")[2]
     if not addresses:
-        return f"dns:///{authority}"
+        # The target is a URI, in which the sign before a zone needs an escape.
+        return "dns:///" + authority.replace("%", "%25")
     if not any(":" in address for address in addresses):
         return "ipv4:" + ",".join(f"{address}:{port}" for address in addresses)
     return "ipv6:" + ",".join(f"[{address if ':' in address else '::ffff:' + address}]:{port}" for address in addresses)
