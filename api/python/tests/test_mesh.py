@@ -101,3 +101,18 @@ def test_router_agrees_with_the_node_and_restarts_from_its_cache_with_mtls(tmp_p
             mesh.start()
             client.patch_peer(v1.PatchPeerRequest(id=before.peer, endpoints=["moved:80"]))
             wait_for(lambda: router.owner("key") == before._replace(endpoints=("moved:80",), believed=False))
+
+
+def test_router_only_believes_a_node_without_a_leader(tmp_path: Path) -> None:
+    with DevMesh(tmp_path, "--nodes", "3") as mesh:
+        with Client(mesh.context) as client:
+            register(client, "owner", 1)
+        mesh.cli("namespaces", "create", "orders", "--shards", "1", "--wait")
+        context = replace(Context.load(mesh.context), endpoints=(mesh.nodes[0]["api"],))
+        with Router.connect("orders", context=context, timeout=PATIENCE) as router:
+            wait_for(lambda: not router.owner("key").believed)
+            mesh.kill(1)
+            mesh.kill(2)
+            wait_for(lambda: router.owner("key").believed, timeout=30)
+            mesh.start(1)
+            wait_for(lambda: not router.owner("key").believed)

@@ -30,6 +30,7 @@ use tonic::body::Body;
 
 use self::{
     confinement::ConfinedTarget,
+    contact::Contact,
     existence::RequiredRecords,
     filter::{WatchFilter, WatchOptions},
     snapshot::Snapshot,
@@ -167,13 +168,16 @@ async fn start(
         return Err(Error::new(Code::TokenMismatch, "the token is the cursor of a list")
             .with(|problem| problem.field = "token".to_owned()));
     }
-    contact::check(core).await?;
+    let contact = contact::check(core).await?;
     if let Err(error) = wait_for_position(core, position, call.deadline).await {
         // This cluster has not reached the token's position, but the active cluster may be able to resume from it.
         if error.code() == Code::Future {
             core.check_not_standby()?;
         }
         return Err(error);
+    }
+    if contact == Contact::Unconfirmed {
+        return Err(contact::unconfirmed_error(core));
     }
     Ok((core.handle.view(), Some(position)))
 }

@@ -18,6 +18,24 @@ const PEERS: &str = "/meshkit/peers:watch";
 const SHARDS: &str = "/meshkit/shards:watch?snapshot=true";
 
 #[tokio::test]
+async fn follower_without_a_leader_ends_its_watches_and_resumes_none() {
+    let world = World::with_partitions().await;
+    let follower = world.follower_number();
+    let mut events = Events::of(&world, follower, PEERS).await;
+    events.next_non_progress().await;
+    (1..=3).for_each(|node| world.network.partition(follower, node));
+    let end = tokio::time::timeout(Duration::from_secs(20), events.next_non_progress()).await;
+    let problem = end.expect("the watch goes on").data;
+    assert_eq!(problem["code"], "unavailable");
+    let resume = format!("{PEERS}?token={}", problem["token"].as_str().unwrap());
+    world
+        .at(follower, OBSERVE, "GET", &resume, None)
+        .await
+        .refused(503, "unavailable");
+    Events::of(&world, world.leader_number(), &resume).await;
+}
+
+#[tokio::test]
 async fn retryable_refusal_is_an_error_event_only_for_the_watch_of_a_session() {
     let world = World::one().await;
     let browser = Browser::sign_in(&world, 1, OBSERVE).await;

@@ -1,5 +1,5 @@
-//! A node with watchers is partitioned for longer than the other nodes' logs reach back. Its watchers wait.
-//! New watches get `future` if they bring a newer token, and `unavailable` if they bring none. After the partition
+//! A node with watchers is partitioned for longer than the other nodes' logs reach back. It ends their streams.
+//! New watches get `future` if they bring a newer token, and otherwise `unavailable`. After the partition
 //! heals, the node installs a snapshot. Each watcher then gets exactly the missed changes, or `compacted`.
 
 use std::{fs, thread, time::Duration};
@@ -182,8 +182,13 @@ fn watchers_of_a_partitioned_node_miss_nothing() {
         watcher.goes_to(&parted.mesh, node);
         let refused = wait_until(SOON, "a refusal", || !watcher.refusals().is_empty());
         refused.unwrap();
+        assert_eq!(watcher.refusals()[0], "future");
     }
-    assert!(attached.iter().all(|watcher| watcher.reached() == parted.at));
+    // The node ends their streams, and refuses to resume them.
+    for watcher in &attached {
+        wait_until(SOON, "an ended stream", || watcher.refusals().len() >= 2).unwrap();
+        assert_eq!(watcher.reached(), parted.at);
+    }
     // A new watch does not start from possibly stale state.
     let refused = late.refusals();
     assert!(
@@ -199,9 +204,8 @@ fn watchers_of_a_partitioned_node_miss_nothing() {
         load.end();
     }
     for watcher in &attached {
-        assert_eq!(watcher.streams(), 1, "{} had to connect again", watcher.name);
         assert!(
-            watcher.refusals().is_empty(),
+            watcher.refusals().iter().all(|code| code == "unavailable"),
             "{}: {:?}",
             watcher.name,
             watcher.refusals()
@@ -209,7 +213,12 @@ fn watchers_of_a_partitioned_node_miss_nothing() {
     }
     for watcher in &comes {
         assert!(
-            watcher.refusals().iter().all(|code| code == "future"),
+            // The node may catch up before its own link to the leader is back.
+            watcher
+                .refusals()
+                .iter()
+                .skip_while(|code| *code == "future")
+                .all(|code| code == "unavailable"),
             "{:?}",
             watcher.refusals()
         );
