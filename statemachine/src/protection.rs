@@ -12,6 +12,8 @@ use crate::{
 
 /// The feature level from which the rows marked with this constant apply.
 pub(crate) const EXTENDED_RULES_LEVEL: u32 = 3;
+/// The feature level from which a cordon and moves that empty a peer count as a drain.
+const MANUAL_DRAIN_LEVEL: u32 = 4;
 
 /// Actions that can have the effect that another rule protects: the action, the rule, and the first feature level at
 /// which it applies.
@@ -60,7 +62,10 @@ pub const UNPROTECTED: &[(&str, &str)] = &[
     ),
     ("peers.join", "adds capacity, as `peers.register` does"),
     ("peers.leave", "reports that the caller has already stopped"),
-    ("peers.cordon", "leaves every shard where it is"),
+    (
+        "peers.cordon",
+        "leaves every shard where it is; `peers.drain` applies if the peer owns none",
+    ),
     ("peers.uncordon", "puts a peer back into service"),
     ("peers.undrain", "puts a peer back into service"),
     ("rebalance.plan", "moves nothing until the plan is approved"),
@@ -124,6 +129,29 @@ pub fn approvers(mesh: &MeshState, action: &str) -> Approvers {
     implied
         .map(|(_, rule, _)| settings.approvers(rule, level))
         .fold(settings.approvers(action, level), Approvers::max)
+}
+
+/// Returns the approvers of a failover. It promotes one cluster and demotes another, so both rules apply.
+pub(crate) fn approvers_of_failover(mesh: &MeshState) -> Approvers {
+    approvers(mesh, "clusters.promote").max(approvers(mesh, "clusters.demote"))
+}
+
+/// Returns the approvers that an action needs on a cluster that cannot stage requests.
+#[must_use]
+pub fn endorsers(mesh: &MeshState, action: &str) -> Approvers {
+    match action {
+        "clusters.promote" => approvers_of_failover(mesh),
+        _ => approvers(mesh, action),
+    }
+}
+
+/// Returns the approvers of an action that may be part of a drain by hand: a cordon and moves, in either order.
+pub(crate) fn approvers_of_manual_drain(mesh: &MeshState, action: &str, is_part: bool) -> Approvers {
+    let own = approvers(mesh, action);
+    match is_part && mesh.feature_level() >= MANUAL_DRAIN_LEVEL {
+        true => own.max(approvers(mesh, "peers.drain")),
+        false => own,
+    }
 }
 
 /// Returns the approvers that a change of settings needs, in addition to the rule for changing settings. `after` holds

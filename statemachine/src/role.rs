@@ -70,20 +70,16 @@ impl Inactivity {
     }
 
     pub(crate) fn hint(self, cluster: Option<&ClusterId>, active: Option<&ClusterId>) -> String {
-        let id = cluster.map_or("ID", ClusterId::as_str);
-        let promote = format!("mesh clusters promote {id} --emergency");
+        let in_cluster = cluster.map_or_else(String::new, |id| format!(" --in-cluster {id}"));
+        let status = format!("`mesh replication status{in_cluster}`");
         match (self, active) {
             (Self::Empty, _) => "use the active cluster; `mesh replication status` shows the seeding".to_owned(),
             (Self::Passive | Self::Fenced, Some(active)) => {
-                format!("send the request to `{active}`; if that cluster is lost, run `{promote} --dry-run`")
+                format!("send the request to `{active}`; if it does not respond, {status} shows the next step")
             }
-            (Self::Passive | Self::Fenced, None) => {
-                format!("check `mesh replication status`; if no cluster is active, run `{promote} --dry-run`")
+            (Self::Passive | Self::Fenced, None) | (Self::NoLease | Self::AwaitsContact, _) => {
+                format!("{status} shows the cause and the next step")
             }
-            (Self::NoLease | Self::AwaitsContact, _) => format!(
-                "check `mesh replication status`; if the other regions are lost, run `{promote} --fencing manual \
-                 --dry-run`"
-            ),
         }
     }
 }
@@ -142,7 +138,7 @@ impl State {
     /// # Errors
     /// [`Rejection::SecondPersonNeeded`] if too few persons other than `actor` have endorsed the action.
     pub fn check_endorsed(&self, action: &str, target: &str, actor: &str, wall_ms: u64) -> Result<(), Rejection> {
-        let approvers = protection::approvers(&self.mesh, action).count();
+        let approvers = protection::endorsers(&self.mesh, action).count();
         let others = self.cluster.endorsers(action, target, wall_ms);
         let others = others.filter(|other| *other != actor && protection::are_comparable(actor, other));
         let mut endorsers: Vec<String> = others.map(str::to_owned).collect();

@@ -17,12 +17,14 @@ use crate::{
 pub const STAGED_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of records that a staged request may change. Its own record changes in the same unit.
 const CHANGES_MAX: usize = crate::CHANGES_MAX - 3;
+/// The feature level from which a repeated request replaces the reason and the ticket of the pending one.
+const AMEND_LEVEL: u32 = 4;
 
 /// The result of applying the approval rules to a request.
 pub(crate) enum StagingResult {
     /// It takes effect at once.
     Immediate(Effects),
-    /// It waits for approval. The effects are empty if the same requester already has the same request pending.
+    /// It waits for approval. If the same requester already has the same request pending, the effects only amend it.
     AwaitingApproval(ApprovalId, Effects),
 }
 
@@ -93,7 +95,7 @@ pub(crate) fn stage(
     if let Some(existing) = view.mesh.pending_approvals().filter(same).find(fresh) {
         return Ok(StagingResult::AwaitingApproval(
             existing.id.clone(),
-            Effects::unchanged(),
+            amend(view, existing)?,
         ));
     }
     let settings = view.mesh.settings();
@@ -132,6 +134,26 @@ pub(crate) fn stage(
         .event(Event::ApprovalRequested(id.clone()))
         .put(Record::Approval(approval.into()));
     Ok(StagingResult::AwaitingApproval(id, effects))
+}
+
+/// Gives a pending request the reason and the ticket of its repetition. Approvals of the earlier wording no longer count.
+fn amend(view: &View<'_>, pending: &Approval) -> Result<Effects, Rejection> {
+    let (level, mut amended) = (view.mesh.feature_level(), pending.clone());
+    let Origin { reason, ticket, .. } = &mut amended.origin;
+    for (stored, given) in [(reason, &view.origin.reason), (ticket, &view.origin.ticket)] {
+        if !given.is_empty() {
+            stored.clone_from(given);
+        }
+    }
+    if level < AMEND_LEVEL || amended == *pending {
+        return Ok(Effects::unchanged());
+    }
+    // Operations and descriptors record the reason and the ticket.
+    amended.effects = digest(level, &plan_as_staged(view.mesh, &amended)?);
+    amended.decisions.clear();
+    Ok(Effects::default()
+        .event(Event::ApprovalRequested(amended.id.clone()))
+        .put(Record::Approval(amended.into())))
 }
 
 /// Finds the approval that permits the requester to make exactly this change outside of apply.
@@ -274,15 +296,7 @@ pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejectio
     if let Some(why) = why_stale(mesh, approval) {
         return Err(stale(why));
     }
-    let view = View {
-        mesh,
-        position: approval.asked,
-        stamp: approval.asked_stamp,
-        origin: &approval.origin,
-        checks: None,
-    };
-    let effects = approval.command.handler().validate(&view);
-    let effects = effects.map_err(|rejection| stale(refusal_reason(mesh, &rejection)))?;
+    let effects = plan_as_staged(mesh, approval).map_err(|rejection| stale(refusal_reason(mesh, &rejection)))?;
     // The effects were hashed at the feature level of the staging.
     if !Format::Record
         .levels()
@@ -293,6 +307,17 @@ pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejectio
         ));
     }
     Ok(effects)
+}
+
+fn plan_as_staged(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejection> {
+    let view = View {
+        mesh,
+        position: approval.asked,
+        stamp: approval.asked_stamp,
+        origin: &approval.origin,
+        checks: None,
+    };
+    approval.command.handler().validate(&view)
 }
 
 /// Returns the effects of executing a request now, on behalf of its requester.

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{check_not_draining, require_peer, status_reason};
 use crate::{
-    Effects, Event, Handler, PeerId, Record, Rejection, Rule, View, check,
-    record::{Kind, Peer, PeerStatus},
+    Effects, Event, Handler, MeshState, PeerId, Record, Rejection, Rule, View, check, protection,
+    record::{Approvers, Kind, Peer, PeerStatus},
 };
 
 /// Keeps new work away from a peer. A cordoned peer stays as it is.
@@ -22,6 +22,13 @@ impl Handler for CordonPeer {
 
     fn target(&self) -> Option<(Kind, String)> {
         Some((Kind::Peer, self.id.to_string()))
+    }
+
+    /// A cordoned peer without shards is out of service. Shards that are still moving away count as gone.
+    fn approvers(&self, mesh: &MeshState) -> Approvers {
+        let stays = |id| mesh.shard(id).is_some_and(|shard| shard.moving.is_none());
+        let is_emptied = mesh.shard_count() > 0 && !mesh.owned_by(&self.id).any(stays);
+        protection::approvers_of_manual_drain(mesh, self.action(), is_emptied)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

@@ -11,14 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{check_quota, plans::with_plan_progress, require_peer, require_shard, with_drain_progress};
 use crate::{
-    Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
+    Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
     plan::{
         move_limits::RunningMoves,
         peer_filter::PeerFilter,
         shards::{PlacementStatus, can_assign_without_move, has_sent_heartbeat, placement_status},
     },
+    protection,
     record::{
-        FencingToken, HandOff, Health, Kind, Move, MoveCause, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,
+        Approvers, FencingToken, HandOff, Health, Kind, Move, MoveCause, MoveStep, Peer, PeerStatus, Shard, ShardId,
+        ShardStatus,
     },
 };
 
@@ -83,6 +85,13 @@ impl Handler for MoveShard {
 
     fn min_feature_level(&self) -> u32 {
         2
+    }
+
+    /// A cordoned peer gets no shard back, so moving its shards away drains it.
+    fn approvers(&self, mesh: &MeshState) -> Approvers {
+        let owner = mesh.shard(&self.id).and_then(|shard| mesh.peer(shard.owner.as_ref()?));
+        let is_cordoned = owner.is_some_and(|owner| owner.status == PeerStatus::Cordoned);
+        protection::approvers_of_manual_drain(mesh, self.action(), is_cordoned)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

@@ -664,3 +664,33 @@ fn approvals_are_unavailable_below_level_2() {
     world.run(set("approvals.peers.drain", 1)).unwrap();
     stage(&mut world, "alice", drain(1));
 }
+
+#[test]
+fn new_reason_of_a_repeated_request_voids_the_approvals_so_far() {
+    let mut world = world(Approvers::TwoAdmins);
+    let id = stage(&mut world, "alice", drain(1));
+    decide(&mut world, "bob", approve(&id, Scope::Admin)).unwrap();
+    let mut repeated = by(&world, "alice", drain(1));
+    repeated.origin.reason = "another cause".to_owned();
+    world.propose(repeated);
+    assert!(
+        decide(&mut world, "carol", approve(&id, Scope::Admin))
+            .unwrap()
+            .is_pending()
+    );
+    let approved = decide(&mut world, "bob", approve(&id, Scope::Admin)).unwrap();
+    assert_eq!(
+        (approved.state, approved.origin.reason.as_str()),
+        (ApprovalState::Approved, "another cause")
+    );
+}
+
+#[test]
+fn repeated_request_changes_nothing_at_feature_level_3() {
+    let mut world = World::at_level(3);
+    world.run(set("approvals.config.set", 1)).unwrap();
+    stage(&mut world, "alice", set("limits.peers", 7));
+    let mut repeated = by(&world, "alice", set("limits.peers", 7));
+    repeated.origin.reason = "another cause".to_owned();
+    assert!(world.propose(repeated).unit.changes().is_empty());
+}

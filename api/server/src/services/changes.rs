@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use proto::codes::Code;
 use statemachine::{
-    ApplyOutcome, ChangeNodes, Conditions, Idempotency, NodeAction, Origin, Outcome, RecordChange, Rejection, Request,
-    audit::request_hash, cluster::NoteKind, protection, record::Approvers,
+    ApplyOutcome, ChangeNodes, Conditions, Entry, Idempotency, NodeAction, Origin, Outcome, RecordChange, Rejection,
+    Request, audit::request_hash, cluster::NoteKind, protection, record::Approvers,
 };
 use tokio::time::Instant;
 use tonic::Response;
@@ -101,6 +101,12 @@ impl Change {
         self.dry_run
     }
 
+    /// Returns the subject with the terms, which is the target of an endorsement.
+    fn endorsement_target(&self) -> String {
+        let terms = self.terms.iter().map(|(name, value)| format!(" {name}={value}"));
+        std::iter::once(self.subject.clone()).chain(terms).collect()
+    }
+
     /// Returns reason and ticket in one line.
     pub(super) fn reason_with_ticket(&self) -> String {
         match self.ticket.is_empty() {
@@ -176,11 +182,24 @@ impl Api {
         change_mode(&committed.outcome)
     }
 
+    /// Returns true if [`Self::admit_change`] would not wait for another person. Changes nothing.
+    pub(super) fn is_approved<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
+        let view = self.core.handle.view();
+        if protection::approvers(&view.state().mesh, change.action.as_str()) == Approvers::None {
+            return Ok(true);
+        }
+        if self.core.is_standby() || !self.core.handle.may_serve() {
+            return Ok(!self.lacks_endorsements(&rpc.call, &change.endorsement_target()));
+        }
+        let proposal = self.audit_request(rpc, change)?.stamp(self.core.stamp(view.state()));
+        let trial = statemachine::apply(&mut view.state().clone(), &Entry::Command(proposal.into()));
+        Ok(matches!(change_mode(&trial.outcome), Ok(ChangeMode::New)) || self.is_retry(rpc, change)?)
+    }
+
     /// Approves and records a change through the cluster's own trail.
     async fn admit_change_locally(&self, call: &Call, change: &Change) -> Result<ChangeMode, Error> {
         let origin = self.core.origin(call, &change.reason, &change.ticket);
-        let terms = change.terms.iter().map(|(name, value)| format!(" {name}={value}"));
-        let target: String = std::iter::once(change.subject.clone()).chain(terms).collect();
+        let target = change.endorsement_target();
         self.require_endorsements(call, &origin, &target).await?;
         self.write_note(call, NoteKind::Change, &origin, &target, call.deadline)
             .await?;
@@ -274,6 +293,32 @@ impl Api {
         Ok(())
     }
 
+    /// Returns the idempotency key for apply.
+    ///
+    /// The caller's key stays bound to the staging of its request. Once that is approved, a key derived from it stands
+    /// for the change itself, so that the same request uses the approval, and does so once.
+    fn current_key(&self, call: &Call, change: &Change) -> Result<Option<Idempotency>, Error> {
+        let Some(mut given) = change.idempotency.clone() else {
+            return Ok(None);
+        };
+        let (view, actor) = (self.core.handle.view(), self.core.origin(call, "", "").actor);
+        let mesh = &view.state().mesh;
+        // An approval that has expired unused leads to another request, and so to another key.
+        while let Some((request, revision)) = mesh.idempotency_key(&actor, &given.key)
+            && request == given.request
+            && let Some(first) = view.unit(revision)?
+            && let Outcome::Staged { approval, .. } = &first.unit.outcome
+            && let Some(approval) = mesh.approval(approval).filter(|approval| !approval.is_pending())
+        {
+            given.key = format!("approved-{}", &request_hash(&[given.key.as_bytes()]).to_string()[..32]);
+            if !approval.waits_for_requester() && mesh.idempotency_key(&actor, &given.key).is_none() {
+                let (approval, state) = (approval.id.clone(), approval.state);
+                return Err(Rejection::ApprovalFinished { approval, state }.into());
+            }
+        }
+        Ok(Some(given))
+    }
+
     fn audit_request<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<Request, Error> {
         let call = &rpc.call;
         let (action, subject) = (change.action, change.subject.clone());
@@ -287,7 +332,7 @@ impl Api {
         };
         Ok(Request {
             origin: Origin {
-                idempotency: change.idempotency.clone(),
+                idempotency: self.current_key(call, change)?,
                 ..self.core.origin(call, &change.reason, &change.ticket)
             },
             conditions: Conditions::default(),

@@ -51,6 +51,15 @@ impl Api {
         }
     }
 
+    /// Returns true if too few other admins have made this request.
+    pub(super) fn lacks_endorsements(&self, call: &Call, target: &str) -> bool {
+        let (view, actor) = (self.core.handle.view(), self.core.origin(call, "", "").actor);
+        let endorsed = view
+            .state()
+            .check_endorsed(&call.method.action, target, &actor, self.core.clock.wall_ms());
+        endorsed.is_err()
+    }
+
     /// Applies the action's approval rule. If too few admins have made this request, records the caller's endorsement.
     ///
     /// # Errors
@@ -60,7 +69,7 @@ impl Api {
             &call.method.action,
             self.core.handle.confirm_leadership(call.deadline).await?,
         );
-        if protection::approvers(&view.state().mesh, action) == Approvers::None {
+        if protection::endorsers(&view.state().mesh, action) == Approvers::None {
             return Ok(());
         }
         call.principal.require(Scope::Admin)?;

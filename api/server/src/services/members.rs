@@ -113,7 +113,7 @@ impl Api {
             )
         };
         // The leader transfers leadership first. Its successor removes the node and audits the removal.
-        if node == handle.node() && checked.is_ok() && !change.dry_run() {
+        if node == handle.node() && checked.is_ok() && !change.dry_run() && self.is_approved(&rpc, &change)? {
             remove().await?;
         }
         let mode = self.admit_change(&rpc, &change, checked).await?;

@@ -61,7 +61,7 @@ impl Api {
                 "cluster/{id} allowDataLoss={} manual={}",
                 request.allow_data_loss, request.manual
             );
-            if self.lacks_endorsements(context, &target) {
+            if self.lacks_endorsements(call, &target) {
                 // A promotion that would be refused must leave no endorsement for later use.
                 let trial = TakeOver {
                     origin: request.origin.clone(),
@@ -85,15 +85,6 @@ impl Api {
         body.id = id.to_string();
         body.set_state(v1::cluster::State::Active);
         Ok(self.respond_locally(context, assessment.preview, body))
-    }
-
-    fn lacks_endorsements(&self, context: &MutationContext, target: &str) -> bool {
-        let (view, action) = (self.core.handle.view(), &context.call.method.action);
-        protection::approvers(&view.state().mesh, action) != Approvers::None
-            && view
-                .state()
-                .check_endorsed(action, target, &context.origin.actor, self.core.clock.wall_ms())
-                .is_err()
     }
 
     pub(super) async fn reseed_cluster(
@@ -173,7 +164,7 @@ impl Api {
             http::Extensions::new(),
         );
         if context.is_dry_run() {
-            let approvers = protection::approvers(&view.state().mesh, &context.call.method.action);
+            let approvers = protection::endorsers(&view.state().mesh, &context.call.method.action);
             if approvers != Approvers::None {
                 approvers.as_str().clone_into(&mut message.needs_approval);
                 metadata.insert(APPROVAL_NEEDED, HeaderValue::from_static(approvers.as_str()));

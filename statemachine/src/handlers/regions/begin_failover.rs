@@ -60,9 +60,8 @@ impl Handler for BeginFailover {
         LEVEL
     }
 
-    /// Every planned failover promotes one cluster and demotes another, so both rules apply.
     fn approvers(&self, mesh: &MeshState) -> Approvers {
-        protection::approvers(mesh, "clusters.promote").max(protection::approvers(mesh, "clusters.demote"))
+        protection::approvers_of_failover(mesh)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

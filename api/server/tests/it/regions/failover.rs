@@ -259,6 +259,18 @@ async fn emergency_promotion_runs_on_the_named_cluster_once_endorsed_and_ends_se
 }
 
 #[tokio::test]
+async fn emergency_promotion_falls_under_the_rule_for_demotions() {
+    let (a, b) = pair(1, 1).await;
+    set(&a, "approvals.clusters.demote", json!("admin")).await.expect(200);
+    replicate(&a, &b).await;
+    let body = json!({ "emergency": true, "allowDataLoss": true, "confirm": "c2" });
+    let dry = post(&b, PROMOTE, &body, &[DRY_RUN]).await.expect(200);
+    assert_eq!(dry["preview"]["needsApproval"], "admin");
+    post(&b, PROMOTE, &body, &[]).await.refused(409, "second_person_needed");
+    post_as("bob", &b, PROMOTE, &body, &[]).await.expect(200);
+}
+
+#[tokio::test]
 async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
     let (a, b) = pair(1, 1).await;
     let fork = a.leader().handle.view().position().revision;
