@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 pub use self::assessment::Assessment;
 pub use self::emergency::TakeOver;
-pub(crate) use self::status::Status;
+pub(crate) use self::status::{Emergency, Status};
 use crate::context::Context;
 use crate::fencing::Fencing;
 use crate::wire::fencing::{Request, Response};

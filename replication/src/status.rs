@@ -1,5 +1,7 @@
 //! Builds `ReplicationStatus`: one row per cluster, and the operator's next command.
 
+mod advice;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -10,10 +12,10 @@ use statemachine::record::{self, ClusterPhase, FailoverStep, Voter};
 use statemachine::{ClusterId, MeshState, Role, Term};
 
 use crate::context::Context;
-use crate::failover;
+use crate::failover::{self, Emergency};
 use crate::stream::{CONTACT_TIMEOUT, Interruption, Lag, LinkState, Stream};
 
-/// Silence of the active cluster after which status suggests an emergency promotion. Longer than an election.
+/// Silence of the active cluster after which it counts as lost. Longer than an election.
 const SILENCE: Duration = Duration::from_secs(5);
 /// A failover that is older than this has outlasted the time limit of its freeze.
 const FAILOVER_BRIEF_MS: u64 = 15_000;
@@ -50,8 +52,11 @@ pub(crate) fn build(ctx: &Context, stream: &Stream, failover: failover::Status) 
             epoch: epoch.0,
             sequence,
         });
+    let advice = builder.advise(&clusters, &interruptions).unwrap_or_default();
     v1::ReplicationStatus {
-        next: builder.next_command(&clusters, &interruptions).unwrap_or_default(),
+        advice: advice.text,
+        next: advice.next,
+        next_fallback: advice.fallback,
         outage: builder.outage_reason(),
         active: builder.active.map(|id| id.to_string()).unwrap_or_default(),
         epoch: term.epoch.0,
@@ -276,6 +281,11 @@ impl Builder<'_> {
             .is_none_or(|id| is_silent(id) || self.role(id) == Some(Role::Fenced))
     }
 
+    /// Returns true if the active cluster is silent here, but another voter hears it.
+    fn is_only_link_down(&self) -> bool {
+        self.is_active_lost() && matches!(self.failover.emergency, Emergency::ActiveIsHeard { .. })
+    }
+
     fn is_in_brief_failover(&self) -> bool {
         let operation = self
             .mesh()
@@ -322,7 +332,10 @@ impl Builder<'_> {
     /// Returns the reason why writes have stopped.
     fn outage_reason(&self) -> Option<String> {
         let (own, role) = (self.ctx.cluster_id(), self.view.state().role());
-        let can_judge = self.ctx.raft.status().is_leader() && role != Role::Empty && self.mesh().topology().is_some();
+        let can_judge = self.ctx.raft.status().is_leader()
+            && role != Role::Empty
+            && self.mesh().topology().is_some()
+            && !self.is_only_link_down();
         let why = if can_judge && self.lacks_lease() {
             format!("the active cluster {own} has no lease from the other regions")
         } else if can_judge && self.is_active_lost() {
@@ -339,60 +352,5 @@ impl Builder<'_> {
             return (role == Role::Fenced).then(|| format!("cluster {own} is fenced and takes no writes"));
         };
         Some(format!("the mesh takes no writes, because {why}"))
-    }
-
-    /// Returns the most urgent command.
-    fn next_command(&self, rows: &[Row], interruptions: &[Option<Interruption>]) -> Option<String> {
-        let (own, role) = (self.ctx.cluster_id(), self.view.state().role());
-        let status = self.ctx.raft.status();
-        if !status.is_leader() {
-            return (!status.quorum.ok).then(|| format!("mesh status --in-cluster {own}"));
-        }
-        let refusal = interruptions
-            .iter()
-            .flatten()
-            .find_map(|interruption| match interruption {
-                Interruption::Refused(refusal) => Some(refusal.next_command()),
-                _ => None,
-            });
-        if refusal.is_some() {
-            return refusal;
-        }
-        if self.lacks_lease() {
-            return Some(format!(
-                "mesh clusters promote {own} --emergency --fencing manual --dry-run"
-            ));
-        }
-        if self.is_active_lost() && role != Role::Empty {
-            return Some(format!("mesh clusters promote {own} --emergency --dry-run"));
-        }
-        if let Some(id) = self.unleased_active() {
-            return Some(format!("mesh replication status --in-cluster {id}"));
-        }
-        if let Some(failover) = self.mesh().failover() {
-            return Some(format!("mesh operations get {}", failover.operation));
-        }
-        // A cluster that responds to probes but does not fetch knows the reason.
-        let responds = |row: &Row| {
-            let silence = row.id.parse().ok().and_then(|id| self.time_since_contact(&id));
-            silence.is_some_and(|age| age <= CONTACT_TIMEOUT)
-        };
-        if let Some(row) = rows
-            .iter()
-            .find(|row| row.link == LinkState::Down.as_str() && row.id != own.as_str() && responds(row))
-        {
-            return Some(format!("mesh replication status --in-cluster {}", row.id));
-        }
-        if interruptions.iter().any(Option::is_some) {
-            return Some("mesh replication watch".to_owned());
-        }
-        let imported = self
-            .mesh()
-            .topology()?
-            .imports
-            .iter()
-            .filter(|import| import.finished.is_some());
-        let tails: usize = rows.iter().map(|row| row.tails as usize).sum();
-        (tails > imported.count()).then(|| "mesh replication tail".to_owned())
     }
 }

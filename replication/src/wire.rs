@@ -125,8 +125,7 @@ impl Refusal {
         match self {
             Self::NoDescriptor(cluster) => format!("mesh clusters apply {cluster} --region REGION --owner OWNER"),
             Self::OlderLevel { cluster, .. } => format!("mesh upgrade status --in-cluster {cluster}"),
-            Self::NotFinalized { .. } => "mesh upgrade finalize".to_owned(),
-            Self::Unreadable(_) => "mesh upgrade status".to_owned(),
+            Self::NotFinalized { .. } | Self::Unreadable(_) => "mesh upgrade status".to_owned(),
             Self::NotEnrolled(_) => "mesh clusters list".to_owned(),
             Self::OtherMesh(..) | Self::OtherRoot(..) | Self::WrongSender(_) | Self::Connection(_) => {
                 "meshkit-node --config node.toml --check-config".to_owned()

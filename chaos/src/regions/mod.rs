@@ -3,6 +3,7 @@
 //! A run sets the mesh up (`setup`), and plays a seed's faults (`faults`) or one script (`scenarios`). It then heals
 //! everything, and judges the records of `observer` and `workload` (`checks`).
 
+mod advice;
 mod checks;
 mod faults;
 mod layout;
@@ -111,7 +112,7 @@ pub struct Outcome {
 pub fn run(options: Options) -> Result<Outcome> {
     let mut world = World::new(options.seed, options.layout(), options.plant)?;
     let played = world.set_up().and_then(|()| match options.scenario {
-        Some(scenario) => scenario.play(&mut world),
+        Some(scenario) => scenario.play(&mut world, options.seed),
         None => faults::play(&mut world, faults::Fault::all()),
     });
     let progress = verdict(&world, played.as_ref().err().map(AsRef::as_ref));

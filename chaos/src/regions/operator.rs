@@ -79,6 +79,14 @@ impl World {
         self.join(call)
     }
 
+    pub fn dry_run(&mut self, to: Region, promotion: Promotion) -> Result<api_client::Result<v1::Cluster>> {
+        let request = v1::PromoteClusterRequest {
+            dry_run: true,
+            ..promote_request(to, promotion)
+        };
+        self.call::<methods::PromoteCluster>(to, request)
+    }
+
     /// Runs a planned failover, which has to succeed.
     pub fn hand_over(&mut self, to: Region) -> Result {
         self.wait_for_preflight(to)?;
@@ -134,12 +142,8 @@ impl World {
 
     /// Repeats a dry run until it passes. After an outage, peers need some time to report that they reach a cluster.
     pub fn wait_for_preflight(&mut self, to: Region) -> Result {
-        let request = v1::PromoteClusterRequest {
-            dry_run: true,
-            ..promote_request(to, Promotion::Planned)
-        };
         let end = clock::now() + PHASE_TIMEOUT;
-        while let Err(error) = self.call::<methods::PromoteCluster>(to, request.clone())? {
+        while let Err(error) = self.dry_run(to, Promotion::Planned)? {
             ensure(clock::now() < end, &format!("preflight keeps failing: {error}"))?;
             self.advance(RETRY_PAUSE)?;
         }

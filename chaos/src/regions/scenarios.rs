@@ -11,7 +11,7 @@ use proto::v1::{
 use statemachine::{NodeId, Role};
 
 use super::{
-    Result, ensure,
+    Result, advice, ensure,
     faults::{self, Fault},
     layout::{
         Host, Layout,
@@ -72,12 +72,14 @@ pub enum Scenario {
     SeizedTargetLost,
     /// Three storms of overlapping faults and promotions, on the seed's layout.
     Storms,
+    /// Operators follow every region's advice, in outages at each step of a failover, on the seed's layout.
+    Advice,
 }
 
 impl Scenario {
     pub(super) fn layout(self, seed: u64) -> Layout {
         Layout(match self {
-            Self::Storms => return faults::layout(seed),
+            Self::Storms | Self::Advice => return faults::layout(seed),
             Self::FrozenLeaderLost
             | Self::ProposedEntrySurvives
             | Self::ProposedEntryLost
@@ -88,7 +90,7 @@ impl Scenario {
         })
     }
 
-    pub(super) fn play(self, world: &mut World) -> Result {
+    pub(super) fn play(self, world: &mut World, seed: u64) -> Result {
         match self {
             Self::Planned => planned(world),
             Self::Emergency => emergency(world),
@@ -110,6 +112,7 @@ impl Scenario {
             Self::TargetDestroyedThirdPromoted => target_destroyed(world, South),
             Self::SeizedTargetLost => seized_target_lost(world),
             Self::Storms => faults::play(world, vec![Fault::Storm; 3]),
+            Self::Advice => advice::play(world, seed),
         }
     }
 }

@@ -48,6 +48,14 @@ impl Step {
         Self::SeedFinished,
     ];
 
+    /// Returns true for a step of a planned failover.
+    pub fn is_planned(self) -> bool {
+        matches!(
+            self,
+            Self::Begun | Self::Frozen | Self::FreezeReplicated | Self::HandedOver | Self::HandOverReplicated
+        )
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Begun => "begun",

@@ -82,6 +82,15 @@ fn two_clusters_survive_storms_and_the_seed_replays_exactly() {
 }
 
 #[test]
+fn following_the_advice_of_every_region_succeeds_and_leaves_one_active() {
+    // These seeds have two clusters of one node, and together play every pair of a step and an outage.
+    for seed in ["0", "5", "10"] {
+        let output = chaos(&["regions", "--scenario", "advice", "--seed", seed]);
+        assert!(output.status.success(), "{}", text(&output));
+    }
+}
+
+#[test]
 fn three_clusters_survive_every_fault() {
     assert!(holds("--seed", "1").contains("east 1, west 1, south 1"));
 }

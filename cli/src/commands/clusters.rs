@@ -5,7 +5,7 @@ mod demote;
 mod failback;
 mod failover;
 mod get;
-mod hand_over;
+pub(super) mod hand_over;
 mod list;
 mod promote;
 

@@ -1,5 +1,6 @@
 //! `mesh replication …`
 
+pub(super) mod advice;
 mod import;
 mod reseed;
 mod status;

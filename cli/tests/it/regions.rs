@@ -68,7 +68,10 @@ fn emergency_dry_run() -> Reply {
                 rule: "the cluster exists".into(),
                 ..passed("")
             },
-            passed("us-east cannot acknowledge writes: its lease ended 36 s ago"),
+            preview::Check {
+                code: "active_still_alive".into(),
+                ..passed("us-east cannot acknowledge writes: its lease ended 36 s ago")
+            },
             passed("eu-west: 3 of 3 voters, no alarms"),
         ],
         loss: Some(

@@ -62,6 +62,15 @@ impl Failover {
         if candidacy.authority == Authority::Override {
             assessment.add_note(format!("afterwards, promote no other cluster in any mode until it has contact with {own}: both would take writes"));
         }
+        if let Some(failover) = mesh
+            .failover()
+            .filter(|failover| failover.from == *own && state.role() != Role::Active)
+        {
+            let to = &failover.to;
+            assessment.add_note(format!(
+                "{own} has handed over to {to}, which may be active; this undoes the hand-over"
+            ));
+        }
         // A degraded cluster is better than none, so poor health does not block the promotion.
         let health = self.fencing.cluster_report(state).health;
         match health.is_good() {

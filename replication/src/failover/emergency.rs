@@ -15,7 +15,7 @@ use super::{Failover, rejection_of};
 use crate::fencing::{Bid, Claim, Denial, LEASE, PROMISE, Poll, step_deadline, voter_config};
 
 /// Time without a renewal after which the active cluster is presumed lost. It renews once a second.
-const SILENCE: Duration = Duration::from_millis(2500);
+pub(super) const SILENCE: Duration = Duration::from_millis(2500);
 /// A renewal that arrives later than this after the promotion request proves that the active cluster is alive.
 const IN_FLIGHT_GRACE: Duration = Duration::from_millis(500);
 /// Pause between polls while promises run out.
@@ -192,7 +192,7 @@ impl Failover {
                 measured: "an active cluster that cannot confirm its role".to_owned(),
                 limit: "a passive or fenced one".to_owned(),
                 next: format!(
-                    "restore contact with the other regions; if they are lost, run `mesh clusters promote {cluster} --emergency --fencing manual --dry-run`"
+                    "restore contact with the other regions; `mesh replication status --in-cluster {cluster}` shows the next step"
                 ),
                 cluster,
             }),

@@ -8,7 +8,7 @@ use statemachine::record::{self, ClusterPhase, Voter};
 use statemachine::{ClusterId, Role, State};
 
 use super::Failover;
-use super::emergency::Authority;
+use super::emergency::{Authority, SILENCE};
 use crate::fencing::{Denial, Session, has_majority, is_recovered, voter_config};
 
 /// Fencing, as one node sees it.
@@ -21,6 +21,23 @@ pub(crate) struct Status {
     pub takeover: BTreeMap<ClusterId, (bool, String)>,
     /// The other clusters that report being active without a lease.
     pub unleased: BTreeSet<Voter>,
+    pub emergency: Emergency,
+    /// True if this cluster is in contact with enough voters to obtain the lease.
+    pub reaches_majority: bool,
+}
+
+/// The prospect of an emergency promotion of this cluster, if no other one responds as serving.
+#[derive(Debug, Default)]
+pub(crate) enum Emergency {
+    /// It is refused, because a voter still renews another cluster's lease.
+    ActiveIsHeard { voter: Voter, active: ClusterId },
+    /// It is accepted, and no other cluster can take writes afterwards.
+    Fenced,
+    /// It is accepted, but another cluster may take writes too.
+    Unfenced,
+    /// It needs `--fencing manual`.
+    #[default]
+    NeedsOverride,
 }
 
 /// A leader's view of fencing at one instant.
@@ -56,7 +73,7 @@ impl Failover {
                     .candidates(view.state())
                     .map(|id| (id.clone(), (false, why())))
                     .collect(),
-                unleased: BTreeSet::new(),
+                ..Status::default()
             }
         })
     }
@@ -112,6 +129,8 @@ impl Observer<'_> {
             fencing_note: self.fencing_note().unwrap_or_default(),
             witness: self.state.mesh.witness().map(|address| self.witness(address)),
             takeover: takeover.collect(),
+            emergency: self.emergency(),
+            reaches_majority: voter_config(self.state).sets().all(|set| self.has_majority(set)),
         }
     }
 
@@ -134,6 +153,10 @@ impl Observer<'_> {
                 .filter(|_| self.state.role() == Role::Active)
                 .map(|denial| denial.to_string()),
         })
+    }
+
+    fn has_majority(&self, voters: &BTreeSet<Voter>) -> bool {
+        has_majority(voters, |voter| self.abstention_reason(voter).is_none())
     }
 
     /// Lists the reasons why these voters cannot vote, each preceded by a semicolon.
@@ -187,10 +210,7 @@ impl Observer<'_> {
     /// Returns the way in which a cluster can take over, or the reason why it cannot.
     fn check_takeover(&self, id: &ClusterId) -> Result<&'static str, String> {
         let (mesh, fencing, voter) = (&self.state.mesh, &self.failover.fencing, Voter::Cluster(id.clone()));
-        if mesh
-            .cluster(id)
-            .is_some_and(|cluster| cluster.state == ClusterPhase::Maintenance)
-        {
+        if self.is_in_maintenance(id) {
             return Err("in maintenance".to_owned());
         }
         let report_of = |party: &Voter| {
@@ -235,7 +255,44 @@ impl Observer<'_> {
         }
     }
 
+    fn is_in_maintenance(&self, id: &ClusterId) -> bool {
+        let cluster = self.state.mesh.cluster(id);
+        cluster.is_some_and(|cluster| cluster.state == ClusterPhase::Maintenance)
+    }
+
+    /// Returns a voter that has just renewed another cluster's lease, and that cluster.
+    fn renewing_voter(&self) -> Option<(Voter, ClusterId)> {
+        self.session.contacts.iter().find_map(|(voter, contact)| {
+            let reply = self.session.recent_reply(voter, self.now)?;
+            let (holder, age) = reply.voter.promise.clone().filter(|_| contact.error.is_none())?;
+            // A cluster's promise to itself proves no contact.
+            let is_rival = holder != *self.failover.ctx.cluster_id() && *voter != Voter::Cluster(holder.clone());
+            (is_rival && age < SILENCE).then(|| (voter.clone(), holder))
+        })
+    }
+
+    fn emergency(&self) -> Emergency {
+        if let Some((voter, active)) = self.renewing_voter() {
+            return Emergency::ActiveIsHeard { voter, active };
+        }
+        let (own, role) = (self.failover.ctx.cluster_id(), self.state.role());
+        if role == Role::Active || self.is_in_maintenance(own) || self.check_emergency().is_err() {
+            return Emergency::NeedsOverride;
+        }
+        // Each of two voters can promote itself alone. That is safe only if the other one believes that it is active.
+        let has_handed_over = self.state.mesh.failover().is_some_and(|failover| failover.from == *own);
+        match Authority::of(voter_config(self.state), &self.failover.fencing.own_voter()) {
+            Authority::Voters(sets) if !sets.is_empty() || (role == Role::Passive && !has_handed_over) => {
+                Emergency::Fenced
+            }
+            Authority::Voters(_) | Authority::ManualFencing | Authority::Override => Emergency::Unfenced,
+        }
+    }
+
     fn check_emergency(&self) -> Result<&'static str, String> {
+        if let Some((voter, active)) = self.renewing_voter() {
+            return Err(format!("{voter} still hears {active}"));
+        }
         let (voters, ballot) = (voter_config(self.state), &self.session.elector.ballot);
         let only_manually = |why: &str| Err(format!("only with `--fencing manual`{why}"));
         if ballot.known.version > voters.version {
@@ -245,10 +302,7 @@ impl Observer<'_> {
             if is_recovered(self.state) && !ballot.informed {
                 return only_manually(&self.abstention_reasons(&voters.current));
             }
-            if let Some(set) = sets
-                .iter()
-                .find(|set| !has_majority(set, |voter| self.abstention_reason(voter).is_none()))
-            {
+            if let Some(set) = sets.iter().find(|set| !self.has_majority(set)) {
                 return only_manually(&self.abstention_reasons(set));
             }
         }

@@ -78,7 +78,13 @@ async fn lag_of_a_cut_off_passive_is_a_bound_that_survives_leader_changes() {
         "the mesh takes no writes, because the active cluster a does not respond"
     );
     assert_eq!(world.leader("a").replication.local_status().outage, None);
-    assert_eq!(from_follower.next, "mesh clusters promote b --emergency --dry-run");
+    // Under manual fencing `a` still takes writes, so the promotion is only advised with a condition.
+    assert_eq!(from_follower.next, "mesh replication watch");
+    assert!(
+        from_follower
+            .advice()
+            .ends_with("run `mesh clusters promote b --emergency --dry-run`.")
+    );
 
     assert_eq!(
         world.leader("a").replication.local_status().next,

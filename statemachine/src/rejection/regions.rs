@@ -114,7 +114,10 @@ macro_rules! regions {
             detail: format!(
                 "cannot promote cluster `{cluster}` in an emergency: `{active}` was still active {silent_ms} ms ago"
             ),
-            hint: format!("run `mesh clusters promote {cluster} --confirm {cluster}`, or stop `{active}` first"),
+            hint: format!(
+                "if `mesh replication status` shows a broken link to `{active}`, repair it; otherwise use a planned \
+                 failover, without --emergency"
+            ),
             measure: (format!("silent for {silent_ms} ms"), format!("{needed_ms} ms")),
         }
 
@@ -132,8 +135,7 @@ macro_rules! regions {
             code: "no_takeover_quorum",
             detail: format!("cannot promote cluster `{cluster}`: it has {votes} of the {needed} votes it needs ({why})"),
             hint: format!(
-                "restore contact with the voters; or stop the old active cluster and run `mesh clusters promote \
-                 {cluster} --emergency --fencing manual --dry-run`"
+                "restore contact with the voters; `mesh replication status --in-cluster {cluster}` shows the next step"
             ),
             measure: (votes, needed),
         }
@@ -147,9 +149,7 @@ macro_rules! regions {
         } => {
             code: "data_loss_not_allowed",
             detail: format!("cannot promote cluster `{cluster}`: writes after revision {revision} may be lost"),
-            hint: format!(
-                "read `mesh clusters promote {cluster} --emergency --dry-run`, then repeat with --allow-data-loss"
-            ),
+            hint: "repeat the command with --dry-run to see what may be lost, then with --allow-data-loss",
             measure: ("possible loss", "no loss"),
         }
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use api_client::{Answer, CallOptions, Client, Method, Mutation, context::Origin};
-use proto::v1::{Cluster, GetClusterRequest, Operation};
+use proto::v1::{Cluster, GetClusterRequest, GetReplicationRequest, Operation, Preview, preview::check::Verdict};
 
 use super::hand_over;
 use crate::{
     app::App,
+    commands::replication::advice,
     failure::Failure,
     listing,
     mutation::{self, MutationArgs, ResultVerb},
@@ -19,6 +20,8 @@ use crate::{
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between attempts to relay the hand-over of a failover that may be stuck.
 const RELAY_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between checks for an outage while a planned failover's request has no response.
+const OUTAGE_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Flags of every failover.
@@ -58,7 +61,13 @@ where
         timeout: (*app.context()?.timeout_origin() == Origin::Default).then_some(REQUEST_TIMEOUT),
         ..CallOptions::default()
     };
-    let response = match client.call::<M>(request, options).await {
+    let is_emergency = matches!(kind, FailoverKind::Emergency { .. });
+    let result = tokio::select! {
+        biased;
+        result = client.call::<M>(request, options) => result,
+        outage = wait_for_outage(app, &client), if !is_emergency => return Err(outage),
+    };
+    let response = match result {
         Err(mut error) if app.format().is_table() && client.active_cluster().is_some() => {
             if let Some(preview) = error.take_preview() {
                 app.print(&format!(
@@ -77,9 +86,9 @@ where
         .as_ref()
         .is_some_and(|preview| preview.epoch.is_some());
     if args.mutation.dry_run && is_failover && app.format().is_table() {
-        return show_dry_run(app, kind, &response, client.active_cluster(), &args.mutation);
+        return show_dry_run(app, &client, kind, &response, &args.mutation).await;
     }
-    if !args.mutation.dry_run && matches!(kind, FailoverKind::Emergency { .. }) {
+    if !args.mutation.dry_run && is_emergency {
         show_role(app, &response, None)?;
         return Ok(app.suggest_next("mesh replication status")?);
     }
@@ -106,6 +115,22 @@ where
     let line = format!("{} is {step} (operation {})", cluster.name(), cluster.operation);
     listing::show_response(app, cluster, &cluster.name(), |_| format!("{}\n", sanitize(&line)))?;
     Ok(app.suggest_next(&format!("mesh operations watch {}", cluster.operation))?)
+}
+
+/// Returns the failure of a planned failover, once a cluster and this machine both find that no cluster serves.
+async fn wait_for_outage(app: &App<'_>, client: &Client) -> Failure {
+    loop {
+        tokio::time::sleep(OUTAGE_INTERVAL).await;
+        if let Ok(Answer {
+            message: mut status, ..
+        }) = client.get_replication(GetReplicationRequest {}).await
+            && advice::verify(client, &mut status).await
+        {
+            let detail = format!("cannot run a planned failover: {}", status.outage());
+            let next = format!("{} Next: {}", status.advice(), app.with_connection_flags(&status.next));
+            return Failure::new("unavailable", detail, next.trim_start());
+        }
+    }
 }
 
 /// Waits for the failover `operation`, relays its hand-over if that is stuck, and prints cluster `id`.
@@ -171,11 +196,11 @@ fn format_position(revision: Option<u64>, epoch: Option<u64>) -> String {
     })
 }
 
-fn show_dry_run(
+async fn show_dry_run(
     app: &mut App<'_>,
+    client: &Client,
     kind: FailoverKind,
     response: &Answer<Cluster>,
-    active: Option<String>,
     args: &MutationArgs,
 ) -> Result<(), Failure> {
     let preview = response.meta.preview.clone().unwrap_or_default();
@@ -188,14 +213,34 @@ fn show_dry_run(
     let position = format_position(response.meta.revision, preview.epoch);
     app.print_line(&format!("Nothing was changed. {id} would become {role}{position}."))?;
     app.print(&render_checks(&preview, app.display_options()))?;
-    if let Some(active) = active.filter(|active| preview.loss.is_some() && *active != id) {
+    let is_unfenced = matches!(kind, FailoverKind::Emergency { .. }) && !is_fenced(&preview);
+    if is_unfenced && let Some(serving) = advice::find_serving(client).await {
+        return Ok(app.print_line(&format!(
+            "Do not continue: {} responds to this machine and is active.\nBoth regions would take writes. Repair the link instead.",
+            sanitize(&serving)
+        ))?);
+    }
+    if let Some(active) = client
+        .active_cluster()
+        .filter(|active| preview.loss.is_some() && *active != id)
+    {
         app.print(&format!(
-            "If {} is back soon, waiting loses nothing. ",
+            "If {} is back soon, waiting loses nothing.\n",
             sanitize(&active)
         ))?;
     }
     let command = app.with_connection_flags(&apply_command(kind, &id, preview.loss.is_some(), args));
-    Ok(app.print_line(&format!("To continue:\n  {command}"))?)
+    let condition = match is_unfenced {
+        true => "Only if you have stopped every other region that may be active",
+        false => "To continue",
+    };
+    Ok(app.print_line(&format!("{condition}:\n  {command}"))?)
+}
+
+/// Returns true if the voters guarantee that the old active cluster acknowledges no write after the promotion.
+fn is_fenced(preview: &Preview) -> bool {
+    let mut checks = preview.checks.iter();
+    checks.any(|check| check.code == "active_still_alive" && check.verdict() == Verdict::Passed)
 }
 
 /// Returns the command that applies the failover for real.
@@ -208,10 +253,11 @@ fn apply_command(kind: FailoverKind, id: &str, may_lose: bool, args: &MutationAr
         FailoverKind::Emergency { is_manual: false } if may_lose => ("promote", "--emergency --allow-data-loss"),
         FailoverKind::Emergency { is_manual: false } => ("promote", "--emergency"),
     };
-    let reason = shell_quote(if args.reason.is_empty() { "…" } else { &args.reason });
-    let mut command = format!("mesh clusters {verb} {id} {flags} --confirm {id} --reason {reason}");
-    if !args.ticket.is_empty() {
-        command.push_str(&format!(" --ticket {}", shell_quote(&args.ticket)));
+    let mut command = format!("mesh clusters {verb} {id} {flags} --confirm {id}");
+    for (flag, value) in [("--reason", &args.reason), ("--ticket", &args.ticket)] {
+        if !value.is_empty() {
+            command.push_str(&format!(" {flag} {}", shell_quote(value)));
+        }
     }
     command
 }

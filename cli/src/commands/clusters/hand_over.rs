@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use api_client::Client;
-use proto::v1::{DeliverHandOverRequest, Failover, GetHandOverRequest, GetReplicationRequest};
+use proto::v1::{
+    DeliverHandOverRequest, Failover, GetHandOverRequest, GetReplicationRequest, HandOver, ReplicationStatus,
+};
 
 use crate::mutation::MutationArgs;
 
-/// Timeout of the lookup of a running failover. It delays the report of an unreachable mesh.
+/// Timeout of the lookup of a running failover, and of its hand-over. It delays the report of an unreachable mesh.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delivers the hand-over of the running failover, if `is_target` accepts it. Returns that failover if it was
@@ -24,34 +26,34 @@ pub(super) async fn relay(
     else {
         return Ok(None);
     };
-    let hand_over = match client
-        .in_cluster(&failover.from)
-        .get_hand_over(GetHandOverRequest {})
-        .await
-    {
-        Ok(response) => response.message,
-        Err(error) if error.code() == "not_found" => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let successor = client.in_cluster(&failover.to);
-    if successor
-        .get_replication(GetReplicationRequest {})
-        .await?
-        .message
-        .active
-        == failover.to
-    {
-        // The failover is slow, but the link has delivered the hand-over.
+    let Some((hand_over, _)) = fetch(client, &failover).await? else {
         return Ok(None);
-    }
+    };
     let request = DeliverHandOverRequest {
         signed: hand_over.signed,
         reason: args.reason.clone(),
         ticket: args.ticket.clone(),
         ..DeliverHandOverRequest::default()
     };
-    successor.deliver_hand_over(request).await?;
+    client.in_cluster(&failover.to).deliver_hand_over(request).await?;
     Ok(Some(failover))
+}
+
+/// Returns a failover's hand-over and the successor's status, if both clusters respond and the successor lacks it.
+pub(in crate::commands) async fn fetch(
+    client: &Client,
+    failover: &Failover,
+) -> api_client::Result<Option<(HandOver, ReplicationStatus)>> {
+    let (source, successor) = (client.in_cluster(&failover.from), client.in_cluster(&failover.to));
+    let both = async {
+        let hand_over = source.get_hand_over(GetHandOverRequest {}).await?.message;
+        let status = successor.get_replication(GetReplicationRequest {}).await?.message;
+        api_client::Result::Ok((status.active == failover.from).then_some((hand_over, status)))
+    };
+    match tokio::time::timeout(STATUS_TIMEOUT, both).await.unwrap_or(Ok(None)) {
+        Err(error) if error.code() == "not_found" || error.retryable() => Ok(None),
+        result => result,
+    }
 }
 
 /// Returns the note for a hand-over that was delivered.

@@ -36,16 +36,17 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     app.exit_on_closed_stdout();
     let client = app.client()?;
     let first = client.get_replication(GetReplicationRequest {}).await?.message;
-    show(app, &first)?;
+    show(app, &first).await?;
     let mut shown = Some(without_contact_times(first));
     let polling = async {
         loop {
             tokio::time::sleep(args.interval).await;
+            app.print_credential_warnings();
             match client.get_replication(GetReplicationRequest {}).await {
                 Ok(response) => {
                     let latest = Some(without_contact_times(response.message.clone()));
                     if latest != shown {
-                        show(app, &response.message)?;
+                        show(app, &response.message).await?;
                         shown = latest;
                     }
                 }
@@ -77,15 +78,15 @@ fn without_contact_times(mut status: ReplicationStatus) -> ReplicationStatus {
     status
 }
 
-fn show(app: &mut App<'_>, latest: &ReplicationStatus) -> Result<(), Failure> {
+async fn show(app: &mut App<'_>, latest: &ReplicationStatus) -> Result<(), Failure> {
     match app.format() {
         Format::Json | Format::Jsonl => app.print(&json::line(latest)?)?,
         Format::Yaml => app.print(&format!("---\n{}", json::yaml(latest)?))?,
-        Format::Name => status::show(app, latest)?,
+        Format::Name => status::show(app, latest).await?,
         Format::Table | Format::Wide => {
             app.streams.now = jiff::Timestamp::now();
             app.print_line(&format!("--- {}", app.streams.now.strftime("%H:%M:%SZ")))?;
-            status::show(app, latest)?;
+            status::show(app, latest).await?;
         }
     }
     Ok(app.streams.flush()?)

@@ -336,3 +336,15 @@ async fn both_clusters_report_a_stuck_hand_over_as_an_outage() {
         .until(5, "the end of the outage", || outages() == [None, None])
         .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_one_of_two_voters_is_advised_to_take_over_after_a_stuck_hand_over() {
+    let world = World::leased(1, &["b"]).await;
+    let status = |name| world.leader(name).replication.local_status();
+    world.fail_over_until("a", "b", "handed_over").await;
+    world.isolate("a");
+    sleep(secs(8)).await;
+    assert_eq!(status("b").next, "mesh clusters promote b --emergency --dry-run");
+    assert_eq!(status("a").next, "mesh clusters promote b --confirm b");
+    assert_eq!(status("a").next_fallback(), "mesh replication watch");
+}

@@ -116,7 +116,8 @@ async fn status_reports_an_active_cluster_without_a_lease() {
     world.isolate("a");
     sleep(secs(8)).await;
     assert!(status().outage().contains("a has no lease"), "{:?}", status());
-    assert!(status().next.ends_with("a --emergency --fencing manual --dry-run"));
+    assert_eq!(status().next, "mesh replication watch");
+    assert!(status().advice().contains("Only if you have stopped"), "{:?}", status());
 }
 
 #[tokio::test(start_paused = true)]
