@@ -18,7 +18,7 @@ use self::titles::title_of;
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, checks::describe_values, json, sanitize, style},
+    output::{Format, checks::Figures, json, sanitize, style},
 };
 
 /// The RPC's response with the member `preview`, as REST returns it for a dry run.
@@ -119,6 +119,7 @@ fn table(preview: &Preview, colour: bool) -> String {
 /// Returns the text after a check's title, or `None` if the title and the verdict say everything.
 fn describe_check(check: &Check) -> Option<String> {
     let Check {
+        rule,
         code,
         measured,
         limit,
@@ -129,15 +130,21 @@ fn describe_check(check: &Check) -> Option<String> {
         return (!detail.is_empty()).then(|| sanitize(detail).into_owned());
     }
     let passed = check.verdict() == Verdict::Passed;
-    let measured = match (code.as_str(), limit.as_str()) {
+    match (code.as_str(), limit.as_str()) {
         // These checks count a record that exists as 1.
-        ("not_found", "1") | ("already_exists", "0") => return None,
-        ("no_eligible_peer", _) if passed => return None,
-        // The title names the resource, so `3 peers` becomes `3`.
-        ("resource_exhausted", limit) if limit.parse::<u64>().is_ok() => measured.split(' ').next()?,
-        _ => measured,
-    };
-    Some(humanize_durations(&describe_values(code, passed, measured, limit)))
+        ("not_found" | "service_unknown", "1") | ("already_exists", "0") => None,
+        ("no_eligible_peer", _) if passed => None,
+        _ => Some(humanize_durations(
+            &Figures {
+                code,
+                rule,
+                passed,
+                measured,
+                limit,
+            }
+            .describe(),
+        )),
+    }
 }
 
 #[cfg(test)]
@@ -151,11 +158,17 @@ mod tests {
             ("not_found", Failed, "0", "1", None),
             ("already_exists", Failed, "1", "0", None),
             ("no_eligible_peer", Passed, "4", "1", None),
-            ("no_eligible_peer", Failed, "0", "1", Some("0, limit 1")),
-            ("active_peers_low", Failed, "0", "1", Some("0, minimum 1")),
-            ("resource_exhausted", Passed, "1 peers", "10", Some("1, limit 10")),
+            (
+                "no_eligible_peer",
+                Failed,
+                "0",
+                "1",
+                Some("0 eligible peers, minimum 1"),
+            ),
+            ("active_peers_low", Failed, "0", "1", Some("0 active peers, minimum 1")),
+            ("resource_exhausted", Passed, "1 peers", "10", Some("1 peer, limit 10")),
             ("peer_draining", Passed, "active", "not draining", Some("active")),
-            ("scope_missing", Failed, "read", "admin", Some("read, limit admin")),
+            ("scope_missing", Failed, "read", "admin", Some("read, needs admin")),
         ] {
             let check = Check {
                 code: code.into(),
@@ -190,7 +203,7 @@ mod tests {
         };
         assert_eq!(
             table(&preview, false),
-            "checks:\n  passed   the peer\\nexists: 1, limit 1\n  FAILED   the peer\\nexists: 0\\u{1b}[2J, limit 1\n  \
+            "checks:\n  passed   the peer\\nexists: 1 shard, limit 1\n  FAILED   the peer\\nexists: 0\\u{1b}[2J, limit 1\n  \
              skipped  the peer\\nexists: a check before it failed\n  passed   the peer\\nexists\nit has to be confirmed: \
              --confirm edge-1\n"
         );

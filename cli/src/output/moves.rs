@@ -3,8 +3,8 @@
 use proto::v1::{DiffShardsResponse, ShardChange, SimulateShardsResponse, simulate_shards_response::Guardrail};
 
 use super::{
-    DisplayOptions, Show as _, checks::describe_values, distribution, format_count, namespaces::duration, percent,
-    sanitize, style, table,
+    DisplayOptions, Show as _, checks::Figures, distribution, format_count, namespaces::duration, percent, sanitize,
+    style, table,
 };
 use crate::weights::Weights;
 
@@ -69,7 +69,14 @@ fn guardrail_line(guardrail: &Guardrail, colour: bool) -> String {
         "  {} {}: {}\n",
         style::paint(colour, paint, word),
         sanitize(rule),
-        describe_values(rule, *passed, measured, limit)
+        Figures {
+            code: rule,
+            rule,
+            passed: *passed,
+            measured,
+            limit
+        }
+        .describe()
     )
 }
 

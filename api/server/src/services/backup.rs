@@ -88,6 +88,8 @@ impl Api {
     async fn audit_backup(&self, rpc: &ServiceRequest<v1::SaveBackupRequest>) -> Result<(), Error> {
         let (call, handle) = (&rpc.call, &self.core.handle);
         let v1::SaveBackupRequest { reason, ticket } = &rpc.message;
+        let reason = &headers::audit_text(&rpc.headers, headers::REASON, "reason", reason)?;
+        let ticket = &headers::audit_text(&rpc.headers, headers::TICKET, "ticket", ticket)?;
         if handle.view().state().role() == Role::Empty {
             self.core.check_not_standby()?;
         }

@@ -85,11 +85,14 @@ pub(crate) fn header_or_field<'a>(
     }
 }
 
+/// The words that stand for a reason in hints, help and documents.
+const PLACEHOLDERS: [&str; 6] = ["…", "...", "TEXT", "<TEXT>", "REASON", "<reason>"];
+
 /// Returns a reason or ticket like [`header_or_field`], and rejects control characters. The audit trail keeps the text
 /// permanently, and terminals and logs would interpret them.
 ///
 /// # Errors
-/// `invalid_argument`: header and body disagree, or there is a control character.
+/// `invalid_argument`: header and body disagree, there is a control character, or the text is a placeholder.
 pub(crate) fn audit_text<'a>(
     headers: &'a HeaderMap,
     name: &'static str,
@@ -98,6 +101,10 @@ pub(crate) fn audit_text<'a>(
 ) -> Result<Cow<'a, str>, Error> {
     let value = header_or_field(headers, name, field, body)?;
     match value.chars().find(|character| character.is_control()) {
+        None if PLACEHOLDERS.contains(&value.trim()) => {
+            let error = Error::invalid(field, format!("{field}: `{value}` is a placeholder"));
+            Err(error.hint("replace it with your own text for the audit trail, or leave it out"))
+        }
         None => Ok(value),
         Some(character) => {
             let detail = format!("{field}: it holds the control character U+{:04X}", u32::from(character));
@@ -323,7 +330,7 @@ mod tests {
     #[test]
     fn reason_and_ticket_reject_control_characters() {
         let none = HeaderMap::new();
-        for good in ["", "why", "grün, 日本 \u{a0}", "a\"b\\n"] {
+        for good in ["", "why", "text", "wait…", "grün, 日本 \u{a0}", "a\"b\\n"] {
             assert_eq!(audit_text(&none, REASON, "reason", good).unwrap(), good);
         }
         for code in (0..0x20).chain(0x7f..=0x9f) {

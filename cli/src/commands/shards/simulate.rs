@@ -125,7 +125,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         }
         return Ok(());
     };
-    let mut detail = format!("it would be refused: {}, limit {}", failed.measured, failed.limit);
+    let figures = crate::output::checks::Figures {
+        code: &failed.rule,
+        rule: &failed.rule,
+        passed: false,
+        measured: &failed.measured,
+        limit: &failed.limit,
+    };
+    let mut detail = format!("it would be refused: {}", figures.describe());
     // With -o json, standard error must stay one problem document.
     detail.extend(truncation_note.map(|truncation_note| format!("; {truncation_note}")));
     let code = failed.rule.as_str();

@@ -11,6 +11,22 @@ use crate::output::{
 
 /// Maximum number of hits listed per rule, unless the format is `wide`. Every rule is listed.
 const HITS_MAX: usize = 3;
+/// Rules whose limit the measured value has to reach.
+const MINIMUM_RULES: [&str; 13] = [
+    "approval",
+    "fitness",
+    "gain",
+    "healthy_copies_min",
+    "hold",
+    "incident_rest",
+    "namespace_trigger",
+    "no_target",
+    "ramp",
+    "rest",
+    "shard_rest",
+    "trigger",
+    "warm_up",
+];
 
 /// Returns the rule, its cause, its figures and its retry time on one line.
 pub fn line(guardrail: &Guardrail, display: DisplayOptions) -> String {
@@ -27,7 +43,12 @@ fn figures(guardrail: &Guardrail, display: DisplayOptions) -> String {
         true => String::new(),
         false => format!("peer {}, ", guardrail.peer),
     };
-    let figures = format!("{peer}measured {}, limit {}", guardrail.measured, guardrail.limit);
+    let bound = match guardrail.rule.as_str() {
+        _ if guardrail.limit.starts_with(char::is_alphabetic) => "needs",
+        rule if MINIMUM_RULES.contains(&rule) => "minimum",
+        _ => "limit",
+    };
+    let figures = format!("{peer}measured {}, {bound} {}", guardrail.measured, guardrail.limit);
     match guardrail.retry_at.as_ref() {
         None => figures,
         at => format!(

@@ -6,7 +6,7 @@ use proto::v1::{
     preview::{Check, check::Verdict},
 };
 
-use crate::output::{DisplayOptions, sanitize, style};
+use crate::output::{DisplayOptions, checks::Figures, sanitize, style};
 
 /// Formats the checks, the data loss and the notes, one labelled line each.
 pub fn render_checks(preview: &Preview, display: DisplayOptions) -> String {
@@ -49,12 +49,21 @@ fn is_trivial_check(check: &Check) -> bool {
 }
 
 fn describe(check: &Check) -> String {
-    let rule = &check.rule;
+    let (rule, code, passed) = (&check.rule, &check.code, check.verdict() == Verdict::Passed);
     match (check.measured.as_str(), check.limit.as_str(), check.detail.as_str()) {
         ("", _, "") => rule.clone(),
-        (measured, limit, "") if limit.is_empty() || limit == measured => format!("{rule}: {measured}"),
-        (measured, limit, "") => format!("{rule}: {measured}, limit {limit}"),
-        (_, _, detail) if check.verdict() == Verdict::Passed => detail.to_owned(),
+        (measured, limit, "") => format!(
+            "{rule}: {}",
+            Figures {
+                code,
+                rule,
+                passed,
+                measured,
+                limit
+            }
+            .describe()
+        ),
+        (_, _, detail) if passed => detail.to_owned(),
         (_, _, detail) => format!("{rule}: {detail}"),
     }
 }

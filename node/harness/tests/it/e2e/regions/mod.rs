@@ -1,5 +1,6 @@
 //! Replication and failover between regions, on the built programs.
 
+mod advice;
 mod drill;
 mod fleet;
 mod operator;
