@@ -9,7 +9,7 @@ use crate::Error;
 /// A fencing token: the right to serve a shard. A shard's tokens only increase, and the mesh epoch is compared first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Token {
-    /// The mesh's epoch: counts failovers.
+    /// The mesh's epoch. An emergency failover, a restore or a recovery raises it.
     pub mesh_epoch: u64,
     /// The shard's epoch: counts its owners.
     pub shard_epoch: u64,
