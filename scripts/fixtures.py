@@ -2,42 +2,33 @@
 """Makes the files of a release that every later version has to read: node/harness/tests/released/<version>/.
 
 Run it once for each release, after scripts/released.sh, which builds that release's programs. They write everything here: a
-mesh is created, every command is applied once and refused once, and the resulting files are kept. Tests only read the
-files. This script refuses to replace an existing folder.
+mesh is created, every command is applied once and refused once, and the resulting files are kept. A second mesh has two
+regions and a witness. Tests only read the files. This script refuses to replace an existing folder.
 
-  scripts/fixtures.py            takes about three minutes; needs Python 3.9, cargo and git
+  scripts/fixtures.py            takes about five minutes; needs Python 3.10, cargo and git
 """
 
 import contextlib
-import gzip
 import hashlib
-import http.client
 import json
 import os
 import pathlib
 import re
 import shutil
 import signal
-import socket
-import ssl
 import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 import urllib.parse
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
-PROGRAMS = TARGET / "release/released"
-MESH, CLUSTER = "shop", "main"
-TOKENS = {
-    "admin": ("alice", "mesh.admin"),
-    "admin2": ("bob", "mesh.admin"),
-    "operate": ("carol", "mesh.operate"),
-    "observe": ("dora", "mesh.observe"),
-    "read": ("erik", "mesh.read"),
-}
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "fixtures"))
+
+import regions
+import services
+from driver import (CLUSTER, PROGRAMS, ROOT, TARGET, Caller, Node, credentials, directory, mesh, packed, run, say, until)
+
 # The state is flushed only at shutdown, so a killed node has every command only in its log.
 UNFLUSHED = {"MESHKIT_STORAGE__STATE_FLUSH_INTERVAL_MS": "3600000", "MESHKIT_STORAGE__STATE_FLUSH_BYTES": "4294967296"}
 # More than any disk has free, so the node reports a full disk.
@@ -51,171 +42,9 @@ namespaces.reshape namespaces.set_policy namespaces.shape node.log-level operati
 peers.cordon peers.deregister peers.drain peers.drain_forced peers.drain_many peers.observe peers.patch peers.register
 peers.uncordon peers.undrain sessions.begin sessions.end sessions.revoke shards.acknowledge shards.begin_moves shards.cancel_move shards.disable
 shards.enable shards.move shards.pause shards.place_copies shards.resume upgrade.finalize
+peers.join peers.leave rebalance.advance rebalance.approve rebalance.cancel rebalance.plan rebalance.reject rebalance.rollback
+credentials.revoke revocations.lift
 """.split()
-
-
-def say(text):
-    print(f"fixtures: {text}", file=sys.stderr)
-
-
-def run(*command, code=0, **options):
-    done = subprocess.run([str(part) for part in command], capture_output=True, text=True, **options)
-    if done.returncode != code:
-        raise SystemExit(f"{command} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
-    return done.stdout
-
-
-def until(what, is_so, within=60):
-    end = time.monotonic() + within
-    while time.monotonic() < end:
-        found = is_so()
-        if found:
-            return found
-        time.sleep(0.1)
-    raise SystemExit(f"{what}: not within {within} s")
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
-class Node:
-    """One node with a folder of its own: its configuration, certificate and data."""
-
-    def __init__(self, home, number):
-        self.home, self.number = home, number
-        self.folder = home / f"node-{number}"
-        self.folder.mkdir()
-        self.api, self.raft = free_port(), free_port()
-        self.config = self.folder / "node.toml"
-        self.process = None
-        run(PROGRAMS / "meshkit-node", "certs", "node", "--ca", home / "ca.crt", "--ca-key", home / "ca.key", "--mesh", MESH,
-            "--cluster", CLUSTER, "--node", number, "--host", "127.0.0.1", "--days", 36_500, "--out", self.folder / "node")
-        self.config.write_text(f"""\
-[node]
-id = {number}
-data_dir = "data"
-
-[mesh]
-id = "{MESH}"
-cluster = "{CLUSTER}"
-region = "eu"
-
-[[mesh.members]]
-id = {number}
-raft = "127.0.0.1:{self.raft}"
-api = "127.0.0.1:{self.api}"
-
-[api]
-listen = "127.0.0.1:{self.api}"
-request_timeout_default_ms = 15000
-
-[raft]
-listen = "127.0.0.1:{self.raft}"
-heartbeat_interval_ms = 100
-election_timeout_min_ms = 300
-election_timeout_max_ms = 600
-
-[storage]
-ballast_bytes = 65536
-
-[tls]
-ca_file = "../ca.crt"
-cert_file = "node.crt"
-key_file = "node.key"
-
-[auth]
-key_files = ["../jwt.pub"]
-
-[[auth.binding]]
-spiffe = "spiffe://{MESH}/client/ops"
-subject = "ops"
-scopes = ["mesh.read", "mesh.operate"]
-
-[retention]
-audit_checkpoint_records = 25
-audit_checkpoint_interval_ms = 1000
-
-[audit]
-file_bytes_max = 65536
-files_max = 50
-
-[log]
-level = "info"
-filter = "raft=warn"
-format = "json"
-""")
-
-    def start(self, environment=None, arguments=("--config",)):
-        environment = {"PATH": os.environ["PATH"], **(environment or {})}
-        log = open(self.folder / "node.log", "a")
-        self.process = subprocess.Popen([str(PROGRAMS / "meshkit-node"), *arguments, str(self.config)], env=environment, stderr=log)
-
-    def end(self, how=signal.SIGTERM):
-        self.process.send_signal(how)
-        self.process.wait(30)
-
-
-class Caller:
-    """REST calls of one node."""
-
-    def __init__(self, home, node):
-        self.home, self.node = home, node
-        self.tls = ssl.create_default_context(cafile=str(home / "ca.crt"))
-
-    def __call__(self, verb, path, body=None, who="admin", refused=None, headers=None):
-        headers = dict(headers or {})
-        if who:
-            headers["Authorization"] = "Bearer " + (self.home / f"{who}.jwt").read_text().strip()
-        if body is not None:
-            headers["Content-Type"] = "application/json"
-        connection = http.client.HTTPSConnection("127.0.0.1", self.node.api, context=self.tls, timeout=30)
-        with contextlib.closing(connection):
-            connection.request(verb, "/meshkit/" + path, None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            answer = json.loads(response.read() or "{}")
-            self.cookie = response.getheader("Set-Cookie")
-        if (answer.get("code") if response.status >= 400 else None) != refused:
-            raise SystemExit(f"{verb} {path} {body}: {response.status} {answer}, expected {refused or 'success'}")
-        return answer
-
-    def is_ready(self):
-        with contextlib.suppress(OSError, SystemExit, http.client.HTTPException):
-            return self("GET", "status")["quorum"]
-        return False
-
-    def events(self, path):
-        """Returns the events of a watch up to the first progress: [name, token, data]."""
-        headers = {"Authorization": "Bearer " + (self.home / "admin.jwt").read_text().strip(), "Accept": "text/event-stream"}
-        connection = http.client.HTTPSConnection("127.0.0.1", self.node.api, context=self.tls, timeout=30)
-        events, event = [], {}
-        with contextlib.closing(connection):
-            connection.request("GET", "/meshkit/" + path, headers=headers)
-            response = connection.getresponse()
-            assert response.status == 200, (path, response.status, response.read())
-            while True:
-                line = response.readline().decode().rstrip("\r\n")
-                if line:
-                    name, _, value = line.partition(":")
-                    event[name] = value.removeprefix(" ")
-                elif event:
-                    if event.get("event"):
-                        events.append([event["event"], event.get("id", ""), json.loads(event["data"])])
-                        if event["event"] == "progress":
-                            return events
-                    event = {}
-
-
-def credentials(home):
-    run(PROGRAMS / "meshkit-node", "certs", "ca", "--mesh", MESH, "--days", 36_500, "--out", home / "ca")
-    run(PROGRAMS / "meshkit-node", "certs", "jwt-key", "--out", home / "jwt")
-    token = [PROGRAMS / "meshkit-node", "certs", "token", "--key", home / "jwt.key", "--mesh", MESH, "--ttl", "1d"]
-    for name, (subject, scope) in TOKENS.items():
-        run(*token, "--subject", subject, "--scope", scope, "--out", home / f"{name}.jwt")
-    for name in ("data-1", "data-2", "data-3", "slow-1", "slow-2"):
-        run(*token, "--peer", name, "--out", home / f"{name}.jwt")
 
 
 def peer(name, **more):
@@ -463,24 +292,6 @@ def settled(call):
     until("rest", rests, within=180)
 
 
-def mesh(home, *arguments):
-    return run(PROGRAMS / "mesh", *arguments, env={"PATH": os.environ["PATH"], "MESH_CONTEXT": str(home / "context.toml")})
-
-
-def packed(out, name, content):
-    (out / f"{name}.gz").write_bytes(gzip.compress(content if isinstance(content, bytes) else content.encode(), 9, mtime=0))
-
-
-def directory(out, name, home, parts):
-    """Archives parts of the mesh's folder."""
-    def plain(info):
-        info.mtime, info.uid, info.gid, info.uname, info.gname = 0, 0, 0, "", ""
-        return info
-    with gzip.GzipFile(out / f"{name}.tar.gz", "wb", 9, mtime=0) as file, tarfile.open(fileobj=file, mode="w") as tar:
-        for part in parts:
-            tar.add(home / part, part, filter=plain)
-
-
 def contract(out, home, sources):
     """Saves the release's description of its contract."""
     packed(out, "help.txt", (sources / "cli/tests/golden/help.txt").read_bytes())
@@ -498,9 +309,7 @@ def build_programs(sources, commit):
     programs = sources / "api/client/src/bin"
     programs.mkdir()
     shutil.copy(ROOT / "scripts/fixtures/sdk.rs", programs)
-    peer = (sources / "api/client/examples/peer.rs").read_text()
-    assert "from_secs(60)" in peer, "the example ends at another time"
-    (programs / "peer.rs").write_text(peer.replace("from_secs(60)", "from_secs(3600)"))
+    shutil.copy(sources / "api/client/examples/peer.rs", programs)
     with contextlib.suppress(FileNotFoundError):
         shutil.copy(ROOT / ".cargo/local.toml", sources / ".cargo")
     environment = {**os.environ, "CARGO_BUILD_BUILD_DIR": str(TARGET.resolve()), "CARGO_TARGET_DIR": str(sources / "target"),
@@ -566,6 +375,7 @@ def main():
         one = Node(home, 1)
         try:
             make(home, made, sources, programs, one)
+            regions.make(pathlib.Path(folder) / "regions", made)
         finally:
             if one.process and one.process.poll() is None:
                 one.process.kill()
@@ -596,10 +406,13 @@ transport = "auto"
     approvals(call)
     sessions(call)
     nodes(call)
+    # Before any peer falls silent, which would hold the plans back.
+    services.make(home, made, sources)
     shards(call, home, programs)
     cursors, tokens = positions(call)
     settled(call)
     packed(made, "positions.json", json.dumps(answers(call, cursors, tokens), indent=1, ensure_ascii=False))
+    packed(made, "lists.json", services.lists(home))
     contract(made, home, sources)
     mesh(home, "backup", "save", home / "killed.backup")
     mesh(home, "audit", "export", home / "trail.jsonl")
