@@ -34,7 +34,7 @@ mod wait;
 pub use dev_file::{Cluster, DevFile, Node, Tokens};
 pub use error::Error;
 pub use mesh::{Mesh, Options};
-pub use network::{Network, Wires};
+pub use network::{DnsMode, NameServer, Network, Wires};
 pub use output::Output;
 pub use ports::{free_addresses, free_base_port};
 pub use process::Running;

@@ -12,6 +12,7 @@
 //! dropped silently. [`Network::enter`] reruns the test in new namespaces, which end with the test's process. The
 //! host's network is not changed.
 
+mod names;
 mod wires;
 
 use std::path::Path;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use crate::error::Doing;
 use crate::{Error, process};
 
+pub use names::{DnsMode, NameServer};
 pub use wires::Wires;
 
 /// If set, tests that need namespaces are skipped. The value is the reason.
@@ -47,6 +49,7 @@ const RAFT_PORT: u16 = 7500;
 #[derive(Clone, Debug)]
 pub struct Network {
     nodes: u64,
+    has_names: bool,
 }
 
 impl Network {
@@ -88,7 +91,10 @@ impl Network {
     }
 
     fn create(nodes: u64) -> Result<Self, Error> {
-        let network = Self { nodes };
+        let network = Self {
+            nodes,
+            has_names: false,
+        };
         // The test's namespace must not route packets between nodes.
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").doing("ip_forward")?;
         ip(&format!("link add {SWITCH} type bridge stp_state 0 forward_delay 0"))?;
@@ -130,12 +136,18 @@ impl Network {
 
     /// Returns the `host:port` of a node's API.
     pub fn api(&self, node: u64) -> String {
-        format!("10.98.{node}.2:{API_PORT}")
+        match self.has_names {
+            true => format!("api-{node}.{}:{API_PORT}", names::DOMAIN),
+            false => format!("10.98.{node}.2:{API_PORT}"),
+        }
     }
 
     /// Returns the `host:port` of a node's Raft port.
     pub fn raft(&self, node: u64) -> String {
-        format!("10.99.0.{node}:{RAFT_PORT}")
+        match self.has_names {
+            true => format!("raft-{node}.{}:{RAFT_PORT}", names::DOMAIN),
+            false => format!("10.99.0.{node}:{RAFT_PORT}"),
+        }
     }
 
     /// Returns a command that runs a program in a node's namespace, without an intermediate process.

@@ -83,11 +83,13 @@ pub(crate) fn write_node_files(
     });
     let text = format!(
         "[node]\nid = {id}\ndata_dir = {data:?}\n\n[mesh]\nid = {name:?}\ncluster = {cluster:?}\n\n{members}\
-         [api]\nlisten = {api:?}\nadvertise = {api:?}\n\n\
-         [raft]\nlisten = {raft:?}\nadvertise = {raft:?}\n\n\
+         [api]\nlisten = {api_listen:?}\nadvertise = {api:?}\n\n\
+         [raft]\nlisten = {raft_listen:?}\nadvertise = {raft:?}\n\n\
          [storage]\nballast_bytes = 4194304\n\n\
          [tls]\nca_file = {ca:?}\ncert_file = \"node.crt\"\nkey_file = \"node.key\"\n\n\
          [auth]\nkey_files = [{keys:?}]\n",
+        api_listen = listen_address(api),
+        raft_listen = listen_address(raft),
         data = node.data,
         name = mesh.mesh,
         members = members.collect::<String>(),
@@ -95,6 +97,14 @@ pub(crate) fn write_node_files(
         keys = mesh.ca.with_file_name("jwt.pub"),
     );
     std::fs::write(&node.config, text).doing(node.config.display())
+}
+
+/// Returns the address to listen on for an advertised one: itself, or all interfaces if it has a host name.
+pub(crate) fn listen_address(advertised: &str) -> String {
+    match advertised.rsplit_once(':') {
+        Some((_, port)) if advertised.parse::<std::net::SocketAddr>().is_err() => format!("0.0.0.0:{port}"),
+        Some(_) | None => advertised.to_owned(),
+    }
 }
 
 /// Sets `replication.follow` in a node's configuration.

@@ -33,9 +33,11 @@ impl Witness {
         setup::issue_certificate(mesh.programs(), info, "witness --out witness", &[&address], &directory)?;
         let config = directory.join("witness.toml");
         let text = format!(
-            "[witness]\nmesh = {:?}\nlisten = {address:?}\ndata_dir = \"data\"\n\n\
+            "[witness]\nmesh = {:?}\nlisten = {:?}\ndata_dir = \"data\"\n\n\
              [tls]\nca_file = {:?}\ncert_file = \"witness.crt\"\nkey_file = \"witness.key\"\n",
-            info.mesh, info.ca
+            info.mesh,
+            setup::listen_address(&address),
+            info.ca
         );
         std::fs::write(&config, text).doing(config.display())?;
         Ok(Self {

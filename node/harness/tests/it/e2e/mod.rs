@@ -64,6 +64,7 @@ mod revocations;
 mod rotation;
 mod router;
 mod scorer;
+mod services;
 mod settings;
 mod shards;
 mod shared;

@@ -28,7 +28,7 @@ use super::{
 const RUNBOOK: &str = "../../docs/runbooks/rotate-certificates-and-keys.md";
 
 /// Returns the commands under each heading of the runbook, in order.
-fn runbook() -> Vec<(String, Vec<String>)> {
+pub fn runbook() -> Vec<(String, Vec<String>)> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(RUNBOOK)).unwrap();
     let mut steps: Vec<(String, Vec<String>)> = Vec::new();
     let mut section = String::new();
@@ -310,7 +310,7 @@ fn check_ended_and_resumes(mesh: &Mesh, wire: Wire, ended: &Reply, identity: &Id
 }
 
 /// Issues a client certificate from `ca` with this lifetime. `certs client` counts only in days.
-fn short_lived(mesh: &Mesh, ca: &str, lives: Duration) -> Identity {
+pub fn short_lived(mesh: &Mesh, ca: &str, lives: Duration) -> Identity {
     let read = |extension: &str| fs::read_to_string(dev_file(mesh, &format!("{ca}.{extension}"))).unwrap();
     let signing = rcgen::KeyPair::from_pem(&read("key")).unwrap();
     let issuer = rcgen::Issuer::from_ca_cert_pem(&read("crt"), signing).unwrap();
