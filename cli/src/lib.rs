@@ -148,7 +148,7 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
         () = reader_gone => Err(Failure::Output(std::io::ErrorKind::BrokenPipe.into())),
     };
     let result = match result {
-        Err(Failure::Problem(error)) if error.approval().is_some() => staged::show(&mut app, &error),
+        Err(Failure::Problem(error)) if error.approval().is_some() => staged::show(&mut app, &error).await,
         other => other,
     };
     let result = match result {

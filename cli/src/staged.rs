@@ -1,21 +1,39 @@
 //! Output for a change that waits for approval. The command succeeds, although nothing has changed yet.
 
 use api_client::Error;
+use proto::v1::{GetApprovalRequest, approval::Status};
 
 use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, Show as _, sanitize, time::rfc3339},
+    output::{Format, Show as _, enum_label, sanitize, time::rfc3339},
 };
 
 /// Prints the approval request and who can approve it.
-pub fn show(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
+pub async fn show(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
     let Some(approval) = error.approval() else {
         return Ok(());
     };
     if app.format() != Format::Table {
         return listing::show_record(app, approval);
+    }
+    // A replay repeats the first response, and the request may have been decided since.
+    if error.replayed()
+        && let Ok(now) = app
+            .client()?
+            .get_approval(GetApprovalRequest {
+                id: approval.id.clone(),
+            })
+            .await
+        && now.message.status() != Status::PendingApproval
+    {
+        let (name, status) = (approval.name(), enum_label(now.message.status().as_str_name()));
+        let line = format!(
+            "an earlier attempt with this key requested {name}, which is {status}: {}",
+            now.message.detail
+        );
+        return Ok(app.print_line(&sanitize(&line))?);
     }
     let earlier = if error.replayed() {
         " (requested by an earlier attempt with this key)"

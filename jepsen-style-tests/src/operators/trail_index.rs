@@ -74,7 +74,7 @@ pub struct TrailIndex {
     pub versions: BTreeMap<(String, String), Vec<Version>>,
     /// The states of each request for approval, in order.
     pub approvals: BTreeMap<String, Vec<(u64, approval::Status)>>,
-    /// The numbers of requests that joined an identical pending request, instead of creating one.
+    /// The numbers of requests whose ticket a repetition has replaced.
     pub joined: BTreeSet<u64>,
     /// Number of recorded refusals for a missing scope, by `actor action target`.
     pub refusals: BTreeMap<String, u32>,
@@ -192,7 +192,7 @@ impl TrailIndex {
                 record.outcome()
             ));
         }
-        if record.outcome() == Outcome::Staged && record.changes.is_empty() {
+        if record.outcome() == Outcome::Staged && self.pending.contains_key(&record.approval) {
             self.add_joined(record);
         }
         for change in &record.changes {
@@ -203,18 +203,18 @@ impl TrailIndex {
         }
     }
 
-    /// Adds a request that was staged without a change. The same person must have the same request pending.
+    /// Adds the repetition of a pending request. The same person must have made the same request.
     fn add_joined(&mut self, record: &AuditRecord) {
-        let is_same = self.pending.get(&record.approval).is_some_and(|first| {
-            (&first.requester, &first.action, &first.target) == (&record.actor, &record.action, &record.target)
-        });
+        let first = &self.pending[&record.approval];
+        self.joined.extend(journal::parse_ticket(&first.ticket));
+        let is_same =
+            (&first.requester, &first.action, &first.target) == (&record.actor, &record.action, &record.target);
         if !is_same {
             let (revision, approval) = (record.revision, &record.approval);
             self.add_violation(format!(
                 "revision {revision} joins {approval}, which is not an identical pending request"
             ));
         }
-        self.joined.extend(journal::parse_ticket(&record.ticket));
     }
 
     fn add_violation(&mut self, violation: String) {

@@ -343,6 +343,94 @@ fn members_change_once_two_admins_have_agreed() {
     mesh.stop().ok();
 }
 
+/// Runs `mesh` as `admin`, and returns its JSON output.
+#[track_caller]
+fn ask(mesh: &Mesh, line: &str) -> Value {
+    let output = mesh.mesh_as("admin", line.split(' ').chain(["-o", "json"]));
+    output.ok().unwrap().json().unwrap()
+}
+
+#[test]
+fn leader_keeps_leading_until_its_removal_is_approved_and_repeated_under_the_same_key() {
+    let mesh = start(stable_leader_with(&[]));
+    rule(&mesh, "approvals.members.remove", "admin");
+    let before = leader(&mesh);
+    let remove = format!("members remove {before} --reason worn --idempotency-key k1 --yes");
+    let asked = ask(&mesh, &remove);
+    assert_eq!(ask(&mesh, &remove)["id"], asked["id"]);
+    assert_eq!(leader(&mesh), before);
+    approve(&client(&mesh, "admin2"), asked["id"].as_str().unwrap()).unwrap();
+    for _ in 0..2 {
+        let members = ask(&mesh, &remove);
+        assert_eq!(members["items"].as_array().map(Vec::len), Some(2), "{members}");
+    }
+    assert_eq!(ask(&mesh, "approvals list")["items"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn request_sent_again_under_its_key_follows_the_decision() {
+    let mesh = start(Options {
+        nodes: 1,
+        ..Options::default()
+    });
+    rule(&mesh, "approvals.members.add", "admin");
+    let invite = |node: u8| format!("members invite {node} --idempotency-key k{node}");
+    approve(&client(&mesh, "admin2"), ask(&mesh, &invite(8))["id"].as_str().unwrap()).unwrap();
+    assert_eq!(ask(&mesh, &invite(8))["node"], 8);
+
+    ask(
+        &mesh,
+        &format!("approvals reject {}", ask(&mesh, &invite(9))["id"].as_str().unwrap()),
+    );
+    let rejected = mesh.mesh_as("admin", invite(9).split(' '));
+    assert!(rejected.stderr.contains("was decided: rejected"), "{rejected:?}");
+
+    rule(&mesh, "approvals.peers.drain", "admin");
+    let drain = "peers drain stays-1 --idempotency-key k1 --yes";
+    approve(&client(&mesh, "admin2"), ask(&mesh, drain)["id"].as_str().unwrap()).unwrap();
+    let replayed = mesh.mesh_as("admin", drain.split(' ')).ok().unwrap();
+    assert!(replayed.stdout.contains("which is approved"), "{replayed:?}");
+}
+
+#[test]
+fn repeated_request_takes_the_new_reason_and_ticket() {
+    let mesh = start(Options {
+        nodes: 1,
+        ..Options::default()
+    });
+    rule(&mesh, "approvals.peers.drain", "admin");
+    let first = ask(&mesh, "peers drain stays-1 --yes --reason kernel --ticket OPS-1");
+    let second = ask(&mesh, "peers drain stays-1 --yes --reason disk --ticket OPS-2");
+    assert_eq!((&second["id"], &second["reason"]), (&first["id"], &json!("disk")));
+    assert_eq!(ask(&mesh, "peers drain stays-1 --yes")["etag"], second["etag"]);
+    approve(&client(&mesh, "admin2"), first["id"].as_str().unwrap()).unwrap();
+    let operation = finished(&mesh, ask(&mesh, "peers get stays-1")["operation"].as_str().unwrap());
+    assert_eq!(
+        (operation.reason.as_str(), operation.ticket.as_str()),
+        ("disk", "OPS-2")
+    );
+    verify_audit(&mesh);
+}
+
+#[test]
+fn cordon_and_moves_in_either_order_fall_under_the_rule_for_drains() {
+    let mesh = start(Options {
+        nodes: 1,
+        ..Options::default()
+    });
+    ask(&mesh, "namespaces create orders --shards 1 --wait");
+    rule(&mesh, "approvals.peers.drain", "admin");
+    let owner = ask(&mesh, "shards get orders/0")["owner"].as_str().unwrap().to_owned();
+    let other = if owner == "stays-1" { "stays-2" } else { "stays-1" };
+    let waits = |line: String| ask(&mesh, &line)["status"] == "PENDING_APPROVAL";
+    let move_away = format!("shards move orders/0 --to {other} --yes");
+    assert!(!waits(format!("peers cordon {owner}")));
+    assert!(waits(move_away.clone()));
+    assert!(!waits(format!("peers uncordon {owner}")));
+    assert!(!waits(move_away));
+    assert!(waits(format!("peers cordon {owner}")));
+}
+
 /// Runs each command of the runbook as the person that the runbook names.
 #[test]
 fn approval_runbook_works() {
