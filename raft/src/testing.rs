@@ -93,15 +93,26 @@ impl Network {
         self.change(|now| (now.latency, now.jitter) = (latency, jitter));
     }
 
+    /// Silently delays all traffic from one node to another.
+    pub fn block(&self, from: u64, to: u64) {
+        self.change(|now| now.cut.extend([direction(from, to)]));
+    }
+
+    /// Undoes [`Network::block`], and delivers the delayed traffic.
+    pub fn unblock(&self, from: u64, to: u64) {
+        self.change(|now| now.cut.retain(|cut| *cut != direction(from, to)));
+    }
+
     /// Silently blocks traffic between two nodes in both directions.
     pub fn partition(&self, one: u64, other: u64) {
-        self.change(|now| now.cut.extend(both_ways(one, other)));
+        self.block(one, other);
+        self.block(other, one);
     }
 
     /// Undoes [`Network::partition`].
     pub fn heal(&self, one: u64, other: u64) {
-        let restored = both_ways(one, other);
-        self.change(|now| now.cut.retain(|direction| !restored.contains(direction)));
+        self.unblock(one, other);
+        self.unblock(other, one);
     }
 
     /// Listens at an address as `uri`. The last listener of an address gets its connections.
@@ -144,9 +155,9 @@ impl Network {
     }
 }
 
-fn both_ways(one: u64, other: u64) -> [(String, String); 2] {
+fn direction(from: u64, to: u64) -> (String, String) {
     let uri = |node| identity(node).uri_of(NodeId(node));
-    [(uri(one), uri(other)), (uri(other), uri(one))]
+    (uri(from), uri(to))
 }
 
 struct MemoryListener(mpsc::Receiver<Accepted>);

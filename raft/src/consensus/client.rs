@@ -20,6 +20,7 @@ use openraft::raft::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
+use crate::consensus::acknowledgements::SendStamp;
 use crate::consensus::commit_notices::CoalescedAppends;
 use crate::consensus::timing::Timing;
 use crate::net::conn::{Conn, PendingResponse};
@@ -29,7 +30,7 @@ use crate::net::{NetError, transfer};
 use crate::runtime::task::{AbortOnDrop, spawn};
 use crate::state::health::Integrity;
 use crate::state::snapshot_data::{SnapshotData, StateSnapshot};
-use crate::types::{Endpoint, LogId, TypeConfig, Vote, VoteRow};
+use crate::types::{Endpoint, LogId, LogIdRow, TypeConfig, Vote, VoteRow};
 
 type RpcError = RPCError<TypeConfig>;
 type AppendResult = StreamAppendResult<TypeConfig>;
@@ -110,7 +111,7 @@ impl Client {
         let session = SESSIONS.fetch_add(1, Ordering::Relaxed);
         // The first heartbeat must not wait for a tick: timers round up to a millisecond, and linearizable reads wait for it.
         let first = send(&conn, request.clone(), session, deadline).await;
-        let mut responses = FuturesUnordered::from_iter([await_append(&conn, self.node, first)]);
+        let mut responses = FuturesUnordered::from_iter([await_append(&conn, self.node, &self.timing, first)]);
         let mut resend = interval_at(
             Instant::now() + self.timing.heartbeat_interval(),
             self.timing.heartbeat_interval(),
@@ -122,7 +123,7 @@ impl Client {
                 Some((response, _)) = responses.next(), if !responses.is_empty() => return response,
                 _ = resend.tick() => {
                     let sent = send(&conn, request.clone(), session, deadline).await;
-                    responses.push(await_append(&conn, self.node, sent));
+                    responses.push(await_append(&conn, self.node, &self.timing, sent));
                 }
             }
         }
@@ -171,6 +172,7 @@ fn unexpected(response: &Message) -> RpcError {
 /// An append that awaits its response.
 struct PendingAppend {
     last: Option<LogId>,
+    stamp: SendStamp,
     response: Result<PendingResponse, NetError>,
     deadline: Instant,
 }
@@ -206,28 +208,48 @@ async fn send(
 ) -> PendingAppend {
     let last = request.entries.last().map(RaftEntry::log_id).or(request.prev_log_id);
     let rows = request.entries.into_iter().map(|mut entry| entry.row()).collect();
+    let vote = VoteRow::from(&request.vote);
     let message = Message::Append {
         session,
-        vote: VoteRow::from(&request.vote),
+        vote,
         prev: request.prev_log_id.map(Into::into),
-        commit: request.leader_commit.map(Into::into),
+        commit: own_commit(vote, request.leader_commit),
+    };
+    let stamp = SendStamp {
+        term: vote.term,
+        at: Instant::now(),
     };
     let response = conn.send(message, rows, deadline).await;
     PendingAppend {
         last,
+        stamp,
         response,
         deadline,
     }
 }
 
+/// Returns the commit index that an append may carry. openraft can pair a former term's entries with the commit index of
+/// a later term, and the follower would then apply entries that were never committed.
+fn own_commit(vote: VoteRow, commit: Option<LogId>) -> Option<LogIdRow> {
+    commit.map(LogIdRow::from).filter(|commit| commit.term <= vote.term)
+}
+
 /// Waits for an append's response. The flag is true if the session can continue.
-async fn await_append(conn: &Conn, node: u64, sent: PendingAppend) -> (Result<AppendResult, RpcError>, bool) {
+async fn await_append(
+    conn: &Conn,
+    node: u64,
+    timing: &Timing,
+    sent: PendingAppend,
+) -> (Result<AppendResult, RpcError>, bool) {
     let result = match sent.response {
         Ok(response) => response.wait(sent.deadline).await,
         Err(error) => Err(error),
     };
     if matches!(result, Err(NetError::Timeout)) {
         conn.close("append timed out");
+    }
+    if let Ok(Message::Appended(AppendOutcome::Upto(_) | AppendOutcome::Conflict(_))) = &result {
+        timing.acknowledgements.record(node, sent.stamp);
     }
     match result {
         Ok(Message::Appended(AppendOutcome::Upto(upto))) => {
@@ -293,11 +315,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let session = SESSIONS.fetch_add(1, Ordering::Relaxed);
             let (sender, in_flight) = mpsc::channel(limits.appends_in_flight);
             let feeder = spawn(send_appends(conn.clone(), input, session, self.timing.clone(), sender));
+            let timing: &'s Timing = &self.timing;
             let state = Some((in_flight, AbortOnDrop(feeder), conn));
             let responses = futures::stream::unfold(state, move |state| async move {
                 let (mut in_flight, feeder, conn) = state?;
                 let next = in_flight.recv().await?;
-                let (response, can_continue) = await_append(&conn, node, next).await;
+                let (response, can_continue) = await_append(&conn, node, timing, next).await;
                 Some((response, can_continue.then_some((in_flight, feeder, conn))))
             });
             let responses: BoxStream<'s, _> = Box::pin(responses);
@@ -376,5 +399,18 @@ impl RaftNetworkV2<TypeConfig> for Client {
             }
             other => Err(unexpected(&other)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+
+    #[test]
+    fn append_never_carries_the_commit_index_of_a_later_term() {
+        let vote = VoteRow::from(&Vote::new_committed(2, 1));
+        let carried = |term| own_commit(vote, Some(log_id(term, 9))).map(|commit| commit.index);
+        assert_eq!([1, 2, 3].map(carried), [Some(9), Some(9), None]);
     }
 }

@@ -20,6 +20,16 @@ pub(crate) fn current_leader(raft: &Raft) -> Option<(u64, Option<Endpoint>)> {
     Some((leader, metrics.membership_config.get_node(&leader).cloned()))
 }
 
+/// Waits until this node knows a leader that `is_wanted`, or until openraft stops.
+pub(crate) async fn wait_for_leader(raft: &Raft, is_wanted: impl Fn(u64) -> bool) {
+    let mut metrics = raft.metrics();
+    while !metrics.borrow_and_update().current_leader.is_some_and(&is_wanted) {
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 /// Converts openraft's pointer to the leader into an error.
 pub(crate) fn redirect_error(forward: &ForwardToLeader<TypeConfig>, maybe_applied: bool) -> Error {
     let unavailable = |reason: &str| Error::Unavailable {

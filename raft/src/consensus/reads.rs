@@ -14,13 +14,15 @@ use statemachine::Rejection;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use crate::consensus::acknowledgements::SendStamp;
 use crate::consensus::mesh_lease::MeshLease;
-use crate::consensus::raft::{Raft, current_leader, redirect_error};
+use crate::consensus::raft::{Raft, current_leader, redirect_error, wait_for_leader};
 use crate::consensus::timing::Timing;
 use crate::error::Error;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::net::pool::Pool;
+use crate::types::LogIdRow;
 
 /// The method of confirming reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
@@ -87,12 +89,12 @@ impl Reads {
             as_leader: here.clone(),
             lease: lease.clone(),
         };
-        let gated = follower.clone();
-        let rounds_active = run_rounds(active_queue, timing.clone(), move |deadline| {
+        let (gated, timeout) = (follower.clone(), move || timing.read_index_timeout());
+        let rounds_active = run_rounds(active_queue, timeout.clone(), move |deadline| {
             let follower = gated.clone();
             async move { follower.active_index(deadline).await }
         });
-        let rounds_anywhere = run_rounds(anywhere_queue, timing, move |deadline| {
+        let rounds_anywhere = run_rounds(anywhere_queue, timeout, move |deadline| {
             let follower = follower.clone();
             async move { follower.index(deadline).await }
         });
@@ -154,7 +156,7 @@ async fn await_round<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> R
 }
 
 /// Runs rounds one at a time. Each serves all reads that wait at its start.
-async fn run_rounds<T: Clone, F, R>(mut queue: mpsc::Receiver<Waiter<T>>, timing: Arc<Timing>, round: F)
+async fn run_rounds<T: Clone, F, R>(mut queue: mpsc::Receiver<Waiter<T>>, timeout: impl Fn() -> Duration, round: F)
 where
     F: Fn(Instant) -> R + Send,
     R: Future<Output = Result<T, Error>> + Send,
@@ -164,7 +166,7 @@ where
         while let Ok(waiter) = queue.try_recv() {
             waiters.push(waiter);
         }
-        let deadline = Instant::now() + timing.request_timeout();
+        let deadline = Instant::now() + timeout();
         let outcome = match timeout_at(deadline, round(deadline)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::unavailable("no majority confirmed the leader in time")),
@@ -177,10 +179,12 @@ where
 
 /// Runs the leader's rounds.
 fn run_leader_rounds(leader: Leader, queue: mpsc::Receiver<Waiter>) -> impl Future<Output = ()> + Send {
-    run_rounds(queue, leader.timing.clone(), move |deadline| {
+    let timing = leader.timing.clone();
+    let round = move |_| {
         let leader = leader.clone();
-        async move { leader.index(deadline).await }
-    })
+        async move { leader.index().await }
+    };
+    run_rounds(queue, move || timing.request_timeout(), round)
 }
 
 #[derive(Clone)]
@@ -191,17 +195,21 @@ struct Leader {
 }
 
 impl Leader {
-    async fn index(&self, deadline: Instant) -> Result<u64, Error> {
+    /// Returns the read index once both openraft and this node's own record show a majority's confirmation.
+    async fn index(&self) -> Result<u64, Error> {
+        let acknowledgements = &self.timing.acknowledgements;
         if self.mode == ReadMode::Lease
-            && let Ok(index) = self.confirm(self.lease_option()).await
+            && let Ok(LogIdRow { term, index }) = self.read_log_id(self.lease_option()).await
+            && let Some(at) = Instant::now().checked_sub(self.timing.lease())
+            && acknowledgements.confirm(&self.raft, SendStamp { term, at })
         {
             return Ok(index);
         }
         // An expired lease fails immediately, although this node may still be the leader.
-        match timeout_at(deadline, self.confirm(ReadPolicy::ReadIndex.into())).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(Error::unavailable("no majority confirmed the leader in time")),
-        }
+        let at = Instant::now();
+        let LogIdRow { term, index } = self.read_log_id(ReadPolicy::ReadIndex.into()).await?;
+        acknowledgements.wait(&self.raft, SendStamp { term, at }).await?;
+        Ok(index)
     }
 
     /// Returns the option for a lease read. It needs no round if a majority confirmed the leader within the lease that
@@ -210,9 +218,10 @@ impl Leader {
         LinearizerOption::new(Some(self.timing.lease()), false).with_wait_timeout(Duration::ZERO)
     }
 
-    async fn confirm(&self, option: LinearizerOption) -> Result<u64, Error> {
+    /// Returns the log id that a read must wait for. Its term is this leader's.
+    async fn read_log_id(&self, option: LinearizerOption) -> Result<LogIdRow, Error> {
         match self.raft.get_read_linearizer(option).await {
-            Ok(linearizer) => Ok(linearizer.read_log_id().index()),
+            Ok(linearizer) => Ok(LogIdRow::from(*linearizer.read_log_id().log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(redirect_error(&forward, false))
             }
@@ -268,10 +277,19 @@ impl Follower {
             let conn = link.conn(deadline).await?;
             conn.request(message.clone(), Vec::new(), deadline).await
         };
-        let response = match ask_leader().await {
-            // Connections can close for benign reasons, such as certificate rotation. The request is safe to retry.
-            Err(NetError::Lost(_)) => ask_leader().await,
-            response => response,
+        let asked = async {
+            match ask_leader().await {
+                // Connections can close for benign reasons, such as certificate rotation. The request is safe to retry.
+                Err(NetError::Lost(_)) => ask_leader().await,
+                response => response,
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = asked => response,
+            () = wait_for_leader(&self.raft, |now| now != leader) => {
+                return Err(Error::unavailable("the leader has changed"));
+            }
         };
         match response {
             Ok(response) => Ok(Some(response)),

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::consensus::acknowledgements::Acknowledgements;
 use crate::consensus::contacts::Contacts;
 use crate::runtime::safeguards::{Safeguard, Safeguards};
 use crate::types::Runtime;
@@ -33,6 +34,7 @@ pub(crate) struct ConfiguredTimeouts {
 pub(crate) struct Timing {
     pub configured: ConfiguredTimeouts,
     pub contacts: Arc<Contacts>,
+    pub acknowledgements: Acknowledgements,
     pub safeguards: Arc<Safeguards>,
 }
 
@@ -41,6 +43,7 @@ impl Timing {
         Self {
             configured,
             contacts: Arc::default(),
+            acknowledgements: Acknowledgements::default(),
             safeguards,
         }
     }
@@ -111,6 +114,12 @@ impl Timing {
         self.configured
             .request_timeout
             .max(request_timeout_for(self.round_trip()))
+    }
+
+    /// Returns how long a follower waits for a read index. It outlasts the leader's own timeout, so that the leader's
+    /// response arrives in either case.
+    pub(crate) fn read_index_timeout(&self) -> Duration {
+        self.request_timeout() * 3 / 2
     }
 
     /// Returns the timeout of a heartbeat, including the time to connect.
