@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use statemachine::{NodeId, Revision};
@@ -18,7 +19,7 @@ use crate::consensus::raft::Raft;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message, Vitals};
 use crate::net::pool::Pool;
-use crate::types::Endpoint;
+use crate::types::{Endpoint, TypeConfig};
 
 /// Interval between probes of a member.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -41,11 +42,36 @@ struct Contact {
     round_trips: VecDeque<Duration>,
     /// The member's last report. `None` before the first.
     vitals: Option<Vitals>,
+    /// This node's progress when it requested that report.
+    reported_at: Progress,
     /// The error of the last probe, if it failed.
     error: Option<String>,
 }
 
+/// A node's term, and its last applied log index.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    term: u64,
+    applied: Option<u64>,
+}
+
+impl Progress {
+    fn of(metrics: &RaftMetrics<TypeConfig>) -> Self {
+        Self {
+            term: metrics.current_term,
+            applied: metrics.last_applied.map(|id| id.index),
+        }
+    }
+}
+
 impl Contact {
+    /// Returns true if a silent member has probably recovered since its report: there was an election, or this leader
+    /// has caught it up. `matched` is the last index that this leader has replicated to it.
+    fn is_report_outdated(&self, term: u64, matched: Option<u64>) -> bool {
+        let is_caught_up = matched.is_some() && matched >= self.reported_at.applied;
+        !self.answers() && (term > self.reported_at.term || is_caught_up)
+    }
+
     /// Returns true if the member reported that it has no mesh state yet.
     fn is_rebuilt(&self) -> bool {
         self.vitals.as_ref().is_some_and(|vitals| vitals.revision == 0)
@@ -105,12 +131,15 @@ impl Contacts {
 
     /// Returns the members that report no mesh state while this node has some. They are being rebuilt and cannot vote
     /// yet. `own` is this node's last applied revision.
-    pub(crate) fn empty(&self, own: Revision) -> BTreeSet<u64> {
+    pub(crate) fn empty(&self, own: Revision, metrics: &RaftMetrics<TypeConfig>) -> BTreeSet<u64> {
         if own == Revision(0) {
             return BTreeSet::new();
         }
         let contacts = self.0.lock();
-        let empty = contacts.iter().filter(|(_, contact)| contact.is_rebuilt());
+        let matched = |node: u64| Some((*metrics.replication.as_ref()?.get(&node)?)?.index);
+        let empty = contacts.iter().filter(|(node, contact)| {
+            contact.is_rebuilt() && !contact.is_report_outdated(metrics.current_term, matched(**node))
+        });
         empty.map(|(node, _)| *node).collect()
     }
 
@@ -147,7 +176,7 @@ impl Contacts {
                 }
                 _ = period.tick() => for (node, endpoint) in self.members(own, &raft) {
                     if waiting.insert(node) {
-                        asked.push(self.ask(&pool, node, endpoint));
+                        asked.push(self.ask(&raft, &pool, node, endpoint));
                     }
                 },
             }
@@ -171,9 +200,10 @@ impl Contacts {
     }
 
     /// Probes one member, and returns its id.
-    async fn ask(&self, pool: &Pool, node: u64, endpoint: Endpoint) -> u64 {
+    async fn ask(&self, raft: &Raft, pool: &Pool, node: u64, endpoint: Endpoint) -> u64 {
         for _ in 0..AGAIN_QUESTIONS {
-            self.ask_once(pool, node, &endpoint).await;
+            let progress = Progress::of(&raft.metrics().borrow_watched());
+            self.ask_once(pool, node, &endpoint, progress).await;
             let is_well = |contact: &Contact| contact.error.is_none() && !contact.is_rebuilt();
             if self.0.lock().get(&node).is_none_or(is_well) {
                 break;
@@ -183,7 +213,7 @@ impl Contacts {
         node
     }
 
-    async fn ask_once(&self, pool: &Pool, node: u64, endpoint: &Endpoint) {
+    async fn ask_once(&self, pool: &Pool, node: u64, endpoint: &Endpoint, progress: Progress) {
         let deadline = Instant::now() + ANSWER_WITHIN;
         let link = pool.link(node, endpoint, Lane::Control);
         let answer = match link.conn(deadline).await {
@@ -203,7 +233,7 @@ impl Contacts {
         };
         if let Some(contact) = self.0.lock().get_mut(&node) {
             match answer {
-                Ok((sent, answer)) => contact.note(sent, answer),
+                Ok((sent, answer)) => contact.note(sent, answer, progress),
                 Err(error) => contact.error = Some(error.to_string()),
             }
         }
@@ -211,7 +241,7 @@ impl Contacts {
 }
 
 impl Contact {
-    fn note(&mut self, sent: Instant, answer: Option<Message>) {
+    fn note(&mut self, sent: Instant, answer: Option<Message>, progress: Progress) {
         let now = Instant::now();
         if self.round_trips.len() == ROUND_TRIPS {
             self.round_trips.pop_front();
@@ -219,6 +249,7 @@ impl Contact {
         self.round_trips.push_back(now - sent);
         self.answered = Some(now);
         self.error = None;
+        self.reported_at = progress;
         self.vitals = match answer {
             Some(Message::CheckedUp(vitals)) => Some(vitals),
             _ => None,
@@ -255,6 +286,21 @@ mod tests {
             1,
             "two others and this node are three of four"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_members_report_holds_until_it_is_caught_up_or_the_term_ends() {
+        let mut contact = Contact::default();
+        let progress = Progress {
+            term: 3,
+            applied: Some(50),
+        };
+        contact.note(Instant::now(), None, progress);
+        assert!(!contact.is_report_outdated(4, Some(50)), "it still answers");
+        tokio::time::advance(SILENT_AFTER * 2).await;
+        let cases = [(3, None), (3, Some(49)), (3, Some(50)), (4, None)];
+        let outdated = cases.map(|(term, matched)| contact.is_report_outdated(term, matched));
+        assert_eq!(outdated, [false, false, true, true]);
     }
 
     #[tokio::test]

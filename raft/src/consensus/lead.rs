@@ -171,7 +171,8 @@ impl LeaderRole {
         if self.has_started_transfer(leadership) {
             return true;
         }
-        let rebuilding = self.contacts.empty(self.publisher.view().position().revision);
+        let revision = self.publisher.view().position().revision;
+        let rebuilding = self.contacts.empty(revision, &self.raft.metrics().borrow_watched());
         let others = leadership.voters.iter().filter(|node| **node != self.own.0);
         let can_vote = others.filter(|node| !rebuilding.contains(node)).count();
         let any_rebuilding = leadership.voters.iter().any(|node| rebuilding.contains(node));

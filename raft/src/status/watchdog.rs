@@ -169,7 +169,9 @@ impl StatusMonitor {
         let has_contact = self.campaign.leader_contact.since_contact() <= max_silence * SILENT_LEASES;
         let has_leader = metrics.current_leader.is_some() && has_contact;
         let recovering = self.recovery.is_recovering();
-        let mut rebuilding = self.contacts.empty(self.machine.publisher().view().position().revision);
+        let mut rebuilding = self
+            .contacts
+            .empty(self.machine.publisher().view().position().revision, &metrics);
         rebuilding.extend(recovering.then_some(self.own.0));
         let members = self.members(&metrics, has_leader, &rebuilding);
         let failing_leader = self.leader_check.failing().filter(|_| has_leader);

@@ -170,20 +170,7 @@ async fn leader_without_majority_steps_down_and_reports_reason() {
         ..defaults()
     };
     let world = World::start_on(network.clone(), 3, config).await;
-    // Followers report no state until they have applied the first revision, and a leader stays for nodes that it rebuilds.
-    let knows_followers = |status: Status| {
-        let is_known = |member: &meshkit_raft::Member| member.node == status.node || member.round_trip.is_some();
-        status.is_leader()
-            && status.applied_index == status.last_log_index
-            && status
-                .members
-                .iter()
-                .all(|member| is_known(member) && member.rebuild.is_none())
-    };
-    until("the followers to report their state", || {
-        world.nodes.values().map(Handle::status).any(knows_followers)
-    })
-    .await;
+    // The followers' last reports may date from before the first revision, when they had no state.
     let leader = world.leader().await;
     let others = world.followers(&leader);
     for other in &others {
