@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use raft::Error;
+use raft::{Error, handle::Attempt};
 use statemachine::{
     Conditions, Origin, REFUSALS_MAX, RecordRefusals, Refusal, Request, Role, Stamp,
     cluster::{Command, Note, NoteKind},
@@ -18,6 +18,8 @@ const COMMIT_EVERY: Duration = Duration::from_secs(1);
 const NOTE_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of refusals per principal and batch. Further ones are only counted.
 const PER_PRINCIPAL_MAX: u32 = 16;
+/// Maximum number of revisions that are searched for a batch whose outcome is unknown.
+const SEARCHED_MAX: u64 = 100_000;
 
 /// Buffers this node's refusals until they are committed.
 #[derive(Default)]
@@ -65,6 +67,7 @@ impl RefusalLog {
             log: self,
             next: Instant::now(),
             next_note: Instant::now(),
+            uncertain: None,
         }
     }
 }
@@ -74,6 +77,23 @@ pub(crate) struct Committer {
     log: Arc<RefusalLog>,
     next: Instant,
     next_note: Instant,
+    /// A batch that may have been recorded although its proposal failed.
+    uncertain: Option<(Attempt, RecordRefusals)>,
+}
+
+impl Committer {
+    /// Returns the uncertain batch to the buffer, unless the trail has it.
+    async fn resolve(&mut self, node: &Node) -> Result<(), Error> {
+        let Some((attempt, _)) = &self.uncertain else {
+            return Ok(());
+        };
+        let recorded = node.handle.was_recorded(attempt, SEARCHED_MAX, node.deadline()).await?;
+        // If the history cannot tell, recording a batch twice is better than losing it.
+        if let Some((_, batch)) = self.uncertain.take().filter(|_| recorded != Some(true)) {
+            self.log.put_back(batch);
+        }
+        Ok(())
+    }
 }
 
 impl Controller for Committer {
@@ -94,6 +114,7 @@ impl Controller for Committer {
         if !wait.is_zero() {
             return Ok(PassOutcome::Again(wait));
         }
+        self.resolve(node).await?;
         let view = node.handle.view();
         let state = view.state();
         let is_active = state.role() == Role::Active;
@@ -109,6 +130,7 @@ impl Controller for Committer {
         };
         self.next = Instant::now() + COMMIT_EVERY;
         let origin = node.origin("refusals");
+        let attempt = node.handle.begin_attempt(&origin);
         let forwarded = if is_active {
             let request = Request {
                 origin,
@@ -124,9 +146,14 @@ impl Controller for Committer {
             };
             node.handle.propose_cluster_anywhere(command, node.deadline()).await
         };
-        // After an error the batch may be recorded twice, which is better than losing it.
-        if !forwarded.as_ref().is_ok_and(|forwarded| forwarded.refused.is_none()) {
-            self.log.put_back(batch);
+        match &forwarded {
+            Ok(forwarded) if forwarded.refused.is_none() => {}
+            Err(error) if is_active && error.maybe_applied() => {
+                // The entry may still be on its way to the commit.
+                self.next = Instant::now() + COMMIT_EVERY;
+                self.uncertain = Some((attempt, batch));
+            }
+            Ok(_) | Err(_) => self.log.put_back(batch),
         }
         forwarded.map(|_| PassOutcome::Idle)
     }
@@ -154,7 +181,8 @@ fn summary(origin: Origin, batch: &RecordRefusals) -> Note {
 
 #[cfg(test)]
 mod tests {
-    use statemachine::NodeId;
+    use raft::{Consistency, Threads, testing};
+    use statemachine::{FEATURE_LEVEL, InitMesh, NodeId, Revision, TimelineId};
 
     use super::*;
 
@@ -169,6 +197,71 @@ mod tests {
             node: NodeId(1),
             refused_wall_ms: 1,
         }
+    }
+
+    /// Starts three nodes with a mesh. Node 1 leads.
+    async fn cluster(network: &testing::Network) -> Vec<Node> {
+        let mut nodes = Vec::new();
+        for id in 1..=3 {
+            let config = raft::Config {
+                threads: Threads::Inline,
+                ..raft::Config::default()
+            };
+            let handle = testing::start_node(network, id, testing::Disks::default().open(), config);
+            let (handle, clock) = (handle.await.unwrap(), Arc::new(testing::SystemClock::default()));
+            nodes.push(Node { handle, clock });
+        }
+        let (first, identity) = (&nodes[0], testing::identity(1));
+        let members = (1..=3).map(|id| (NodeId(id), testing::endpoint(id))).collect();
+        first.handle.initialize(members, first.deadline()).await.unwrap();
+        first
+            .handle
+            .watch_status()
+            .wait_for(raft::Status::is_leader)
+            .await
+            .unwrap();
+        let init = InitMesh {
+            mesh: identity.mesh,
+            cluster: identity.cluster,
+            timeline: TimelineId(1),
+            settings: [].into(),
+            feature_level: FEATURE_LEVEL,
+        };
+        let request = Request {
+            origin: first.origin("test"),
+            conditions: Conditions::default(),
+            command: init.into(),
+        };
+        first.handle.propose(request, first.deadline()).await.unwrap();
+        nodes
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batch_whose_response_was_lost_is_recorded_once() {
+        let network = testing::Network::with_wires();
+        let nodes = cluster(&network).await;
+        let (leader, follower) = (&nodes[0], &nodes[1]);
+        let read = async || {
+            follower
+                .handle
+                .read(Consistency::Linearizable, follower.deadline())
+                .await
+        };
+        let before = read().await.unwrap().position().revision;
+        let log = Arc::<RefusalLog>::default();
+        let mut committer = log.clone().controller();
+        log.record(refusal("alice"));
+        network.block(1, 2);
+        assert!(committer.pass(follower).await.is_err());
+        assert_eq!(leader.handle.view().position().revision, before.next());
+        network.unblock(1, 2);
+        for _ in 0..3 {
+            tokio::time::sleep(COMMIT_EVERY * 2).await;
+            assert!(committer.pass(follower).await.is_ok());
+        }
+        let view = read().await.unwrap();
+        let units = view.units(before.next()..=Revision(u64::MAX), 10).unwrap();
+        assert_eq!(units.len(), 1, "{units:?}");
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod health;
 mod liveness;
 mod membership;
 mod mesh;
+mod outcome;
 mod quorum_check;
 mod seeder;
 mod successor;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use statemachine::{Entry, NodeId, RecordedUnit, Request, Stamp, cluster};
 use tokio::sync::{broadcast, watch};
@@ -37,6 +39,7 @@ use crate::types::Runtime;
 pub use crate::consensus::propose::Committed;
 pub use crate::types::Endpoint;
 pub use membership::MemberChange;
+pub use outcome::Attempt;
 pub use seeder::{SeedError, Seeder};
 
 /// Retry interval during a leader change.
@@ -110,7 +113,12 @@ impl Handle {
     /// other errors, check [`Error::maybe_applied`].
     pub async fn propose(&self, request: Request, deadline: Instant) -> Result<Committed, Error> {
         self.check_running()?;
-        self.node.proposer.propose(request, deadline).await
+        self.await_successor(deadline).await;
+        let attempt = self.begin_attempt(&request.origin);
+        match self.node.proposer.propose(request, deadline).await {
+            Ok(committed) => Ok(committed),
+            Err(error) => Err(self.redirect_if_not_applied(error, &attempt, deadline).await),
+        }
     }
 
     /// Commits a change of cluster state, like [`Handle::propose`]. The leader sets its stamp.
@@ -165,17 +173,23 @@ impl Handle {
         Ok(self.view())
     }
 
-    /// Retries a request for a read index while leadership changes, for at most the time of an election.
+    /// Retries a request for a read index while leadership changes, for at most the time of an election. That time starts
+    /// again once if a new term begins, because the first attempt may have waited for the old leader.
     async fn retry_across_elections<T, F>(&self, deadline: Instant, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let max_wait = self.node.timing.election_duration();
-        let retry_deadline = deadline.min(Instant::now() + max_wait);
+        let mut retry_deadline = deadline.min(Instant::now() + max_wait);
+        let term = || self.node.raft.metrics().borrow_watched().current_term;
+        let mut first_term = Some(term());
         loop {
             match attempt().await {
                 Ok(index) => return Ok(index),
                 Err(error @ (Error::Unavailable { .. } | Error::NotLeader { .. })) => {
+                    if first_term.take_if(|first| *first < term()).is_some() {
+                        retry_deadline = deadline.min(Instant::now() + max_wait);
+                    }
                     if Instant::now() + RETRY_PAUSE >= retry_deadline {
                         return Err(match error {
                             // The leader changed during the request. Readers do not need a redirect.

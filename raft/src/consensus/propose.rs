@@ -31,6 +31,9 @@ use crate::types::{Command, CommittedLeaderId, TypeConfig};
 /// Retry interval for a proposal that an expired leader lease has blocked.
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
 
+/// The reason of the error for an entry that a later leader has removed from this node's log.
+pub(crate) const DISCARDED: &str = "leadership changed before the entry was committed";
+
 /// Limits on proposals.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -331,7 +334,7 @@ impl Proposer {
         match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => redirect_error(&forward, false),
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => Error::Unavailable {
-                reason: "leadership changed before the entry was committed".into(),
+                reason: DISCARDED.into(),
                 maybe_applied: true,
             },
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => membership_error(&error),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::ChangeMembers;
-use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::{NodeId, Stamp, cluster};
 use tokio::time::{Instant, timeout_at};
 
@@ -194,7 +193,7 @@ impl Handle {
         })
     }
 
-    fn leader(&self) -> Option<Leader> {
+    pub(super) fn leader(&self) -> Option<Leader> {
         let (node, endpoint) = current_leader(&self.node.raft)?;
         Some(Leader {
             node: NodeId(node),
@@ -213,8 +212,7 @@ impl Handle {
         let Some(target) = self.choose_successor(to, deadline).await? else {
             return Ok(());
         };
-        let mut metrics = self.node.raft.metrics();
-        let own = self.node().0;
+        let term = self.status().term;
         self.node.lead.record_transfer();
         self.node
             .raft
@@ -222,16 +220,13 @@ impl Handle {
             .transfer_leader(target.0)
             .await
             .map_err(|e| self.stopped_error(e.to_string()))?;
-        loop {
-            let leader = metrics.borrow_and_update().current_leader;
-            if leader.is_some_and(|leader| leader != own) {
-                return Ok(());
-            }
-            match timeout_at(deadline, metrics.changed()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(Error::unavailable("this node is shutting down")),
-                Err(_) => return Err(Error::DeadlineExceeded { maybe_applied: true }),
-            }
+        // Waits for the published status, by which this node routes its requests.
+        let (mut status, is_other) = (self.watch_status(), |leader: &Leader| leader.node != self.node());
+        let succeeded = status.wait_for(|now| now.term >= term && now.leader.as_ref().is_some_and(is_other));
+        match timeout_at(deadline, succeeded).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(Error::unavailable("this node is shutting down")),
+            Err(_) => Err(Error::DeadlineExceeded { maybe_applied: true }),
         }
     }
 }
