@@ -16,7 +16,7 @@ use proto::v1::shard::{Status, r#move::Step};
 
 use self::hand_over::HandOver;
 use super::event::{Action, Event, Owner, ShardKey, Why};
-use crate::shards::{Known, Token};
+use crate::shards::{Known, Token, Update};
 
 /// The delay before an unanswered request is retried.
 pub const RETRY: Duration = Duration::from_millis(500);
@@ -24,6 +24,9 @@ pub const RETRY: Duration = Duration::from_millis(500);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum heartbeat interval, regardless of what the mesh sends.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+/// A watch is replaced if it still delivers older revisions this long after the leader named one.
+const WATCH_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// A shard's state in the peer's view.
 #[derive(Debug, Clone)]
@@ -108,6 +111,10 @@ pub struct Core {
     view_position: Option<Position>,
     /// The position that the view must reach before the peer may serve.
     required_position: Position,
+    /// The first position from a heartbeat response that the view has not reached, and the time of that response.
+    awaited_position: Option<(Position, Duration)>,
+    /// True if the watch must be replaced, because its node is behind the leader.
+    is_watch_lagging: bool,
     lease: Option<Lease>,
     /// True from a refused heartbeat until the next lease. An expired or zero lease does not count as a refusal.
     lease_revoked: bool,
@@ -177,6 +184,8 @@ impl Core {
             view: BTreeMap::new(),
             view_position: None,
             required_position: Position::default(),
+            awaited_position: None,
+            is_watch_lagging: false,
             lease: None,
             lease_revoked: false,
             heartbeat_due: Some(Duration::ZERO),
@@ -269,7 +278,11 @@ impl Core {
             Event::Refused => self.on_heartbeat_refused(now),
             Event::Begun { mesh, epoch } => self.on_watch_started(now, mesh, epoch),
             Event::View(update) => {
+                if let Update::Whole { .. } = update {
+                    self.awaited_position = None;
+                }
                 self.apply_update(update);
+                self.check_watch_lag(now);
                 self.observe_epoch(now, self.watch_epoch.unwrap_or_default());
             }
             Event::Prepared { shard, begun, ready } => {
@@ -343,6 +356,9 @@ impl Core {
             return;
         }
         self.known.epoch = position.epoch;
+        if self.view_position.is_some_and(|seen| seen < position) {
+            self.awaited_position.get_or_insert((position, now));
+        }
         if lease.is_zero() {
             self.lease = None;
             return;
@@ -357,6 +373,16 @@ impl Core {
             until: self.lease_until().map_or(until, |current| current.max(until)),
             epoch: position.epoch,
         });
+    }
+
+    /// Checks the view after a message of the watch. A silent watch is replaced by its own timeout.
+    fn check_watch_lag(&mut self, now: Duration) {
+        self.awaited_position
+            .take_if(|(awaited, _)| self.view_position >= Some(*awaited));
+        let overdue = self
+            .awaited_position
+            .take_if(|(_, since)| now >= *since + WATCH_LAG_MAX);
+        self.is_watch_lagging = overdue.is_some();
     }
 
     /// Returns true if the peer has an unexpired lease for the current epoch.
@@ -381,6 +407,7 @@ impl Core {
         }
         self.known.mesh = mesh;
         self.watch_epoch = Some(epoch);
+        self.awaited_position = None;
         self.observe_epoch(now, epoch);
     }
 

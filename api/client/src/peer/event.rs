@@ -167,7 +167,7 @@ pub enum Action {
         /// The reason.
         why: Why,
     },
-    /// Replace the current watch, which is from an earlier epoch, with one that starts from a snapshot.
+    /// Replace the current watch, which lags or is from an earlier epoch, with one that starts from a snapshot.
     Follow(Known),
     /// Tell the mesh that a step is done.
     Acknowledge(Acknowledgement),

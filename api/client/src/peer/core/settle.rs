@@ -28,8 +28,10 @@ impl Core {
             let (seen_revision, leaving) = (self.view_position.unwrap_or_default().revision, self.leaving.is_some());
             actions.push(Action::Beat { seen_revision, leaving });
         }
-        if self.watch_epoch.is_some_and(|stream| stream < self.known.epoch) {
-            // A node that was left behind may never report the new epoch, so replace the watch.
+        if std::mem::take(&mut self.is_watch_lagging)
+            || self.watch_epoch.is_some_and(|stream| stream < self.known.epoch)
+        {
+            // A node that was left behind may never report the new epoch or revision, so replace the watch.
             self.watch_epoch = None;
             actions.push(Action::Follow(self.known.clone()));
         }

@@ -16,7 +16,7 @@ class Heartbeat:
 
 @dataclass(frozen=True)
 class RestartWatch:
-    """Replaces a watch of an outdated epoch, starting with a snapshot."""
+    """Replaces a watch that lags or is of an outdated epoch, starting with a snapshot."""
 
     mesh: str
     epoch: int

@@ -19,6 +19,8 @@ _INTERVAL_MIN_MS = 50
 _INTERVAL_REFUSED_MS = 1_000
 # A new leader must learn of a hand-over quickly.
 _INTERVAL_HAND_OVER_MS = 250
+# A watch is replaced if it still delivers older revisions this long after the leader named one.
+_WATCH_LAG_MAX_MS = 3_000
 
 
 class Phase(enum.Enum):
@@ -54,6 +56,9 @@ class Core:
         self._epoch = 0
         self._watch_epoch: int | None = None
         self._required_position = Position()
+        # The first position from a heartbeat response that the view has not reached, and the time of that response.
+        self._awaited: tuple[Position, float] | None = None
+        self._watch_lags = False
         self._lease: _Lease | None = None
         self._refused = False
         self._heartbeat_at: float | None = 0
@@ -120,12 +125,12 @@ class Core:
             self._epoch = 0
             self.shards.clear()
             self.forget_history(now)
-        self._mesh, self._watch_epoch = mesh, epoch
+        self._mesh, self._watch_epoch, self._awaited = mesh, epoch, None
         self._observe_epoch(now, epoch)
 
     def on_snapshot(self, now: float, revision: int, shards: Iterable[v1.Shard]) -> None:
         self.shards.clear()
-        self.view_position = Position()
+        self.view_position, self._awaited = Position(), None
         self.on_changes(now, revision, shards, ())
 
     def on_changes(self, now: float, revision: int, shards: Iterable[v1.Shard], removed: Iterable[ShardKey]) -> None:
@@ -137,6 +142,7 @@ class Core:
         epoch = self._watch_epoch or 0
         if self.view_position is not None:
             self.view_position = max(self.view_position, Position(epoch, revision))
+        self._check_watch_lag(now)
         self._observe_epoch(now, epoch)
 
     def hand_over(self, now: float) -> None:
@@ -158,9 +164,9 @@ class Core:
         if self._heartbeat_at is not None and self._heartbeat_at <= now:
             self._heartbeat_at = None
             actions.append(Heartbeat((self.view_position or Position()).revision))
-        if self._watch_epoch is not None and self._watch_epoch < self._epoch:
-            # A node that missed the failover never ends its watches.
-            self._watch_epoch = None
+        if self._watch_lags or (self._watch_epoch is not None and self._watch_epoch < self._epoch):
+            # A node that was left behind may never report the new epoch or revision.
+            self._watch_epoch, self._watch_lags = None, False
             actions.append(RestartWatch(self._mesh, self._epoch))
         gate = Gate(
             epoch=self._epoch,
@@ -179,6 +185,8 @@ class Core:
 
     def _renew(self, now: float, sent: float, lease: float, position: Position) -> None:
         self._epoch = position.epoch
+        if self._awaited is None and self.view_position is not None and self.view_position < position:
+            self._awaited = (position, now)
         if lease <= 0:
             self._lease = None
             return
@@ -187,6 +195,16 @@ class Core:
             self._required_position = max(self._required_position, position)
         self._refused = False
         self._lease = _Lease(max(sent + lease, self.lease_until() or 0), position.epoch)
+
+    def _check_watch_lag(self, now: float) -> None:
+        """Checks the view after a message of the watch. A silent watch is replaced by its own timeout."""
+        if self._awaited is None:
+            return
+        position, since = self._awaited
+        if self._view_reached(position):
+            self._awaited = None
+        elif now >= since + _WATCH_LAG_MAX_MS:
+            self._awaited, self._watch_lags = None, True
 
     def _has_lease(self, now: float) -> bool:
         return now < (self.lease_until() or 0)
