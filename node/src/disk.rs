@@ -1,10 +1,11 @@
 //! Monitors the free space under the data directory, and manages the ballast.
 //!
-//! A node that runs out of space during a write must stop. To avoid that, it rejects mutations below the soft mark. It
+//! A node that runs out of space during a write must stop. To avoid that, it rejects most mutations below the soft mark. It
 //! also reserves space in a file, the ballast, and deletes that file at the hard mark. This leaves room for votes,
 //! committed entries, log purging and snapshots.
 
 mod ballast;
+pub mod forecast;
 mod gauge;
 
 use std::io;
@@ -100,7 +101,7 @@ pub fn check_space(disk: &dyn Disk, marks: &Thresholds, health: &Health) {
             tracing::warn!(
                 free,
                 mark,
-                "disk nearly full: rejecting mutations and giving up leadership"
+                "disk nearly full: rejecting most mutations and giving up leadership"
             );
         } else {
             tracing::info!(free, mark, "disk space recovered");

@@ -79,11 +79,12 @@ impl NodeFacts for Facts {
         if self.stopping.load(Ordering::Relaxed) {
             return Err(Pause::Stopping);
         }
-        if let Some((measured, limit)) = self.no_space() {
-            return Err(Pause::NoSpace { measured, limit });
+        // Checked first, because a full disk does not stop every mutation.
+        if let Some(detail) = self.handle.health().divergence() {
+            return Err(Pause::Divided { detail });
         }
-        match self.handle.health().divergence() {
-            Some(detail) => Err(Pause::Divided { detail }),
+        match self.no_space() {
+            Some((measured, limit)) => Err(Pause::NoSpace { measured, limit }),
             None => Ok(()),
         }
     }

@@ -12,7 +12,7 @@ use api_server::{Parts, Server};
 use controllers::RefusalLog;
 use raft::{Endpoint, Fatal, Handle, Identity};
 use rand::RngCore;
-use statemachine::record::Overrides;
+use statemachine::record::Settings;
 use statemachine::{ClusterId, FEATURE_LEVEL, InitMesh, MeshId, NodeId, Refusal, TimelineId};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -51,6 +51,9 @@ const MEMBERSHIP_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time within which a node stops itself after other nodes have permanently rejected it.
 const FATAL_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Number of disk checks per forecast of the disk space.
+const FORECAST_EVERY_CHECKS: u32 = 10;
+
 /// Runs a node until `stop` resolves or a fatal error occurs.
 ///
 /// # Errors
@@ -82,6 +85,7 @@ pub struct Node {
     server: JoinHandle<()>,
     waiting_logger: JoinHandle<()>,
     _monitors: [AbortOnDropHandle<()>; 3],
+    _forecast: Option<AbortOnDropHandle<()>>,
     _audit_log: Option<audit_log::Running>,
     api_stop: CancellationToken,
 }
@@ -163,7 +167,11 @@ impl Node {
             mesh: identity.mesh.clone(),
             cluster: identity.cluster.clone(),
             timeline: random_timeline(&mut *rng),
-            settings: Overrides::new(),
+            settings: Settings {
+                history_ms: config.retention.initial_history_ms,
+                ..Settings::default()
+            }
+            .overrides(),
             feature_level: FEATURE_LEVEL,
         };
         let loops = controllers::start(
@@ -189,6 +197,13 @@ impl Node {
                 refusals: refusals.clone(),
             },
         );
+
+        // The forecast needs a thread that may block, which a simulation lacks.
+        let forecast = (threads == raft::Threads::Dedicated).then(|| {
+            let interval = disk_interval * FORECAST_EVERY_CHECKS;
+            let run = disk::forecast::run(handle.clone(), loops.measurements(), clock.clone(), interval);
+            AbortOnDropHandle::new(tokio::spawn(run))
+        });
 
         let registry = api_server::metrics::SharedRegistry::default();
         let replication = replication::Parts {
@@ -277,6 +292,7 @@ impl Node {
             server,
             waiting_logger: waiting,
             _monitors: [disk_task, latency_task, metrics_task],
+            _forecast: forecast,
             _audit_log: audit_log,
             api_stop,
         })

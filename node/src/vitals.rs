@@ -86,6 +86,21 @@ impl Collector for Vitals {
                 ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)?;
             }
         }
+        if let Some(forecast) = self.handle.health().forecast() {
+            let help = "Disk space of the history and its index";
+            gauge(&mut encoder, "meshkit_history_bytes", help, forecast.history_bytes)?;
+            let help = "Bytes added to the history per day, averaged over the last week";
+            gauge(
+                &mut encoder,
+                "meshkit_history_daily_growth_bytes",
+                help,
+                forecast.bytes_per_day,
+            )?;
+            if let Some(time) = forecast.full_in {
+                let help = "Time until the history fills this node's disk, or on the leader the first member's disk";
+                gauge(&mut encoder, "meshkit_disk_full_in_seconds", help, time.as_secs())?;
+            }
+        }
         let help = "How far a member's clock is ahead of the median of the voters' clocks; shown by the leader";
         let name = "meshkit_clock_offset_seconds";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -64,7 +64,7 @@ pub enum Table {
     StateMeta,
     /// Generation and record key to record.
     Records,
-    /// Generation and revision to that revision's unit.
+    /// Generation and revision to that revision's unit, or to a compressed block of the units up to it.
     History,
     /// Generation, record key and revision: which revisions touched a record.
     Index,
@@ -259,6 +259,13 @@ pub trait Engine: Send + Sync + 'static {
     fn size(&self, range: &KeyRange) -> u64 {
         let _ = range;
         0
+    }
+
+    /// Returns the space of a range's removed rows to the file system, unless it is negligible. Does nothing and returns
+    /// false while an [`Engine::export`] pins rows. An engine that frees space at once keeps the default.
+    fn reclaim(&self, range: &KeyRange) -> Result<bool, EngineError> {
+        let _ = range;
+        Ok(true)
     }
 
     /// Reads and checks all data on disk, bypassing caches and including deleted rows. `visit` receives byte counts and

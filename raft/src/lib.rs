@@ -70,7 +70,7 @@ pub use node::boot::Boot;
 pub use runtime::blocking::Threads;
 pub use runtime::safeguards::Safeguard;
 pub use state::backup::Backup;
-pub use state::health::{DiskSpace, Health, disqualifying_alarm};
+pub use state::health::{DiskForecast, DiskSpace, Health, disqualifying_alarm};
 pub use state::history::RawUnit;
 pub use state::rebuild::Rebuild;
 pub use state::view::{TrailEntry, View};

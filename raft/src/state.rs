@@ -8,6 +8,7 @@
 
 pub(crate) mod apply;
 pub mod backup;
+pub(crate) mod blocks;
 pub(crate) mod generation;
 pub mod health;
 pub(crate) mod history;
@@ -24,6 +25,7 @@ pub(crate) mod seed_metadata;
 pub(crate) mod shared;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_data;
+mod upkeep;
 pub mod view;
 
 use std::time::Duration;

@@ -126,6 +126,14 @@ pub struct Stamp {
     pub wall_ms: u64,
 }
 
+impl Stamp {
+    /// Estimates the mesh time at a later reading of the wall clock. For reports only.
+    #[must_use]
+    pub const fn mesh_time_at(self, wall_ms: u64) -> u64 {
+        self.mesh_time_ms.saturating_add(wall_ms.saturating_sub(self.wall_ms))
+    }
+}
+
 /// The requester of a command, and the request's context.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {

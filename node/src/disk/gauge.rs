@@ -56,6 +56,7 @@ pub fn evaluate(marks: &Thresholds, space: Space, reserved_bytes: u64, was_short
         free_bytes: free,
         min_free_bytes: mark,
         is_low: short,
+        is_exhausted: space.free_bytes.saturating_add(reserved_bytes) < marks.hard_bytes / 2,
     };
     (space, reserve)
 }
@@ -93,6 +94,25 @@ mod tests {
         assert_eq!(at(549, 0, true), (true, BallastAction::Keep));
         assert_eq!(at(550, 0, true), (false, BallastAction::Resize));
         assert_eq!(at(500, 50, true), (false, BallastAction::Keep));
+    }
+
+    #[test]
+    fn disk_is_exhausted_below_half_the_hard_mark_counting_the_ballast() {
+        let is_exhausted = |free_bytes, reserved| {
+            let total_bytes = 10_000;
+            evaluate(
+                &MARKS,
+                Space {
+                    free_bytes,
+                    total_bytes,
+                },
+                reserved,
+                true,
+            )
+            .0
+            .is_exhausted
+        };
+        assert!(!is_exhausted(0, 50) && !is_exhausted(50, 0) && is_exhausted(49, 0));
     }
 
     #[test]

@@ -19,12 +19,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::engine::{Batch, Change, Durability, Engine, EngineError, KeyRange, Row, Store, Table, Visit, journal};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{ColumnFamily, DB, ErrorKind, FlushOptions, IteratorMode, Range, ReadOptions, WriteBatch, WriteOptions};
+use rocksdb::{
+    ColumnFamily, DB, ErrorKind, FlushOptions, IteratorMode, Range, ReadOptions, WriteBatch, WriteOptions, properties,
+};
 
 pub use memory::Memory;
 pub use options::Options;
 
 use error::to_engine_error;
+
+/// A smaller range is not worth a compaction of its own.
+const RECLAIM_BYTES_MIN: u64 = 2 << 20;
 
 /// One store of a node, open in RocksDB.
 pub struct RocksEngine {
@@ -264,6 +269,22 @@ impl Engine for RocksEngine {
             .db
             .get_approximate_sizes_cf(table, &[Range::new(&range.from, &range.to)]);
         sizes.iter().sum()
+    }
+
+    fn reclaim(&self, range: &KeyRange) -> Result<bool, EngineError> {
+        if self.size(range) < RECLAIM_BYTES_MIN {
+            return Ok(true);
+        }
+        // Under a snapshot, a compaction would copy the removed rows instead of dropping them.
+        let snapshots = self.db.property_int_value(properties::NUM_SNAPSHOTS);
+        if snapshots.map_err(|e| self.engine_error("reclaim", e))? > Some(0) {
+            return Ok(false);
+        }
+        // RocksDB compacts only as writes arrive, and a full node gets few. If this fails, the next write does too.
+        self.flush()?;
+        self.db
+            .compact_range_cf(self.table(range.table)?, Some(&range.from), Some(&range.to));
+        Ok(true)
     }
 
     fn verify(&self, visit: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<(), EngineError> {

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::engine::{EngineError, Table, Visit};
 use crate::error::Error;
 use crate::runtime::blocking::Threads;
+use crate::state::blocks;
 use crate::state::prune::is_kept;
 use crate::state::rows::{bare_key, checked_value, engine_table, generation_range};
 use crate::state::shared::StateStore;
@@ -148,7 +149,7 @@ impl Source {
         let ranges = TABLES.map(|table| generation_range(engine_table(table), generation.0));
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let (mut failed, mut keep_reading) = (None, true);
-        let outcome = self.shared.engine.export(&ranges, &mut |visit| {
+        let outcome = blocks::export(&*self.shared.engine, &ranges, &mut |visit| {
             let (table, (key, sealed)) = match visit {
                 Visit::Pinned => {
                     applier.take();

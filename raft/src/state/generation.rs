@@ -52,13 +52,15 @@ impl Generations {
     }
 }
 
-/// Pruning progress of one generation's history.
+/// Progress of pruning and compressing one generation's history.
 #[derive(Debug, Default)]
 pub(crate) struct PruneProgress {
     /// Rows below this revision may be gone from the disk.
     begun: AtomicU64,
     /// Rows below this revision are known to be gone.
     pub(super) done: AtomicU64,
+    /// The first revision that is in no block. Unknown while it is below the floor.
+    pub(super) packed: AtomicU64,
     pub(super) busy: AtomicBool,
 }
 

@@ -5,6 +5,7 @@
 //! possible.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use statemachine::cluster::AlarmKind;
@@ -21,6 +22,21 @@ pub struct DiskSpace {
     pub min_free_bytes: u64,
     /// True if space is low. Stays set until the free space is clearly above the mark.
     pub is_low: bool,
+    /// True if the reserve is used up too, except for the space that compacting the history needs.
+    pub is_exhausted: bool,
+}
+
+/// The growth of the history, and the time until it fills a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskForecast {
+    /// The history's size on this node's disk.
+    pub history_bytes: u64,
+    /// Its recent growth, before compaction.
+    pub bytes_per_day: u64,
+    /// This node, or on the leader the member with the least free space.
+    pub node: NodeId,
+    /// The time until that node's disk is nearly full. `None` if the history stops growing before then.
+    pub full_in: Option<Duration>,
 }
 
 /// A node's findings about itself and, on the leader, about its cluster.
@@ -30,6 +46,7 @@ pub struct Health(Mutex<Findings>);
 #[derive(Debug, Default)]
 struct Findings {
     disk: Option<DiskSpace>,
+    forecast: Option<DiskForecast>,
     corrupt: Option<String>,
     divergence: Option<String>,
 }
@@ -43,6 +60,16 @@ impl Health {
     /// Records a disk measurement.
     pub fn set_disk(&self, space: DiskSpace) {
         self.0.lock().disk = Some(space);
+    }
+
+    /// Returns the last forecast, or `None` before the first.
+    pub fn forecast(&self) -> Option<DiskForecast> {
+        self.0.lock().forecast
+    }
+
+    /// Records a forecast.
+    pub fn set_forecast(&self, forecast: DiskForecast) {
+        self.0.lock().forecast = Some(forecast);
     }
 
     /// Returns true if disk space is low.

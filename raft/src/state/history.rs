@@ -10,6 +10,7 @@ use statemachine::rows::{history_key, index_key, index_revision};
 use statemachine::{Hash, Record, RecordedUnit, Revision, RevisionHashes};
 
 use crate::engine::{Engine, EngineError, KeyRange, Row, Table};
+use crate::state::blocks;
 use crate::state::generation::Generation;
 use crate::state::load::each_row;
 use crate::state::rows::{checked_value, full_key};
@@ -63,9 +64,7 @@ impl History {
         let KeyRange { table, mut from, to } = range;
         let (mut page, mut bytes) = (Vec::<Row>::new(), 0);
         while page.len() < rows_max && from < to {
-            let rows = self
-                .engine
-                .scan(table, &from, &to, SCAN_ROWS.min(rows_max - page.len()))?;
+            let rows = blocks::scan(&*self.engine, table, &from, &to, SCAN_ROWS.min(rows_max - page.len()))?;
             let is_last = rows.len() < SCAN_ROWS;
             for (key, sealed) in rows {
                 bytes += sealed.len();
@@ -115,7 +114,7 @@ impl History {
     /// Returns the unit of a revision, if its row exists.
     pub(crate) fn unit(&self, revision: Revision) -> Result<Option<Arc<RecordedUnit>>, EngineError> {
         let key = self.key(&history_key(revision));
-        let Some(sealed) = self.engine.get(Table::History, &key)? else {
+        let Some(sealed) = blocks::get(&*self.engine, &key)? else {
             return Ok(None);
         };
         let bytes = checked_value(Table::History, &key.into(), &sealed)?;
@@ -140,7 +139,7 @@ impl History {
         limit: usize,
     ) -> Result<Vec<Arc<RecordedUnit>>, EngineError> {
         let (from, to) = (self.key(&history_key(first)), self.key(&history_key(last.next())));
-        let rows = self.engine.scan(Table::History, &from, &to, limit)?;
+        let rows = blocks::scan(&*self.engine, Table::History, &from, &to, limit)?;
         let units = rows.into_iter().map(|(key, sealed)| {
             let bytes = checked_value(Table::History, &key, &sealed)?;
             let revision = index_revision(&key).unwrap_or_default();

@@ -6,6 +6,7 @@ use statemachine::rows::{Table as StateTable, history_key};
 use statemachine::{Loader, RECENT_MAX, Revision, State};
 
 use crate::engine::{Batch, Durability, Engine, EngineError, KeyRange, Table};
+use crate::state::blocks;
 use crate::state::rows::{CURRENT, CurrentRow, TABLES, bare_key, checked_value, full_key, generation_range};
 use crate::state::seed_metadata::read_staging;
 
@@ -76,7 +77,7 @@ fn check_history(engine: &dyn Engine, generation: u32, state: &State) -> Result<
     }
     let floor = mesh.mesh().map_or(Revision(1), |record| record.floor);
     let key = full_key(generation, &history_key(floor));
-    if engine.get(Table::History, &key)?.is_none() {
+    if blocks::get(engine, &key)?.is_none() {
         let detail = format!("the oldest retained revision ({floor}) is missing");
         return Err(EngineError::corrupt("table history", detail));
     }
@@ -135,7 +136,7 @@ pub(crate) fn each_row(
 ) -> Result<(), EngineError> {
     let KeyRange { table, mut from, to } = range;
     loop {
-        let rows = engine.scan(table, &from, &to, SCAN_ROWS)?;
+        let rows = blocks::scan(engine, table, &from, &to, SCAN_ROWS)?;
         for (key, sealed) in &rows {
             visit(&bare_key(key), &checked_value(table, key, sealed)?)?;
         }

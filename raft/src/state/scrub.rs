@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use crate::engine::{EngineError, KeyRange, Table, Visit};
 use crate::runtime::blocking::Threads;
+use crate::state::blocks;
 use crate::state::health::Health;
 use crate::state::rows::{CURRENT, CurrentRow, TABLES, bare_key, checked_value, generation_range};
 use crate::state::shared::StateStore;
@@ -46,13 +47,14 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// Throttles the scrub, and stops it if its task was dropped.
+/// Throttles the scrub, and stops it if its task was dropped or the disk is nearly full.
 struct Throttle {
     bytes_per_interval: u64,
     done: u64,
     /// False in a simulation, in which time does not pass while a thread sleeps.
     pauses: bool,
     stop: Arc<AtomicBool>,
+    health: Arc<Health>,
 }
 
 impl Throttle {
@@ -62,6 +64,10 @@ impl Throttle {
         let pieces = self.done / self.bytes_per_interval;
         self.done %= self.bytes_per_interval;
         for _ in 0..pieces {
+            // The scrub pins the rows and files that it reads, which would keep a full disk from being freed.
+            if self.health.is_disk_low() {
+                return false;
+            }
             if self.pauses && !self.stop.load(Ordering::Relaxed) {
                 std::thread::sleep(Duration::from_millis(INTERVAL_MS));
             }
@@ -80,6 +86,7 @@ pub(crate) async fn run(shared: Arc<StateStore>, health: Arc<Health>, settings: 
             done: 0,
             pauses: shared.threads == Threads::Dedicated,
             stop: stop.0.clone(),
+            health: health.clone(),
         };
         let this = shared.clone();
         match shared.threads.run(move || this.scrub(&mut throttle)).await {
@@ -138,7 +145,7 @@ impl StateStore {
         let mut current = None;
         let mut outcome = Ok(());
         let mut stopped = false;
-        let visited = self.engine.export(&ranges, &mut |visit| {
+        let visited = blocks::export(&*self.engine, &ranges, &mut |visit| {
             let Visit::Row(table, (key, sealed)) = visit else {
                 return ControlFlow::Continue(());
             };

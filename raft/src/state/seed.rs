@@ -15,6 +15,7 @@ use statemachine::seed::{Outcome, Progress, Refused, Step};
 use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, EngineError, Table};
 use crate::state::apply::Applier;
+use crate::state::blocks;
 use crate::state::generation::Generation;
 use crate::state::rows::{engine_table, full_key};
 use crate::state::seed_metadata::put_staging;
@@ -87,6 +88,7 @@ impl Applier {
         rows: Vec<Row>,
         batch: &mut Batch,
     ) -> Result<Outcome, StepError> {
+        let mut history = Vec::new();
         for row in rows {
             let unknown = || Refused::Damaged("it has a row of an unknown table".to_owned());
             let table = row.table().ok_or_else(unknown)?;
@@ -95,12 +97,13 @@ impl Applier {
                     batch.put(Table::Index, full_key(staging.0, &key), append_checksum(Vec::new()));
                 }
             }
-            batch.put(
-                engine_table(table),
-                full_key(staging.0, &row.key),
-                append_checksum(row.value),
-            );
+            let (key, sealed) = (full_key(staging.0, &row.key), append_checksum(row.value));
+            match table == StateTable::History {
+                true => history.push((key.into(), sealed)),
+                false => batch.put(engine_table(table), key, sealed),
+            }
         }
+        blocks::put(batch, progress.header.feature_level, history);
         self.set_progress(Some(progress), batch);
         Ok(Outcome::Staged)
     }

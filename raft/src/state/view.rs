@@ -6,11 +6,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use statemachine::record::Kind;
+use statemachine::rows::history_key;
 use statemachine::{Position, Record, RecordedUnit, Revision, State};
 
-use crate::engine::EngineError;
+use crate::engine::{EngineError, KeyRange, Table};
 use crate::error::Error;
 use crate::state::history::History;
+use crate::state::rows::generation_range;
 
 pub use self::replica::TrailEntry;
 
@@ -57,6 +59,27 @@ impl View {
     /// Returns the oldest revision whose history is available.
     pub fn oldest(&self) -> Revision {
         self.state().mesh.floor().max(self.inner.history.oldest())
+    }
+
+    /// Returns the generation of this view's rows.
+    pub(super) fn generation(&self) -> u32 {
+        self.inner.history.generation.0
+    }
+
+    /// Estimates the disk space of the history from a revision on, with its share of the index. It leaves out rows
+    /// that are not flushed yet.
+    pub fn history_bytes(&self, first: Revision) -> u64 {
+        let history = &self.inner.history;
+        let whole = |table| generation_range(table, self.generation());
+        let from = history.key(&history_key(first));
+        let part = KeyRange {
+            from,
+            ..whole(Table::History)
+        };
+        let [part, all, index] =
+            [part, whole(Table::History), whole(Table::Index)].map(|range| history.engine.size(&range));
+        let share = u128::from(index) * u128::from(part) / u128::from(all.max(1));
+        part.saturating_add(u64::try_from(share).unwrap_or(index))
     }
 
     /// Fails if `first` is compacted. Call it after a read, because rows are pruned concurrently.

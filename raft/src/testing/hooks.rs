@@ -71,6 +71,10 @@ impl Engine for HookedEngine {
         self.engine.size(range)
     }
 
+    fn reclaim(&self, range: &KeyRange) -> Result<bool, EngineError> {
+        self.engine.reclaim(range)
+    }
+
     fn verify(&self, visit: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<(), EngineError> {
         self.engine.verify(visit)
     }

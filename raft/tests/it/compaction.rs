@@ -5,10 +5,14 @@ use std::time::Duration;
 use meshkit_raft::engine::Table;
 use meshkit_raft::testing::{self, config};
 use meshkit_raft::{Config, Consistency, Error, Handle};
+use statemachine::backup::{BackupVerifier, Decoder, Part};
 use statemachine::record::Kind;
-use statemachine::{CheckpointAudit, CompactHistory, Hash, MeshId, NodeId, PeerId, Record, Revision, UncordonPeer};
+use statemachine::{
+    CheckpointAudit, Command, CompactHistory, FinalizeUpgrade, Hash, MeshId, NodeId, PeerId, Record, Revision,
+    UncordonPeer,
+};
 
-use crate::world::{World, peer, register, request, soon};
+use crate::world::{World, init, peer, register, request, soon, until};
 
 /// Checkpoints the chain at its head and compacts all earlier history. Returns the new floor.
 async fn compact(world: &World) -> Revision {
@@ -195,4 +199,116 @@ async fn a_snapshot_carries_nothing_from_below_the_floor() {
     answers(&world.nodes[&added], floor);
     assert_eq!(peer_at(&world.nodes[&added], &peer(3), floor), Some(1));
     assert_ne!(world.nodes[&added].view().state().mesh.chain(), Hash::default());
+}
+
+/// Returns the number of compressed blocks of history on a node's disk.
+fn blocks(world: &World, node: u64) -> usize {
+    let keys = world.disks[node as usize - 1].state.keys(Table::History);
+    keys.iter().filter(|key| key.len() > 12).count()
+}
+
+async fn register_many(world: &World, peers: std::ops::Range<usize>) {
+    let peers: Vec<usize> = peers.collect();
+    for some in peers.chunks(50) {
+        futures::future::join_all(some.iter().map(|n| world.propose(register(*n)))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compressed_history_survives_compaction_restart_snapshot_and_backup() {
+    let short_log = Config {
+        snapshot_after_entries: 5,
+        keep_entries: 1,
+        purge_batch: 1,
+        ..config()
+    };
+    let mut world = World::start(1, short_log).await;
+    register_many(&world, 0..100).await;
+    let signed = world.nodes[&1].view();
+    let (at, hash) = (signed.position().revision, signed.state().mesh.chain());
+    let written = signed.units(Revision(1)..=at, 1_000).unwrap();
+    drop(signed);
+    let checkpoint = CheckpointAudit {
+        revision: at,
+        hash,
+        node: NodeId(1),
+        certificate: vec![1],
+        signature: vec![2],
+    };
+    world.propose(request(checkpoint.into())).await;
+    register_many(&world, 100..600).await;
+    until("blocks", || blocks(&world, 1) > 0).await;
+    assert_eq!(world.nodes[&1].view().units(Revision(1)..=at, 1_000).unwrap(), written);
+
+    // The new floor is inside a block.
+    let (mesh, floor) = (MeshId::new("m1").unwrap(), at.next());
+    let compaction = CompactHistory {
+        mesh,
+        to: floor,
+        to_mesh_time_ms: 0,
+    };
+    world.propose(request(compaction.into())).await;
+    world.stop(1).await;
+    world.boot(1).await;
+    let before = blocks(&world, 1);
+    register_many(&world, 600..1_000).await;
+    until("more blocks", || blocks(&world, 1) > before).await;
+    let leader = world.leader().await;
+    until("a purged log", || leader.status().purged_index.is_some()).await;
+    let added = world.boot_new().await;
+    let endpoint = testing::endpoint(added);
+    leader.add_learner(NodeId(added), endpoint, soon()).await.unwrap();
+    world.agree().await;
+    assert!(blocks(&world, added) > 0);
+    for node in world.nodes.values() {
+        answers(node, floor);
+        assert_eq!(peer_at(node, &peer(3), floor), Some(1));
+        let (mut backup, mut decoder) = (node.backup().await.unwrap(), Decoder::new());
+        while let Some(piece) = backup.next().await.unwrap() {
+            decoder.push(&piece);
+        }
+        let mut verifier = BackupVerifier::new();
+        let end = loop {
+            let part = decoder.next_part().unwrap().unwrap();
+            verifier.verify_part(&part).unwrap();
+            if let Part::End(end) = part {
+                break end;
+            }
+        };
+        verifier.finish(end).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_is_compressed_only_after_the_upgrade_is_finalized() {
+    let mut world = World {
+        network: Default::default(),
+        config: config(),
+        disks: Vec::new(),
+        nodes: Default::default(),
+    };
+    world.boot_new().await;
+    let members = vec![(NodeId(1), testing::endpoint(1))];
+    world.nodes[&1].initialize(members, soon()).await.unwrap();
+    let mut older = init();
+    if let Command::InitMesh(init) = &mut older.command {
+        init.feature_level = 3;
+    }
+    world.propose(older).await;
+    register_many(&world, 0..800).await;
+    world.stop(1).await;
+    assert_eq!(blocks(&world, 1), 0);
+    world.boot(1).await;
+    let mesh = MeshId::new("m1").unwrap();
+    world.propose(request(FinalizeUpgrade { mesh, to: 4 }.into())).await;
+    let plain = || world.disks[0].state.keys(Table::History).len() - blocks(&world, 1);
+    until("the older rows to be compressed", || plain() <= 512).await;
+    assert_eq!(
+        world.nodes[&1]
+            .view()
+            .units(Revision(1)..=Revision(800), 800)
+            .unwrap()
+            .len(),
+        800
+    );
 }

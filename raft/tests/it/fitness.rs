@@ -88,6 +88,7 @@ async fn checkup_reports_clock_disk_and_digest() {
         free_bytes: 5,
         min_free_bytes: 10,
         is_low: true,
+        is_exhausted: false,
     });
     let revision = Revision(world.propose(register(1)).await);
     let ask = async |node: &Handle, revision| leader.checkup(node.node(), revision, soon()).await.unwrap();

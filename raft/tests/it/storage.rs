@@ -1,10 +1,11 @@
 //! The library's storage suite, on both engines; damage in RocksDB's files.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use meshkit_raft::engine::{Batch, Durability, Engine, EngineError, Store, Table};
+use meshkit_raft::engine::{Batch, Durability, Engine, EngineError, KeyRange, Store, Table};
 use meshkit_raft::testing::{self, Disks, Engines, Network, storage_suite};
 use meshkit_raft::{Fatal, FatalKind, Handle, Threads};
 use raft_rocksdb::{Options, RocksEngine};
@@ -195,4 +196,37 @@ fn rocksdb_supports_checkpoints_and_range_deletes() {
     let copy = RocksEngine::open(&folder.path().join("copy"), Store::State, &Options::default()).unwrap();
     let rows = copy.scan(Table::Records, b"", b"\xff", 10).unwrap();
     assert_eq!(rows.len(), 2);
+}
+
+/// Returns the bytes of a store's tables on disk.
+fn table_bytes(store: &Path) -> u64 {
+    let entries = std::fs::read_dir(store).unwrap().map(|entry| entry.unwrap().path());
+    let tables = entries.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+    // RocksDB may delete a file meanwhile.
+    tables.filter_map(|path| Some(path.metadata().ok()?.len())).sum()
+}
+
+#[test]
+fn reclaiming_returns_the_space_of_removed_rows_once_no_export_pins_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let (engine, store) = (open(folder.path()).unwrap().state, folder.path().join("state"));
+    let mut batch = Batch::new();
+    for key in 0..1_000_u32 {
+        batch.put(Table::History, key.to_be_bytes(), vec![7; 8_000]);
+    }
+    engine.write(batch, Durability::Unlogged).unwrap();
+    engine.flush().unwrap();
+    let [from, to] = [0_u32, 900].map(|key| key.to_be_bytes().to_vec());
+    engine.delete_range(Table::History, &from, &to).unwrap();
+    let table = Table::History;
+    let range = KeyRange { table, from, to };
+    let mut while_pinned = |_| {
+        assert!(!engine.reclaim(&range).unwrap());
+        ControlFlow::Break(())
+    };
+    engine.export(&[], &mut while_pinned).unwrap();
+    assert!(table_bytes(&store) > 8_000_000);
+    assert!(engine.reclaim(&range).unwrap());
+    assert!(table_bytes(&store) < 1_000_000);
+    assert_eq!(engine.scan(table, &[], &[0xff], 1_000).unwrap().len(), 100);
 }

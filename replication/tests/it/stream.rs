@@ -124,6 +124,7 @@ async fn hold_of_an_absent_passive_ends_before_the_soft_mark() {
             free_bytes,
             min_free_bytes: 1000,
             is_low: false,
+            is_exhausted: false,
         });
         sleep(secs(3)).await;
         world.write("a", 10).await;

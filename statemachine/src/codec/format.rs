@@ -50,6 +50,8 @@ pub enum Format {
     Link,
     /// The file that holds the state of the witness.
     Witness,
+    /// Compressed history rows on a node's disk. Written from feature level 4.
+    HistoryBlock,
 }
 
 /// Converts a payload to an adjacent version.
@@ -123,6 +125,7 @@ impl Format {
             Self::Backup => row(10, "the backup", &[FIRST]),
             Self::Link => row(11, "the message between clusters", &[FIRST]),
             Self::Witness => row(12, "the state of the witness", &[FIRST]),
+            Self::HistoryBlock => row(13, "the block of history", &[FIRST]),
             Self::LogRow => row(0, "the row of the log", &[FIRST]),
             Self::Store => row(0, "the store", &[FIRST]),
             Self::Directory => row(0, "the data directory", &[FIRST]),

@@ -3,6 +3,7 @@
 mod callers;
 mod role;
 pub(crate) mod routing;
+mod space;
 
 use std::sync::Arc;
 
@@ -104,24 +105,17 @@ impl Core {
         })
     }
 
-    /// Rejects mutations if this node is the leader and cannot accept them.
+    /// Rejects a mutation if this node is the leader and cannot accept it.
     ///
     /// # Errors
     /// `no_space` or `unavailable`.
-    pub(crate) fn check_accepts_mutations(&self) -> Result<(), Error> {
+    pub(crate) fn check_accepts_mutations(&self, action: &str) -> Result<(), Error> {
         match self.facts.accepts_mutations() {
             Ok(()) => Ok(()),
             // A follower redirects, and the leader may be able to accept the mutation.
             Err(_) if !self.is_leader() => Ok(()),
-            Err(Pause::NoSpace { measured, limit }) => {
-                let detail = format!("the leader's disk is nearly full: {measured}, the threshold is {limit}");
-                Err(Error::new(Code::NoSpace, detail)
-                    .with(|problem| {
-                        (problem.measured, problem.limit) = (measured, limit);
-                        problem.retry_after_ms = 1_000;
-                    })
-                    .hint("free space on the node; another node will lead in the meantime"))
-            }
+            Err(Pause::NoSpace { .. }) if self.admits_without_space(action) => Ok(()),
+            Err(Pause::NoSpace { measured, limit }) => Err(space::no_space(measured, limit)),
             Err(Pause::Divided { detail }) => Err(Error::new(
                 Code::Unavailable,
                 format!("mutations are refused: {detail}"),

@@ -156,6 +156,7 @@ impl Core {
             conditions,
             ..
         } = context;
+        self.check_space_for(&command)?;
         let response_record = ResponseRecord::of(&command);
         let confirmation = match command.handler().target() {
             Some((_, id)) => id,

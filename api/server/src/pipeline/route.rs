@@ -64,7 +64,7 @@ impl Pipeline {
             self.core.check_state_intact()?;
         }
         if method.mutation {
-            self.core.check_accepts_mutations()?;
+            self.core.check_accepts_mutations(&method.action)?;
         }
         // A request that a member forwarded is not forwarded again.
         if caller.hop == Some(Hop::Member) || self.core.is_leader() {

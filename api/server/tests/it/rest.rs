@@ -404,11 +404,34 @@ async fn probes_openapi_and_metrics_are_served() {
 }
 
 #[tokio::test]
-async fn no_space_rejects_only_mutations() {
+async fn full_disk_admits_only_what_frees_space_or_keeps_shards_served() {
     let world = World::one().await;
     world.register("p1").await;
+    world.register("p2").await;
     *world.node(1).facts.full.lock() = true;
     let refused = world.call(OPERATE, "POST", "/meshkit/peers/p1:cordon", None).await;
     assert_eq!(refused.refused(507, "no_space")["retryable"], true);
     world.call(READ, "GET", "/meshkit/peers/p1", None).await.expect(200);
+    let set = async |settings| {
+        let body = Some(json!({ "settings": settings }));
+        world.call(ADMIN, "PATCH", "/meshkit/config", body).await
+    };
+    let mixed = set(json!({ "retention.history": "7d", "limits.peers": 5 })).await;
+    mixed.refused(507, "no_space");
+    let drain = async || world.call(OPERATE, "POST", "/meshkit/peers/p1:drain", None).await;
+    assert!(drain().await.status.is_success());
+
+    world.node(1).handle.health().set_disk(raft::DiskSpace {
+        free_bytes: 0,
+        min_free_bytes: 1,
+        is_low: true,
+        is_exhausted: true,
+    });
+    drain().await.refused(507, "no_space");
+    set(json!({ "retention.history": "7d" })).await.expect(200);
+    let keep = Some(json!({ "keepMs": 86_400_000 }));
+    world
+        .call(ADMIN, "POST", "/meshkit/history:compact", keep)
+        .await
+        .expect(200);
 }

@@ -18,7 +18,7 @@ section! {
         state_flush_bytes: u64 = 12_582_912_u64 => within(65_536, 4_294_967_296);
         /// The state is flushed to disk at most this long after a change. Until then, it can be rebuilt from the log.
         state_flush_interval_ms: u64 = 10_000_u64 => within(100, 3_600_000);
-        /// Low-space threshold in free bytes. Below it, the node rejects mutations, raises `NOSPACE` and gives up
+        /// Low-space threshold in free bytes. Below it, the node rejects most mutations, raises `NOSPACE` and gives up
         /// leadership. It resumes at 25 % above the threshold.
         disk_soft_bytes: u64 = 268_435_456_u64 => within(0, 1_099_511_627_776);
         /// Low-space threshold in percent of the disk. The larger of this and `disk_soft_bytes` applies.
@@ -41,8 +41,11 @@ section! {
 }
 
 section! {
-    /// The schedule of the audit trail's signed checkpoints.
+    /// The history of a new mesh, and the schedule of the audit trail's signed checkpoints.
     pub struct Retention {
+        /// The setting `retention.history` that a new mesh starts with. 0 keeps all history. An existing mesh ignores
+        /// this key: use `mesh config set` there.
+        initial_history_ms: u64 = 0_u64 => within(0, 315_360_000_000);
         /// Number of audit records after which the leader signs a checkpoint.
         audit_checkpoint_records: u64 = 1_000_u64 => within(1, 1_000_000);
         /// Time after which the leader signs a checkpoint, if there is any unsigned record.

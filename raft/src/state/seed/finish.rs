@@ -11,6 +11,7 @@ use super::StepError;
 use crate::engine::{Batch, Durability, EngineError, KeyRange, Row, Table};
 use crate::runtime::safeguards::Safeguard;
 use crate::state::apply::Applier;
+use crate::state::blocks;
 use crate::state::generation::Generation;
 use crate::state::history::History;
 use crate::state::rows::{bare_key, checked_value, full_key, generation_range};
@@ -141,7 +142,7 @@ impl Applier {
         mut visit: impl FnMut(&[Row]) -> Result<(), StepError>,
     ) -> Result<(), StepError> {
         loop {
-            let page = self.engine.scan(range.table, &range.from, &range.to, PAGE_ROWS)?;
+            let page = blocks::scan(&*self.engine, range.table, &range.from, &range.to, PAGE_ROWS)?;
             let Some((last, _)) = page.last() else {
                 return Ok(());
             };
