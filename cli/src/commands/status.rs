@@ -16,7 +16,7 @@ use crate::{
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the leader's view of the status if the leader responds, otherwise the contacted node's own view. Exits with
-/// code 1 if there is no quorum or no leader.
+/// code 1 if the mesh is unhealthy.
 pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
     let client = app.client()?;
     let options = CallOptions {

@@ -1,6 +1,6 @@
 //! The status screen: health, leader, lag and alarms.
 
-use proto::v1::{Node, Status, node};
+use proto::v1::{Node, Status, node, status::Finding};
 
 use super::{
     DisplayOptions, alarms, distribution, enum_label, sanitize, style,
@@ -10,6 +10,19 @@ use super::{
 
 /// Returns why the mesh is unhealthy, and what to do. `None` if it is healthy.
 pub fn unhealthy_reason(status: &Status) -> Option<(String, String)> {
+    outage(status).or_else(|| {
+        let critical = || status.findings.iter().filter(|found| found.severity == "critical");
+        Some((summarize(critical()), critical().next()?.hint.clone()))
+    })
+}
+
+fn summarize<'a>(findings: impl Iterator<Item = &'a Finding>) -> String {
+    let summaries: Vec<String> = findings.map(|found| sanitize(&found.summary).to_string()).collect();
+    summaries.join("; ")
+}
+
+/// Returns why nothing can be committed, and what to do.
+fn outage(status: &Status) -> Option<(String, String)> {
     let seen_by = format!("as node {} sees it", status.answered_by);
     if !status.unhealthy_reason.is_empty() {
         let hint = format!(
@@ -39,47 +52,14 @@ pub fn unhealthy_reason(status: &Status) -> Option<(String, String)> {
     (!reasons.is_empty()).then(|| (format!("{}, {seen_by}", reasons.join(" and ")), hint.to_owned()))
 }
 
-/// Describes the problems of a mesh that still has quorum.
-fn describe_degradation(status: &Status) -> Option<String> {
-    let silent = status.alarms.iter().any(|alarm| alarm.name == alarms::MASS_SILENCE);
-    let silent = silent.then(|| "too many peers are silent".to_owned());
-    let reasons: Vec<String> = describe_missing_voters(status)
-        .into_iter()
-        .chain(status.nodes.iter().filter_map(describe_rebuild))
-        .chain(silent)
-        .chain(describe_unserved(status))
-        .collect();
-    (!reasons.is_empty()).then(|| format!("degraded: {}", reasons.join(", ")))
-}
-
-/// Describes the unreachable voters while quorum holds. One more failure may lose quorum.
-fn describe_missing_voters(status: &Status) -> Option<String> {
-    let unreachable = status
-        .nodes
-        .iter()
-        .filter(|node| node.voter && node.role() == node::Role::Unreachable);
-    let unreachable: Vec<String> = unreachable.map(|node| node.id.to_string()).collect();
-    match unreachable.as_slice() {
-        // The unreachable voters are not identified yet.
-        [] => (1..voter_count(status))
-            .contains(&(status.voters_reachable as usize))
-            .then(|| format!("{} of {} voters respond", status.voters_reachable, voter_count(status))),
-        [one] => Some(format!("node {one} does not respond")),
-        several => Some(format!("nodes {} do not respond", several.join(", "))),
+/// Returns true if a mesh that commits has a problem. A node of an older release reports no health.
+fn is_degraded(status: &Status) -> bool {
+    let shards = status.shards.unwrap_or_default();
+    let is_missing = |node: &Node| node.voter && (node.role() == node::Role::Unreachable || node.rebuild.is_some());
+    match status.health.as_str() {
+        "" => status.nodes.iter().any(is_missing) || shards.unowned > 0 || shards.owned_by_silent > 0,
+        health => health != "healthy",
     }
-}
-
-/// Describes the progress of a voter that is being rebuilt. It cannot vote until the rebuild is done.
-fn describe_rebuild(node: &Node) -> Option<String> {
-    let is_reachable = node.voter && node.role() != node::Role::Unreachable;
-    let rebuild = node.rebuild.as_ref().filter(|_| is_reachable)?;
-    let progress = match (snapshot_percent(node), node.lag_entries) {
-        (Some(percent), _) => format!(": {} MiB of the snapshot sent, {percent}%", rebuild.sent_bytes >> 20),
-        (None, Some(lag)) if rebuild.installed => format!(": it has the snapshot, and is {lag} entries behind"),
-        (None, Some(lag)) if lag > 0 => format!(": it is {lag} entries behind"),
-        (None, _) => String::new(),
-    };
-    Some(format!("node {} is being rebuilt{progress}", node.id))
 }
 
 /// Returns the progress of a snapshot transfer to the node, if one is running.
@@ -93,31 +73,27 @@ fn snapshot_percent(node: &Node) -> Option<u64> {
     Some(percent.min(99))
 }
 
-/// Describes the shards that have no owner or a silent one. Disabled shards are intentional and not counted.
-fn describe_unserved(status: &Status) -> Option<String> {
-    let shards = status.shards?;
-    let without = (shards.unowned > 0).then(|| format!("{} shards without an owner", shards.unowned));
-    let silent = (shards.owned_by_silent > 0).then(|| format!("{} shards of silent peers", shards.owned_by_silent));
-    let parts: Vec<String> = without.into_iter().chain(silent).collect();
-    (!parts.is_empty()).then(|| parts.join(", "))
-}
-
 fn voter_count(status: &Status) -> usize {
     status.nodes.iter().filter(|node| node.voter).count()
 }
 
 /// Lays out the whole screen. Each warning is paired with its node. `transport` is the protocol of the response.
 pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, display: DisplayOptions) -> String {
-    let suffix = match (status.alarms.is_empty(), warnings.is_empty()) {
+    let has_notices = status.findings.iter().any(|found| found.severity == "notice");
+    let suffix = match (status.alarms.is_empty(), warnings.is_empty() && !has_notices) {
         (false, _) => ", with alarms",
         (true, false) => ", with warnings",
         (true, true) => "",
     };
-    let (colour, health) = match (unhealthy_reason(status), describe_degradation(status)) {
-        (Some(_), _) => (style::RED, "UNHEALTHY".to_owned()),
-        (None, Some(degraded)) => (style::YELLOW, format!("{degraded}{suffix}")),
-        (None, None) if suffix.is_empty() => (style::GREEN, "healthy".to_owned()),
-        (None, None) => (style::YELLOW, format!("healthy{suffix}")),
+    let problems = match summarize(status.findings.iter().filter(|found| found.severity != "notice")) {
+        none if none.is_empty() => none,
+        problems => format!(": {problems}"),
+    };
+    let (colour, health) = match (unhealthy_reason(status), is_degraded(status)) {
+        (Some(_), _) => (style::RED, format!("UNHEALTHY{problems}")),
+        (None, true) => (style::YELLOW, format!("degraded{problems}{suffix}")),
+        (None, false) if suffix.is_empty() => (style::GREEN, "healthy".to_owned()),
+        (None, false) => (style::YELLOW, format!("healthy{suffix}")),
     };
     let health = style::paint(display.colour, colour, &health);
     let mut out = format!(
@@ -132,6 +108,10 @@ pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, disp
         status.nodes.iter().map(|node| row(node, display)),
         display,
     ));
+    if !status.findings.is_empty() {
+        out.push('\n');
+        out.push_str(&findings(status, display));
+    }
     if !status.alarms.is_empty() {
         out.push('\n');
         let alarms = status.alarms.iter().map(|alarm| {
@@ -153,6 +133,24 @@ pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, disp
         out.push_str(&table::rows(&["node", "warning"], warnings, display));
     }
     out
+}
+
+/// Lists the findings, each with its detail and its next step. The table of alarms has the details of those.
+fn findings(status: &Status, display: DisplayOptions) -> String {
+    let mut lines = Vec::new();
+    for found in &status.findings {
+        let (label, colour) = match found.severity.as_str() {
+            "critical" => ("critical", style::RED),
+            "warning" => ("warning", style::YELLOW),
+            _ => ("notice", style::YELLOW),
+        };
+        lines.push((label, Text::new(&found.summary).styled(colour)));
+        if !found.detail.is_empty() && status.alarms.iter().all(|alarm| alarm.name != found.name) {
+            lines.push(("  detail", Text::new(&found.detail)));
+        }
+        lines.push(("  next", Text::new(&found.hint)));
+    }
+    table::details(&lines, display.colour)
 }
 
 fn since(time: Option<&prost_types::Timestamp>, display: DisplayOptions) -> Text {
@@ -187,7 +185,8 @@ fn summary(status: &Status, transport: &str, display: DisplayOptions) -> Vec<(&'
         ),
         (true, 0) => format!("in contact with the leader; only it knows how many of {voters} voters respond"),
         (false, reachable) if reachable >= status.voters_needed => {
-            let causes = status.nodes.iter().filter_map(describe_rebuild);
+            let rebuilt = status.nodes.iter().filter(|node| node.voter && node.rebuild.is_some());
+            let causes = rebuilt.map(|node| format!("node {} is being rebuilt", node.id));
             let verdict = format!("none: nothing can be committed, although {reachable} of {voters} voters respond");
             std::iter::once(verdict).chain(causes).collect::<Vec<_>>().join("; ")
         }

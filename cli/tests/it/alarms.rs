@@ -48,9 +48,9 @@ async fn empty_alarm_list_prints_a_note_only_in_tables() {
     assert_eq!(shown, proto::json::to_value(&ListAlarmsResponse::default()).unwrap());
 }
 
-/// The control plane is up but the data plane may be down, so the status is not healthy despite a quorum.
+/// The control plane is up but the data plane may be down, so the mesh is unhealthy despite a quorum.
 #[tokio::test]
-async fn mass_silence_marks_the_status_degraded() {
+async fn critical_finding_makes_status_exit_1_in_every_format() {
     let silence = Alarm {
         name: "MASS_SILENCE".into(),
         node: 0,
@@ -70,15 +70,24 @@ async fn mass_silence_marks_the_status_degraded() {
             ..status::PeersByStatus::default()
         }),
         peers_by_health: Some(peers_by_health),
+        health: "unhealthy".into(),
+        findings: vec![status::Finding {
+            name: silence.name.clone(),
+            severity: "critical".into(),
+            summary: "too many peers are silent".into(),
+            detail: silence.detail.clone(),
+            hint: "see the runbook mass-silence".into(),
+        }],
         ..records::status()
     };
     let node = Fake::default();
     node.says("GetStatus", [Reply::ok(&status)])
         .says("ListAlarms", [Reply::ok(&ListAlarmsResponse { items: vec![silence] })]);
+    assert_eq!(mesh(&node, "status -o json").await.exit, 1);
     let ran = mesh(&node, "status").await;
-    assert_eq!(ran.exit, 0, "{}", ran.err);
+    assert!(ran.exit == 1 && ran.err.contains("runbook mass-silence"), "{}", ran.err);
     for said in [
-        "mesh demo, cluster dev-1: degraded: too many peers are silent, 40 shards of silent peers, with alarms\n",
+        "mesh demo, cluster dev-1: UNHEALTHY: too many peers are silent\n",
         " 18: 17 active, 1 draining; 18 suspect\n",
         " 96: 95 active, 1 disabled; 40 owned by silent peers: mesh presence list\n",
         "MASS_SILENCE  -     -      18 of 18 peers are silent at once\n",
@@ -93,36 +102,20 @@ async fn mass_silence_marks_the_status_degraded() {
 }
 
 #[tokio::test]
-async fn voter_that_is_being_rebuilt_is_named_with_its_progress() {
-    let progress = |sent_bytes: u64, total_bytes: u64, installed: bool| Rebuild {
-        sent_bytes: sent_bytes << 20,
-        total_bytes: total_bytes << 20,
-        installed,
+async fn status_of_an_older_node_without_findings_is_still_degraded() {
+    let status = Status {
+        health: String::new(),
+        findings: Vec::new(),
+        ..records::status()
     };
-    for (rebuild, lag, said) in [
-        (progress(812, 2_048, false), None, ": 812 MiB of the snapshot sent, 39%"),
-        (progress(900, 800, false), None, ": 900 MiB of the snapshot sent, 99%"),
-        (
-            progress(812, 812, true),
-            Some(70),
-            ": it has the snapshot, and is 70 entries behind",
-        ),
-        (progress(0, 0, false), Some(70), ": it is 70 entries behind"),
-        (progress(0, 0, false), None, ""),
-    ] {
-        let mut status = records::status();
-        status.nodes.truncate(2);
-        let node = &mut status.nodes[1];
-        (node.rebuild, node.lag_entries) = (Some(rebuild), lag);
-        let server = Fake::default();
-        server.says("GetStatus", [Reply::ok(&status)]);
-        let ran = mesh(&server, "status").await;
-        let line = ran.out.lines().next().unwrap_or_default();
-        assert!(
-            line.contains(&format!("degraded: node 2 is being rebuilt{said}, ")),
-            "{said}: {line}"
-        );
-    }
+    let server = Fake::default();
+    server.says("GetStatus", [Reply::ok(&status)]);
+    let ran = mesh(&server, "status").await;
+    assert!(
+        ran.exit == 0 && ran.out.contains(": degraded, with alarms\n"),
+        "{}",
+        ran.out
+    );
 }
 
 #[tokio::test]

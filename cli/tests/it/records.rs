@@ -245,6 +245,15 @@ pub fn status() -> Status {
             disabled: 1,
             unowned: 0,
             owned_by_silent: 40,
+            unserved: 0,
         }),
+        health: "degraded".into(),
+        findings: vec![status::Finding {
+            name: "NODE_UNREACHABLE".into(),
+            severity: "warning".into(),
+            summary: "node 3 does not respond".into(),
+            detail: String::new(),
+            hint: "see the runbook leader-loss".into(),
+        }],
     }
 }

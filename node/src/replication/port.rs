@@ -48,6 +48,10 @@ impl Replication for Port {
         self.handle.status(deadline).boxed()
     }
 
+    fn local_status(&self) -> v1::ReplicationStatus {
+        self.handle.local_status()
+    }
+
     fn staleness(&self) -> Option<Duration> {
         self.handle.staleness()
     }

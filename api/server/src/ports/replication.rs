@@ -27,6 +27,9 @@ pub trait Replication: Send + Sync + 'static {
     /// Returns roles and lag. A node that cannot reach its leader returns its own view.
     fn status(&self, deadline: Instant) -> BoxFuture<'_, v1::ReplicationStatus>;
 
+    /// Returns roles and lag as this node sees them. Only a leader has contact with the other clusters.
+    fn local_status(&self) -> v1::ReplicationStatus;
+
     /// Returns the time since this node last knew that it had all writes of the active cluster, if it ever did.
     fn staleness(&self) -> Option<Duration>;
 

@@ -14,14 +14,19 @@ use crate::{error::endpoint, ports::CertificateExpiry, wire::convert};
 /// A member that has not responded to its leader for this long counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// The time limit for asking this cluster's leader about the other regions.
-const OUTAGE_TIMEOUT: Duration = Duration::from_millis(300);
+const REGIONS_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[tonic::async_trait]
 impl ClusterService for Api {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Result<Response<v1::Status>, Status> {
         self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetStatusRequest>| {
-            let mut response = self.status();
-            self.add_outage(response.get_mut(), rpc.call.deadline).await;
+            let mut response = self.unassessed_status();
+            let deadline = rpc.call.deadline.min(Instant::now() + REGIONS_TIMEOUT);
+            let regions = match knows_regions(response.get_ref()) {
+                true => Some(self.core.replication.status(deadline).await),
+                false => None,
+            };
+            self.assess(response.get_mut(), regions.as_ref());
             Ok(response)
         })
         .await
@@ -130,8 +135,17 @@ impl Api {
         self.respond_at(view.position().revision, response)
     }
 
-    /// Returns the cluster's status as this node sees it. Needs no quorum.
+    /// Returns the cluster's status as this node sees it. Needs no quorum, and calls no other node.
     pub(super) fn status(&self) -> Response<v1::Status> {
+        let mut response = self.unassessed_status();
+        let regions = knows_regions(response.get_ref()) && self.core.is_leader();
+        let regions = regions.then(|| self.core.replication.local_status());
+        self.assess(response.get_mut(), regions.as_ref());
+        response
+    }
+
+    /// Returns the status without its findings.
+    fn unassessed_status(&self) -> Response<v1::Status> {
         let status = self.core.handle.status();
         let view = self.core.handle.view();
         let mesh = &view.state().mesh;
@@ -191,20 +205,9 @@ impl Api {
             unhealthy_hint,
             role: self.role_name(&view).to_owned(),
             active_cluster: self.core.routing().map(|table| table.active).unwrap_or_default(),
+            ..v1::Status::default()
         };
         self.respond_at(mesh.position().revision, response)
-    }
-
-    /// Marks an otherwise healthy cluster as unhealthy if its replicated mesh accepts no writes.
-    async fn add_outage(&self, status: &mut v1::Status, deadline: Instant) {
-        if status.role.is_empty() || !status.quorum || !status.unhealthy_reason.is_empty() {
-            return;
-        }
-        let deadline = deadline.min(Instant::now() + OUTAGE_TIMEOUT);
-        if let Some(outage) = self.core.replication.status(deadline).await.outage {
-            status.unhealthy_reason = outage;
-            "run `mesh replication status` for the next step".clone_into(&mut status.unhealthy_hint);
-        }
     }
 
     /// Returns the cluster's role, or an empty string if the mesh has one cluster.
@@ -214,6 +217,11 @@ impl Api {
             false => "",
         }
     }
+}
+
+/// Returns true if the mesh has several clusters, and this one has a leader that is in contact with them.
+fn knows_regions(status: &v1::Status) -> bool {
+    !status.role.is_empty() && status.quorum
 }
 
 /// Counts shards by status, and those that may be unserved.
@@ -226,6 +234,7 @@ fn count_shards(mesh: &MeshState, census: &Census) -> v1::status::ShardsByStatus
         disabled: count(ShardStatus::Disabled),
         unowned: saturating_u32(mesh.unowned_count()),
         owned_by_silent: saturating_u32(census.shards_of_silent),
+        ..v1::status::ShardsByStatus::default()
     }
 }
 

@@ -114,6 +114,7 @@ impl Services {
     pub(crate) fn new(core: Arc<Core>) -> Result<Self, tonic_reflection::server::Error> {
         let limit = core.config.limits.body_bytes_max;
         let api = Arc::new(services::Api::new(core));
+        api.register_findings();
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(proto::DESCRIPTORS)

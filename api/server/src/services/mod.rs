@@ -12,6 +12,7 @@ mod clusters;
 mod config;
 mod effects;
 mod failover;
+mod findings;
 pub(crate) mod grpc;
 mod health;
 mod history_loss;
@@ -54,6 +55,7 @@ pub(crate) struct Api {
     /// Cache of encoded shard pages.
     pages: shards::PageCache,
     peer_counts: peer_counts::PeerCountCache,
+    observations: findings::Observations,
     /// Limits concurrent node reports, because each reads the disk.
     reports: Arc<Semaphore>,
     /// Limits concurrent simulations and reshapings, because each occupies a CPU.
@@ -95,6 +97,7 @@ impl Api {
         Self {
             pages: shards::PageCache::new(core.config.limits.kept_pages_bytes_max),
             peer_counts: peer_counts::PeerCountCache::default(),
+            observations: findings::Observations::start(&core),
             core,
             reports: Arc::new(Semaphore::new(node::REPORTS_AT_ONCE)),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),

@@ -94,17 +94,19 @@ impl Replication for Replicator {
     }
 
     fn status(&self, _: Instant) -> BoxFuture<'_, v1::ReplicationStatus> {
+        Box::pin(async { self.local_status() })
+    }
+
+    fn local_status(&self) -> v1::ReplicationStatus {
         let other = v1::replication_status::Cluster {
             id: self.other().to_string(),
             can_take_over: self.refusal.lock().is_none(),
             ..Default::default()
         };
-        Box::pin(async {
-            v1::ReplicationStatus {
-                clusters: vec![other],
-                ..Default::default()
-            }
-        })
+        v1::ReplicationStatus {
+            clusters: vec![other],
+            ..Default::default()
+        }
     }
 
     fn staleness(&self) -> Option<Duration> {

@@ -4,13 +4,15 @@
 use std::{
     ffi::OsStr,
     fs,
+    hash::{BuildHasher, RandomState},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::Command,
+    time::{Duration, Instant},
 };
 
 use node_harness::{Mesh, Options, wait_until};
-use proto::v1::TransferLeadershipRequest;
+use proto::v1::{PatchPeerRequest, TransferLeadershipRequest};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -55,6 +57,24 @@ pub fn until_alarms(mesh: &Mesh, expected: &[(&str, u64)]) {
         last == expected
     });
     assert!(so.is_ok(), "{last:?}, not {expected:?}");
+}
+
+/// Waits until `mesh status` fails with exactly these critical findings, and the leader exports them. Returns the status.
+pub fn until_unhealthy(mesh: &Mesh, expected: &[&str]) -> Value {
+    let mut status = Value::Null;
+    let found = wait_until(SOON, "an unhealthy mesh", || {
+        let output = mesh.mesh(["status", "-o", "json"]);
+        status = serde_json::from_str(&output.stdout).unwrap_or_default();
+        let findings = status["findings"].as_array().into_iter().flatten();
+        let critical = findings.filter(|found| found["severity"] == "critical");
+        output.code == Some(1) && critical.map(|found| &found["name"]).eq(expected)
+    });
+    assert!(found.is_ok() && status["health"] == "unhealthy", "{status}");
+    for name in expected {
+        let line = format!("meshkit_finding{{name=\"{name}\",severity=\"critical\"}} 1");
+        assert!(metric(mesh, status["answeredBy"].as_u64().unwrap(), &line), "{line}");
+    }
+    status
 }
 
 fn metric(mesh: &Mesh, node: u64, line: &str) -> bool {
@@ -118,7 +138,7 @@ pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
 }
 
 /// Fills a disk until only `leave` bytes are free.
-fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
+pub fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
     let file = directory.join(name);
     // A node may write between the measurement and the allocation.
     let filled = wait_until(SOON, "the disk to be filled", || {
@@ -315,6 +335,64 @@ fn three_full_disks_stop_mutations_and_not_reads_until_there_is_space() {
     register(&mesh, "p2");
     agreed(&mesh);
     mesh.stop().unwrap();
+}
+
+/// This takes over a minute, because younger history cannot be compacted.
+#[test]
+fn history_that_fills_the_disk_is_forecast_and_compaction_returns_its_space() {
+    let name = "e2e::fitness::history_that_fills_the_disk_is_forecast_and_compaction_returns_its_space";
+    if !on_a_small_disk(name, 256 * MIB) {
+        return;
+    }
+    let small = options(&[
+        ("STORAGE__DISK_SOFT_BYTES", 24 * MIB),
+        ("STORAGE__DISK_HARD_BYTES", 4 * MIB),
+        ("STORAGE__BALLAST_BYTES", MIB),
+        ("STORAGE__STATE_FLUSH_INTERVAL_MS", 100),
+        ("RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS", 100),
+        ("RETENTION__INITIAL_HISTORY_MS", 90 * 86_400_000),
+    ]);
+    let mesh = Mesh::start(Options { nodes: 1, ..small }).unwrap();
+    let run = |line: &str| mesh.mesh(line.split(' ')).ok().unwrap().stdout;
+    assert!(run("config get retention.history").contains("90d"));
+    run("config set retention.idempotency_key=1m --yes");
+    write_large_history(&mesh);
+    wait_until(SOON, "a forecast", || {
+        register(&mesh, &unique("flush"));
+        run("status").contains("the history fills the disk of node 1 within")
+    })
+    .unwrap();
+    let written = Instant::now();
+
+    fill(mesh.scratch(), "FILLER", 23 * MIB);
+    until_alarms(&mesh, &[("NOSPACE", 1)]);
+    until_unhealthy(&mesh, &["NOSPACE"]);
+    std::thread::sleep(Duration::from_secs(61).saturating_sub(written.elapsed()));
+    run("config set retention.history=1m --yes");
+    run("history compact --keep 2m --yes");
+    until_alarms(&mesh, &[]);
+    register(&mesh, "p1");
+    run("status");
+    verify_audit(&mesh);
+}
+
+/// Writes about 15 MiB of history that compresses poorly.
+fn write_large_history(mesh: &Mesh) {
+    register(mesh, "large");
+    let sdk = client(mesh, "operate");
+    for _ in 0..1_200 {
+        let noise = || {
+            (0..12)
+                .map(|n| format!("{:016x}", RandomState::new().hash_one(n)))
+                .collect()
+        };
+        let patch = PatchPeerRequest {
+            id: "large".to_owned(),
+            metadata: (0..40).map(|key| (format!("k{key}"), noise())).collect(),
+            ..Default::default()
+        };
+        wait(sdk.patch_peer(patch)).unwrap();
+    }
 }
 
 #[test]

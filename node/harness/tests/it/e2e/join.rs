@@ -22,6 +22,7 @@ use tonic::codegen::BoxFuture;
 use super::{
     backup::typed,
     bad_input::token,
+    fitness::{self, on_a_small_disk, until_alarms, until_unhealthy},
     world::{SOON, audit, builder, client, dev_file, verify_audit, wait},
 };
 
@@ -312,4 +313,58 @@ fn without_the_control_plane_only_affinity_shards_are_served_and_a_join_waits() 
     mesh.restart(1).unwrap();
     wait_for_shards(&early.join().unwrap().member, SHARDS);
     wait_until(SOON, "confirmed owners", is_confirmed).unwrap();
+}
+
+#[test]
+fn shards_of_a_dead_member_move_to_a_new_one_while_the_disk_is_full() {
+    let name = "e2e::join::shards_of_a_dead_member_move_to_a_new_one_while_the_disk_is_full";
+    if !on_a_small_disk(name, 256 << 20) {
+        return;
+    }
+    let mesh = Mesh::start(Options {
+        nodes: 1,
+        ..fitness::options(&[])
+    })
+    .unwrap();
+    run(&mesh, SHORT_LEASES);
+    create(&mesh, "orders --service orders");
+    let first = Pod::start(join(&mesh, 1));
+    wait_for_shards(&first.member, SHARDS);
+    fitness::fill(mesh.scratch(), "FILLER", 32 << 20);
+    until_alarms(&mesh, &[("NOSPACE", 1)]);
+    drop(first);
+    let second = Pod::start(join(&mesh, 2));
+    wait_for_shards(&second.member, SHARDS);
+}
+
+#[test]
+fn status_is_unhealthy_while_shards_stay_unserved_unless_they_are_disabled() {
+    let mesh = start();
+    run(&mesh, SHORT_LEASES);
+    create(&mesh, "nobody --service nobody");
+    let pod = Pod::start(join(&mesh, 1));
+    wait_for_shards(&pod.member, SHARDS);
+    run(&mesh, "shards disable orders/0 --yes");
+    drop(pod);
+    assert!(
+        run(&mesh, "status").contains(": healthy"),
+        "a recovery may still follow"
+    );
+
+    let unserved = |count: usize| {
+        let status = until_unhealthy(&mesh, &["SHARDS_UNSERVED"]);
+        (status["shards"]["unserved"] == count).then(|| status["findings"][0]["detail"].to_string())
+    };
+    let detail = wait_for(SOON * 2, "unserved shards", || unserved(2 * SHARDS - 1)).unwrap();
+    assert!(
+        detail.contains("8 without an owner, such as nobody/0; 7 owned by silent"),
+        "{detail}"
+    );
+    let words = mesh.mesh(["status"]).expect_code(1).unwrap().stdout;
+    assert!(words.contains("UNHEALTHY: 15 shards unserved for over"), "{words}");
+
+    let pod = Pod::start(join(&mesh, 2));
+    wait_for_shards(&pod.member, SHARDS - 1);
+    run(&mesh, "namespaces delete nobody --force --confirm nobody --wait");
+    wait_until(SOON, "a healthy mesh", || mesh.mesh(["status"]).success()).unwrap();
 }

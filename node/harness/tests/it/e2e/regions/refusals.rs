@@ -1,9 +1,10 @@
 //! Requests that a mesh of two regions must refuse, and the names in its status.
 
-use node_harness::{RegionOptions, Regions, wait_until};
+use node_harness::{RegionOptions, Regions, Site, wait_until};
 
 use super::operator::{attempt, run, when_ready};
 use crate::e2e::{
+    fitness::until_unhealthy,
     wire::Wire,
     world::{SOON, caller, registration},
 };
@@ -73,4 +74,22 @@ fn status_is_unhealthy_once_the_active_region_is_dead() {
             && output.stderr.contains("mesh replication status")
     })
     .unwrap();
+}
+
+#[test]
+fn status_is_unhealthy_while_the_other_region_or_the_witness_is_gone() {
+    let mut regions = Regions::start(RegionOptions {
+        lease: false,
+        ..RegionOptions::default()
+    })
+    .unwrap();
+    assert_eq!(run(&regions, 0, "status")["health"], "healthy");
+    regions.kill(1).unwrap();
+    regions.kill(Site::Witness).unwrap();
+    let status = until_unhealthy(regions.region(0), &["REGION_UNREACHABLE", "WITNESS_UNREACHABLE"]);
+    assert_eq!(status["unhealthyReason"], "", "writes continue");
+    regions.restart(1).unwrap();
+    until_unhealthy(regions.region(0), &["WITNESS_UNREACHABLE"]);
+    regions.restart(Site::Witness).unwrap();
+    wait_until(SOON, "a healthy mesh", || attempt(&regions, 0, "status").success()).unwrap();
 }

@@ -1,0 +1,184 @@
+//! Findings about this cluster: its quorum, nodes, alarms, heartbeats and disks.
+
+use proto::v1::{Alarm, Node, Status, node::Role, status::Finding};
+use raft::DiskForecast;
+use statemachine::{cluster::AlarmKind, presence::MASS_SILENCE};
+
+use super::{CRITICAL, NOTICE, WARNING, count, finding};
+
+/// A disk that the history fills within this many days is reported.
+const FORECAST_DAYS: u64 = 30;
+
+pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
+    let writes = no_writes(status).into_iter();
+    let writes = writes.chain(missing_voters(status));
+    let nodes = writes.chain(status.nodes.iter().filter_map(of_node));
+    let alarms = status.alarms.iter().map(|alarm| of_alarm(alarm, status));
+    let suspects = status.peers_by_health.map_or(0, |peers| peers.suspect);
+    let suspects = (suspects > 0).then(|| {
+        let summary = count(suspects.into(), "suspect peer");
+        finding("PEERS_SUSPECT", NOTICE, summary, "", "run `mesh presence list`")
+    });
+    nodes.chain(alarms).chain(suspects).collect()
+}
+
+fn no_writes(status: &Status) -> Option<Finding> {
+    let (reason, hint) = match status.unhealthy_reason.as_str() {
+        "" if status.quorum && status.leader.is_some() => return None,
+        "" => ("no leader with a quorum is known", "see the runbook leader-loss"),
+        reason => (reason, status.unhealthy_hint.as_str()),
+    };
+    Some(finding(
+        "NO_WRITES",
+        CRITICAL,
+        "writes have stopped".to_owned(),
+        reason,
+        hint,
+    ))
+}
+
+/// Reports voters that do not respond, before the status can name them.
+fn missing_voters(status: &Status) -> Option<Finding> {
+    let voters = || status.nodes.iter().filter(|node| node.voter);
+    let (reachable, all) = (status.voters_reachable as usize, voters().count());
+    let is_unnamed = (1..all).contains(&reachable) && voters().all(|node| node.role() != Role::Unreachable);
+    let summary = is_unnamed.then(|| format!("{reachable} of {all} voters respond"))?;
+    Some(finding(
+        "NODE_UNREACHABLE",
+        WARNING,
+        summary,
+        "",
+        "see the runbook leader-loss",
+    ))
+}
+
+fn of_node(node: &Node) -> Option<Finding> {
+    let (id, severity) = (node.id, if node.voter { WARNING } else { NOTICE });
+    if node.role() == Role::Unreachable {
+        let (summary, hint) = (format!("node {id} does not respond"), "see the runbook leader-loss");
+        return Some(finding("NODE_UNREACHABLE", severity, summary, "", hint));
+    }
+    let rebuild = node.rebuild.as_ref()?;
+    let percent = rebuild.sent_bytes.saturating_mul(100).checked_div(rebuild.total_bytes);
+    let progress = match (percent.filter(|_| !rebuild.installed), node.lag_entries) {
+        // The size is an estimate, so stay below 100 % until the snapshot is installed.
+        (Some(percent), _) => format!(
+            ": {} MiB of the snapshot sent, {}%",
+            rebuild.sent_bytes >> 20,
+            percent.min(99)
+        ),
+        (None, Some(lag)) if rebuild.installed => format!(": it has the snapshot, and is {lag} entries behind"),
+        (None, Some(lag)) if lag > 0 => format!(": it is {lag} entries behind"),
+        (None, _) => String::new(),
+    };
+    let summary = format!("node {id} is being rebuilt{progress}");
+    Some(finding(
+        "NODE_REBUILDING",
+        severity,
+        summary,
+        "",
+        "wait, and restart no other node",
+    ))
+}
+
+fn of_alarm(alarm: &Alarm, status: &Status) -> Finding {
+    let Alarm { name, node, detail, .. } = alarm;
+    let leads = status.leader.as_ref().is_some_and(|leader| leader.id == *node);
+    let (severity, summary, runbook) = match AlarmKind::parse(name) {
+        Some(AlarmKind::NoSpace) if leads => {
+            let summary = "the leader's disk is nearly full, so most writes are refused";
+            (CRITICAL, summary.to_owned(), "disk-full")
+        }
+        Some(AlarmKind::NoSpace) => (WARNING, format!("the disk of node {node} is nearly full"), "disk-full"),
+        Some(AlarmKind::Corrupt) => (CRITICAL, format!("the state of node {node} is damaged"), "corrupt-node"),
+        Some(AlarmKind::Clock) => (WARNING, format!("the clock of node {node} is wrong"), "clock-off"),
+        None if name == MASS_SILENCE => (CRITICAL, "too many peers are silent".to_owned(), "mass-silence"),
+        None => (NOTICE, format!("node {node} has the alarm {name}"), "node-alerts"),
+    };
+    finding(name, severity, summary, detail, &format!("see the runbook {runbook}"))
+}
+
+pub(super) fn of_forecast(forecast: DiskForecast) -> Option<Finding> {
+    let days = forecast
+        .full_in
+        .filter(|time| !time.is_zero())?
+        .as_secs()
+        .div_ceil(86_400);
+    (days <= FORECAST_DAYS).then(|| {
+        let (node, time) = (forecast.node, count(days, "day"));
+        let (held, daily) = (forecast.history_bytes >> 20, forecast.bytes_per_day.div_ceil(1 << 20));
+        finding(
+            "DISK_FILLING",
+            NOTICE,
+            format!("the history fills the disk of node {node} within {time}"),
+            &format!("it has {held} MiB, and grows by {daily} MiB a day"),
+            "lower `retention.history`, or enlarge the disk: see the runbook disk-full",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::v1::{node::Rebuild, status::Leader};
+
+    use super::*;
+
+    #[test]
+    fn node_that_is_being_rebuilt_is_named_with_its_progress() {
+        for (sent, total, installed, lag_entries, said) in [
+            (812, 2_048, false, None, ": 812 MiB of the snapshot sent, 39%"),
+            (900, 800, false, None, ": 900 MiB of the snapshot sent, 99%"),
+            (
+                812,
+                812,
+                true,
+                Some(70),
+                ": it has the snapshot, and is 70 entries behind",
+            ),
+            (0, 0, false, Some(70), ": it is 70 entries behind"),
+            (0, 0, false, None, ""),
+        ] {
+            let rebuild = Rebuild {
+                sent_bytes: sent << 20,
+                total_bytes: total << 20,
+                installed,
+            };
+            let node = Node {
+                id: 2,
+                rebuild: Some(rebuild),
+                lag_entries,
+                ..Node::default()
+            };
+            assert_eq!(
+                of_node(&node).unwrap().summary,
+                format!("node 2 is being rebuilt{said}")
+            );
+        }
+    }
+
+    #[test]
+    fn alarm_is_critical_only_if_it_stops_service_or_needs_a_repair() {
+        let status = Status {
+            leader: Some(Leader {
+                id: 1,
+                api: String::new(),
+            }),
+            ..Status::default()
+        };
+        for (name, node, severity) in [
+            ("NOSPACE", 1, CRITICAL),
+            ("NOSPACE", 2, WARNING),
+            ("CORRUPT", 2, CRITICAL),
+            ("CLOCK", 2, WARNING),
+            (MASS_SILENCE, 0, CRITICAL),
+            ("CERTIFICATE", 1, NOTICE),
+        ] {
+            let alarm = Alarm {
+                name: name.to_owned(),
+                node,
+                ..Alarm::default()
+            };
+            assert_eq!(of_alarm(&alarm, &status).severity, severity, "{name} of node {node}");
+        }
+    }
+}

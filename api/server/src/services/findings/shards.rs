@@ -1,0 +1,147 @@
+//! Findings about shards and peers. They come from replicated times, so a new leader reports them at once.
+
+use api_input::duration::humanize_ms;
+use parking_lot::Mutex;
+use proto::v1::status::Finding;
+use statemachine::{
+    Hash, MeshState,
+    record::{Health, MoveStep, NamespacePhase, Peer, PeerStatus, Shard, ShardId, ShardStatus},
+};
+
+use super::{CRITICAL, NOTICE, WARNING, count, finding};
+
+/// A number of shards, and the first of them.
+#[derive(Debug, Default, Clone)]
+struct Group {
+    count: u64,
+    first: Option<ShardId>,
+}
+
+impl Group {
+    /// Adds shards, except those that an operator has disabled or is deleting.
+    fn add<'a>(&mut self, mesh: &MeshState, shards: impl Iterator<Item = &'a Shard>) {
+        let is_wanted = |shard: &&Shard| {
+            let namespace = mesh.namespace(&shard.id.namespace);
+            shard.status != ShardStatus::Disabled && namespace.is_some_and(|one| one.phase != NamespacePhase::Deleting)
+        };
+        for shard in shards.filter(is_wanted) {
+            self.count += 1;
+            self.first.get_or_insert_with(|| shard.id.clone());
+        }
+    }
+
+    fn describe(&self, state: &str) -> Option<String> {
+        Some(format!("{} {state}, such as {}", self.count, self.first.as_ref()?))
+    }
+}
+
+/// The shards that have lacked a serving owner for longer than [`grace_ms`], by cause.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Coverage {
+    unowned: Group,
+    silent: Group,
+    stopping: Group,
+    /// Shards of registered peers that have never sent a heartbeat, although other peers do. They may be served.
+    unconfirmed: Group,
+    /// Registered peers that are dead and not drained. Joined peers are forgotten automatically.
+    dead_peers: u64,
+}
+
+/// Returns the time that a normal move or recovery may take: twice the time that it takes to find a peer dead.
+fn grace_ms(mesh: &MeshState) -> u64 {
+    let settings = mesh.settings();
+    2 * (settings.presence_suspect_after_ms + settings.presence_lease_ms + settings.presence_drift_ms)
+}
+
+impl Coverage {
+    fn of(mesh: &MeshState, wall_ms: u64) -> Self {
+        let (mut coverage, grace_ms) = (Self::default(), grace_ms(mesh));
+        let is_overdue = |since_ms: u64, now_ms: u64| now_ms.saturating_sub(since_ms) > grace_ms;
+        let now_ms = mesh.stamp().mesh_time_at(wall_ms);
+        let is_silent = |peer: &Peer| {
+            (matches!(peer.health, Health::Suspect | Health::Dead) || peer.is_starting())
+                && is_overdue(peer.health_since_ms, now_ms)
+        };
+        let uses_heartbeats = mesh.peers_after(None).any(|peer| peer.health != Health::Unknown);
+        for peer in mesh.peers_after(None) {
+            let owned = || mesh.owned_after(&peer.id, None).map(|shard| &**shard);
+            if is_silent(peer) {
+                coverage.silent.add(mesh, owned());
+                coverage.dead_peers += u64::from(
+                    peer.health == Health::Dead && peer.joined.is_none() && peer.status != PeerStatus::Drained,
+                );
+            } else if uses_heartbeats && peer.health == Health::Unknown && peer.joined.is_none() {
+                let old = owned().filter(|shard| is_overdue(shard.meta.changed_wall_ms, wall_ms));
+                coverage.unconfirmed.add(mesh, old);
+            }
+        }
+        // A shard lacks an owner only until its first one.
+        let unowned = mesh.unowned_shards().filter_map(|id| mesh.shard(id));
+        let unowned = unowned.filter(|shard| is_overdue(shard.meta.created_wall_ms, wall_ms));
+        coverage.unowned.add(mesh, unowned);
+        let stopping = mesh.moving_shards().filter(|shard| {
+            let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
+            shard
+                .moving
+                .as_ref()
+                .is_some_and(|moving| moving.step == MoveStep::Stopping)
+                && is_overdue(shard.meta.changed_wall_ms, wall_ms)
+                && owner.is_some_and(|owner| !is_silent(owner))
+        });
+        coverage.stopping.add(mesh, stopping);
+        coverage
+    }
+
+    pub(super) fn unserved(&self) -> u64 {
+        self.unowned.count + self.silent.count + self.stopping.count
+    }
+
+    pub(super) fn findings(&self, mesh: &MeshState) -> impl Iterator<Item = Finding> {
+        let unserved = (self.unserved() > 0).then(|| {
+            let (shards, time) = (count(self.unserved(), "shard"), humanize_ms(grace_ms(mesh)));
+            let causes = [
+                self.unowned.describe("without an owner"),
+                self.silent.describe("owned by silent or dead peers"),
+                self.stopping.describe("whose owner does not finish stopping"),
+            ];
+            let causes: Vec<String> = causes.into_iter().flatten().collect();
+            let runbook = if self.stopping.count == self.unserved() {
+                "stuck-move"
+            } else {
+                "dead-peer"
+            };
+            let hint = format!("run `mesh shards list --summary`, and see the runbook {runbook}");
+            let summary = format!("{shards} unserved for over {time}");
+            finding("SHARDS_UNSERVED", CRITICAL, summary, &causes.join("; "), &hint)
+        });
+        let unconfirmed = self.unconfirmed.describe("may be unserved").map(|detail| {
+            let summary = format!("{} of peers without heartbeats", count(self.unconfirmed.count, "shard"));
+            finding(
+                "SHARDS_UNCONFIRMED",
+                WARNING,
+                summary,
+                &detail,
+                "run `mesh presence list`",
+            )
+        });
+        let dead = (self.dead_peers > 0).then(|| {
+            let summary = count(self.dead_peers, "dead peer");
+            finding("PEERS_DEAD", NOTICE, summary, "", "see the runbook dead-peer")
+        });
+        [unserved, unconfirmed, dead].into_iter().flatten()
+    }
+}
+
+/// The coverage of one state in one second. Computing it scans all peers, and every open console polls the status.
+#[derive(Default)]
+pub(super) struct Cache(Mutex<Option<((Hash, u64), Coverage)>>);
+
+impl Cache {
+    pub(super) fn get(&self, mesh: &MeshState, wall_ms: u64) -> Coverage {
+        let key = (mesh.digest(), wall_ms / 1_000);
+        let cached = self.0.lock().clone().filter(|(known, _)| *known == key);
+        let coverage = cached.map_or_else(|| Coverage::of(mesh, wall_ms), |(_, coverage)| coverage);
+        *self.0.lock() = Some((key, coverage.clone()));
+        coverage
+    }
+}

@@ -1,0 +1,49 @@
+# Alerts for shards, peers and the mesh's limits. The leader exports `meshkit_finding` from the list that `mesh status` shows.
+groups:
+  - name: meshkit-service
+    rules:
+      - alert: MeshKitShardsUnserved
+        expr: max by (job) (meshkit_shards_unserved) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Shards have had no serving owner for longer than a normal move or recovery.
+          description: Run `mesh status` to see the cause and one of the shards.
+          runbook: docs/runbooks/read-the-status.md#meshkitshardsunserved
+      - alert: MeshKitMassSilence
+        expr: max by (job) (meshkit_finding{name="MASS_SILENCE"})
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: So many peers are silent that the mesh does not reassign their shards.
+          description: Run `mesh presence list`, and find what the silent peers have in common.
+          runbook: docs/runbooks/read-the-status.md#meshkitmasssilence
+      - alert: MeshKitShardsUnconfirmed
+        expr: max by (job) (meshkit_finding{name="SHARDS_UNCONFIRMED"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Peers that have never sent a heartbeat own shards, although other peers send heartbeats.
+          description: Run `mesh presence list`, and start or drain the peers whose health is unknown.
+          runbook: docs/runbooks/read-the-status.md#meshkitshardsunconfirmed
+      - alert: MeshKitHistoryFillsDisk
+        expr: max by (job, node_cluster) (meshkit_finding{name="DISK_FILLING"})
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: At its current growth, the history fills a node's disk within 30 days.
+          description: Run `mesh status` to see the node and the growth. Lower `retention.history`, or enlarge the disk.
+          runbook: docs/runbooks/read-the-status.md#meshkithistoryfillsdisk
+      - alert: MeshKitFailoversRunOut
+        expr: max by (job) (meshkit_finding{name="FAILOVERS_LOW"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The mesh has used 90 % of its planned failovers.
+          description: Run `mesh status` to see how many are left, and stop any automation that fails over.
+          runbook: docs/runbooks/read-the-status.md#meshkitfailoversrunout

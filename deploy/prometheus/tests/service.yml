@@ -1,0 +1,88 @@
+rule_files:
+  - ../rules/service.yml
+evaluation_interval: 15s
+tests:
+  - name: unserved shards fire across a change of leader, and a short outage does not
+    interval: 15s
+    input_series:
+      - series: 'meshkit_shards_unserved{job="mesh", node_cluster="us", instance="a1"}'
+        values: 0 3 0 0 3 3 stale
+      - series: 'meshkit_shards_unserved{job="mesh", node_cluster="us", instance="a2"}'
+        values: _x6 3 3 0 0
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 75s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 90s
+        exp_samples: [{labels: '{alertname="MeshKitShardsUnserved", job="mesh"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+
+  - name: mass silence fires after 30 seconds
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="MASS_SILENCE", severity="critical"}'
+        values: _ 1x3 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="MeshKitMassSilence", job="mesh"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 90s
+        exp_samples: []
+
+  - name: shards of peers without heartbeats fire after 10 minutes
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="SHARDS_UNCONFIRMED", severity="warning"}'
+        values: 1x44 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MeshKitShardsUnconfirmed", job="mesh"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+
+  - name: a forecast of a full disk fires after an hour
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="DISK_FILLING", severity="notice"}'
+        values: 1x244 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 59m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{labels: '{alertname="MeshKitHistoryFillsDisk", job="mesh", node_cluster="us"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 62m
+        exp_samples: []
+
+  - name: few remaining failovers fire after 5 minutes
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="FAILOVERS_LOW", severity="notice"}'
+        values: 1x24 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MeshKitFailoversRunOut", job="mesh"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
