@@ -130,6 +130,8 @@ mod tests {
             ("node1.example:7401", "https://node1.example:7401"),
             ("https://[::1]:7401", "https://[::1]:7401"),
             ("https://::1:17401", "https://[::1]:17401"),
+            ("[fe80::1%eth0]:7401", "https://[fe80::1%eth0]:7401"),
+            ("fe80::1%eth0:7401", "https://[fe80::1%eth0]:7401"),
             ("http://localhost:80", "http://localhost:80"),
         ] {
             assert_eq!(text.parse::<Endpoint>().map(|e| e.to_string()), Ok(shown.to_owned()));

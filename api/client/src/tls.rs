@@ -202,7 +202,7 @@ impl Connect for TlsConnect {
                     detail,
                 });
             };
-            let name = ServerName::try_from(endpoint.host().to_owned())
+            let name = ServerName::try_from(api_input::address::without_zone(endpoint.host()).to_owned())
                 .map_err(|error| ConnectError::new(Stage::Network, &error))?;
             let stream = tls
                 .connect(name, tcp)
@@ -233,7 +233,13 @@ async fn dial_h3(
     let mut why = Downgrade::Unreachable;
     let addresses = resolve(&resolver, &endpoint, Instant::now() + LOOKUP_TIMEOUT).await;
     for address in addresses.map_err(|error| QuicError { why, error })? {
-        match api_quic::dial(address, endpoint.host(), config.clone()).await {
+        match api_quic::dial(
+            address,
+            api_input::address::without_zone(endpoint.host()),
+            config.clone(),
+        )
+        .await
+        {
             Ok(connection) => return Ok(connection),
             Err(error) => {
                 let stage = match error {

@@ -2,7 +2,7 @@
 
 use std::{any::TypeId, path::PathBuf, time::Duration};
 
-use proto::v1::{ApplyClusterRequest, Cluster, ListClustersResponse, cluster::Fencing};
+use proto::v1::{ApplyClusterRequest, Cluster, Config, ListClustersResponse, PatchConfigRequest, cluster::Fencing};
 
 use crate::{
     Ran,
@@ -106,6 +106,45 @@ async fn invalid_descriptor_is_refused_with_the_cause_on_one_line() {
     check("descriptor-errors.txt", &errors);
 }
 
+async fn set_config(file: &[u8], line: &str) -> (Ran, Option<PatchConfigRequest>) {
+    let (node, saved) = (Fake::default(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&saved, file).unwrap();
+    node.says("PatchConfig", [Reply::at(&Config::default(), 9)]);
+    let line = line.replace("FILE", saved.path().to_str().unwrap());
+    let ran = mesh(&node, &format!("config set {line} --idempotency-key k")).await;
+    (ran, node.requests("PatchConfig").pop())
+}
+
+#[tokio::test]
+async fn settings_file_may_have_comments_and_any_encoding() {
+    let expected = set_config(b"", "a.b=20% c=30s d=2 --reset e").await.1.unwrap();
+    let text = "# Zoë's policy: a=b\n\na.b=20%\n  c = \"30s\"  # why\nd=1\ne=1";
+    let windows = format!("\u{feff}{text}\n\n").replace('\n', " \r\n");
+    let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for file in [text.as_bytes(), windows.as_bytes(), &utf16] {
+        let (ran, request) = set_config(file, "-f FILE d=2 --reset e").await;
+        assert_eq!(request.as_ref(), Some(&expected), "{}", ran.err);
+    }
+}
+
+#[tokio::test]
+async fn unusable_settings_file_is_refused_with_the_cause() {
+    for (file, cause) in [
+        (&b"a=1\nb: 2\n"[..], "line 2 is not one NAME=VALUE"),
+        (b"a=1 b=2\n", "line 1 is not one NAME=VALUE"),
+        (b"a=1\na=2\n", "`a` is given twice"),
+        (b"# a=1\n", "it has no settings"),
+        (b"a=1\n# Zo\xeb\n", "line 2 is not UTF-8"),
+    ] {
+        let (ran, request) = set_config(file, "-f FILE").await;
+        assert!(
+            ran.exit == 2 && request.is_none() && ran.err.contains(cause),
+            "{}",
+            ran.err
+        );
+    }
+}
+
 /// Returns the arguments of a command and of all its subcommands.
 fn arguments(command: &clap::Command) -> Vec<clap::Arg> {
     command
@@ -170,6 +209,7 @@ fn every_address_argument_brackets_ipv6_or_shows_how() {
     for (text, address) in [
         ("fd00::1:17000", "[fd00::1]:17000"),
         ("[::1]:7", "[::1]:7"),
+        ("fe80::1%eth0:8443", "[fe80::1%eth0]:8443"),
         ("db:7", "db:7"),
     ] {
         assert!(

@@ -116,7 +116,7 @@ fn uri(text: &str) -> Result<SanType, Error> {
 
 fn host_name(host: &str) -> Result<SanType, Error> {
     let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    if let Ok(address) = IpAddr::from_str(unbracketed.unwrap_or(host)) {
+    if let Ok(address) = IpAddr::from_str(api_input::address::without_zone(unbracketed.unwrap_or(host))) {
         return Ok(SanType::IpAddress(address));
     }
     let valid = !host.is_empty()

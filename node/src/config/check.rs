@@ -259,7 +259,7 @@ pub fn is_id(text: &str) -> bool {
 /// Puts an IPv6 host in brackets. Addresses in the configuration must have a port, so the last colon always precedes it.
 pub(super) fn bracketed(address: &str) -> String {
     match address.rsplit_once(':') {
-        Some((host, port)) if host.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+        Some((host, port)) if api_input::address::is_ipv6(host) => format!("[{host}]:{port}"),
         _ => address.to_owned(),
     }
 }

@@ -68,7 +68,7 @@ impl TlsDial {
             Purpose::Link => current.dial_link.clone(),
         };
         // The name is sent as SNI for proxies that route by it. The verifier checks the SPIFFE id instead.
-        let name = ServerName::try_from(host.to_owned())
+        let name = ServerName::try_from(api_input::address::without_zone(host).to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let stream = TlsConnector::from(config).connect(name, stream).await;
         let stream = stream.map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
@@ -124,7 +124,9 @@ impl QuicDial for TlsDial {
                 ..Default::default()
             };
             let config = api_quic::config::client(&current.dial_link, &transport).map_err(io::Error::other)?;
-            let dialled = api_quic::dial(address, host, config).await.map_err(io::Error::other)?;
+            let dialled = api_quic::dial(address, api_input::address::without_zone(host), config)
+                .await
+                .map_err(io::Error::other)?;
             let chain = api_quic::peer_certificates(dialled.client().connection());
             let identity = self
                 .certificates

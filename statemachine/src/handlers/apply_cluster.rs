@@ -38,7 +38,7 @@ impl Handler for ApplyCluster {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FIELDS_VALID, self.spec.check())?;
+        view.check_result(check::FIELDS_VALID, self.spec.check(view.mesh.feature_level()))?;
         let before = view.mesh.cluster(&self.id);
         let from = before.map_or(ClusterPhase::Passive, |before| before.state);
         let to = self.state.unwrap_or(from);

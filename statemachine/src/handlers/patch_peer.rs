@@ -53,7 +53,7 @@ impl PatchPeer {
 }
 
 impl PatchPeerSpec {
-    fn patch(&self, spec: &mut PeerSpec) -> Result<(), Rejection> {
+    fn patch(&self, spec: &mut PeerSpec, feature_level: u32) -> Result<(), Rejection> {
         self.attributes.patch(spec)?;
         let words = [
             (&mut spec.role, &self.role),
@@ -69,7 +69,7 @@ impl PatchPeerSpec {
             spec.endpoints.clone_from(&self.endpoints);
         }
         spec.weight = self.weight.unwrap_or(spec.weight);
-        spec.check()
+        spec.check(feature_level)
     }
 }
 
@@ -117,7 +117,9 @@ impl Handler for PatchPeerSpec {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        patch_spec(view, &self.attributes.id, |spec| self.patch(spec))
+        patch_spec(view, &self.attributes.id, |spec| {
+            self.patch(spec, view.mesh.feature_level())
+        })
     }
 }
 

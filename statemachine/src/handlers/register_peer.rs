@@ -34,7 +34,7 @@ impl Handler for RegisterPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FIELDS_VALID, self.spec.check())?;
+        view.check_result(check::FIELDS_VALID, self.spec.check(view.mesh.feature_level()))?;
         let taken = view.mesh.peer(&self.id).map(|peer| Rejection::AlreadyExists {
             kind: "peer".to_owned(),
             id: self.id.to_string(),

@@ -49,7 +49,9 @@ impl Handler for SetConfigWithWitness {
         let witness = self.witness.as_deref();
         view.check_result(
             check::FIELDS_VALID,
-            witness.map_or(Ok(()), |address| check_endpoint(Config::WITNESS, address)),
+            witness.map_or(Ok(()), |address| {
+                check_endpoint(Config::WITNESS, address, view.mesh.feature_level())
+            }),
         )?;
         let effects = set_config::put_config(view, self.settings.merged(view.mesh), witness, None)?;
         Ok(match witness {

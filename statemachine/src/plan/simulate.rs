@@ -219,7 +219,7 @@ fn scenario_peers(mesh: &MeshState, scenario: &Scenario) -> Result<BTreeMap<Peer
         if let Some(zone) = &node.zone {
             peer.spec.zone.clone_from(zone);
         }
-        peer.spec.check()?;
+        peer.spec.check(mesh.feature_level())?;
     }
     // Check zones before removing peers: a scenario may name a zone and all of its peers.
     let mut zones = scenario.without_zones.iter();

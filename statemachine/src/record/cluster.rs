@@ -77,7 +77,7 @@ impl ClusterSpec {
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] with the first invalid field and the reason.
-    pub fn check(&self) -> Result<(), Rejection> {
+    pub fn check(&self, feature_level: u32) -> Result<(), Rejection> {
         check_word("region", &self.region)?;
         check_range("priority", self.priority.into(), 0..=PRIORITY_MAX.into())?;
         if self.owners.is_empty() {
@@ -98,7 +98,7 @@ impl ClusterSpec {
             return Err(Rejection::invalid("replicationEndpoints", why));
         }
         for endpoint in &self.replication_endpoints {
-            check_endpoint("replicationEndpoints", endpoint)?;
+            check_endpoint("replicationEndpoints", endpoint, feature_level)?;
         }
         check_attributes("annotations", &self.annotations)
     }

@@ -161,7 +161,7 @@ impl PeerSpec {
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] with the first invalid field and the reason.
-    pub fn check(&self) -> Result<(), Rejection> {
+    pub fn check(&self, feature_level: u32) -> Result<(), Rejection> {
         for (field, text) in [("role", &self.role), ("region", &self.region), ("zone", &self.zone)] {
             check_word(field, text)?;
         }
@@ -175,7 +175,7 @@ impl PeerSpec {
             ));
         }
         for endpoint in &self.endpoints {
-            check_endpoint("endpoints", endpoint)?;
+            check_endpoint("endpoints", endpoint, feature_level)?;
         }
         check_attributes("labels", &self.labels)?;
         check_attributes("metadata", &self.metadata)?;
@@ -195,7 +195,8 @@ pub(super) fn check_word(field: &'static str, text: &str) -> Result<(), Rejectio
 }
 
 /// Checks for `host:port`. The host is a name, an IPv4 address or a bracketed IPv6 address, and the port is 1 to 65535.
-pub(crate) fn check_endpoint(field: &'static str, endpoint: &str) -> Result<(), Rejection> {
+/// From feature level 4, an IPv6 address may have a zone, as in `[fe80::1%eth0]:8443`.
+pub(crate) fn check_endpoint(field: &'static str, endpoint: &str, feature_level: u32) -> Result<(), Rejection> {
     let invalid = |why: &str| {
         let shown: String = endpoint.chars().take(80).flat_map(char::escape_default).collect();
         Err(Rejection::invalid(field, format!("`{shown}` {why}; write host:port")))
@@ -209,11 +210,13 @@ pub(crate) fn check_endpoint(field: &'static str, endpoint: &str) -> Result<(), 
     if !port.bytes().all(|b| b.is_ascii_digit()) || !matches!(port.parse::<u16>(), Ok(1..)) {
         return invalid("has no port within 1 to 65535");
     }
-    let name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let is_name = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
     let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let fits = match bracketed {
-        Some(inner) => inner.parse::<core::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(name),
+    let is_ipv6 = |text: &str| text.parse::<core::net::Ipv6Addr>().is_ok();
+    let fits = match bracketed.map(|inner| (inner, inner.split_once('%'))) {
+        Some((_, Some((address, zone)))) => feature_level >= 4 && is_ipv6(address) && is_name(zone),
+        Some((address, None)) => is_ipv6(address),
+        None => is_name(host),
     };
     if fits { Ok(()) } else { invalid("has no valid host") }
 }
@@ -291,7 +294,7 @@ mod tests {
                 endpoints: vec![good.into()],
                 ..spec()
             };
-            assert_eq!(spec.check(), Ok(()), "{good}");
+            assert_eq!(spec.check(crate::handlers::FEATURE_LEVEL), Ok(()), "{good}");
         }
         for bad in [
             "",
@@ -303,6 +306,9 @@ mod tests {
             ":1",
             "::1:80",
             "[x]:1",
+            "[fe80::1%]:1",
+            "[fe80::1%a b]:1",
+            "h%eth0:1",
             "h h:1",
             "http://h:1",
         ] {
@@ -310,15 +316,25 @@ mod tests {
                 endpoints: vec![bad.into()],
                 ..spec()
             };
-            assert!(spec.check().is_err(), "{bad}");
+            assert!(spec.check(crate::handlers::FEATURE_LEVEL).is_err(), "{bad}");
         }
         assert!(
             PeerSpec {
                 endpoints: vec![],
                 ..spec()
             }
-            .check()
+            .check(crate::handlers::FEATURE_LEVEL)
             .is_err()
+        );
+    }
+
+    #[test]
+    fn zone_is_accepted_from_level_4() {
+        let check = |level| check_endpoint("endpoints", "[fe80::1%eth0]:8443", level);
+        let why = "`[fe80::1%eth0]:8443` has no valid host; write host:port";
+        assert_eq!(
+            (check(3), check(4)),
+            (Err(Rejection::invalid("endpoints", why)), Ok(()))
         );
     }
 
@@ -332,16 +348,31 @@ mod tests {
             ("a", "x\ny", false),
         ] {
             let labels = Attributes::from([(key.to_owned(), value.to_owned())]);
-            assert_eq!(PeerSpec { labels, ..spec() }.check().is_ok(), fits, "{key:?}={value:?}");
+            assert_eq!(
+                PeerSpec { labels, ..spec() }
+                    .check(crate::handlers::FEATURE_LEVEL)
+                    .is_ok(),
+                fits,
+                "{key:?}={value:?}"
+            );
         }
         let many = (0..=ATTRIBUTES_MAX).map(|n| (format!("k{n}"), String::new())).collect();
-        assert!(PeerSpec { labels: many, ..spec() }.check().is_err());
+        assert!(
+            PeerSpec { labels: many, ..spec() }
+                .check(crate::handlers::FEATURE_LEVEL)
+                .is_err()
+        );
     }
 
     #[test]
     fn weights_are_checked() {
         for (weight, fits) in [(0, false), (1, true), (WEIGHT_MAX, true), (WEIGHT_MAX + 1, false)] {
-            assert_eq!(PeerSpec { weight, ..spec() }.check().is_ok(), fits);
+            assert_eq!(
+                PeerSpec { weight, ..spec() }
+                    .check(crate::handlers::FEATURE_LEVEL)
+                    .is_ok(),
+                fits
+            );
         }
     }
 }

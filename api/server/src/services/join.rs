@@ -135,7 +135,7 @@ impl Api {
             return Err(Error::invalid("endpoints", "at least one host:port is needed"));
         };
         // Apply checks it too, but the name is derived from it, and an oversized one must not reach the log.
-        spec.check()?;
+        spec.check(self.core.handle.view().state().mesh.feature_level())?;
         for given in &spec.endpoints {
             endpoint::check_connectable(given)?;
         }

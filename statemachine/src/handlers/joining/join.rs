@@ -106,7 +106,7 @@ impl JoinPeer {
     }
 
     fn check_fields(&self, view: &View<'_>) -> Result<(), Rejection> {
-        self.spec.check()?;
+        self.spec.check(view.mesh.feature_level())?;
         let mut addresses = self
             .spec
             .endpoints

@@ -61,7 +61,8 @@ impl Handler for EnrollCluster {
         ] {
             check_range("apiEndpoints", endpoints.len() as u64, 0..=Self::ENDPOINTS_MAX as u64)?;
             for endpoint in endpoints {
-                check_endpoint("apiEndpoints", endpoint.strip_prefix("https://").unwrap_or(endpoint))?;
+                let address = endpoint.strip_prefix("https://").unwrap_or(endpoint);
+                check_endpoint("apiEndpoints", address, view.mesh.feature_level())?;
             }
             if let Some(enrolled) = topology.clusters.get_mut(id).filter(|_| !endpoints.is_empty()) {
                 enrolled.api_endpoints.clone_from(endpoints);

@@ -12,7 +12,7 @@ const HASH_DIGITS: usize = 12;
 /// Refuses a well-formed `host:port` that no router can connect to, such as a wildcard listen address.
 pub(super) fn check_connectable(endpoint: &str) -> Result<(), Error> {
     let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let address = api_input::address::without_zone(host.trim_matches(['[', ']'])).parse::<IpAddr>();
     let reason = match address.map(|address| address.to_canonical()) {
         Ok(address) if address.is_unspecified() => "is a wildcard address for listening",
         Ok(address) if address.is_multicast() || address == IpAddr::from([255; 4]) => "is not the address of one host",
@@ -27,7 +27,7 @@ pub(super) fn check_connectable(endpoint: &str) -> Result<(), Error> {
 /// Returns `SERVICE-HOST-PORT`. If that is ambiguous or not a valid id, returns its readable start and a hash.
 pub(super) fn derive_name(service: &ServiceId, endpoint: &str) -> Result<PeerId, Error> {
     let endpoint = endpoint.to_ascii_lowercase();
-    let mut name = format!("{service}-{}", endpoint.replace(':', "-"));
+    let mut name = format!("{service}-{}", endpoint.replace([':', '%'], "-"));
     // With a hyphen in the host, service `a` on `b-c` would collide with service `a-b` on `c`.
     if endpoint.contains(['-', '[']) || name.len() > ID_BYTES_MAX {
         let hash = request_hash(&[service.as_str().as_bytes(), endpoint.as_bytes()]).to_string();
@@ -51,7 +51,7 @@ mod tests {
     fn derived_names_are_valid_and_distinct() {
         let long = "x".repeat(64);
         let hosts = [
-            "c", "b-c", "b.c", "b_c", "c-1", "_", "[::1]", "[1::]", "--1", "10.0.0.7", &long,
+            "c", "b-c", "b.c", "b_c", "c-1", "_", "[::1]", "[1::]", "[1::%a]", "--1", "10.0.0.7", &long,
         ];
         let mut names = BTreeSet::new();
         for service in ["a", "a-b", &long] {
