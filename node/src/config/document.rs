@@ -228,7 +228,7 @@ impl Overrides {
         Self(variables)
     }
 
-    /// Parses the values. Text that is not valid TOML counts as a string, so addresses and paths need no nested quotes.
+    /// Parses the values. Only a quoted string or a list is TOML. Other text is a string, which the key's type reads.
     pub fn values(&self) -> Values<'_> {
         Values(
             self.0
@@ -241,8 +241,8 @@ impl Overrides {
 
 fn parse_value(text: &str) -> DeValue<'_> {
     match DeValue::parse(text).map(toml::Spanned::into_inner) {
-        Ok(value @ (DeValue::Integer(_) | DeValue::Boolean(_) | DeValue::String(_) | DeValue::Array(_))) => value,
-        Ok(DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_)) | Err(_) => DeValue::String(text.into()),
+        Ok(value @ (DeValue::String(_) | DeValue::Array(_))) => value,
+        Ok(_) | Err(_) => DeValue::String(text.into()),
     }
 }
 

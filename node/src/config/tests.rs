@@ -267,6 +267,9 @@ fn other_spellings_equal_the_plain_value() {
         ("raft", "lease_reads", "'TRUE'", "true"),
         ("log", "level", "'Debug '", "'debug'"),
         ("api", "listen", "':::7401'", "'[::]:7401'"),
+        ("api", "listen", "'[fe80::1%lo]:7401'", "'[fe80::1%1]:7401'"),
+        ("api", "advertise", "'fe80::1%lo:7401'", "'[fe80::1%lo]:7401'"),
+        ("raft", "connections_max", "'0x63'", "99"),
         ("api", "advertise", "'::1:7401'", "'[::1]:7401'"),
         ("replication", "follow", "['::1:7411']", "['[::1]:7411']"),
     ] {
@@ -275,6 +278,16 @@ fn other_spellings_equal_the_plain_value() {
         let variable = format!("MESHKIT_{section}__{key}").to_uppercase();
         let overridden = parse(MINIMAL, &[(&variable, typed.trim_matches('\''))]).unwrap();
         assert_eq!(overridden, file(plain), "{variable}={typed}");
+    }
+}
+
+#[test]
+fn variable_that_looks_like_a_number_is_text_for_a_text_key() {
+    for text in ["2024", "1_000", "0x10", "true", "1.10", "2024-01-01"] {
+        let environment = [("MESHKIT_NODE__DATA_DIR", text), ("MESHKIT_MESH__CLUSTER", text)];
+        let config = parse(MINIMAL, &environment).unwrap();
+        assert!(config.node.data_dir.ends_with(text), "{text}");
+        assert_eq!(config.mesh.cluster, text);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The value types of keys, with their parsing and printing.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
 use api_input::duration::{self, ParseError};
@@ -74,6 +74,14 @@ fn read_duration(text: &str, unit_ms: u64, rule: &Rule) -> Result<u64, String> {
     }
 }
 
+/// Parses a whole number in any of TOML's bases.
+fn parse_integer(text: &str) -> Option<i128> {
+    let text = text.trim().replace('_', "");
+    let mut bases = [("0x", 16), ("0o", 8), ("0b", 2), ("", 10)].into_iter();
+    let (digits, radix) = bases.find_map(|(prefix, radix)| Some((text.strip_prefix(prefix)?, radix)))?;
+    i128::from_str_radix(digits, radix).ok()
+}
+
 impl Setting for u64 {
     const TYPE: &'static str = "integer";
 
@@ -83,10 +91,10 @@ impl Setting for u64 {
                 let digits = integer.as_str().replace('_', "");
                 i128::from_str_radix(&digits, integer.radix()).map_err(|_| format!("{digits} is out of range"))?
             }
-            DeValue::String(text) => match (text.trim().replace('_', "").parse(), rule.unit_ms) {
-                (Ok(value), _) => value,
-                (Err(_), Some(unit_ms)) => return read_duration(text.trim(), unit_ms, rule),
-                (Err(_), None) => return Err(format!("a whole number is expected here, not {}", quote(text))),
+            DeValue::String(text) => match (parse_integer(text), rule.unit_ms) {
+                (Some(value), _) => value,
+                (None, Some(unit_ms)) => return read_duration(text.trim(), unit_ms, rule),
+                (None, None) => return Err(format!("a whole number is expected here, not {}", quote(text))),
             },
             other => return Err(format!("a whole number is expected here, not {}", describe_type(other))),
         };
@@ -155,11 +163,19 @@ impl Setting for SocketAddr {
 
     fn read(located: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
         let text = expect_string(located)?;
-        super::check::bracketed(text.trim()).parse().map_err(|_| {
-            format!(
+        let address = super::check::bracketed(text.trim());
+        address.parse().or_else(|_| {
+            // The system turns the name of a zone into its number, without DNS.
+            if let Ok((host, port)) = super::check::host_and_port(&address)
+                && api_input::address::is_ipv6(host)
+            {
+                let found = (host, port).to_socket_addrs().ok().and_then(|mut found| found.next());
+                return found.ok_or_else(|| format!("{} names no link-local interface of this machine", quote(text)));
+            }
+            Err(format!(
                 "{} is not an address to listen on: give IP and port, like \"127.0.0.1:7401\"",
                 quote(text)
-            )
+            ))
         })
     }
 
