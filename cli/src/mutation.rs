@@ -32,7 +32,7 @@ pub struct MutationArgs {
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     pub ticket: String,
     /// Apply only if the record still has this ETag
-    #[arg(long, value_name = "ETAG", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "ETAG", default_value = "", hide_default_value = true, value_parser = crate::values::trimmed())]
     pub if_match: String,
     /// Apply only if the mesh is still at this revision, such as the one a dry run printed
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

@@ -9,6 +9,11 @@ pub fn input_file() -> impl TypedValueParser<Value = PathBuf> {
     path().try_map(api_input::standard::input)
 }
 
+/// Drops the blanks and line ends around a value that was pasted or read from a file.
+pub fn trimmed() -> impl TypedValueParser<Value = String> {
+    clap::builder::StringValueParser::new().map(|text| text.trim().to_owned())
+}
+
 /// A path, with the home directory for a leading `~`.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(api_input::path::expand)

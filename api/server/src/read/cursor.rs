@@ -85,7 +85,7 @@ impl Cursor {
         format!("l-{revision}-{:016x}", u64::from_be_bytes(short_hash(&parts)))
     }
 
-    /// Decodes a token, which must be for this mesh and filter.
+    /// Decodes a token, which must be for this mesh and filter. Blanks and line ends around it are ignored.
     ///
     /// # Errors
     /// `token_mismatch`.
@@ -104,6 +104,7 @@ impl Cursor {
                 .hint(format!("start again without a {field}"))
         };
         let damaged = || mismatch("was not issued by this mesh, or is damaged");
+        let text = text.trim();
         if text.len() > TEXT_BYTES_MAX {
             return Err(damaged());
         }

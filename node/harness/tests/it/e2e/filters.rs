@@ -18,6 +18,8 @@ on_one_mesh! {
     audit_export_verifies_after_an_editor_saved_it,
     durations_in_refusals_are_readable,
     bare_ipv6_endpoint_gets_a_hint_over_rest,
+    peer_endpoint_may_have_a_zone,
+    resume_token_may_have_blanks_around_it,
 }
 
 fn run(mesh: &Mesh, line: &str) -> String {
@@ -59,6 +61,22 @@ fn bare_ipv6_endpoint_gets_a_hint_over_rest(mesh: &Mesh) {
     let peer = json!({ "id": "six", "endpoints": ["::1:9001"] });
     let reply = caller(mesh, 1, Wire::H2, "admin").send("POST", "/meshkit/peers", &peer);
     assert!(reply.refused("invalid_argument").str("hint").contains("brackets"));
+}
+
+fn peer_endpoint_may_have_a_zone(mesh: &Mesh) {
+    run(mesh, "peers register zoned --endpoint [fe80::1%eth0]:8443");
+    run(mesh, "peers set zoned --endpoint fe80::1%eth1:8443");
+    assert!(run(mesh, "peers get zoned").contains("[fe80::1%eth1]:8443"));
+}
+
+fn resume_token_may_have_blanks_around_it(mesh: &Mesh) {
+    let messages = run(mesh, "peers list --watch --for 2s -o jsonl");
+    let messages = messages.lines().rev().map(serde_json::from_str::<serde_json::Value>);
+    let mut tokens = messages.filter_map(|message| Some(message.ok()?["token"].as_str()?.to_owned()));
+    let pasted = format!(" {}\r\n", tokens.find(|token| !token.is_empty()).unwrap());
+    register(mesh, "missed");
+    let arguments = ["peers", "list", "--watch", "--for", "2s", "--resume", &pasted];
+    assert!(mesh.mesh(arguments).ok().unwrap().stdout.contains("peer/missed"));
 }
 
 fn saved_yaml_is_applied_again_with_its_accents(mesh: &Mesh) {
