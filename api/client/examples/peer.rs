@@ -54,7 +54,7 @@ impl Duty for Logger {
 
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()> {
         log(&format!("stop {shard} {token} {why:?}"));
-        // Wait for work in progress here. The next owner starts only afterwards.
+        // No claim is held any more. Flush the shard here. The next owner starts only afterwards.
         async {}.boxed()
     }
 }
@@ -64,9 +64,9 @@ async fn serve(serving: Serving) {
     let mut requests = tokio::time::interval(Duration::from_millis(50));
     loop {
         requests.tick().await;
-        // A real handler calls `serving.token(&shard)`, refuses the request without a token, and sends it with every write.
-        for shard in serving.tokens().keys() {
-            serving.record(shard, 5);
+        // A real handler refuses the request without a hold, and sends its token with every write.
+        for hold in serving.tokens().keys().filter_map(|shard| serving.hold(shard)) {
+            serving.record(&hold.shard, 5);
         }
     }
 }

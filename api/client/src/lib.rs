@@ -39,6 +39,7 @@ pub mod audit;
 #[cfg(feature = "audit")]
 pub mod backup;
 mod client;
+mod clock;
 mod code;
 mod connect;
 mod consistency;

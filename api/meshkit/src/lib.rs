@@ -1,7 +1,7 @@
 #![doc = include_str!("../README.md")]
 
 pub use api_client::{
-    peer::{Claim, Duty, Join, Member, ShardKey},
+    peer::{Claim, Duty, Hold, Join, Member, ShardKey},
     shards::{Token, shard_of},
     *,
 };

@@ -80,7 +80,8 @@ impl Service {
     async fn grant_lease(self: Arc<Self>, request: String) -> Result<String> {
         let (resource, holder, seconds) = parse(&request)?;
         let mut store = self.store.lock().await;
-        let claim = self.member.claim(resource).ok_or("not the owner")?;
+        // A hand-over waits until this is dropped.
+        let claim = self.member.hold(resource).ok_or("not the owner")?;
         let record = store.get(&claim, resource).await?;
         let now = UNIX_EPOCH.elapsed()?.as_secs();
         let (current, expiry) = record.split_once(' ').unwrap_or((holder, "0"));
@@ -88,7 +89,7 @@ impl Service {
         if current != holder && now <= expiry {
             return Ok(format!("{resource} is held by {current}"));
         }
-        // This process may have stalled and lost the shard since `claim`. The store then refuses the write.
+        // This process may have stalled beyond its lease and lost the shard. The store then refuses the write.
         let expiry = expiry.max(now + u64::from(seconds));
         store.put(&claim, resource, &format!("{holder} {expiry}")).await?;
         Ok(format!("{resource} is granted to {holder}"))

@@ -16,6 +16,7 @@ use tonic::{
 use super::{Shared, renewal::Renewal};
 use crate::{
     Answer, CallOptions, Consistency, Downgrade, Endpoint, Error, Meta,
+    clock::LeaseInstant,
     connect::{ConnectError, Stage},
     methods::Rpc,
     pool::{Connection, is_unprocessed},
@@ -186,14 +187,14 @@ fn response_meta(shared: &Shared, metadata: &MetadataMap, endpoint: &Endpoint, c
 
 /// The time and the UDP receive count at which a request was sent.
 struct SendMark {
-    at: Instant,
+    at: LeaseInstant,
     datagrams: Option<u64>,
 }
 
 impl SendMark {
     fn now(connection: &Connection) -> Self {
         Self {
-            at: Instant::now(),
+            at: LeaseInstant::now(),
             datagrams: connection.datagrams_received(),
         }
     }

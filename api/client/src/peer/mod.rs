@@ -16,11 +16,11 @@
 //!
 //! [`Peer::join`] registers the process itself and returns a [`Member`]. [`Peer::new`] is for peers that an operator registered.
 //!
-//! Time comes from the machine's monotonic clock, so setting the wall clock has no effect. A suspended machine or
-//! paused VM may not count the pause. Only fencing tokens then protect against its late writes.
+//! Setting the wall clock has no effect on a lease, and on Linux a suspend counts against it. A paused VM may not count
+//! the pause. Only fencing tokens then protect against its late writes.
 //!
-//! A program serves a request for a shard only while [`Serving::token`] returns a token. It sends that token with every
-//! write to the data store, which rejects lower tokens. That catches late writes from a stalled process.
+//! A program serves a request only while it has a [`Hold`]. It sends the hold's token with every write to the data store,
+//! which rejects lower tokens. That catches late writes from a stalled process.
 //!
 //! This module must not contain the application's serving logic.
 
@@ -36,17 +36,20 @@ mod wire;
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use tokio::sync::watch;
 
 use self::callbacks::{Callbacks, Inline};
 use crate::{Client, Error, shards::Token};
 
 pub use event::{Condition, Owner, ShardKey, Why};
 pub use member::{Join, Member};
-pub use serving::{Claim, Serving};
+pub use serving::{Claim, Hold, Serving};
 pub use wire::{ClientWire, Wire};
 
 /// The default of [`Peer::stop_within`].
 const STOP_WITHIN: Duration = Duration::from_secs(25);
+/// The time for which the stop of a registered peer's shard waits for held claims.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The program's callbacks for its shards. Calls for one shard run in sequence, so a slow `prepare` delays the next
 /// call for that shard, even if it was abandoned. Calls for different shards may run concurrently.
@@ -74,7 +77,7 @@ pub trait Duty: Send + Sync + 'static {
     /// Starts serving the shard under this token.
     fn start(&self, shard: &ShardKey, token: Token);
 
-    /// Stops serving the shard. [`Serving::token`] already returns `None` for it. The future resolves when work in
+    /// Stops serving the shard. No claim to it is granted or held any more. The future resolves when other work in
     /// progress has ended. In a planned move, the next owner starts only then.
     ///
     /// If it panics, that work may still be running, so the stop is not reported to the mesh. A planned move then times
@@ -111,7 +114,7 @@ pub struct Report {
 ///
 /// let peer = Peer::new(client, "edge-7", Arc::new(duty));
 /// let serving = peer.serving();
-/// // Serve a request only if `serving.token(&shard)` returns a token, and send it with every write.
+/// // Serve a request only while `serving.hold(&shard)` holds a claim, and send its token with every write.
 /// tokio::spawn(peer.run(async { tokio::signal::ctrl_c().await.unwrap_or_default() }));
 /// # }
 /// ```
@@ -123,6 +126,9 @@ pub struct Peer {
     report: Arc<dyn Fn() -> Report + Send + Sync>,
     stop_within: Duration,
     hands_over: bool,
+    hold_timeout: Duration,
+    /// The first error that ends the peer without a hand-over.
+    failure: watch::Sender<Option<Error>>,
 }
 
 impl Peer {
@@ -136,7 +142,7 @@ impl Peer {
     /// # extern crate meshkit_api_client as api_client;
     /// # async fn example() -> api_client::Result<()> {
     /// let member = api_client::Peer::join("orders", "10.0.0.7:8443").await?;
-    /// if let Some(claim) = member.claim("customer-17") {
+    /// if let Some(claim) = member.hold("customer-17") {
     ///     println!("serving {} under token {}", claim.shard, claim.token);
     /// }
     /// member.stop().await
@@ -161,6 +167,8 @@ impl Peer {
             report: Arc::new(Report::default),
             stop_within: STOP_WITHIN,
             hands_over: true,
+            hold_timeout: HOLD_TIMEOUT,
+            failure: watch::Sender::new(None),
         }
     }
 
@@ -198,8 +206,10 @@ impl Peer {
     /// During the hand-over the peer keeps its lease and serves each shard until it moves, so keep accepting requests until this
     /// returns. It returns when the peer owns nothing, when no other peer can take its shards, or after [`Peer::stop_within`].
     /// Shards that remain are stopped, and stay assigned to the peer until it returns or is declared dead.
+    ///
+    /// It also returns, without a hand-over, if a [`Hold`] delays a stop for 30 s.
     pub async fn run(self, stop: impl Future<Output = ()> + Send) {
-        run::run(self, stop, std::future::pending(), None).await;
+        run::run(self, stop, None).await;
     }
 }
 

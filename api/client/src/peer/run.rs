@@ -1,7 +1,7 @@
 //! The task that executes the core's actions.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     future::Future,
     sync::{
         Arc,
@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt as _;
 use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, WatchShardsRequest, presence};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
@@ -20,12 +21,13 @@ use tokio::{
 use super::{
     Condition, Peer, Report,
     core::Core,
-    event::{Acknowledgement, Action, Event, ShardKey},
+    event::{Acknowledgement, Action, Event, ShardKey, Why},
     wire::Wire,
 };
 use crate::{
     Error,
-    shards::{Heard, Known, Update, is_diverged},
+    clock::LeaseInstant,
+    shards::{Heard, Known, Token, Update, is_diverged},
 };
 
 /// Maximum number of acknowledgements in flight.
@@ -61,18 +63,17 @@ impl Contact {
     }
 }
 
-/// Runs a peer. It hands its shards over after `stop`, and stops them at once after `abort`.
+/// Runs a peer. It hands its shards over after `stop`, and stops them at once after a failure.
 /// A member passes `contact`, and its run also ends if the mesh refuses a heartbeat.
 ///
 /// Returns true if all work on the peer's shards has ended.
 pub(super) async fn run(
     peer: Peer,
     stop: impl Future<Output = ()> + Send,
-    abort: impl Future<Output = ()> + Send,
     contact: Option<watch::Sender<Contact>>,
 ) -> bool {
     let mut running = PeerTask::new(peer, contact);
-    let mut abort = std::pin::pin!(abort);
+    let mut failure = running.peer.failure.subscribe();
     let mut stop = std::pin::pin!(stop);
     running.handle_event(Event::Tick);
     let within = running.peer.stop_within.min(PERIOD_MAX);
@@ -89,7 +90,7 @@ pub(super) async fn run(
             }
             idle_since = idle_since.or_else(|| Some(Instant::now()));
         }
-        let wake = running.core.wake().map(|at| running.started + at);
+        let wake = running.core.wake().map(|at| (running.started + at).to_timer());
         let end = signalled.map(|at| at + within);
         let exit = end
             .zip(leaving_since)
@@ -104,7 +105,7 @@ pub(super) async fn run(
                 tracing::warn!(peer = running.peer.id, shards, "hand-over timed out: stopping the remaining shards");
                 running.handle_event(Event::Leave);
             }
-            () = &mut abort, if !leaving => running.handle_event(Event::Leave),
+            () = failure.wait_for(Option::is_some).map(drop), if !leaving => running.handle_event(Event::Leave),
             () = sleep_until(exit) => break,
             next = running.watch_events.recv(), if running.watch_retry_at.is_none() => match next {
                 Some(next) => running.on_watch_event(next),
@@ -143,7 +144,7 @@ struct PeerTask {
     watch_events: mpsc::Receiver<Heard>,
     /// The time at which to restart the watch, if it has ended.
     watch_retry_at: Option<Instant>,
-    started: Instant,
+    started: LeaseInstant,
     /// Running tasks. Each returns its result as an event.
     tasks: JoinSet<Event>,
     acks: Arc<Semaphore>,
@@ -168,7 +169,7 @@ impl PeerTask {
             watch_events: start_watch(&peer, Known::default()),
             watch_retry_at: None,
             core: Core::new(&peer.id),
-            started: Instant::now(),
+            started: LeaseInstant::now(),
             tasks: JoinSet::new(),
             acks: Arc::new(Semaphore::new(ACKS_MAX)),
             preparations: Arc::new(Semaphore::new(PREPARING_MAX)),
@@ -231,14 +232,14 @@ impl PeerTask {
         }
         let actions = self.core.on(self.started.elapsed(), event);
         // Requests must be refused before the program is asked to stop a shard.
-        self.peer.serving.update(&self.core, self.started, &actions);
-        actions.into_iter().for_each(|action| self.execute(action));
+        let mut held = self.peer.serving.update(&self.core, self.started, &actions);
+        actions.into_iter().for_each(|action| self.execute(action, &mut held));
         if must_leave {
             self.handle_event(Event::Leave);
         }
     }
 
-    fn execute(&mut self, action: Action) {
+    fn execute(&mut self, action: Action, held: &mut BTreeMap<ShardKey, watch::Sender<()>>) {
         let callbacks = Arc::clone(&self.peer.callbacks);
         match action {
             Action::Beat { seen_revision, .. } => self.send_heartbeat(seen_revision),
@@ -255,17 +256,42 @@ impl PeerTask {
                 callbacks.start(&shard, token, &self.peer.serving);
             }
             Action::Stop { shard, token, why } => {
-                let stopped = callbacks.stop(&shard, token, why);
-                self.tasks.spawn(async move {
-                    if stopped.await {
-                        return Event::Stopped { shard };
-                    }
-                    tracing::error!(%shard, "cannot stop the shard: work on it may still be running");
-                    Event::StopFailed { shard }
-                });
+                let holds = held.remove(&shard);
+                self.stop(shard, token, why, holds);
             }
             Action::Acknowledge(acknowledgement) => self.acknowledge(acknowledgement),
         }
+    }
+
+    /// Calls the program's stop once no claim is held. At the time limit the peer fails, but the shard does not count as stopped.
+    fn stop(&mut self, shard: ShardKey, token: Token, why: Why, holds: Option<watch::Sender<()>>) {
+        let callbacks = Arc::clone(&self.peer.callbacks);
+        let stopped = match holds {
+            None => callbacks.stop(&shard, token, why),
+            Some(holds) => {
+                let (shard, limit, failure) = (shard.clone(), self.peer.hold_timeout, self.peer.failure.clone());
+                Box::pin(async move {
+                    if tokio::time::timeout(limit, holds.closed()).await.is_err() {
+                        let waited = crate::duration::format(limit);
+                        let detail = format!("cannot stop shard {shard}: a claim is still held after {waited}");
+                        let error = Error::deadline(detail, "drop each `Hold` at the end of its request");
+                        tracing::error!(%error, "peer ends");
+                        failure.send_modify(|first| {
+                            first.get_or_insert(error);
+                        });
+                        holds.closed().await;
+                    }
+                    callbacks.stop(&shard, token, why).await
+                })
+            }
+        };
+        self.tasks.spawn(async move {
+            if stopped.await {
+                return Event::Stopped { shard };
+            }
+            tracing::error!(%shard, "cannot stop the shard: work on it may still be running");
+            Event::StopFailed { shard }
+        });
     }
 
     fn prepare(&mut self, shard: ShardKey, begun: u64) {

@@ -1,14 +1,14 @@
 //! The shards that a peer may serve at this moment, for request handlers to consult.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
 use parking_lot::RwLock;
 use proto::v1::HeartbeatRequest;
 use statemachine_rules::hash::shard_of;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::{ShardKey, core::Core, event::Action, meter::Meters};
-use crate::shards::Token;
+use crate::{clock::LeaseInstant, shards::Token};
 
 /// The right to serve one request for a shard. Get a new one for each request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +23,26 @@ pub struct Claim {
     pub believed: bool,
 }
 
+/// A claim that is held for the length of one request. Its shard's stop waits until it is dropped, so a hand-over never
+/// overlaps with the request.
+///
+/// It does not extend the lease: send the token with every write. If a stop waits for longer than
+/// [`Join::callback_timeout`](super::Join::callback_timeout), or 30 s for a registered peer, the peer ends.
+#[derive(Debug)]
+#[must_use = "the claim is released when this is dropped"]
+pub struct Hold {
+    claim: Claim,
+    _held: watch::Receiver<()>,
+}
+
+impl Deref for Hold {
+    type Target = Claim;
+
+    fn deref(&self) -> &Claim {
+        &self.claim
+    }
+}
+
 /// The shards that a peer may serve at this moment. Cheap to clone, and to consult for every request.
 #[derive(Clone, Default)]
 pub struct Serving {
@@ -31,7 +51,7 @@ pub struct Serving {
 
 #[derive(Default)]
 struct Table {
-    lease_until: Option<Instant>,
+    lease_until: Option<LeaseInstant>,
     /// [`Core::is_confirmed`] at the last event. The lease may have expired since.
     is_confirmed: bool,
     shards: BTreeMap<ShardKey, Entry>,
@@ -44,6 +64,8 @@ struct Entry {
     has_affinity: bool,
     /// False while the program is still starting the shard.
     is_started: bool,
+    /// Has one receiver per [`Hold`].
+    holds: watch::Sender<()>,
 }
 
 impl Entry {
@@ -55,13 +77,30 @@ impl Entry {
 impl Table {
     /// Reads the clock, so that a process with late timers does not serve beyond its lease.
     fn is_confirmed_now(&self) -> bool {
-        self.is_confirmed && self.lease_until.is_some_and(|until| Instant::now() < until)
+        self.is_confirmed && self.lease_until.is_some_and(|until| LeaseInstant::now() < until)
     }
 
-    fn claim(&self, shard: ShardKey) -> Option<Claim> {
+    fn claim(&self, shard: ShardKey) -> Option<(Claim, &Entry)> {
         let believed = !self.is_confirmed_now();
-        let token = self.shards.get(&shard)?.token(!believed)?;
-        Some(Claim { shard, token, believed })
+        let entry = self.shards.get(&shard)?;
+        let token = entry.token(!believed)?;
+        Some((Claim { shard, token, believed }, entry))
+    }
+
+    /// The table's lock orders this with the shard's removal, so a stop sees every hold.
+    fn hold(&self, shard: ShardKey) -> Option<Hold> {
+        self.claim(shard).map(|(claim, entry)| Hold {
+            claim,
+            _held: entry.holds.subscribe(),
+        })
+    }
+
+    fn shard_of(&self, namespace: &str, key: &[u8]) -> Option<ShardKey> {
+        let (namespace, count) = self.shard_counts.get_key_value(namespace)?;
+        Some(ShardKey {
+            namespace: Arc::clone(namespace),
+            shard: shard_of(key, *count),
+        })
     }
 }
 
@@ -74,19 +113,28 @@ impl Serving {
         table.shards.get(shard)?.token(table.is_confirmed_now())
     }
 
-    /// Returns the claim to a shard; `None` if the peer must not serve it.
+    /// Holds the claim to a shard for one request; `None` if the peer must not serve it.
+    ///
+    /// Takes a shared lock, one lookup and a few atomic additions, and does not allocate.
+    pub fn hold(&self, shard: &ShardKey) -> Option<Hold> {
+        self.table.read().hold(shard.clone())
+    }
+
+    /// Holds the claim to the shard of a key.
+    pub(super) fn hold_key(&self, namespace: &str, key: &[u8]) -> Option<Hold> {
+        let table = self.table.read();
+        table.hold(table.shard_of(namespace, key)?)
+    }
+
+    /// Returns the claim to a shard at this instant. Unlike [`Serving::hold`], it does not delay a hand-over.
     pub fn claim(&self, shard: &ShardKey) -> Option<Claim> {
-        self.table.read().claim(shard.clone())
+        Some(self.table.read().claim(shard.clone())?.0)
     }
 
     /// Returns the claim to the shard of a key.
     pub(super) fn claim_key(&self, namespace: &str, key: &[u8]) -> Option<Claim> {
         let table = self.table.read();
-        let (namespace, count) = table.shard_counts.get_key_value(namespace)?;
-        table.claim(ShardKey {
-            namespace: Arc::clone(namespace),
-            shard: shard_of(key, *count),
-        })
+        Some(table.claim(table.shard_of(namespace, key)?)?.0)
     }
 
     /// Adds the cost of a request to a shard's load. All peers of a namespace must use the same unit, such as CPU microseconds.
@@ -112,11 +160,19 @@ impl Serving {
 
     /// Returns the end of the last lease; `None` without a lease.
     pub fn until(&self) -> Option<Instant> {
-        self.table.read().lease_until
+        self.table.read().lease_until.map(LeaseInstant::to_timer)
     }
 
     /// Applies the core's lease and its latest actions. The core counts time from `started`.
-    pub(super) fn update(&self, core: &Core, started: Instant, actions: &[Action]) {
+    ///
+    /// Returns the stopping shards that have held claims. Each channel closes with the last release.
+    pub(super) fn update(
+        &self,
+        core: &Core,
+        started: LeaseInstant,
+        actions: &[Action],
+    ) -> BTreeMap<ShardKey, watch::Sender<()>> {
+        let mut held = BTreeMap::new();
         let mut table = self.table.write();
         table.lease_until = core.lease_until().map(|until| started + until);
         table.is_confirmed = core.is_confirmed();
@@ -127,6 +183,7 @@ impl Serving {
                         token: *token,
                         has_affinity: core.has_affinity(shard),
                         is_started: false,
+                        holds: watch::Sender::new(()),
                     };
                     table.shards.insert(shard.clone(), entry);
                     table.meters.start(shard, Instant::now());
@@ -135,7 +192,9 @@ impl Serving {
                     }
                 }
                 Action::Stop { shard, .. } => {
-                    table.shards.remove(shard);
+                    if let Some(entry) = table.shards.remove(shard).filter(|entry| !entry.holds.is_closed()) {
+                        held.insert(shard.clone(), entry.holds);
+                    }
                     table.meters.stop(shard);
                 }
                 Action::Beat { .. }
@@ -145,6 +204,7 @@ impl Serving {
                 | Action::Acknowledge(_) => {}
             }
         }
+        held
     }
 
     /// Lets requests claim a shard, unless it was stopped meanwhile.

@@ -3,6 +3,7 @@
 mod epochs;
 mod fake_mesh;
 mod hand_over;
+mod holds;
 mod member;
 mod meter;
 mod run;

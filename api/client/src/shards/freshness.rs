@@ -5,21 +5,21 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use crate::clock::LeaseInstant;
 
 /// A node reports progress every second. After three seconds of silence the map counts as out of date.
 pub(super) const FRESH_FOR: Duration = Duration::from_secs(3);
 
-/// A deadline that readers compare with the clock, so it also expires in a process whose tasks are stalled.
+/// A deadline that readers compare with the clock, so it also expires in a process that was stalled or suspended.
 pub(super) struct Freshness {
-    origin: Instant,
+    origin: LeaseInstant,
     until_ms: AtomicU64,
 }
 
 impl Freshness {
     pub(super) fn expired() -> Self {
         Self {
-            origin: Instant::now(),
+            origin: LeaseInstant::now(),
             until_ms: AtomicU64::new(0),
         }
     }

@@ -52,7 +52,7 @@ impl Join {
         }
     }
 
-    /// Calls `duty` when the peer gains or loses a shard. Without one, a move does not wait for requests in progress.
+    /// Calls `duty` when the peer gains or loses a shard.
     ///
     /// Each call begins on a thread of its own and may block there. The futures that it returns must not block.
     /// A shard can be claimed once [`Duty::start`] has returned.
@@ -103,8 +103,8 @@ impl Join {
         self
     }
 
-    /// Limits each call of the [`Duty`]; 30 s by default.
-    /// A late `prepare` refuses its move. A late `start` or `stop` ends the member.
+    /// Limits each call of the [`Duty`], and a stop's wait for held claims; 30 s by default.
+    /// A late `prepare` refuses its move. A late `start`, `stop` or release ends the member.
     pub fn callback_timeout(mut self, timeout: Duration) -> Self {
         self.callback_timeout = timeout;
         self
@@ -150,6 +150,7 @@ impl Join {
             report: self.report,
             timeout: self.timeout,
             stop_within: self.stop_within,
+            hold_timeout: self.callback_timeout,
             stop: stop_signal,
             failure,
             pending_join: Some(report_join),

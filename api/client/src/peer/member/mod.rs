@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use tokio::sync::watch;
 
-use super::{Claim, Serving, ShardKey};
+use super::{Claim, Hold, Serving, ShardKey};
 use crate::{Error, Result, shards::Token};
 
 pub use join::Join;
@@ -39,12 +39,23 @@ impl Member {
         self.serving.tokens()
     }
 
-    /// Returns the claim to a key of the namespace that has the service's name; `None` if the request must be refused.
+    /// Holds the claim to a key of the namespace that has the service's name; `None` if the request must be refused.
+    /// Keep the result until the request has ended.
+    pub fn hold(&self, key: impl AsRef<[u8]>) -> Option<Hold> {
+        self.hold_in(&self.service, key)
+    }
+
+    /// Holds the claim to a key of any namespace of the service; `None` if the request must be refused.
+    pub fn hold_in(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<Hold> {
+        self.serving.hold_key(namespace, key.as_ref())
+    }
+
+    /// Returns the claim to a key at this instant. Unlike [`Member::hold`], it does not delay a hand-over.
     pub fn claim(&self, key: impl AsRef<[u8]>) -> Option<Claim> {
         self.claim_in(&self.service, key)
     }
 
-    /// Returns the claim to a key of any namespace of the service; `None` if the request must be refused.
+    /// Returns the claim to a key of any namespace of the service at this instant.
     pub fn claim_in(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<Claim> {
         self.serving.claim_key(namespace, key.as_ref())
     }
@@ -66,9 +77,10 @@ impl Member {
     }
 
     /// Hands the shards over as [`Peer::run`](super::Peer::run) does, and frees the name. Keep serving until this returns.
+    /// It waits for every [`Hold`], so drop the caller's own first.
     ///
     /// # Errors
-    /// As [`Member::wait`]. If a [`Duty::stop`](super::Duty::stop) did not complete, the name stays taken until the lease expires.
+    /// As [`Member::wait`]. If a claim stays held or a [`Duty::stop`](super::Duty::stop) did not complete, the name stays taken until the lease expires.
     pub async fn stop(&self) -> Result<()> {
         self.stop.send_replace(true);
         self.wait().await

@@ -35,6 +35,7 @@ pub(super) struct Supervisor {
     pub(super) report: Arc<dyn Fn() -> Report + Send + Sync>,
     pub(super) timeout: Duration,
     pub(super) stop_within: Duration,
+    pub(super) hold_timeout: Duration,
     /// True or closed once the program wants the member to stop.
     pub(super) stop: watch::Receiver<bool>,
     /// The error that ends the member without a hand-over.
@@ -79,7 +80,8 @@ impl Supervisor {
                 return Err(error);
             }
             if !has_stopped_all {
-                let detail = "cannot leave: a `Duty::stop` panicked or did not finish in time";
+                let detail =
+                    "cannot leave: a claim is still held, or a `Duty::stop` panicked or did not finish in time";
                 let hint = "end the process; its shards move once its lease has expired";
                 return Err(Error::local("internal", tonic::Code::Internal, detail, hint));
             }
@@ -148,10 +150,11 @@ impl Supervisor {
             report: Arc::clone(&self.report),
             stop_within: self.stop_within,
             hands_over: true,
+            hold_timeout: self.hold_timeout,
+            failure: self.failure.clone(),
         };
         let stop = wait_until(self.stop.clone(), |stop| *stop);
-        let abort = wait_until(self.failure.subscribe(), Option::is_some);
-        let mut running = pin!(run::run(peer, stop, abort, Some(contact.clone())));
+        let mut running = pin!(run::run(peer, stop, Some(contact.clone())));
         if self.pending_join.is_some() {
             let failure = tokio::select! {
                 biased;

@@ -38,6 +38,14 @@ async fn start() -> (RunningKeeper, Router) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn routes_are_believed_after_a_suspend() {
+    let (_running, router) = start().await;
+    assert!(!router.owner(KEY).unwrap().believed());
+    crate::clock::tests::suspend(Duration::from_secs(3));
+    assert!(router.owner(KEY).unwrap().believed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn routes_are_believed_while_the_watch_is_silent_broken_or_catching_up() {
     let (kept, router) = start().await;
     let believed = || router.owner(KEY).unwrap().believed();

@@ -1,4 +1,4 @@
-//! `samples/lease`: the store refuses a write that the network delays until the shard has another owner.
+//! `samples/lease`: a hand-over waits for a request, and the store refuses a write that the network delays until the shard has another owner.
 
 use std::{
     fs::{self, File},
@@ -6,6 +6,7 @@ use std::{
     net::{TcpListener, TcpStream},
     process::Command,
     sync::mpsc,
+    thread::JoinHandle,
 };
 
 use node_harness::{Mesh, Options, Running, wait_for};
@@ -19,6 +20,34 @@ struct Sample {
 }
 
 impl Sample {
+    fn new() -> Self {
+        let mesh = Mesh::start(Options {
+            nodes: 1,
+            ..Options::default()
+        })
+        .unwrap();
+        mesh.mesh("namespaces create leases --shards 1 --service leases --yes --reason test".split(' '))
+            .ok()
+            .unwrap();
+        let token = mesh.service_token("leases").unwrap();
+        Self { mesh, token }
+    }
+
+    /// Waits until the table that a command of `mesh` prints has `text` that many times.
+    fn wait_until_shown(&self, line: &str, text: &str, count: usize) {
+        let is_shown = || {
+            self.mesh
+                .mesh(line.split(' '))
+                .ok()
+                .unwrap()
+                .stdout
+                .matches(text)
+                .count()
+                == count
+        };
+        wait_for(SOON, text, || is_shown().then_some(())).unwrap();
+    }
+
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.mesh.programs().command("meshkit-sample-lease");
         command
@@ -66,8 +95,8 @@ fn exchange(address: &str, line: &str) -> io::Result<String> {
     read_line(&stream)
 }
 
-/// Starts a proxy of the store that holds the first write for alice back, and then closes.
-fn delay_write(store: String) -> (String, mpsc::Receiver<String>) {
+/// Starts a proxy of the store that holds the first write for alice back, and passes it on with its connection.
+fn delay_write(store: String) -> (String, mpsc::Receiver<(String, TcpStream)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (hold, held) = mpsc::channel();
@@ -75,7 +104,7 @@ fn delay_write(store: String) -> (String, mpsc::Receiver<String>) {
         for mut stream in listener.incoming().flatten() {
             let request = read_line(&stream).unwrap_or_default();
             if request.contains("alice") {
-                return hold.send(request).unwrap();
+                return hold.send((request, stream)).unwrap();
             }
             // The test repeats a request that fails.
             drop(exchange(&store, &request).and_then(|reply| stream.write_all(reply.as_bytes())));
@@ -84,27 +113,44 @@ fn delay_write(store: String) -> (String, mpsc::Receiver<String>) {
     (address, held)
 }
 
+/// Asks one member for the printer until it is the owner, and returns its reply.
+fn ask_for_alice(address: String) -> JoinHandle<String> {
+    let ask = move || exchange(&address, "printer alice 3600\n").unwrap_or_default();
+    let reply = move || Some(ask()).filter(|reply| !reply.contains("not the owner"));
+    std::thread::spawn(move || wait_for(2 * SOON, "the owner's reply", reply).unwrap())
+}
+
 #[test]
-fn store_refuses_the_delayed_write_of_a_former_owner() {
-    let mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
-    mesh.mesh("namespaces create leases --shards 1 --service leases --yes --reason test".split(' '))
-        .ok()
-        .unwrap();
-    let token = mesh.service_token("leases").unwrap();
-    let sample = Sample { mesh, token };
+fn hand_over_waits_for_a_running_request() {
+    let sample = Sample::new();
     let (_store, store) = sample.start("store", &["store", "127.0.0.1:0"]);
     let (proxy, held) = delay_write(store.clone());
     let (mut first, address) = sample.start("first", &["serve", "127.0.0.1:0", &proxy]);
-    let delayed = wait_for(SOON, "the first owner's write", || {
-        let reply = exchange(&address, "printer alice 3600\n").unwrap_or_default();
-        assert!(!reply.starts_with("ok"), "{reply}");
-        held.try_recv().ok()
-    })
-    .unwrap();
+    sample.wait_until_shown("shards list", "leases-127", 1);
+    let _second = sample.start("second", &["serve", "127.0.0.1:0", &store]);
+    sample.wait_until_shown("peers list", "alive", 2);
+    let request = ask_for_alice(address);
+    let (write, mut connection) = held.recv_timeout(2 * SOON).unwrap();
+
+    first.signal(Signal::TERM).unwrap();
+    sample.wait_until_shown("shards list", "stopping", 1);
+    let reply = exchange(&store, &write).unwrap();
+    connection.write_all(reply.as_bytes()).unwrap();
+    assert_eq!(request.join().unwrap(), "ok printer is granted to alice\n");
+    assert!(first.wait(2 * SOON).unwrap().success());
+    assert_eq!(sample.acquire("bob"), "printer is held by alice\n");
+}
+
+#[test]
+fn store_refuses_the_delayed_write_of_a_former_owner() {
+    let sample = Sample::new();
+    let (_store, store) = sample.start("store", &["store", "127.0.0.1:0"]);
+    let (proxy, held) = delay_write(store.clone());
+    let (mut first, address) = sample.start("first", &["serve", "127.0.0.1:0", &proxy]);
+    let request = ask_for_alice(address);
+    let (delayed, connection) = held.recv_timeout(2 * SOON).unwrap();
+    drop(connection);
+    assert!(request.join().unwrap().starts_with("error"));
 
     let _second = sample.start("second", &["serve", "127.0.0.1:0", &store]);
     first.signal(Signal::TERM).unwrap();
