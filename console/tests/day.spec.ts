@@ -75,7 +75,7 @@ test("a drain is requested, approved and followed, and the operator continues at
     await expect(page).toHaveURL(mesh.url("/peers/peer-0002", follower));
     await expect(liveIndicator(page)).toHaveText("Live");
     await colleague.getByRole("link", { name: "Overview" }).click();
-    await expect(section(colleague, "Needs attention")).toContainText(`Node ${leader + 1} is unreachable`);
+    await expect(section(colleague, "Needs attention")).toContainText(`Node ${leader + 1} does not respond`);
     await submit(await openAction(page, "Undrain"));
     await expect(title(page)).toContainText("active");
   });
@@ -110,4 +110,16 @@ test("a page catches up after a break, and an operator can sign in without a quo
   mesh.restart(0);
   await expect(liveIndicator(latecomer)).toHaveText("Live");
   await expect(latecomer.getByText("No quorum in dev-1")).toBeHidden();
+});
+
+test("the overview names unserved shards and a lost region, as the status does", async ({ page }) => {
+  mesh = await Mesh.start("--regions", "2", "--nodes", "1");
+  await mesh.set({ "presence.lease": "2s", "presence.suspect_after": "1s" });
+  await mesh.send("POST", "/meshkit/namespaces", { id: "orders", service: "orders", shards: 8 });
+  await signIn(page, mesh, "observe");
+  mesh.kill(1);
+  for (const text of ["8 shards unserved for over 8 s", "such as orders/0", "Cluster dev-2 does not respond"]) {
+    await expect(section(page, "Needs attention")).toContainText(text, { timeout: 30_000 });
+  }
+  await inspect(page, "findings", "desktop-light");
 });

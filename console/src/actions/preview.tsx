@@ -70,7 +70,8 @@ export function Checks({ checks }: { checks: Preview["checks"] }) {
             <span>
               <Message text={sentence(rule)} />
               <small>
-                {detail || [measured && `found: ${measured}`, limit && `limit: ${limit}`].filter(Boolean).join(" · ")}
+                {detail ||
+                  [measured && `found: ${measured}`, limit && `threshold: ${limit}`].filter(Boolean).join(" · ")}
               </small>
             </span>
           </li>

@@ -3,48 +3,43 @@
 import type { Schema, Status } from "../api/types";
 import { href } from "../state/router";
 import type { Summary } from "../state/summary";
-import { count, sentence, words } from "../ui/format";
+import { count, sentence } from "../ui/format";
 
 export interface Finding {
   tone: "bad" | "warn";
   text: string;
-  link?: string;
+  /** The cause and the next step. */
+  more?: string;
+  link?: string | undefined;
 }
 
-type Candidate = Finding | false;
+/** The page that shows more about a finding, by the start of its name. */
+const LINKS: [prefix: string, link: string][] = [
+  ["SHARDS_", href(["namespaces"])],
+  ["MASS_SILENCE", href(["peers"], { health: "SUSPECT" })],
+  ["PEERS_SUSPECT", href(["peers"], { health: "SUSPECT" })],
+  ["PEERS_DEAD", href(["peers"], { health: "DEAD" })],
+  ["REGION_", href(["replication"])],
+  ["WITNESS_", href(["replication"])],
+  ["FENCING_", href(["replication"])],
+  ["DISK_FILLING", href(["settings"])],
+];
 
-function ofNodes(status: Status): Candidate[] {
+function ofStatus({ findings = [], warnings }: Status): Finding[] {
   return [
-    (!status.quorum || status.unhealthyReason !== "") && { tone: "bad", text: "Writes have stopped" },
-    ...status.alarms.map(({ name, node, detail }): Finding => {
-      return { tone: "bad", text: `Alarm ${name}${node ? ` on node ${node}` : ""}: ${detail}` };
+    ...findings.map(({ name, severity, summary, detail, hint }): Finding => {
+      const link = LINKS.find(([prefix]) => name.startsWith(prefix))?.[1];
+      const more = [detail, hint].filter(Boolean).map(sentence).join(". ");
+      return { tone: severity === "critical" ? "bad" : "warn", text: sentence(summary), more, link };
     }),
-    ...status.nodes.map(({ id, role }): Candidate => {
-      return role === "UNREACHABLE" && { tone: "bad", text: `Node ${id} is unreachable` };
-    }),
-    ...status.warnings.map((warning): Finding => ({ tone: "warn", text: sentence(warning) })),
+    ...warnings.map((warning): Finding => ({ tone: "warn", text: sentence(warning) })),
   ];
 }
 
-function ofDataPlane({ peersByHealth, shards }: Status): Candidate[] {
-  const { dead = 0, suspect = 0 } = peersByHealth ?? {};
-  const { unowned = 0, ownedBySilent = 0 } = shards ?? {};
-  const namespaces = href(["namespaces"]);
-  return [
-    unowned > 0 && { tone: "bad", text: `${count(unowned, "shard")} without an owner`, link: namespaces },
-    ownedBySilent > 0 && { tone: "bad", text: `${count(ownedBySilent, "shard")} on silent peers`, link: namespaces },
-    dead > 0 && { tone: "bad", text: count(dead, "dead peer"), link: href(["peers"], { health: "DEAD" }) },
-    suspect > 0 && { tone: "warn", text: count(suspect, "suspect peer"), link: href(["peers"], { health: "SUSPECT" }) },
-  ];
-}
-
-function ofReplication({ clusters, next }: Schema<"ReplicationStatus">): Candidate[] {
-  const link = href(["replication"]);
-  const broken = clusters.filter((cluster) => ["down", "refused", "seed_needed"].includes(cluster.link));
-  return [
-    ...broken.map((cluster): Finding => ({ tone: "bad", text: `Link to ${cluster.id}: ${words(cluster.link)}`, link })),
-    next !== "" && { tone: "warn", text: `Replication needs a next step: \`${next}\``, link },
-  ];
+function ofReplication({ next }: Schema<"ReplicationStatus">): Finding[] {
+  return next
+    ? [{ tone: "warn", text: `Replication needs a next step: \`${next}\``, link: href(["replication"]) }]
+    : [];
 }
 
 function ofRequests({ approvals, plans }: Summary): Finding[] {
@@ -61,8 +56,5 @@ function ofRequests({ approvals, plans }: Summary): Finding[] {
 
 /** Returns the findings, the severe ones first. */
 export function findings(status: Status, summary: Summary, replication?: Schema<"ReplicationStatus">): Finding[] {
-  return [...ofNodes(status), ...ofDataPlane(status), ...(replication ? ofReplication(replication) : [])]
-    .filter((candidate) => candidate !== false)
-    .concat(ofRequests(summary))
-    .sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+  return [...ofStatus(status), ...(replication ? ofReplication(replication) : []), ...ofRequests(summary)];
 }

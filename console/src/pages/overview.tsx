@@ -67,16 +67,25 @@ function Attention({ found, isCurrent }: { found: Finding[]; isCurrent: boolean 
   return (
     <Section title="Needs attention">
       <ul class="findings">
-        {found.map(({ tone, text, link }) => (
+        {found.map(({ tone, text, more, link }) => (
           <li key={text + link}>
             <Badge value={tone === "bad" ? "problem" : "review"} tone={tone} />
-            {link ? (
-              <a href={link}>
+            <div>
+              {link ? (
+                <a href={link}>
+                  <Message text={text} />
+                </a>
+              ) : (
                 <Message text={text} />
-              </a>
-            ) : (
-              <Message text={text} />
-            )}
+              )}
+              {more && (
+                <div>
+                  <small>
+                    <Message text={more} />
+                  </small>
+                </div>
+              )}
+            </div>
           </li>
         ))}
       </ul>
@@ -122,6 +131,7 @@ function Figures({ status }: { status: Status }) {
       />
       <Figure
         title="Shards"
+        value={shards?.unserved ? `${number(shards.unserved)} unserved` : undefined}
         parts={linked("shards", "status", [
           ["good", shards?.active, "active"],
           ["busy", shards?.moving, "moving"],

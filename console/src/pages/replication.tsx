@@ -56,7 +56,7 @@ export function ReplicationPage() {
 }
 
 function Body({ status }: { status: Schema<"ReplicationStatus"> }) {
-  const { failover, witness, clusters, next } = status;
+  const { failover, witness, clusters, next, advice } = status;
   return (
     <>
       {failover && (
@@ -67,21 +67,16 @@ function Body({ status }: { status: Schema<"ReplicationStatus"> }) {
           <RecordLink kind="operation" id={failover.operation} label="Open operation" />
         </Notice>
       )}
-      {next && (
+      {(next || advice) && (
         <Notice tone="warn">
           <strong>Next step</strong>
-          <code>{next}</code>
+          {advice && <Message text={advice} />}
+          {next && <code>{next}</code>}
         </Notice>
       )}
       <Section title="Clusters">
         <ClusterTable status={status} hasActions />
-        <small>
-          {clusters.length > 1 ? (
-            <Message text="If the active cluster is down, begin with `mesh clusters promote ID --emergency --dry-run`." />
-          ) : (
-            "This mesh has one cluster, so it cannot fail over to another region."
-          )}
-        </small>
+        {clusters.length <= 1 && <small>This mesh has one cluster, so it cannot fail over to another region.</small>}
       </Section>
       <Section title="Details">
         <Facts
