@@ -19,6 +19,8 @@ pub const DOMAIN: &str = "meshkit";
 pub const REPLAYED: &str = "mesh-replayed";
 /// Header with the error code, for clients that do not decode status details.
 pub const CODE: &str = "mesh-code";
+/// Header of an `unavailable` response whose request changed nothing, nor will. A node may then forward it again.
+pub const UNCHANGED: &str = "mesh-unchanged";
 
 /// The hint for a failure after which the outcome of a change is unknown.
 const MAYBE_APPLIED: &str = "the request may have taken effect: a retry with the same Idempotency-Key is \

@@ -8,7 +8,7 @@ use proto::{codes::Code, v1::Problem};
 use tonic::{Status, metadata::MetadataMap};
 use tonic_types::pb;
 
-use super::{CODE, DOMAIN, Error, REPLAYED};
+use super::{CODE, DOMAIN, Error, REPLAYED, UNCHANGED};
 
 const PROBLEM_TYPE: &str = "type.googleapis.com/meshkit.v1.Problem";
 const ERROR_INFO_TYPE: &str = "type.googleapis.com/google.rpc.ErrorInfo";
@@ -44,12 +44,7 @@ impl Error {
             details,
         };
         let mut headers = HeaderMap::with_capacity(3);
-        if let Ok(code) = HeaderValue::from_str(&self.problem.code) {
-            headers.insert(CODE, code);
-        }
-        if self.replayed {
-            headers.insert(REPLAYED, HeaderValue::from_static("true"));
-        }
+        self.put_headers(&mut headers);
         if self.uncertain && !self.problem.retryable {
             headers.insert(PUSHBACK, HeaderValue::from_static("-1"));
         }
@@ -59,6 +54,19 @@ impl Error {
             Bytes::from(rich.encode_to_vec()),
             MetadataMap::from_headers(headers),
         )
+    }
+
+    /// Adds the headers that both wire forms have.
+    fn put_headers(&self, headers: &mut HeaderMap) {
+        if let Ok(code) = HeaderValue::from_str(&self.problem.code) {
+            headers.insert(CODE, code);
+        }
+        if self.replayed {
+            headers.insert(REPLAYED, HeaderValue::from_static("true"));
+        }
+        if self.code == Code::Unavailable && self.problem.unchanged {
+            headers.insert(UNCHANGED, HeaderValue::from_static("true"));
+        }
     }
 
     /// Extracts the error from a status. A status without a problem document gets the nearest general code.
@@ -159,12 +167,7 @@ impl Error {
             }),
         );
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if let Ok(code) = HeaderValue::from_str(&self.problem.code) {
-            headers.insert(CODE, code);
-        }
-        if self.replayed {
-            headers.insert(REPLAYED, HeaderValue::from_static("true"));
-        }
+        self.put_headers(headers);
         if self.code.http() == 401 {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }

@@ -11,7 +11,12 @@ use proto::{
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
-use super::{Pipeline, RequestResources, context::RequestContext, deadlines, regions, route::Route};
+use super::{
+    Pipeline, RequestResources,
+    context::RequestContext,
+    deadlines, regions,
+    route::{Route, is_unprocessed},
+};
 use crate::{
     Error,
     call::Call,
@@ -45,8 +50,14 @@ impl Pipeline {
         }
         match self.route(&context, named).await? {
             Route::Local => {}
-            route @ (Route::Forward | Route::Cluster(_)) => {
+            route @ (Route::Forward | Route::LeadOrForward | Route::Cluster(_)) => {
                 let body = collect(body, deadline).await?;
+                if matches!(route, Route::LeadOrForward) {
+                    let request = Request::from_parts(context.head.clone(), RequestBody::memory(body.clone()));
+                    if let Some(response) = self.try_locally(&context, service, request).await? {
+                        return Ok(response);
+                    }
+                }
                 let response = self.forward_along(&route, &context, body.clone()).await;
                 let repeatable = || rest::is_repeatable(method, &context.head.headers, framing::unframe(body));
                 return response.map_err(|error| with_retry_advice(method, repeatable, error));
@@ -102,7 +113,15 @@ impl Pipeline {
         let named = named.and_then(|message| regions::named_cluster(method, &message));
         match self.route(&context, named).await? {
             Route::Local => {}
-            route @ (Route::Forward | Route::Cluster(_)) => {
+            route @ (Route::Forward | Route::LeadOrForward | Route::Cluster(_)) => {
+                if matches!(route, Route::LeadOrForward) {
+                    let message = rest::request_message(method, variables, head.uri.query(), &body)?;
+                    let request = rest::grpc_request(method, head.clone(), &message)?;
+                    let service = ServiceId::of(&method.path).ok_or_else(grpc::unimplemented)?;
+                    if let Some(response) = self.try_locally(&context, service, request).await? {
+                        return rest::to_http_response(method, response, &rest::ResponseOptions::of(head)).await;
+                    }
+                }
                 let response = self.forward_along(&route, &context, body.clone()).await;
                 let repeatable = || rest::is_repeatable(method, &head.headers, message().map(Bytes::from));
                 return response.map_err(|error| with_retry_advice(method, repeatable, error));
@@ -135,6 +154,18 @@ impl Pipeline {
             Some(stream_deadline) => rest::download(method, response, stream_deadline, self.core.stop.clone()),
             None => rest::to_http_response(method, response, &options).await,
         }
+    }
+
+    /// Calls a service as the leader. Returns `None` if the request was not processed and can be forwarded.
+    async fn try_locally(
+        &self,
+        context: &RequestContext<'_>,
+        service: ServiceId,
+        request: Request<RequestBody>,
+    ) -> Result<Option<Response<Body>>, Error> {
+        let call = context.call(self.core.clock.wall_ms());
+        let response = self.call_service(service, call, request).await?;
+        Ok(Some(response).filter(|response| !is_unprocessed(response)))
     }
 
     async fn forward_along(

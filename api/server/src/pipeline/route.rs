@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Response;
-use proto::{codes::Code, methods::HttpVerb};
+use proto::{
+    codes::Code,
+    methods::{HttpVerb, ResponseForm},
+};
 use raft::Leader;
 use statemachine::ClusterId;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 
 use super::{Pipeline, authenticate::Hop, context::RequestContext, forwarder::Destination};
@@ -15,13 +18,16 @@ use crate::{
     Error,
     auth::Proof,
     core::routing::is_failover,
-    error::CODE,
+    error::{CODE, UNCHANGED},
     services::{join::JOIN_LEVEL, rebalance::REBALANCER_LEVEL},
     wire::headers,
 };
 
-/// Time to wait for a new leader after the old one has not processed a forwarded request.
+/// Time for which a forwarded request is sent again after a leader has not processed it.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(2);
+
+/// Pause before a request is sent to the same leader again. A new leader may need a moment before it serves.
+const RESEND_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time for which a follower waits for the leader's view of the cluster before it returns its own.
 const LEADER_WITHIN: Duration = Duration::from_secs(1);
@@ -32,6 +38,8 @@ pub(super) enum Route {
     Local,
     /// The leader.
     Forward,
+    /// This node, which is the leader. If it does not process the request, the route continues as [`Route::Forward`].
+    LeadOrForward,
     /// The leader, or this node if the leader does not respond in time.
     PreferLeader,
     /// The leader if the request is a dry run, otherwise this node, which redirects it.
@@ -67,8 +75,18 @@ impl Pipeline {
             self.core.check_accepts_mutations(&method.action)?;
         }
         // A request that a member forwarded is not forwarded again.
-        if caller.hop == Some(Hop::Member) || self.core.is_leader() {
+        if caller.hop == Some(Hop::Member) {
             return Ok(Route::Local);
+        }
+        // Leader-only reads are always forwarded. Other leader-only calls are redirected unless the client asks for
+        // forwarding. A browser's cookie is valid only for this node's address, so its page cannot follow a redirect.
+        let is_forwarded = (method.leader && (forward || method.http.verb == HttpVerb::Get))
+            || (method.mutation && (forward || caller.principal.proof == Proof::Session));
+        if self.core.is_leader() {
+            return Ok(match is_forwarded && method.form == ResponseForm::Message {
+                true => Route::LeadOrForward,
+                false => Route::Local,
+            });
         }
         // Below this level the leader may not know the RPC, so the local service refuses it with the reason.
         if method.action.starts_with("rebalance.")
@@ -79,13 +97,7 @@ impl Pipeline {
         if method.service == "JoinService" && self.core.handle.view().state().mesh.feature_level() < JOIN_LEVEL {
             return Ok(Route::Local);
         }
-        // Leader-only reads are always forwarded. Other leader-only calls are redirected unless the client asks for
-        // forwarding.
-        if method.leader && (forward || method.http.verb == HttpVerb::Get) {
-            return Ok(Route::Forward);
-        }
-        // A browser's cookie is valid only for this node's address, so its page cannot follow a redirect.
-        if method.mutation && (forward || caller.principal.proof == Proof::Session) {
+        if is_forwarded {
             return Ok(Route::Forward);
         }
         // Every node serves dry runs, but only the leader has the load reports and leases that these depend on.
@@ -121,26 +133,30 @@ impl Pipeline {
     /// # Errors
     /// `unavailable` or `deadline_exceeded`. The error states whether the request may have taken effect.
     pub(super) async fn forward(&self, context: &RequestContext<'_>, body: Bytes) -> Result<Response<Body>, Error> {
-        let mut status = self.core.status.clone();
+        let (mut status, mut resend_until) = (self.core.status.clone(), None);
         loop {
             let leader = status.borrow_and_update().leader.clone();
             let result = match &leader {
                 None => Err(Error::not_leader(None)),
                 Some(leader) => self.send_to(leader, context, body.clone(), context.deadline).await,
             };
-            let is_unprocessed = match &result {
-                Ok(result) => result
-                    .headers()
-                    .get(CODE)
-                    .is_some_and(|code| code == Code::NotLeader.as_str()),
-                Err(error) => error.code() == Code::Unavailable && !error.is_uncertain(),
+            let may_resend = match &result {
+                Ok(response) => is_unprocessed(response),
+                Err(error) => error.code() == Code::Unavailable && !(error.is_uncertain() && context.method.mutation),
             };
-            if !is_unprocessed {
+            if !may_resend {
                 return result;
             }
+            let until = *resend_until.get_or_insert_with(|| context.deadline.min(Instant::now() + SUCCESSOR_WITHIN));
+            // The last attempt needs time too. Its timeout would leave the outcome unknown.
+            if Instant::now() + RESEND_PAUSE * 2 >= until {
+                return match result {
+                    Ok(response) if is_redirect(&response) => Err(Error::not_leader(None)),
+                    result => result,
+                };
+            }
             let successor = status.wait_for(|now| now.leader.is_some() && now.leader != leader);
-            let until = context.deadline.min(Instant::now() + SUCCESSOR_WITHIN);
-            if !matches!(timeout_at(until, successor).await, Ok(Ok(_))) {
+            if matches!(timeout(RESEND_PAUSE, successor).await, Ok(Err(_))) {
                 return result;
             }
         }
@@ -167,4 +183,14 @@ impl Pipeline {
         let is_success = response.status().is_success() && !response.headers().contains_key(CODE);
         is_success.then_some(response)
     }
+}
+
+/// Returns true if a node has not processed a request because it cannot act as the leader now.
+pub(super) fn is_unprocessed(response: &Response<Body>) -> bool {
+    is_redirect(response) || response.headers().contains_key(UNCHANGED)
+}
+
+fn is_redirect(response: &Response<Body>) -> bool {
+    let code = response.headers().get(CODE);
+    code.is_some_and(|code| code == Code::NotLeader.as_str())
 }

@@ -19,7 +19,7 @@ use super::{
     docs::commands_of,
     growing::{JOINED, Load},
     wire::{Caller, Reply, Wire},
-    world::{SOON, agreed, audit, client, dev_file, follower, leader, register, retried, tls, unique, verify_audit},
+    world::{SOON, agreed, audit, client, dev_file, follower, leader, register, tls, unique, verify_audit},
 };
 
 const HOUR_S: i64 = 3_600;
@@ -212,7 +212,7 @@ impl World {
             let at = at(&self.mesh, node, TIMELESS)
                 .with("mesh-route", "forward")
                 .with("idempotency-key", key);
-            let again = retried(&at, "PatchPeer", body).ok();
+            let again = at.call("PatchPeer", body.clone()).ok();
             assert_eq!(again.header("mesh-replayed"), "true", "{again:?}");
             assert_eq!((again.revision(), &again.json), (first.revision(), &first.json));
         }
@@ -347,7 +347,7 @@ fn a_year_off(leads: bool, offset_s: i64) {
 
     // The other nodes accept an ordinary token. The odd node refuses it and names its clock.
     for node in world.sound() {
-        retried(&at(&world.mesh, node, "admin2"), "ListPeers", &json!({})).ok();
+        at(&world.mesh, node, "admin2").call("ListPeers", json!({})).ok();
     }
     let refused = at(&world.mesh, world.odd, "admin2").call("ListPeers", json!({}));
     let code = if offset_s > 0 {
@@ -362,7 +362,7 @@ fn a_year_off(leads: bool, offset_s: i64) {
     world.clock.set(0);
     world.wait_for_no_alarms();
     agreed(&world.mesh);
-    retried(&at(&world.mesh, world.odd, "admin2"), "ListPeers", &json!({})).ok();
+    at(&world.mesh, world.odd, "admin2").call("ListPeers", json!({})).ok();
     lead(&world.mesh, world.odd);
     world.is_replayed();
     world.load.goes_on("writes after");

@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use node_harness::{Mesh, Options, Programs, wait_until};
 use proto::v1::audit_record::Outcome;
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::{
     growing::Load,
@@ -186,8 +187,10 @@ fn first_http2_request_is_served_or_cleanly_refused_while_node_stops() {
 #[derive(Debug, PartialEq, Eq)]
 enum Known {
     Applied,
-    /// The request was never sent, or the response is retryable.
-    NotApplied,
+    /// The node had closed its port or connection, so the request never reached it.
+    Unsent,
+    /// The response is a retryable error.
+    Refused(String),
     /// The response states that the change may have been applied.
     Open(String),
     Lost(String),
@@ -196,7 +199,7 @@ enum Known {
 fn known(answer: Result<Reply, String>) -> Known {
     match answer {
         Ok(reply) if reply.is_ok() => Known::Applied,
-        Ok(reply) if reply.json["retryable"] == true => Known::NotApplied,
+        Ok(reply) if reply.json["retryable"] == true => Known::Refused(format!("{reply:?}")),
         Ok(reply) if matches!(reply.code(), "unavailable" | "deadline_exceeded") => Known::Open(format!("{reply:?}")),
         Ok(reply) => Known::Lost(format!("{reply:?}")),
         Err(error) => {
@@ -212,7 +215,7 @@ fn known(answer: Result<Reply, String>) -> Known {
                 "the request was aborted: H3_REQUEST_REJECTED",
             ];
             match unsent.iter().any(|begin| error.starts_with(begin)) {
-                true => Known::NotApplied,
+                true => Known::Unsent,
                 false => Known::Lost(error),
             }
         }
@@ -262,7 +265,7 @@ fn register_by_command(over: &AtomicBool, programs: &Programs, context: &Path) {
 }
 
 #[test]
-fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
+fn rolling_restart_under_load_fails_no_request_and_applies_nothing_twice() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     // Allows any number of registrations until all nodes are restarted.
     mesh.mesh(["config", "set", "limits.peers=1000000", "--yes"])
@@ -310,11 +313,9 @@ fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
         let times = registered.get(id).copied().unwrap_or_default();
         let wanted = match known {
             Known::Applied => 1,
-            Known::NotApplied => 0,
-            // A stall can cause an election. The check below still rules out a second application.
-            Known::Open(why) if why.contains("leadership changed before the entry was committed") => continue,
-            Known::Open(why) | Known::Lost(why) => {
-                panic!("a response over {wire:?} was lost: {why}; applied {times} times")
+            Known::Unsent => 0,
+            Known::Refused(why) | Known::Open(why) | Known::Lost(why) => {
+                panic!("a request over {wire:?} failed: {why}; applied {times} times")
             }
         };
         assert_eq!(times, wanted, "{id} over {wire:?} is {known:?} to its client");
@@ -322,6 +323,46 @@ fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
     // This includes the writes of the SDK and the CLI.
     let twice = registered.iter().find(|(_, times)| **times != 1);
     assert_eq!(twice, None);
+    mesh.stop().unwrap();
+}
+
+#[test]
+fn leadership_transfers_fail_no_request() {
+    let mesh = Mesh::start(Options::default()).unwrap();
+    let (over, served) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        let (over, served, mesh) = (StopOnDrop(&over), &served, &mesh);
+        let client = |node, wire| {
+            let (until, forwarding) = (over.0, carried(mesh, node, wire).kept());
+            let redirecting = caller(mesh, node, wire, "admin").kept();
+            scope.spawn(move || {
+                while !until.load(Ordering::Relaxed) {
+                    forwarding.call("RegisterPeer", registration(&unique("forwarded"))).ok();
+                    for read in ["GetConfig", "ListShardLoads", "ExplainRebalancer"] {
+                        redirecting.call(read, json!({})).ok();
+                    }
+                    let reply = redirecting.call("RegisterPeer", registration(&unique("redirected")));
+                    assert!(reply.is_ok() || reply.code() == "not_leader", "{reply:?}");
+                    served.fetch_add(1, Ordering::Relaxed);
+                }
+            })
+        };
+        let wires = mesh
+            .ids()
+            .into_iter()
+            .flat_map(|node| [(node, Wire::H2), (node, Wire::Grpc)]);
+        let clients: Vec<_> = wires.map(|(node, wire)| client(node, wire)).collect();
+        for to in mesh.ids().into_iter().cycle().take(12) {
+            let before = served.load(Ordering::Relaxed);
+            carried(mesh, to, Wire::H2)
+                .call("TransferLeadership", json!({ "to": to }))
+                .ok();
+            let goes_on = || served.load(Ordering::Relaxed) > before + clients.len() as u64;
+            let has_failed = || clients.iter().any(|client| client.is_finished());
+            wait_until(SOON, "more requests", || goes_on() || has_failed()).unwrap();
+        }
+    });
+    assert_eq!(registered(&mesh).into_values().max(), Some(1));
     mesh.stop().unwrap();
 }
 
@@ -367,7 +408,7 @@ fn stopping_leader_responds_to_its_own_changes() {
         let times = registered.get(&id).copied().unwrap_or_default();
         let fits = match &known {
             Known::Applied => times == 1,
-            Known::NotApplied => times == 0,
+            Known::Unsent | Known::Refused(_) => times == 0,
             // The others may have elected a leader that never received the change.
             Known::Open(_) => times <= 1,
             Known::Lost(_) => false,

@@ -14,7 +14,7 @@ use node_harness::{Mesh, Options, wait_for};
 use proto::v1::{GetStatusRequest, Operation, Peer, RegisterPeerRequest, Status};
 use serde_json::{Value, json};
 
-use super::wire::{Caller, Reply, Tls, Wire, runtime};
+use super::wire::{Caller, Tls, Wire, runtime};
 
 /// A timeout that covers an election on a slow machine.
 pub const SOON: Duration = Duration::from_secs(30);
@@ -128,14 +128,6 @@ pub fn leader(mesh: &Mesh) -> u64 {
         })
     });
     found.unwrap()
-}
-
-/// Repeats a read, or a change with a key, while the node is unavailable. A follower learns of a new leader late.
-pub fn retried(at: &Caller, rpc: &str, request: &Value) -> Reply {
-    let available = wait_for(SOON, "an available node", || {
-        Some(at.call(rpc, request.clone())).filter(|reply| !matches!(reply.code(), "unavailable" | "not_leader"))
-    });
-    available.unwrap_or_else(|_| at.call(rpc, request.clone()))
 }
 
 /// Returns the id of a follower.
