@@ -5,6 +5,7 @@
 
 mod cluster;
 mod compaction;
+mod deposed;
 mod durability;
 mod fitness;
 mod levels;

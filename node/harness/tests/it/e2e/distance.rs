@@ -1,5 +1,8 @@
 //! With default settings, voters in distant regions serve writes and linearizable reads, and keep one leader.
 
+mod deposed;
+mod relays;
+
 use std::time::{Duration, Instant};
 
 use node_harness::{Mesh, Network, Options, wait_until};

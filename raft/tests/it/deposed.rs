@@ -1,0 +1,121 @@
+//! Tests a leader that its followers can no longer hear.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join3;
+use meshkit_raft::testing::{Network, config, endpoint};
+use meshkit_raft::{Config, Consistency, Error, Handle, Member, ReadMode, Threads};
+use statemachine::NodeId;
+use tokio::time::Instant;
+
+use crate::world::{World, init, register, soon, until};
+
+/// Starts three nodes whose delayed appends do not time out. Returns the leader and the followers' ids.
+async fn start(reads: ReadMode) -> (World, Handle, Vec<u64>) {
+    let mut config = Config { reads, ..config() };
+    config.net.request_timeout = Duration::from_secs(60);
+    let world = World::start_on(Network::with_wires(), 3, config).await;
+    world.agree().await;
+    let leader = world.leader().await;
+    let followers = world.followers(&leader).iter().map(|node| node.node().0).collect();
+    (world, leader, followers)
+}
+
+/// Peers' leases and the mesh lease depend on this confirmation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_acknowledgements_confirm_neither_leadership_nor_a_lease() {
+    let (world, leader, followers) = start(ReadMode::Lease).await;
+    let (old, before) = (leader.node().0, leader.status().last_log_index);
+    followers.iter().for_each(|node| world.network.block(*node, old));
+    let writer = leader.clone();
+    let write = tokio::spawn(async move { writer.propose(register(1), soon()).await });
+    let has_entry = |node| world.nodes[node].status().last_log_index > before;
+    until("the followers to have the entry", || followers.iter().all(has_entry)).await;
+    followers.iter().for_each(|node| world.network.block(old, *node));
+    // The followers could now elect a leader. Its messages would depose the old one, which has to notice by itself.
+    world.network.partition(followers[0], followers[1]);
+    until("the lease to end", || !leader.status().quorum.ok).await;
+
+    let deadline = Instant::now() + Duration::from_secs(2);
+    let deliver = async {
+        world.network.unblock(followers[0], old);
+        write.await.unwrap().unwrap();
+        world.network.unblock(followers[1], old);
+    };
+    let read = leader.read(Consistency::Linearizable, deadline);
+    let (confirmed, read, ()) = join3(leader.confirm_leadership(deadline), read, deliver).await;
+    assert!(confirmed.is_err(), "old acknowledgements confirmed the leader");
+    assert!(read.is_err(), "old acknowledgements confirmed a read");
+    let under_lease = leader.read(Consistency::Linearizable, Instant::now() + Duration::from_millis(200));
+    assert!(under_lease.await.is_err(), "old acknowledgements renewed the lease");
+    assert!(leader.status().is_leader());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_that_a_new_leader_discarded_is_reported_as_not_applied() {
+    let (world, leader, followers) = start(ReadMode::ReadIndex).await;
+    let old = leader.node().0;
+    followers.iter().for_each(|node| world.network.partition(old, *node));
+    let heal = async {
+        let leads = |node| world.nodes[node].status().is_leader();
+        until("another leader", || followers.iter().any(leads)).await;
+        let successor = followers.iter().find(|node| leads(node)).unwrap();
+        world.nodes[successor]
+            .read(Consistency::Linearizable, soon())
+            .await
+            .unwrap();
+        followers.iter().for_each(|node| world.network.heal(old, *node));
+    };
+    let (written, ()) = tokio::join!(leader.propose(register(1), soon()), heal);
+    let error = written.unwrap_err();
+    assert!(matches!(error, Error::NotLeader { leader: Some(_) }), "{error}");
+}
+
+/// The follower must wait longer than the leader, or it would never learn the leader's reason.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_waits_for_the_leader_to_give_up_on_a_read_index() {
+    let mut config = config();
+    config.net.request_timeout = Duration::from_secs(2);
+    let mut world = World::start_on(Network::with_wires(), 5, config).await;
+    let followers = world.followers(&world.leader().await);
+    for follower in &followers[1..] {
+        world.stop(follower.node().0).await;
+    }
+    let error = followers[0].read(Consistency::Linearizable, soon()).await.unwrap_err();
+    assert!(
+        error.to_string().contains("cannot get a read index from the leader"),
+        "{error}"
+    );
+}
+
+/// A node without a mesh reports the same as one that is being rebuilt, and a leader stays for such a node.
+#[tokio::test(start_paused = true)]
+async fn leader_steps_down_although_its_followers_last_reported_no_state() {
+    let threads = Threads::Inline;
+    let mut world = World {
+        network: Network::with_wires(),
+        config: Config { threads, ..config() },
+        disks: Vec::new(),
+        nodes: BTreeMap::new(),
+    };
+    let mut members = Vec::new();
+    for _ in 0..3 {
+        let node = world.boot_new().await;
+        members.push((NodeId(node), endpoint(node)));
+    }
+    world.nodes[&1].initialize(members, soon()).await.unwrap();
+    let leader = world.leader().await;
+    let is_probed = |member: &Member| member.node == leader.node() || member.round_trip.is_some();
+    until("the followers' reports", || {
+        leader.status().members.iter().all(is_probed)
+    })
+    .await;
+    leader.propose(init(), soon()).await.unwrap();
+    for follower in world.followers(&leader) {
+        world.network.partition(leader.node().0, follower.node().0);
+    }
+    let members = leader.status().members;
+    assert!(members.iter().any(|member| member.rebuild.is_some()), "{members:?}");
+    until("the leader to step down", || !leader.status().is_leader()).await;
+}
