@@ -200,7 +200,6 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
         principals::Principals::create(&mesh, plan.operators)?
     };
     let root = people.root.client.clone();
-    let first_term = runtime.block_on(cluster.wait_leader(&root, 0, SETTLE_TIMEOUT))?.term;
     let shared = runtime.block_on(SharedState::populate(&root, plan.peers, plan.clusters, MASS_DRAINS))?;
     let mut work = phase::PhaseRunner::new(Arc::new(shared), people, plan.seed);
     let (mut phases, mut watched) = (Vec::new(), Vec::new());
@@ -223,7 +222,7 @@ pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> 
     let (evidence, trail, missing) = loop {
         progress("reading the trail");
         let mut trail = Vec::new();
-        let evidence = collect_evidence(&root, &cluster, work.journal(), watched, first_term, |record| {
+        let evidence = collect_evidence(&root, &cluster, work.journal(), watched, plan.kill, |record| {
             if keep {
                 trail.push(record);
             }
@@ -275,10 +274,10 @@ async fn collect_evidence(
     cluster: &Cluster,
     journal: Vec<journal::Entry>,
     watched: Vec<watchers::WatchLog>,
-    first_term: u64,
+    killed: bool,
     mut keep: impl FnMut(AuditRecord),
 ) -> Result<Evidence> {
-    let statuses = cluster.wait_settled(root, SETTLE_TIMEOUT).await?;
+    cluster.wait_settled(root, SETTLE_TIMEOUT).await?;
     let left = list_final_records(root).await?;
     let mut audit = trail_index::TrailIndex::default();
     trail_index::read(root, |record| {
@@ -291,7 +290,7 @@ async fn collect_evidence(
         audit,
         watched,
         final_lists: left,
-        leader_changed: statuses.iter().any(|(_, status)| status.term > first_term),
+        killed,
     })
 }
 

@@ -24,8 +24,8 @@ pub struct Evidence {
     pub watched: Vec<WatchLog>,
     /// The records that remain at the end, by kind.
     pub final_lists: Vec<FinalList>,
-    /// True if the leader changed. A refusal may then be recorded twice, or only in a killed node's file.
-    pub leader_changed: bool,
+    /// True if a node was killed. A refusal may then be recorded twice, or only in that node's file.
+    pub killed: bool,
 }
 
 /// The records of one kind, as a list shows them.
@@ -220,7 +220,7 @@ fn check_marks(by_number: &BTreeMap<u64, Vec<&Entry>>, audit: &TrailIndex) -> Ve
         let found = audit.marks.get(mark).unwrap_or(&none);
         let wrong = match &entry.outcome {
             CallOutcome::Done { revision, .. } => found != &[*revision],
-            // A drain's mark is its ticket, and the operation gets the ticket of the first request.
+            // A drain's mark is its ticket, and the operation gets the ticket of the last repetition.
             CallOutcome::Staged { .. } if audit.joined.contains(&entry.number) => !found.is_empty(),
             CallOutcome::Staged { approval, .. } => *found != applied_at(audit, approval),
             CallOutcome::Rejected { .. } | CallOutcome::Refused | CallOutcome::Failed { .. } => !found.is_empty(),
@@ -308,7 +308,7 @@ pub(super) fn check_refusals(evidence: &Evidence) -> Vec<String> {
     for (line, times) in &expected {
         let recorded = evidence.audit.refusals.get(line).copied().unwrap_or(0);
         missing += u64::from(times.saturating_sub(recorded));
-        if recorded > *times && !evidence.leader_changed && !uncertain.contains(line) {
+        if recorded > *times && !evidence.killed && !uncertain.contains(line) {
             violations.push(format!("the refusal `{line}` is in the trail {recorded} times"));
         }
     }
@@ -323,7 +323,7 @@ pub(super) fn check_refusals(evidence: &Evidence) -> Vec<String> {
         ));
     }
     // The excess of a burst is only counted. Refusals that a killed node had not committed are only in its file.
-    if missing > evidence.audit.suppressed && !evidence.leader_changed {
+    if missing > evidence.audit.suppressed && !evidence.killed {
         violations.push(format!(
             "{missing} refusals are not in the trail, which counts only {} as suppressed",
             evidence.audit.suppressed

@@ -325,7 +325,13 @@ fn unapproved(recording: &mut Recording) -> Option<()> {
 
 fn joined_another(recording: &mut Recording) -> Option<()> {
     let mut records = recording.trail.iter_mut();
-    let joined = records.find(|record| record.outcome() == Outcome::Staged && record.changes.is_empty())?;
+    let joined = records.find(|record| {
+        record.outcome() == Outcome::Staged
+            && record
+                .changes
+                .iter()
+                .any(|change| change.before.is_some() && change.after.is_some())
+    })?;
     joined.actor = "another".to_owned();
     Some(())
 }
@@ -372,7 +378,7 @@ fn endless(recording: &mut Recording) -> Option<()> {
 
 /// Returns the refusal records, after adjusting the recording as if no refusal had been lost with a killed node.
 fn refusals(recording: &mut Recording) -> impl Iterator<Item = &mut AuditRecord> {
-    recording.evidence.leader_changed = false;
+    recording.evidence.killed = false;
     // Refusals that were only counted leave the journal below, so their count must go too.
     for record in &mut recording.trail {
         if record.action == "audit.refusals"
