@@ -11,7 +11,10 @@ use std::sync::Arc;
 
 use statemachine::backup::{self, Header, Row};
 use statemachine::codec::{self, Format};
-use statemachine::{ApplyOutcome, ClusterId, Epoch, NodeId, Outcome, Position, Proposal, Rejection, State, rows};
+use statemachine::record::Kind;
+use statemachine::{
+    ApplyOutcome, ClusterId, Epoch, NodeId, Outcome, Position, Proposal, Record, Rejection, State, rows,
+};
 
 use crate::consensus::recovery;
 use crate::engine::checksum::append_checksum;
@@ -19,8 +22,8 @@ use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::log::meta;
 use crate::net::Identity;
 use crate::offline::{fence, format};
-use crate::state::load;
 use crate::state::rows::{CURRENT, CurrentRow, engine_table, full_key};
+use crate::state::{blocks, load};
 use crate::types::{Endpoint, LogIdRow, MembershipRow, StoredMembershipRow};
 
 /// The generation that is written: the first of a new store.
@@ -45,6 +48,8 @@ pub struct Restore {
     log: Arc<dyn Engine>,
     state: Arc<dyn Engine>,
     cluster: ClusterId,
+    /// The backup's feature level, known from its first row on.
+    level: u32,
 }
 
 /// The result of a restore.
@@ -75,6 +80,7 @@ impl Restore {
             log,
             state,
             cluster: own.cluster.clone(),
+            level: 0,
         })
     }
 
@@ -83,7 +89,7 @@ impl Restore {
     /// # Errors
     /// The disk failed.
     pub fn write_rows(&mut self, rows: Vec<Row>) -> Result<(), EngineError> {
-        let mut batch = Batch::new();
+        let (mut batch, mut history) = (Batch::new(), Vec::new());
         for row in rows {
             let Some(table) = row.table() else {
                 return Err(EngineError::corrupt("backup", "a row belongs to an unknown table"));
@@ -94,6 +100,13 @@ impl Restore {
                 for key in index {
                     batch.put(Table::Index, full_key(GENERATION, &key), append_checksum(Vec::new()));
                 }
+                history.push((full_key(GENERATION, &row.key).into(), append_checksum(row.value)));
+                continue;
+            }
+            if row.key.first() == Some(&(Kind::Mesh as u8))
+                && let Ok(Record::Mesh(mesh)) = codec::decode(Format::Record, &row.value)
+            {
+                self.level = mesh.feature_level;
             }
             batch.put(
                 engine_table(table),
@@ -101,6 +114,7 @@ impl Restore {
                 append_checksum(row.value),
             );
         }
+        blocks::put(&mut batch, self.level, history);
         self.state.write(batch, Durability::Unlogged)
     }
 

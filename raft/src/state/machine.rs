@@ -135,7 +135,7 @@ impl StateStore {
             let work = move || shared.applier.lock().apply(items);
             self.threads.run(work).await?.map_err(|e| self.record_fatal(e))?;
         }
-        self.prune_if_due().await?;
+        self.start_upkeep_if_due().await?;
         self.flush_if_due().await
     }
 

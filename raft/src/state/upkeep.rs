@@ -28,7 +28,7 @@ const PINNED_PAUSE: Duration = Duration::from_millis(200);
 
 impl StateStore {
     /// Starts the upkeep if there are rows to prune or to compress.
-    pub(crate) async fn prune_if_due(self: &Arc<Self>) -> std::io::Result<()> {
+    pub(crate) async fn start_upkeep_if_due(self: &Arc<Self>) -> std::io::Result<()> {
         let generation = {
             let applier = self.applier.lock();
             let (generation, mesh) = (&applier.generation, &applier.state.mesh);

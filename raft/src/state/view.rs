@@ -151,6 +151,10 @@ impl View {
     ) -> Result<(), Error> {
         let (first, last) = range.into_inner();
         let last = last.min(self.position().revision);
+        // A block may still hold rows below the floor.
+        if first <= last {
+            self.check_not_compacted(first)?;
+        }
         let mut next = first;
         let mut stopped = None;
         let outcome = self.inner.history.each_unit(first, last, |unit| {

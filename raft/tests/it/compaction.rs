@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use meshkit_raft::engine::Table;
+use meshkit_raft::restore::Restore;
 use meshkit_raft::testing::{self, config};
 use meshkit_raft::{Config, Consistency, Error, Handle};
 use statemachine::backup::{BackupVerifier, Decoder, Part};
@@ -258,6 +259,10 @@ async fn compressed_history_survives_compaction_restart_snapshot_and_backup() {
     let added = world.boot_new().await;
     let endpoint = testing::endpoint(added);
     leader.add_learner(NodeId(added), endpoint, soon()).await.unwrap();
+    until("the snapshot", || {
+        world.nodes[&added].status().initialized && world.nodes[&added].status().leader.is_some()
+    })
+    .await;
     world.agree().await;
     assert!(blocks(&world, added) > 0);
     for node in world.nodes.values() {
@@ -268,14 +273,20 @@ async fn compressed_history_survives_compaction_restart_snapshot_and_backup() {
             decoder.push(&piece);
         }
         let mut verifier = BackupVerifier::new();
+        let disks = testing::Disks::default();
+        let mut restore = Restore::begin(disks.log.open(), disks.state.open(), &testing::identity(1)).unwrap();
         let end = loop {
             let part = decoder.next_part().unwrap().unwrap();
             verifier.verify_part(&part).unwrap();
-            if let Part::End(end) = part {
-                break end;
+            match part {
+                Part::Header(_) => {}
+                Part::Rows(rows) => restore.write_rows(rows).unwrap(),
+                Part::End(end) => break end,
             }
         };
         verifier.finish(end).unwrap();
+        let restored = disks.state.keys(Table::History);
+        assert!((1..50).contains(&restored.len()), "a restore writes blocks");
     }
 }
 
