@@ -10,13 +10,14 @@ use crate::{
     failure::Failure,
     nodes,
     output::{Format, json, sanitize, status},
+    values::Freshness,
 };
 
 /// Timeout for fetching the other nodes' warnings.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the leader's view of the status if the leader responds, otherwise the contacted node's own view. Exits with
-/// code 1 if the mesh is unhealthy.
+/// code 1 if the mesh is unhealthy; after a local read, only if writes have stopped.
 pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
     let client = app.client()?;
     let options = CallOptions {
@@ -45,7 +46,12 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
         }
     };
     app.print(&text)?;
-    match status::unhealthy_reason(&response) {
+    // Scripts wait for a restarted node with a local read, and must not wait for the rest of the mesh.
+    let failure = match app.freshness() {
+        Freshness::Linearizable => status::unhealthy_reason(&response),
+        Freshness::Local => status::outage(&response),
+    };
+    match failure {
         None => Ok(()),
         Some((why, hint)) => Err(Failure::new("unhealthy", format!("the mesh is unhealthy: {why}"), hint)),
     }

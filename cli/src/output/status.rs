@@ -22,7 +22,7 @@ fn summarize<'a>(findings: impl Iterator<Item = &'a Finding>) -> String {
 }
 
 /// Returns why nothing can be committed, and what to do.
-fn outage(status: &Status) -> Option<(String, String)> {
+pub fn outage(status: &Status) -> Option<(String, String)> {
     let seen_by = format!("as node {} sees it", status.answered_by);
     if !status.unhealthy_reason.is_empty() {
         let hint = format!(
@@ -101,7 +101,7 @@ pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, disp
         sanitize(&status.mesh),
         sanitize(&status.cluster)
     );
-    out.push_str(&table::details(&summary(status, transport, display), display.colour));
+    out.push_str(&table::fields(&summary(status, transport, display), display));
     out.push('\n');
     out.push_str(&table::rows(
         &header(display),
@@ -150,7 +150,7 @@ fn findings(status: &Status, display: DisplayOptions) -> String {
         }
         lines.push(("  next", Text::new(&found.hint)));
     }
-    table::details(&lines, display.colour)
+    table::fields(&lines, display)
 }
 
 fn since(time: Option<&prost_types::Timestamp>, display: DisplayOptions) -> Text {

@@ -84,6 +84,7 @@ async fn critical_finding_makes_status_exit_1_in_every_format() {
     node.says("GetStatus", [Reply::ok(&status)])
         .says("ListAlarms", [Reply::ok(&ListAlarmsResponse { items: vec![silence] })]);
     assert_eq!(mesh(&node, "status -o json").await.exit, 1);
+    assert_eq!(mesh(&node, "status --consistency local").await.exit, 0);
     let ran = mesh(&node, "status").await;
     assert!(ran.exit == 1 && ran.err.contains("runbook mass-silence"), "{}", ran.err);
     for said in [

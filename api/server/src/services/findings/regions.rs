@@ -61,6 +61,10 @@ pub(super) fn of_regions(
             HINT,
         ));
     }
+    found.extend(mesh.failovers_warning().map(|warning| {
+        let (summary, hint) = ("few planned failovers are left", "avoid needless failovers");
+        finding("FAILOVERS_LOW", NOTICE, summary.to_owned(), &warning, hint)
+    }));
     found
 }
 

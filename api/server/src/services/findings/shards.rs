@@ -1,17 +1,19 @@
 //! Findings about shards and peers. They come from replicated times, so a new leader reports them at once.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use api_input::duration::humanize_ms;
 use parking_lot::Mutex;
 use proto::v1::status::Finding;
 use statemachine::{
-    Hash, MeshState,
+    Hash, MeshState, PeerId,
     record::{Health, MoveStep, NamespacePhase, Peer, PeerStatus, Shard, ShardId, ShardStatus},
 };
 
 use super::{CRITICAL, NOTICE, WARNING, count, finding};
 
 /// A number of shards, and the first of them.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default)]
 struct Group {
     count: u64,
     first: Option<ShardId>,
@@ -36,8 +38,12 @@ impl Group {
 }
 
 /// The shards that have lacked a serving owner for longer than [`grace_ms`], by cause.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default)]
 pub(super) struct Coverage {
+    digest: Hash,
+    wall_ms: u64,
+    /// The peers that have been silent for too long.
+    silent_peers: BTreeSet<PeerId>,
     unowned: Group,
     silent: Group,
     stopping: Group,
@@ -54,19 +60,27 @@ fn grace_ms(mesh: &MeshState) -> u64 {
 }
 
 impl Coverage {
-    fn of(mesh: &MeshState, wall_ms: u64) -> Self {
-        let (mut coverage, grace_ms) = (Self::default(), grace_ms(mesh));
+    fn of(mesh: &MeshState, wall_ms: u64, previous: &Self) -> Self {
+        let mut coverage = Self {
+            digest: mesh.digest(),
+            wall_ms,
+            ..Self::default()
+        };
+        let grace_ms = grace_ms(mesh);
         let is_overdue = |since_ms: u64, now_ms: u64| now_ms.saturating_sub(since_ms) > grace_ms;
         let now_ms = mesh.stamp().mesh_time_at(wall_ms);
+        // A peer's time restarts when it turns from suspect to dead, but its shards stay unserved.
+        let was_silent = |id: &PeerId| !is_overdue(previous.wall_ms, wall_ms) && previous.silent_peers.contains(id);
         let is_silent = |peer: &Peer| {
             (matches!(peer.health, Health::Suspect | Health::Dead) || peer.is_starting())
-                && is_overdue(peer.health_since_ms, now_ms)
+                && (is_overdue(peer.health_since_ms, now_ms) || was_silent(&peer.id))
         };
         let uses_heartbeats = mesh.peers_after(None).any(|peer| peer.health != Health::Unknown);
         for peer in mesh.peers_after(None) {
             let owned = || mesh.owned_after(&peer.id, None).map(|shard| &**shard);
             if is_silent(peer) {
                 coverage.silent.add(mesh, owned());
+                coverage.silent_peers.insert(peer.id.clone());
                 coverage.dead_peers += u64::from(
                     peer.health == Health::Dead && peer.joined.is_none() && peer.status != PeerStatus::Drained,
                 );
@@ -134,14 +148,16 @@ impl Coverage {
 
 /// The coverage of one state in one second. Computing it scans all peers, and every open console polls the status.
 #[derive(Default)]
-pub(super) struct Cache(Mutex<Option<((Hash, u64), Coverage)>>);
+pub(super) struct Cache(Mutex<Arc<Coverage>>);
 
 impl Cache {
-    pub(super) fn get(&self, mesh: &MeshState, wall_ms: u64) -> Coverage {
-        let key = (mesh.digest(), wall_ms / 1_000);
-        let cached = self.0.lock().clone().filter(|(known, _)| *known == key);
-        let coverage = cached.map_or_else(|| Coverage::of(mesh, wall_ms), |(_, coverage)| coverage);
-        *self.0.lock() = Some((key, coverage.clone()));
+    pub(super) fn get(&self, mesh: &MeshState, wall_ms: u64) -> Arc<Coverage> {
+        let previous = Arc::clone(&self.0.lock());
+        if previous.digest == mesh.digest() && previous.wall_ms / 1_000 == wall_ms / 1_000 {
+            return previous;
+        }
+        let coverage = Arc::new(Coverage::of(mesh, wall_ms, &previous));
+        *self.0.lock() = Arc::clone(&coverage);
         coverage
     }
 }

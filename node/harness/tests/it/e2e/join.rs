@@ -341,7 +341,6 @@ fn shards_of_a_dead_member_move_to_a_new_one_while_the_disk_is_full() {
 fn status_is_unhealthy_while_shards_stay_unserved_unless_they_are_disabled() {
     let mesh = start();
     run(&mesh, SHORT_LEASES);
-    create(&mesh, "nobody --service nobody");
     let pod = Pod::start(join(&mesh, 1));
     wait_for_shards(&pod.member, SHARDS);
     run(&mesh, "shards disable orders/0 --yes");
@@ -351,13 +350,14 @@ fn status_is_unhealthy_while_shards_stay_unserved_unless_they_are_disabled() {
         "a recovery may still follow"
     );
 
+    create(&mesh, "absent --service absent");
     let unserved = |count: usize| {
         let status = until_unhealthy(&mesh, &["SHARDS_UNSERVED"]);
         (status["shards"]["unserved"] == count).then(|| status["findings"][0]["detail"].to_string())
     };
     let detail = wait_for(SOON * 2, "unserved shards", || unserved(2 * SHARDS - 1)).unwrap();
     assert!(
-        detail.contains("8 without an owner, such as nobody/0; 7 owned by silent"),
+        detail.contains("8 without an owner, such as absent/0; 7 owned by silent"),
         "{detail}"
     );
     let words = mesh.mesh(["status"]).expect_code(1).unwrap().stdout;
@@ -365,6 +365,6 @@ fn status_is_unhealthy_while_shards_stay_unserved_unless_they_are_disabled() {
 
     let pod = Pod::start(join(&mesh, 2));
     wait_for_shards(&pod.member, SHARDS - 1);
-    run(&mesh, "namespaces delete nobody --force --confirm nobody --wait");
+    run(&mesh, "namespaces delete absent --force --confirm absent --wait");
     wait_until(SOON, "a healthy mesh", || mesh.mesh(["status"]).success()).unwrap();
 }
