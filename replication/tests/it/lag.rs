@@ -111,3 +111,19 @@ async fn lag_of_a_cut_off_passive_is_a_bound_that_survives_leader_changes() {
     world.heal();
     world.level("a", "b").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn hold_passes_a_change_of_settings_as_soon_as_the_passive_has_it() {
+    let world = World::pair(1, 1).await;
+    let has_passed = || {
+        let view = world.leader("a").raft.view();
+        let mesh = &view.state().mesh;
+        mesh.oldest_hold(mesh.stamp().mesh_time_ms).unwrap().0 >= mesh.config().unwrap().meta.changed.revision
+    };
+    world.isolate("b");
+    world.set("presence.lease", 30_000).await;
+    sleep(secs(3)).await;
+    assert!(!has_passed());
+    world.heal();
+    world.until(20, "a later hold", has_passed).await;
+}

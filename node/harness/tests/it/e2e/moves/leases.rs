@@ -12,14 +12,17 @@ use api_client::{
     shards::{Heard, Known, Token},
 };
 use node_harness::{Mesh, Options, wait_for, wait_until};
-use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, WatchShardsRequest};
+use proto::v1::{
+    AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, JoinPeerRequest, WatchShardsRequest,
+    shard::r#move::Step,
+};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::as_peer;
-use crate::e2e::world::{SOON, admin, agreed, register, wait};
+use crate::e2e::world::{SOON, admin, agreed, client, register, wait};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -199,4 +202,29 @@ fn deletion_waits_for_a_lease_from_before_the_setting_was_lowered() {
         change["notes"][0],
         "the lease of 20 s takes effect at each peer's next heartbeat"
     );
+}
+
+#[test]
+fn secret_of_another_service_cannot_acknowledge_a_move() {
+    let mesh = start();
+    run(
+        &mesh,
+        "namespaces create bills --shards 1 --service billing --yes --wait",
+    );
+    let sdk = client(&mesh, "admin");
+    let join = JoinPeerRequest {
+        service: "billing".to_owned(),
+        endpoints: vec!["127.0.0.1:1".to_owned()],
+        nonce: [1; 32].into(),
+        ..JoinPeerRequest::default()
+    };
+    let stranger = sdk.with_token(&wait(sdk.join_peer(join)).unwrap().message.secret.into());
+    let request = AcknowledgeMoveRequest {
+        namespace: "orders".to_owned(),
+        step: Step::Stopping.into(),
+        token: Some(Default::default()),
+        ..AcknowledgeMoveRequest::default()
+    };
+    let error = wait(stranger.unwrap().acknowledge_move(request)).unwrap_err();
+    assert_eq!(error.code(), "scope_missing", "{error}");
 }
