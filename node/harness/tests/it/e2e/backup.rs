@@ -1,5 +1,7 @@
 //! Backup, restore, and recovery from a lost quorum, with the runbooks' commands on the built programs.
 
+mod epochs;
+
 use std::{
     fs,
     net::TcpListener,
@@ -525,6 +527,13 @@ fn take(mesh: &Mesh) -> Source {
     }
 }
 
+/// Checks that a document's epoch is a time of the past hour, in milliseconds.
+fn assert_recent_epoch(document: &Value) {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let epoch = u128::from(document["epoch"].as_u64().unwrap());
+    assert!((now_ms - 3_600_000..=now_ms).contains(&epoch), "{document}");
+}
+
 fn cursor(caller: &Caller) -> String {
     let page = caller.get("/meshkit/peers?limit=2").ok();
     page.str("nextCursor").to_owned()
@@ -551,6 +560,8 @@ fn unfit_backups_are_refused(mesh: &Mesh, restored: &Restored) {
         "--confirm says dev-1",
     );
     refused(restore(&config, "nowhere.backup", confirm), 2, "nowhere.backup");
+    let second = format!("{}/node-2/node.toml", restored.name);
+    refused(restore(&second, "mesh.backup", confirm), 2, "only the first member");
     let good = fs::read(dev(mesh).join("mesh.backup")).unwrap();
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
@@ -616,11 +627,8 @@ fn equals(mesh: &Mesh, restored: &Restored, source: &Source) {
         .ok()
         .unwrap();
     let document = verified(mesh, &file);
-    assert_eq!(
-        (&document["epoch"], &document["cluster"]),
-        (&json!(2), &json!("restored")),
-        "{document}"
-    );
+    assert_eq!(document["cluster"], "restored", "{document}");
+    assert_recent_epoch(&document);
     assert_ne!(document["digest"].as_str(), Some(source.digest.as_str()));
     assert_eq!(document["firstRevision"], 1, "{document}");
 }
@@ -649,7 +657,7 @@ fn check_restored_mesh_serves(mesh: &Mesh, restored: &mut Restored, source: &Sou
     assert_eq!(again.header("mesh-replayed"), "true", "{again:?}");
 
     let status = restored.caller(mesh, 1).get("/meshkit/status").ok();
-    assert_eq!(status.json["epoch"], 2, "{status:?}");
+    assert_recent_epoch(&status.json);
     restored
         .mesh(mesh, "peers register afterwards --endpoint 127.0.0.1:9000")
         .ok()
@@ -817,7 +825,7 @@ fn check_kept_writes(mesh: &Mesh, kept: &[String], lost: &[String], cursor_of_lo
         Some(recovered.revision - 1),
         "{diverged:?}"
     );
-    assert_eq!(at.get("/meshkit/status").ok().json["epoch"], 2);
+    assert_recent_epoch(&at.get("/meshkit/status").ok().json);
 }
 
 /// A lost node that returns with its old data is refused, and does not disturb the mesh.
