@@ -45,6 +45,10 @@ data:
     [auth]
     key_files = ["/run/meshkit/jwt.pub"]
 
+    [retention]
+    # Applies only when the mesh is founded. Later, use `mesh config set retention.history=…`.
+    initial_history_ms = "90d"
+
     [log]
     format = "json"
   # The context of `mesh` and the SDKs, without a credential.
