@@ -295,8 +295,8 @@ impl Api {
 
     /// Returns the idempotency key for apply.
     ///
-    /// The caller's key stays bound to the staging of its request. Once that is approved, a key derived from it stands
-    /// for the change itself, so that the same request uses the approval, and does so once.
+    /// The caller's key stays bound to the staging of its request. Once that is approved, a derived key stands for the
+    /// change itself. The same request then uses the approval, and does so once.
     fn current_key(&self, call: &Call, change: &Change) -> Result<Option<Idempotency>, Error> {
         let Some(mut given) = change.idempotency.clone() else {
             return Ok(None);

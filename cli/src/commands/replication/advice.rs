@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use api_client::{CallOptions, Client, Consistency, methods::ListClusters};
-use proto::v1::{ListClustersRequest, ReplicationStatus};
+use proto::v1::{GetReplicationRequest, ListClustersRequest, ReplicationStatus};
 
 use crate::commands::clusters::hand_over;
 
 /// The time for which an active cluster is searched.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+const WATCH: &str = "mesh replication watch";
 
 /// Returns the cluster that holds the mesh lease, if this machine reaches it. Only that one serves a linearizable read.
 pub(in crate::commands) async fn find_serving(client: &Client) -> Option<String> {
@@ -21,6 +22,13 @@ pub(in crate::commands) async fn find_serving(client: &Client) -> Option<String>
     let read = client.call::<ListClusters>(ListClustersRequest::default(), options);
     read.await.ok()?;
     client.active_cluster()
+}
+
+/// Returns true if the cluster that a status names as active responds to this machine, and believes that too.
+async fn is_active_alive(client: &Client, status: &ReplicationStatus) -> bool {
+    let client = client.in_cluster(&status.active);
+    let own = tokio::time::timeout(SEARCH_TIMEOUT, client.get_replication(GetReplicationRequest {})).await;
+    matches!(own, Ok(Ok(own)) if own.message.active == status.active)
 }
 
 /// Replaces advice that does not hold from this machine. Returns true if the status reports an outage, and this
@@ -40,7 +48,8 @@ pub(in crate::commands) async fn verify(client: &Client, status: &mut Replicatio
             Some(_) | None => false,
         }
     };
-    let (serving, can_deliver) = tokio::join!(find_serving(client), can_deliver);
+    let is_cut_off = async { status.next.contains(" --emergency") && is_active_alive(client, status).await };
+    let (serving, can_deliver, is_cut_off) = tokio::join!(find_serving(client), can_deliver, is_cut_off);
     let considers_failover = status.advice.is_some() || status.next.starts_with("mesh clusters promote ");
     if can_deliver {
         status.advice = Some("The hand-over is committed. The next command delivers it, and no write is lost.".into());
@@ -53,7 +62,17 @@ pub(in crate::commands) async fn verify(client: &Client, status: &mut Replicatio
              If {} does not catch up, repair its link to {active}.",
             status.answered_by
         ));
-        status.next = "mesh replication watch".to_owned();
+        WATCH.clone_into(&mut status.next);
+    } else if is_cut_off {
+        status.advice = Some(format!(
+            "{} responds to this machine, but is cut off. Repair its links, which loses no write. \
+             If that takes too long, run `{}`.",
+            status.active, status.next
+        ));
+        // Without a third voter, one broken link is the whole fault.
+        if status.witness.is_none() && status.clusters.len() == 2 {
+            WATCH.clone_into(&mut status.next);
+        }
     } else if let Some(fallback) = status.next_fallback.take() {
         status.advice = Some(format!(
             "{} This machine has found no hand-over that it can deliver.",

@@ -112,6 +112,23 @@ fn cut_link_is_to_be_repaired_and_an_isolated_active_region_is_not_promoted() {
 }
 
 #[test]
+fn cut_link_between_the_only_two_voters_is_to_be_repaired() {
+    let options = RegionOptions {
+        witness: false,
+        ..RegionOptions::default()
+    };
+    let Some(mut regions) = start_in_network("cut_link_between_the_only_two_voters_is_to_be_repaired", options) else {
+        return;
+    };
+    regions.cut(0, 1).unwrap();
+    assert_eq!(
+        next_after(&regions, 1, "dev-1 responds to this machine, but is cut off"),
+        WATCH
+    );
+    assert_eq!(next_after(&regions, 0, "Repair the links"), WATCH);
+}
+
+#[test]
 fn dry_run_under_manual_fencing_warns_of_an_active_region_that_still_serves() {
     let options = RegionOptions {
         witness: false,
