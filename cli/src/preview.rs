@@ -18,7 +18,7 @@ use self::titles::title_of;
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, checks::Figures, json, sanitize, style},
+    output::{DisplayOptions, Format, checks::Figures, json, sanitize, style, table},
 };
 
 /// The RPC's response with the member `preview`, as REST returns it for a dry run.
@@ -65,7 +65,7 @@ fn format_failure(error: impl std::fmt::Display) -> Failure {
 pub fn print_checks(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
     match &meta.preview {
         Some(preview) if matches!(app.format(), Format::Table | Format::Wide) => {
-            let text = table(preview, app.streams.colour);
+            let text = render(preview, app.display_options());
             Ok(app.print(&text)?)
         }
         Some(_) | None => Ok(()),
@@ -79,14 +79,14 @@ pub fn print_rejection(app: &mut App<'_>, error: &Error) -> Result<(), Failure> 
     };
     if matches!(app.format(), Format::Table | Format::Wide) {
         app.print_line("it would be refused (dry run, nothing was changed)")?;
-        let text = table(preview, app.streams.colour);
+        let text = render(preview, app.display_options());
         return Ok(app.print(&text)?);
     }
     write(app, None, preview).map(drop)
 }
 
 /// Returns one line per check, then the steps and the required confirmation.
-fn table(preview: &Preview, colour: bool) -> String {
+fn render(preview: &Preview, display: DisplayOptions) -> String {
     let mut text = String::new();
     if !preview.checks.is_empty() {
         text.push_str("checks:\n");
@@ -97,15 +97,15 @@ fn table(preview: &Preview, colour: bool) -> String {
             Verdict::Failed => ("FAILED", style::RED),
             Verdict::NotMade | Verdict::Unspecified => ("skipped", style::YELLOW),
         };
-        let word = style::paint(colour, paint, &format!("{word:<8}"));
         let values = describe_check(check).map_or_else(String::new, |values| format!(": {values}"));
-        text.push_str(&format!("  {word} {}{values}\n", sanitize(title_of(check))));
+        let rest = format!("{}{}{values}", " ".repeat(9 - word.len()), title_of(check));
+        text.push_str(&table::item(word, paint, &rest, display));
     }
     for (at, step) in preview.steps.iter().enumerate() {
         if at == 0 {
             text.push_str("steps:\n");
         }
-        text.push_str(&format!("  {} {}\n", at + 1, sanitize(&step.name)));
+        text.push_str(&table::indented(2, &format!("{} {}", at + 1, step.name), display));
     }
     if !preview.confirm.is_empty() {
         text.push_str(&format!(
@@ -202,7 +202,15 @@ mod tests {
             ..Preview::default()
         };
         assert_eq!(
-            table(&preview, false),
+            render(
+                &preview,
+                DisplayOptions {
+                    wide: false,
+                    colour: false,
+                    now: jiff::Timestamp::UNIX_EPOCH,
+                    width: None,
+                }
+            ),
             "checks:\n  passed   the peer\\nexists: 1 shard, limit 1\n  FAILED   the peer\\nexists: 0\\u{1b}[2J, limit 1\n  \
              skipped  the peer\\nexists: a check before it failed\n  passed   the peer\\nexists\nit has to be confirmed: \
              --confirm edge-1\n"

@@ -3,8 +3,7 @@
 use proto::v1::{DiffShardsResponse, ShardChange, SimulateShardsResponse, simulate_shards_response::Guardrail};
 
 use super::{
-    DisplayOptions, Show as _, checks::Figures, distribution, format_count, namespaces::duration, percent, sanitize,
-    style, table,
+    DisplayOptions, Show as _, checks::Figures, distribution, format_count, namespaces::duration, percent, style, table,
 };
 use crate::weights::Weights;
 
@@ -45,7 +44,7 @@ pub fn render_simulation(response: &SimulateShardsResponse, weights: &Weights, d
         ));
     }
     for guardrail in &response.guardrails {
-        text.push_str(&guardrail_line(guardrail, display.colour));
+        text.push_str(&guardrail_line(guardrail, display));
     }
     if !response.loads.is_empty() {
         text.push('\n');
@@ -54,7 +53,7 @@ pub fn render_simulation(response: &SimulateShardsResponse, weights: &Weights, d
     text + &render_changes(&response.changes, response.truncated, display)
 }
 
-fn guardrail_line(guardrail: &Guardrail, colour: bool) -> String {
+fn guardrail_line(guardrail: &Guardrail, display: DisplayOptions) -> String {
     let (word, paint) = match guardrail.passed {
         true => ("passed", style::GREEN),
         false => ("FAILED", style::RED),
@@ -65,19 +64,14 @@ fn guardrail_line(guardrail: &Guardrail, colour: bool) -> String {
         measured,
         limit,
     } = guardrail;
-    format!(
-        "  {} {}: {}\n",
-        style::paint(colour, paint, word),
-        sanitize(rule),
-        Figures {
-            code: rule,
-            rule,
-            passed: *passed,
-            measured,
-            limit
-        }
-        .describe()
-    )
+    let figures = Figures {
+        code: rule,
+        rule,
+        passed: *passed,
+        measured,
+        limit,
+    };
+    table::item(word, paint, &format!(" {rule}: {}", figures.describe()), display)
 }
 
 /// Lays out the diff between two revisions.

@@ -178,18 +178,10 @@ pub fn indented(indent: usize, text: &str, display: DisplayOptions) -> String {
     fit::wrap(&label, &Text::new(text), indent + 3, width, false)
 }
 
-/// Lays out aligned names and values, one pair on a line.
-pub fn details(lines: &[(&str, Text)], colour: bool) -> String {
-    let (wide, now, width) = (false, jiff::Timestamp::UNIX_EPOCH, None);
-    fields(
-        lines,
-        DisplayOptions {
-            wide,
-            colour,
-            now,
-            width,
-        },
-    )
+/// Lays out an item of a list, which begins with a styled word.
+pub fn item(word: &str, style: Style, rest: &str, display: DisplayOptions) -> String {
+    let word = sanitize(word);
+    indented(2, &format!("{word}{rest}"), display).replacen(&*word, &paint(display.colour, style, &word), 1)
 }
 
 /// Lays out the details of a record. Lines without a value are left out, unless the format is `wide`.

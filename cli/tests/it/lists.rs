@@ -2,12 +2,15 @@
 
 use std::process::{Command, Stdio};
 
+use meshkit_cli::{Streams, output::is_unsafe};
 use proto::v1::{
     AuditRecord, DiffShardsResponse, History, ListAuditRecordsResponse, ListConfigVersionsResponse,
     ListShardHistoryResponse, ShardChange, SimulateShardsResponse,
 };
+use serde_json::{Value, json};
 
 use crate::{
+    Buffer,
     fake::{Fake, Reply},
     golden::check,
     mesh, records,
@@ -162,4 +165,101 @@ async fn table_fits_an_80_column_terminal_and_loses_no_value() {
             false => assert_eq!(screen.lines().count(), 1 + items.len(), "{screen}"),
         }
     }
+}
+
+/// Returns a message of this type in which every field is set, and every text is long and holds invisible characters.
+fn filled(message: &str, depth: u32) -> Value {
+    const TEXT: &str = "a long \u{202e} value with blanks \u{200b} in it that takes most of a line";
+    match message {
+        "google.protobuf.Timestamp" => return json!("2026-09-21T14:11:15Z"),
+        "google.protobuf.Duration" => return json!("90s"),
+        "google.protobuf.Value" => return json!(TEXT),
+        _ => {}
+    }
+    let descriptor = proto::pool().get_message_by_name(message).unwrap();
+    let mut members = serde_json::Map::new();
+    for field in descriptor.fields() {
+        let (kind, name) = (field.kind(), field.json_name());
+        let is_rival = |oneof: &str| {
+            let mut earlier = descriptor.fields().take_while(|other| *other != field);
+            earlier.any(|other| other.containing_oneof().is_some_and(|its| its.name() == oneof))
+        };
+        if name == "nextCursor" || field.containing_oneof().is_some_and(|oneof| is_rival(oneof.name())) {
+            continue;
+        }
+        let default = kind.default_value();
+        let value = match (kind.as_message(), kind.as_enum()) {
+            (Some(inner), _) if depth == 0 || inner.full_name() == "google.protobuf.Struct" => continue,
+            (Some(inner), _) => filled(inner.full_name(), depth - 1),
+            (None, Some(words)) => json!(words.values().nth(1).unwrap().name()),
+            (None, None) if field.full_name() == "meshkit.v1.Setting.name" => json!("info"),
+            (None, None) if default.as_str().is_some() => json!(TEXT),
+            (None, None) if default.as_bool().is_some() => json!(true),
+            (None, None) if default.as_bytes().is_some() => continue,
+            (None, None) => json!(12),
+        };
+        let value = match value {
+            Value::Object(entry) if field.is_map() => match (entry["key"].as_str(), entry.get("value")) {
+                (Some(key), Some(value)) => json!({ key: value }),
+                _ => continue,
+            },
+            value if field.is_list() => json!([value, value]),
+            value => value,
+        };
+        members.insert(name.to_owned(), value);
+    }
+    members.into()
+}
+
+/// Returns every command line that only shows something.
+fn reading_commands(command: &clap::Command, line: &str) -> Vec<String> {
+    if command.has_subcommands() {
+        let inner = |inner: &clap::Command| reading_commands(inner, &format!("{line} {}", inner.get_name()));
+        return command.get_subcommands().flat_map(inner).collect();
+    }
+    let arguments = match (line, command.get_name()) {
+        ("mesh shards get" | "mesh shards history", _) => "orders/1",
+        (_, "locate") => "orders key",
+        (_, "diff") => "--from 1",
+        (_, "simulate") => "--namespace orders",
+        (_, "can-i") => "--list",
+        (_, "get" | "log-level") => "info",
+        (_, "list" | "show" | "status" | "history" | "explain" | "checkpoints" | "revocations" | "trail")
+        | ("mesh replication tail", _) => "",
+        _ => return Vec::new(),
+    };
+    vec![format!("{line} {arguments}")]
+}
+
+#[tokio::test]
+async fn every_table_fits_80_columns_and_no_format_prints_invisible_characters() {
+    let node = Fake::default();
+    for service in proto::pool().services() {
+        for method in service.methods().filter(|method| !method.is_server_streaming()) {
+            let text = filled(method.output().full_name(), 4).to_string();
+            let response = proto::json::read(&method.output(), text.as_bytes()).unwrap();
+            node.says(method.name().to_owned().leak(), [Reply::ok(&response)]);
+        }
+    }
+    let endpoint = format!("http://{}", node.serve().await);
+    let (lines, mut faults) = (reading_commands(&meshkit_cli::command(), "mesh"), Vec::new());
+    assert!(lines.len() >= 30, "{lines:?}");
+    for (line, format) in lines.iter().flat_map(|line| FORMATS.map(|format| (line, format))) {
+        let (out, err) = (Buffer::default(), Buffer::default());
+        let mut streams = Streams::plain(Box::new(out.clone()), Box::new(err.clone()), records::now());
+        streams.terminal_width = Some(80);
+        let arguments = line.split_whitespace().chain(["-o", format]).map(Into::into).collect();
+        let environment = [("MESH_ENDPOINTS".to_owned(), endpoint.clone())].into_iter().collect();
+        meshkit_cli::run(arguments, environment, &mut streams).await;
+        let (out, err) = (out.text(), err.text());
+        if format == "table" && out.is_empty() {
+            faults.push(format!("{line} shows nothing: {err}"));
+        }
+        // The lines of a table have a gap or an indent. The terminal wraps sentences itself.
+        let is_too_wide = |row: &&str| format == "table" && row.contains("  ") && row.chars().count() > 80;
+        let raw = out.lines().chain(err.lines()).filter(|row| row.chars().any(is_unsafe));
+        let rows = out.lines().filter(is_too_wide).chain(raw);
+        faults.extend(rows.map(|row| format!("{line} -o {format}: {row:?}")));
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
 }

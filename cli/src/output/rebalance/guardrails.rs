@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::v1::Guardrail;
 
 use crate::output::{
-    DisplayOptions, sanitize, style,
+    DisplayOptions, style, table,
     time::{relative, time_of_day},
 };
 
@@ -77,21 +77,17 @@ pub fn section(title: &str, guardrails: &[Guardrail], display: DisplayOptions) -
         if !display.wide {
             hits.truncate(HITS_MAX);
         }
-        let rule = style::paint(display.colour, style::YELLOW, &sanitize(&first.rule));
+        let item = |rest: String| table::item(&first.rule, style::YELLOW, &rest, display);
         for hit in &hits {
-            let figures = figures(hit, display);
-            text.push_str(&format!(
-                "  {rule}: {}\n    {}\n",
-                sanitize(&hit.detail),
-                sanitize(&figures)
-            ));
+            text.push_str(&item(format!(": {}", hit.detail)));
+            text.push_str(&table::indented(4, &figures(hit, display), display));
         }
         if total > hits.len() {
-            text.push_str(&format!("  {rule}: {} more: -o wide shows all\n", total - hits.len()));
+            text.push_str(&item(format!(": {} more: -o wide shows all", total - hits.len())));
         }
         let hints: BTreeSet<&str> = hits.iter().map(|hit| hit.hint.as_str()).collect();
         for hint in hints.into_iter().filter(|hint| !hint.is_empty()) {
-            text.push_str(&format!("    hint: {}\n", sanitize(hint)));
+            text.push_str(&table::indented(4, &format!("hint: {hint}"), display));
         }
     }
     text
