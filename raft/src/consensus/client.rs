@@ -229,7 +229,7 @@ async fn send(
 }
 
 /// Returns the commit index that an append may carry. openraft can pair a former term's entries with the commit index of
-/// a later term, and the follower would then apply entries that were never committed.
+/// a later term. The follower would then apply entries that were never committed.
 fn own_commit(vote: VoteRow, commit: Option<LogId>) -> Option<LogIdRow> {
     commit.map(LogIdRow::from).filter(|commit| commit.term <= vote.term)
 }
