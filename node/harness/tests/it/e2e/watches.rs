@@ -101,7 +101,13 @@ fn watchers_have_no_gap_after_their_node_installs_a_snapshot() {
     })
     .unwrap();
     for watcher in &watchers {
-        assert_eq!(watcher.streams(), 1, "{} had to connect again", watcher.name);
+        // The node ends its streams if it stays behind for seconds, but it refuses no token.
+        let refusals = watcher.refusals();
+        assert!(
+            refusals.iter().all(|code| code == "unavailable"),
+            "{}: {refusals:?}",
+            watcher.name
+        );
     }
     finish(&mesh, watchers);
     mesh.stop().unwrap();

@@ -22,7 +22,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::as_peer;
-use crate::e2e::world::{SOON, admin, agreed, client, register, wait};
+use crate::e2e::{
+    wire::runtime,
+    world::{SOON, admin, agreed, client, register, wait},
+};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -123,7 +126,7 @@ impl Process {
         Self {
             serving: peer.serving(),
             is_stuck,
-            _task: wait(async { AbortOnDropHandle::new(tokio::spawn(peer.run(std::future::pending()))) }),
+            _task: AbortOnDropHandle::new(runtime().spawn(peer.run(std::future::pending()))),
         }
     }
 
