@@ -13,13 +13,14 @@ use tokio_util::task::TaskTracker;
 
 use super::{
     FLUSH_WITHIN, LAST_REQUEST_WITHIN, h3,
+    probes::ProbeConnections,
     tcp::{self, Protocols},
 };
 use crate::{
     Config,
     limits::{
         connection::Connection,
-        permits::{self, Quota},
+        permits::{self, Quota, QuotaPermit},
     },
     pipeline::Pipeline,
     ports::QuicListen,
@@ -45,20 +46,25 @@ pub(crate) trait Listener {
     /// Returns the task that serves a connection.
     fn serve(&self, pipeline: Arc<Pipeline>, socket: Self::Socket, connection: Connection) -> BoxFuture<'static, ()>;
 
-    /// Closes a connection that exceeds a limit.
-    fn refuse(socket: Self::Socket);
+    /// Refuses the calls of a connection that exceeds a limit, and closes it.
+    fn refuse(&mut self, pipeline: &Arc<Pipeline>, socket: Self::Socket, info: ConnInfo);
 }
 
 /// Listener for HTTP/2 and HTTP/1.1.
 pub(crate) struct TcpListener {
     listen: Box<dyn Listen>,
     protocols: Arc<Protocols>,
+    probes: ProbeConnections,
 }
 
 impl TcpListener {
     pub(crate) fn new(listen: Box<dyn Listen>, config: &Config) -> Self {
         let protocols = Arc::new(Protocols::new(config));
-        Self { listen, protocols }
+        Self {
+            listen,
+            protocols,
+            probes: ProbeConnections::default(),
+        }
     }
 }
 
@@ -78,8 +84,9 @@ impl Listener for TcpListener {
         Box::pin(tcp::run(pipeline, protocols, socket, connection, stop))
     }
 
-    fn refuse(socket: Self::Socket) {
-        drop(socket);
+    fn refuse(&mut self, pipeline: &Arc<Pipeline>, socket: Self::Socket, info: ConnInfo) {
+        self.probes
+            .serve(Arc::clone(pipeline), Arc::clone(&self.protocols), socket, info);
     }
 }
 
@@ -102,7 +109,7 @@ impl Listener for QuicListener {
         Box::pin(h3::run(pipeline, socket, connection, stop))
     }
 
-    fn refuse(socket: Self::Socket) {
+    fn refuse(&mut self, _: &Arc<Pipeline>, socket: Self::Socket, _: ConnInfo) {
         h3::refuse(&socket);
     }
 }
@@ -142,25 +149,25 @@ impl Acceptor {
         let connections = TaskTracker::new();
         while let Some(accepted) = self.next(listener.accept()).await {
             if let Ok((socket, info)) = accepted {
-                self.spawn(&listener, socket, info, &connections);
+                self.spawn(&mut listener, socket, info, &connections);
             }
         }
         // A client whose handshake is done may have sent its request.
         listener.close();
         let until = Instant::now() + LAST_REQUEST_WITHIN;
         while let Ok(Ok((socket, info))) = timeout_at(until, listener.accept()).await {
-            self.spawn(&listener, socket, info, &connections);
+            self.spawn(&mut listener, socket, info, &connections);
         }
         drop(listener);
         self.wait_for_close(&connections).await;
     }
 
     /// Serves a connection in a task of its own, or refuses it if a limit is reached.
-    fn spawn<L: Listener>(&self, listener: &L, socket: L::Socket, info: ConnInfo, connections: &TaskTracker) {
-        let Ok((guard, connection)) = self.admit(info) else {
-            return L::refuse(socket);
+    fn spawn<L: Listener>(&self, listener: &mut L, socket: L::Socket, info: ConnInfo, connections: &TaskTracker) {
+        let Ok((guard, share)) = self.admit(&info) else {
+            return listener.refuse(&self.pipeline, socket, info);
         };
-        let serve = listener.serve(Arc::clone(&self.pipeline), socket, connection);
+        let serve = listener.serve(Arc::clone(&self.pipeline), socket, Connection::new(info, share));
         connections.spawn(async move {
             let _guard = guard;
             serve.await;
@@ -184,13 +191,13 @@ impl Acceptor {
     }
 
     /// Applies the total and the per-address connection limit.
-    fn admit(&self, info: ConnInfo) -> Result<(ConnectionGuard, Connection), LimitError> {
+    fn admit(&self, info: &ConnInfo) -> Result<(ConnectionGuard, Option<QuotaPermit<IpAddr>>), LimitError> {
         let metrics = &self.pipeline.core.metrics;
         let reject = |reason| {
             metrics.cut.get_or_create(&CutLabels { reason }).inc();
             LimitError
         };
-        let (permit, share) = match self.reserve(&info) {
+        let (permit, share) = match self.reserve(info) {
             Some(permit) => (permit, None),
             None => {
                 let permit = Arc::clone(&self.connections).try_acquire_owned();
@@ -203,7 +210,7 @@ impl Acceptor {
             _permit: permit,
             _counted: GaugeGuard::new(&metrics.connections),
         };
-        Ok((guard, Connection::new(info, share)))
+        Ok((guard, share))
     }
 
     /// Takes a reserved permit if the connection comes from a node of another enrolled cluster.

@@ -4,6 +4,7 @@ mod accept;
 mod coalesce;
 mod date;
 mod h3;
+mod probes;
 mod tcp;
 
 use std::time::Duration;

@@ -58,7 +58,7 @@ impl Protocols {
         }
     }
 
-    fn builder_for(&self, negotiated: Option<Transport>) -> &Builder<TokioExecutor> {
+    pub(super) fn builder_for(&self, negotiated: Option<Transport>) -> &Builder<TokioExecutor> {
         match negotiated {
             Some(Transport::H2) => &self.h2,
             Some(Transport::H1 | Transport::H3 | Transport::Raft) | None => &self.any,

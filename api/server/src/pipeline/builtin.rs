@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts as Head};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header, request::Parts as Head};
 use proto::methods::Scope;
 use statemachine::Role;
 use tokio::time::{Instant, timeout_at};
@@ -23,6 +23,11 @@ use crate::{
 pub(super) const ANONYMOUS_WITHIN: Duration = Duration::from_secs(2);
 /// Body limit of an anonymous health check.
 pub(super) const ANONYMOUS_BYTES_MAX: usize = 1024;
+
+/// Returns true for a liveness or readiness probe. It costs almost nothing, and no limit refuses it.
+pub(crate) fn is_probe(uri: &Uri) -> bool {
+    matches!(uri.path(), "/livez" | "/readyz") && uri.query().is_none()
+}
 
 /// An endpoint outside the contract.
 #[derive(Clone, Copy)]

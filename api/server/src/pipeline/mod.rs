@@ -39,6 +39,7 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tracing::Instrument as _;
 
+pub(crate) use self::builtin::is_probe;
 use self::{
     access_log::{ApiKind, Exchange},
     context::RequestContext,
@@ -242,7 +243,9 @@ impl Pipeline {
         if let RequestTarget::Builtin(builtin) = target
             && builtin.allows_anonymous(&head)
         {
-            resources.permit = Some(self.core.permits.anonymous()?);
+            if !is_probe(&head.uri) {
+                resources.permit = Some(self.core.permits.anonymous()?);
+            }
             return self.serve_anonymous(builtin, head, resources).await;
         }
 

@@ -113,11 +113,11 @@ async fn a_client_that_never_reads_over_h1_loses_its_connection() {
     let requests = "GET /openapi.json HTTP/1.1\r\nhost: api\r\n\r\n".repeat(20);
     stream.write_all(requests.as_bytes()).await.unwrap();
     until("the response holds the permit", || async {
-        world.h1(1, None, anonymous("GET", "/livez")).await.status == 429
+        world.h1(1, None, anonymous("GET", "/openapi.json")).await.status == 429
     })
     .await;
     until("the permit was not released", || async {
-        world.h1(1, None, anonymous("GET", "/livez")).await.status == 200
+        world.h1(1, None, anonymous("GET", "/openapi.json")).await.status == 200
     })
     .await;
     let mut rest = Vec::new();
@@ -161,6 +161,10 @@ async fn unauthenticated_connections_are_limited_in_number_and_time() {
     two.read_exact(&mut first).await.unwrap();
     assert_eq!(&first, b"HTTP/1.1 200");
     let mut three = world.connect(1, None).await;
+    three
+        .write_all(b"GET /openapi.json HTTP/1.1\r\nhost: api\r\n\r\n")
+        .await
+        .unwrap();
     let mut rest = Vec::new();
     let closed = tokio::time::timeout(SOON, three.read_to_end(&mut rest)).await.unwrap();
     assert!(closed.is_err() || rest.is_empty());
@@ -169,7 +173,7 @@ async fn unauthenticated_connections_are_limited_in_number_and_time() {
         TestResponse::read(one.send_request(get()).await.unwrap()).await.status,
         200
     );
-    assert_eq!(world.h1(1, None, anonymous("GET", "/livez")).await.status, 200);
+    assert_eq!(world.h1(1, None, anonymous("GET", "/openapi.json")).await.status, 200);
     // The unauthenticated connection times out soon, and the authenticated one stays open.
     tokio::time::timeout(SOON, two.read_to_end(&mut rest))
         .await
@@ -279,11 +283,11 @@ async fn anonymous_requests_do_not_use_the_permits_of_authenticated_ones() {
     let head = b"POST /meshkit/peers HTTP/1.1\r\nhost: api\r\ncontent-length: 10\r\n\r\n{";
     slow.write_all(head).await.unwrap();
     until("the permit is taken", || async {
-        world.h1(1, None, anonymous("GET", "/livez")).await.status == 429
+        world.h1(1, None, anonymous("GET", "/openapi.json")).await.status == 429
     })
     .await;
     world
-        .h1(1, None, anonymous("GET", "/livez"))
+        .h1(1, None, anonymous("GET", "/openapi.json"))
         .await
         .refused(429, "resource_exhausted");
     world
@@ -291,9 +295,12 @@ async fn anonymous_requests_do_not_use_the_permits_of_authenticated_ones() {
         .await
         .refused(401, "unauthenticated");
     assert_eq!(world.call(READ, "GET", "/meshkit/peers", None).await.status, 200);
+    for probe in ["/livez", "/readyz"] {
+        assert_eq!(world.h1(1, None, anonymous("GET", probe)).await.status, 200);
+    }
     drop(slow);
     until("the permit was not released", || async {
-        world.h1(1, None, anonymous("GET", "/livez")).await.status == 200
+        world.h1(1, None, anonymous("GET", "/openapi.json")).await.status == 200
     })
     .await;
 }

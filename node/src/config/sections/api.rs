@@ -70,7 +70,7 @@ section! {
 section! {
     /// Limits on the load that clients can put on this node.
     pub struct Limits {
-        /// Maximum open connections on the API listener. Further connections are closed immediately.
+        /// Maximum open connections on the API listener. Further ones serve only `/livez` and `/readyz`.
         connections_max: u64 = 4_096_u64 => within(1, 1_000_000);
         /// Maximum open connections per address (for IPv6, per /64 network) that have not yet carried an authenticated
         /// request. All clients behind a load balancer that hides their addresses share this limit.

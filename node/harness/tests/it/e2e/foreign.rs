@@ -253,7 +253,10 @@ fn stalled_requests_release_their_slots(mesh: &Mesh) {
         for ended in held.iter_mut().filter(|request| request.is_finished()) {
             *ended = hold();
         }
-        ["/livez", "/readyz"].iter().all(|page| {
+        for page in ["/livez", "/readyz"] {
+            assert_eq!(probe.get(page).status, 200, "{page}");
+        }
+        ["/openapi.json", "/readyz?role=active"].iter().all(|page| {
             let asked = Instant::now();
             let answer = probe.get(page);
             assert!(
@@ -275,7 +278,7 @@ fn stalled_requests_release_their_slots(mesh: &Mesh) {
     register(mesh, &unique("while-dawdling"));
     // The slots are freed although the requests are still stalled.
     let free = wait_until(Duration::from_secs(8), "places to be given back", || {
-        probe.get("/livez").status == 200
+        probe.get("/openapi.json").status == 200
     });
     free.unwrap_or_else(|error| panic!("{error}; they are held since {:?}", started.elapsed()));
     register(mesh, &unique("after-dawdling"));
@@ -288,7 +291,7 @@ fn stalled_requests_release_their_slots(mesh: &Mesh) {
     assert_ne!(long.header("grpc-status"), OK, "{:?}", long.headers);
 }
 
-/// Connections over the limit are closed at once. Closing connections frees their slots.
+/// Connections over the limit serve only probes. Closing connections frees their slots.
 fn connections_are_bounded(mesh: &Mesh) {
     let at = anonymous(mesh, Wire::H1);
     let mut open = Vec::new();
@@ -299,14 +302,44 @@ fn connections_are_bounded(mesh: &Mesh) {
         }
     });
     assert!(open.len() >= CONNECTIONS, "{} connections are open", open.len());
-    let refused = at.try_raw("GET", "/livez", "", Bytes::new());
+    let refused = at.try_raw("GET", "/openapi.json", "", Bytes::new());
     assert!(refused.is_err(), "there is room for one more: {refused:?}");
     drop(open);
     let room = wait_until(SOON, "room for connections", || {
         thread::sleep(Duration::from_millis(10));
-        at.try_raw("GET", "/livez", "", Bytes::new())
+        at.try_raw("GET", "/openapi.json", "", Bytes::new())
             .is_ok_and(|answer| answer.status == 200)
     });
     room.unwrap();
     register(mesh, &unique("after-many"));
+}
+
+#[test]
+fn node_at_its_connection_limit_passes_its_probes_and_refuses_calls() {
+    let mut mesh = Mesh::start(Options {
+        nodes: 1,
+        ..Options::default()
+    })
+    .unwrap();
+    mesh.kill(1).unwrap();
+    let limit = [("MESHKIT_LIMITS__CONNECTIONS_MAX", std::ffi::OsStr::new("4"))];
+    mesh.restart_with(1, &limit).unwrap();
+    mesh.wait_ready(1, SOON).unwrap();
+    let at = anonymous(&mesh, Wire::H1);
+    // There are more idle connections than the node keeps for probes.
+    let mut open = Vec::new();
+    runtime().block_on(async {
+        for _ in 0..100 {
+            open.extend(at.tls.connect(&at.address, b"http/1.1").await.ok());
+        }
+    });
+    for wire in [Wire::H1, Wire::H2] {
+        for page in ["/livez", "/readyz"] {
+            assert_eq!(anonymous(&mesh, wire).get(page).status, 200, "{page}");
+        }
+        let refused = anonymous(&mesh, wire).try_raw("GET", "/meshkit/peers", "", Bytes::new());
+        assert!(refused.is_err(), "the limit is not reached: {refused:?}");
+    }
+    drop(open);
+    mesh.stop().unwrap();
 }
