@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use api_server::Authenticator;
-use api_server::ports::{Alarm, CertificateExpiry, QuicListen};
+use api_server::ports::{Alarm, QuicListen};
 use raft::env::Listen;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -46,6 +46,12 @@ pub async fn run(
     // Validate all input files before changing anything.
     let watched = reload::WatchedFiles::of(&config);
     let certificates = load_certificates(&config)?;
+    // A node without other members dials no node, so it can run until it gets a proper certificate.
+    match check_client_use(&certificates) {
+        Err(failure) if config.mesh.members.0.len() > 1 || join_token.is_some() => return Err(failure),
+        Err(failure) => tracing::warn!("{failure}"),
+        Ok(()) => {}
+    }
     let attestation = load_attestation(&config)?;
     let auth = Arc::new(authenticator(&config)?);
     auth.trust_clients(certificates.clone());
@@ -95,13 +101,7 @@ pub async fn run(
         signer: certificates.clone(),
         auth: auth.clone(),
         alarms: Arc::new(move || certificate_alarm(&alarm_certificates, &statement)),
-        certificate_expiry: Arc::new(move || {
-            expiry_certificates.nearest_expiry().map(|expiry| CertificateExpiry {
-                kind: expiry.kind.as_str(),
-                not_after_s: expiry.unix_s(),
-                fingerprint: expiry.fingerprint,
-            })
-        }),
+        certificate_expiry: Arc::new(move || expiry_certificates.nearest_expiry()),
         disk,
         inspect: Some(Arc::new(reporter)),
         authorities: Arc::new(move || ca_certificates.authorities()),
@@ -160,8 +160,15 @@ pub async fn run(
 /// # Errors
 /// Returns the errors that a start would report for these files.
 pub fn check_files(config: &Config) -> Result<(), Failure> {
-    config.own_addresses().map_err(|why| Failure::new(Exit::Config, why))?;
-    load_certificates(config)?;
+    let addresses = config.own_addresses().map_err(|why| Failure::new(Exit::Config, why))?;
+    let certificates = load_certificates(config)?;
+    check_client_use(&certificates)?;
+    if !certificates.names_host_of(&addresses.api) {
+        tracing::warn!(
+            address = addresses.api,
+            "the node's certificate does not name the host of its API address, so clients refuse it there. Issue it with `--host`"
+        );
+    }
     load_attestation(config)?;
     authenticator(config).map(drop)
 }
@@ -173,6 +180,12 @@ fn load_certificates(config: &Config) -> Result<Arc<Certificates>, Failure> {
         node: config.node.id,
     };
     Certificates::load(&config.tls, own).map_err(|error| Failure::new(Exit::Config, error.to_string()))
+}
+
+fn check_client_use(certificates: &Certificates) -> Result<(), Failure> {
+    certificates
+        .check_client_use()
+        .map_err(|error| Failure::new(Exit::Config, error.to_string()))
 }
 
 fn authenticator(config: &Config) -> Result<Authenticator, Failure> {

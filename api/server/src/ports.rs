@@ -223,15 +223,13 @@ pub struct LogLevel {
     pub until: Option<(String, SystemTime)>,
 }
 
-/// A certificate's expiry.
+/// The expiry of the node's certificate and of its authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateExpiry {
-    /// `node` for the node's own, `ca` for an authority's.
-    pub kind: &'static str,
-    /// The first 16 hexadecimal digits of its SHA-256 fingerprint.
-    pub fingerprint: String,
-    /// The last valid second, since 1970.
+    /// The last second, since 1970, at which all of them are valid.
     pub not_after_s: u64,
+    /// A warning about the first certificate that must be renewed.
+    pub warning: Option<String>,
 }
 
 /// A problem of this node that needs an operator's attention.

@@ -15,7 +15,9 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 /// The remedy for an expiring certificate.
-pub(super) const RENEW: &str = "Renew it with `meshkit-node certs renew`";
+const RENEW: &str = "Renew it with `meshkit-node certs renew`";
+
+const DAY: Duration = Duration::from_secs(86_400);
 
 /// Completes "the certificate …" with date and remedy. The text does not change over time, so repeated errors stay
 /// equal.
@@ -65,16 +67,20 @@ pub struct Expiry {
     pub fingerprint: String,
     /// The time of expiry.
     pub not_after: SystemTime,
+    /// The length of its period of validity.
+    pub lifetime: Duration,
 }
 
 impl Expiry {
     fn new(of: CertificateKind, der: &[u8]) -> Result<Self, String> {
         let hash = digest(&SHA256, der);
         let fingerprint = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}"));
+        let (start, end) = (Duration::from_secs(member_key(der)?.issued_s), not_after(der)?);
         Ok(Self {
             kind: of,
             fingerprint: fingerprint.collect(),
-            not_after: SystemTime::UNIX_EPOCH + not_after(der)?,
+            not_after: SystemTime::UNIX_EPOCH + end,
+            lifetime: end.saturating_sub(start),
         })
     }
 
@@ -86,6 +92,53 @@ impl Expiry {
     pub fn unix_s(&self) -> u64 {
         let since = self.not_after.duration_since(SystemTime::UNIX_EPOCH);
         since.unwrap_or_default().as_secs()
+    }
+
+    pub(super) fn left(&self, now: SystemTime) -> Duration {
+        self.not_after.duration_since(now).unwrap_or_default()
+    }
+
+    /// Returns true in the last 30 days, or in the last quarter of a shorter life. Automatic issuers renew before that.
+    pub(super) fn is_due(&self, now: SystemTime) -> bool {
+        self.left(now) <= (30 * DAY).min(self.lifetime / 4)
+    }
+
+    /// Returns the warning for `mesh status`, if the certificate is due for renewal.
+    pub(super) fn warning(&self, now: SystemTime) -> Option<String> {
+        let state = match self.left(now) {
+            _ if !self.is_due(now) => return None,
+            Duration::ZERO => "has expired: renew it now".to_owned(),
+            left if left < (7 * DAY).min(self.lifetime / 10) => format!("expires in {}: renew it now", rounded(left)),
+            left => format!("expires in {}: plan to renew it", rounded(left)),
+        };
+        Some(format!(
+            "the {} certificate {} {state}",
+            self.kind.as_str(),
+            self.fingerprint
+        ))
+    }
+
+    /// Returns the text of the alarm, if the node's certificate is due for renewal.
+    pub(super) fn alarm(&self, now: SystemTime) -> Option<String> {
+        let state = match self.left(now) {
+            _ if !self.is_due(now) => return None,
+            Duration::ZERO => describe_expired(self.unix_s()),
+            left => format!(
+                "expires in {}, on {}. {RENEW}",
+                rounded(left),
+                validity::date(self.unix_s())
+            ),
+        };
+        Some(format!("the node's certificate {state}"))
+    }
+}
+
+/// Formats the time that is left. The text changes at most once a day, because an alarm's text is replicated.
+fn rounded(left: Duration) -> String {
+    match left.as_secs() / DAY.as_secs() {
+        0 => "less than a day".to_owned(),
+        1 => "1 day".to_owned(),
+        days => format!("{days} days"),
     }
 }
 
@@ -113,21 +166,27 @@ pub(super) fn member_key(der: &[u8]) -> Result<MemberKey, String> {
     })
 }
 
-/// The metric: one sample per certificate in use.
+/// The metrics: one sample of each per certificate in use.
 #[derive(Clone, Default)]
-pub(super) struct ExpiryMetric(Family<Vec<(&'static str, String)>, Gauge>);
+pub(super) struct ExpiryMetric {
+    end: Family<Vec<(&'static str, String)>, Gauge>,
+    lifetime: Family<Vec<(&'static str, String)>, Gauge>,
+}
 
 impl ExpiryMetric {
     /// Replaces all samples.
     pub(super) fn set(&self, expiries: &[Expiry]) {
-        self.0.clear();
+        self.end.clear();
+        self.lifetime.clear();
         for expiry in expiries {
             let labels = vec![
                 ("use", expiry.kind.as_str().to_owned()),
                 ("fingerprint", expiry.fingerprint.clone()),
             ];
             let end = i64::try_from(expiry.unix_s()).unwrap_or(i64::MAX);
-            self.0.get_or_create(&labels).set(end);
+            self.end.get_or_create(&labels).set(end);
+            let lifetime = i64::try_from(expiry.lifetime.as_secs()).unwrap_or(i64::MAX);
+            self.lifetime.get_or_create(&labels).set(lifetime);
         }
     }
 
@@ -135,7 +194,12 @@ impl ExpiryMetric {
         registry.register(
             "meshkit_certificate_expiry_seconds",
             "Expiry of a certificate in use, in seconds since 1970",
-            self.0.clone(),
+            self.end.clone(),
+        );
+        registry.register(
+            "meshkit_certificate_lifetime_seconds",
+            "Length of the period of validity of a certificate in use",
+            self.lifetime.clone(),
         );
     }
 }

@@ -4,18 +4,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use api_input::{pem, secret, validity};
+use api_input::{pem, secret};
 use api_quic::quinn::EndpointConfig;
 use api_quic::quinn::crypto::rustls::QuicServerConfig;
 use arc_swap::ArcSwap;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use api_server::ClientCertificates;
+use api_server::ports::CertificateExpiry;
 use raft::env::{PeerIdentity, Purpose};
 use statemachine::audit::fingerprint;
 use statemachine::cluster::MemberKey;
@@ -27,9 +28,6 @@ use super::verify::NodeVerifier;
 use super::{Error, alpn, endpoint};
 use crate::certs::identity::{self, Identity};
 use crate::config::sections;
-
-/// A certificate that expires within this time causes a warning.
-const EXPIRES_SOON: Duration = Duration::from_secs(30 * 86_400);
 
 /// The current certificates of the listeners and the dialler.
 pub struct Certificates {
@@ -64,6 +62,8 @@ pub(super) struct TlsConfigs {
     expiries: Vec<Expiry>,
     /// The fingerprints of the authorities.
     authorities: Vec<String>,
+    /// The reason why other nodes refuse the certificate from a client, if they do.
+    client_refusal: Option<String>,
 }
 
 impl std::fmt::Debug for Certificates {
@@ -104,6 +104,9 @@ impl Certificates {
             let why = "was issued before the certificate in use, so the other nodes would refuse its key. Issue a new one \
                        (`meshkit-node certs node`), on a machine whose clock is right";
             return Err(file_error(&tls.cert_file, why));
+        }
+        if self.check_client_use().is_ok() && matches!(self.own, Identity::Node { .. }) {
+            loaded.check_client_use()?;
         }
         self.expiry_metric.set(&loaded.expiries);
         self.current.store(loaded.clone());
@@ -152,32 +155,45 @@ impl Certificates {
         own.map_or(0, Expiry::unix_s)
     }
 
-    /// Returns a warning if the own certificate expires within 30 days.
+    /// Returns a warning if the own certificate is due for renewal.
     pub fn expiry_warning(&self) -> Option<String> {
-        let left = self.not_after().duration_since(SystemTime::now()).unwrap_or_default();
-        if left.is_zero() {
-            return Some(format!(
-                "the node's certificate {}",
-                expiry::describe_expired(self.not_after_s())
-            ));
-        }
-        (left < EXPIRES_SOON).then(|| {
-            let (days, date) = (left.as_secs() / 86_400, validity::date(self.not_after_s()));
-            format!(
-                "the node's certificate expires in {days} days, on {date}. {}",
-                expiry::RENEW
-            )
+        let current = self.current.load();
+        let own = current
+            .expiries
+            .iter()
+            .find(|expiry| expiry.kind == expiry::CertificateKind::Node);
+        own?.alarm(SystemTime::now())
+    }
+
+    /// Returns the earliest expiry among the node's certificate and the trusted CAs, and the most pressing warning.
+    pub fn nearest_expiry(&self) -> Option<CertificateExpiry> {
+        let (mut expiries, now) = (self.expiries(), SystemTime::now());
+        expiries.sort_by_key(|expiry| expiry.not_after);
+        Some(CertificateExpiry {
+            not_after_s: expiries.first()?.unix_s(),
+            warning: expiries.iter().find_map(|expiry| expiry.warning(now)),
         })
     }
 
-    /// Returns the earliest expiry among the node's certificate and the trusted CAs.
-    pub fn nearest_expiry(&self) -> Option<Expiry> {
-        self.current
-            .load()
-            .expiries
-            .iter()
-            .min_by_key(|expiry| expiry.not_after)
-            .cloned()
+    /// Checks that other nodes accept the certificate when this node dials them.
+    ///
+    /// # Errors
+    /// The certificate, or one of its intermediates, is only for servers.
+    pub fn check_client_use(&self) -> Result<(), Error> {
+        self.current.load().check_client_use()
+    }
+
+    /// Returns true if clients accept the certificate at `address`, which is `host:port`.
+    pub fn names_host_of(&self, address: &str) -> bool {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = host.trim_matches(['[', ']']).split('%').next().unwrap_or_default();
+        let current = self.current.load();
+        let leaf = current
+            .chain
+            .first()
+            .and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        leaf.zip(ServerName::try_from(host).ok())
+            .is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
     }
 
     /// Returns the expiry of each certificate in use.
@@ -190,7 +206,7 @@ impl Certificates {
         self.current.load().authorities.clone()
     }
 
-    /// Registers the metric `meshkit_certificate_expiry_seconds`.
+    /// Registers the metrics of the certificates.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         self.expiry_metric.register(registry);
     }
@@ -234,21 +250,17 @@ impl TlsConfigs {
         let key = || pem::private_key(&key).map_err(|problem| file_error(&tls.key_file, problem.to_string()));
         let verifier = Arc::new(NodeVerifier::new(roots.clone(), provider.clone(), own.clone()));
         // The node's own certificate must pass the checks that other nodes will apply to it.
-        verifier.verify_chain(&chain, UnixTime::now()).map_err(|error| {
-            let why = expiry::describe_error(&error)
-                .unwrap_or_else(|| format!("is not signed by any authority in {}: {error}", tls.ca_file.display()));
-            let subject = if chain.len() > 1 {
-                "a certificate of the chain"
-            } else {
-                "the certificate"
-            };
-            Error::Mismatch(format!("{}: {subject} {why}", tls.cert_file.display()))
-        })?;
+        let verified = verifier.verify_chain(&chain, UnixTime::now());
+        verified.map_err(|error| Error::Mismatch(describe_refusal(&error, "serverAuth", &chain, tls)))?;
         let leaf = chain.first().map(|leaf| leaf.to_vec()).unwrap_or_default();
         let signer = NodeKey::new(&leaf, key()?.secret_der()).map_err(|why| file_error(&tls.key_file, why))?;
         let endpoint = endpoint::settings(key()?.secret_der()).map_err(Error::Mismatch)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = clients.map_err(|error| Error::Mismatch(error.to_string()))?;
+        let client_refusal = chain.split_first().and_then(|(leaf, intermediates)| {
+            let error = clients.verify_client_cert(leaf, intermediates, UnixTime::now()).err()?;
+            Some(describe_refusal(&error, "clientAuth", &chain, tls))
+        });
         let api = server_config(&provider, &roots, chain.clone(), key()?, Purpose::Api, tls)?;
         Ok(Self {
             signer,
@@ -292,7 +304,14 @@ impl TlsConfigs {
             chain,
             expiries,
             authorities: fingerprints,
+            client_refusal,
         })
+    }
+
+    fn check_client_use(&self) -> Result<(), Error> {
+        self.client_refusal
+            .clone()
+            .map_or(Ok(()), |why| Err(Error::Mismatch(why)))
     }
 
     /// Returns true if a trusted CA signed a chain that was valid when its connection began.
@@ -312,6 +331,26 @@ impl TlsConfigs {
             Side::Dialled => self.node_verifier.verify_chain(chain, at).is_ok(),
         }
     }
+}
+
+/// Explains why other nodes refuse the own chain. `usage` is the extended key usage that they require.
+fn describe_refusal(error: &rustls::Error, usage: &str, chain: &[CertificateDer<'_>], tls: &sections::Tls) -> String {
+    let why = match error {
+        rustls::Error::InvalidCertificate(
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
+        ) => format!(
+            "lacks the extended key usage {usage}, so other nodes refuse it. A node both accepts and opens \
+             connections: issue it with serverAuth and clientAuth"
+        ),
+        _ => expiry::describe_error(error)
+            .unwrap_or_else(|| format!("is not signed by any authority in {}: {error}", tls.ca_file.display())),
+    };
+    let subject = if chain.len() > 1 {
+        "a certificate of the chain"
+    } else {
+        "the certificate"
+    };
+    format!("{}: {subject} {why}", tls.cert_file.display())
 }
 
 fn file_error(path: &Path, detail: impl Into<String>) -> Error {
@@ -350,8 +389,9 @@ fn check_own_certificate(chain: &[CertificateDer<'_>], own: &Identity, path: &Pa
         )));
     }
     let expiry = Expiry::of_node(leaf).map_err(|why| file_error(path, why))?;
-    let left = expiry.not_after.duration_since(SystemTime::now()).unwrap_or_default();
-    if !left.is_zero() && left < EXPIRES_SOON {
+    let now = SystemTime::now();
+    let left = expiry.left(now);
+    if !left.is_zero() && expiry.is_due(now) {
         tracing::warn!(file = %path.display(), days = left.as_secs() / 86_400, "the node's certificate expires soon");
     }
     Ok(expiry)

@@ -345,7 +345,7 @@ async fn removing_an_authority_withdraws_only_its_connections() {
     there
         .reload(&bundle("both", &[&old, &new], &dialling), |_| true)
         .unwrap();
-    assert_eq!(here.nearest_expiry().unwrap().kind, expiry::CertificateKind::Node);
+    assert_eq!(here.nearest_expiry().unwrap().not_after_s, here.not_after_s());
     let mut listener = listen(ListenerKind::Raft, &(here.clone(), before)).await;
     let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = TlsDial::new(there.clone(), Duration::from_secs(2));
@@ -391,7 +391,7 @@ fn expiry_metric_covers_all_certificates_in_use() {
     );
     assert!(first.iter().any(|line| line.contains("use=\"ca\"")), "{first:?}");
     let nearest = one.nearest_expiry().unwrap();
-    assert_eq!((nearest.kind, nearest.unix_s()), (expiry::CertificateKind::Node, end));
+    assert_eq!((nearest.not_after_s, nearest.warning), (end, None));
 
     // The replaced certificate's sample is removed.
     one.reload(&mesh.files("next", &node("m", "c", 1)), |_| true).unwrap();

@@ -190,7 +190,7 @@ impl Api {
             certificate_expires_at: expiry
                 .as_ref()
                 .map(|expiry| convert::time(expiry.not_after_s.saturating_mul(1_000))),
-            warnings: warnings(&status, expiry.as_ref(), self.core.clock.wall_ms())
+            warnings: warnings(&status, expiry.as_ref())
                 .into_iter()
                 .chain(self.core.facts.warnings())
                 .collect(),
@@ -242,11 +242,8 @@ fn saturating_u32(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// Days before a certificate's expiry at which the urgent and the early warning start.
-const CERTIFICATE_WARNING_DAYS: [u64; 2] = [7, 30];
-
 /// Returns the problems known to this node that need an operator's attention.
-fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>, wall_ms: u64) -> Vec<String> {
+fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>) -> Vec<String> {
     let recovering = status.recovering.then(|| {
         let node = status.node;
         let arrived = status.snapshot_received_bytes.map_or_else(String::new, |bytes| {
@@ -263,7 +260,7 @@ fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>, wall_ms: u6
     recovering
         .into_iter()
         .chain(unannounced)
-        .chain(expiry.and_then(|expiry| expiry_warning(expiry, wall_ms)))
+        .chain(expiry.and_then(|expiry| expiry.warning.clone()))
         .collect()
 }
 
@@ -279,26 +276,6 @@ fn uninitialized_reason(status: &RaftStatus) -> (String, String) {
             format!("node {node} holds no data, and no leader has reached it"),
             format!("start the other nodes of its cluster; the log of node {node} says what it waits for"),
         ),
-    }
-}
-
-/// Returns a warning if a certificate must be renewed.
-fn expiry_warning(expiry: &CertificateExpiry, wall_ms: u64) -> Option<String> {
-    let left_s = expiry.not_after_s.saturating_sub(wall_ms / 1_000);
-    let days = left_s / 86_400;
-    let [urgent, soon] = CERTIFICATE_WARNING_DAYS;
-    let (kind, fingerprint) = (expiry.kind, &expiry.fingerprint);
-    match days {
-        _ if left_s == 0 => Some(format!(
-            "the {kind} certificate {fingerprint} has expired: renew it now"
-        )),
-        days if days < urgent => Some(format!(
-            "the {kind} certificate {fingerprint} expires in {days} days: renew it now"
-        )),
-        days if days < soon => Some(format!(
-            "the {kind} certificate {fingerprint} expires in {days} days: plan to renew it"
-        )),
-        _ => None,
     }
 }
 

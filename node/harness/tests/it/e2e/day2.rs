@@ -11,6 +11,7 @@ use std::{
 };
 
 use node_harness::{Mesh, Options, Output, wait_until};
+use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use serde_json::{Value, json};
 
 use super::{
@@ -408,22 +409,104 @@ fn whole(mesh: &Mesh, node: u64, texts: &BTreeMap<String, String>) {
 
 // --- Certificates ---
 
-/// Renews a node's certificate for `days`, and makes the node reload it.
-fn renew(mesh: &mut Mesh, node: u64, days: u32) {
-    let root = mesh.info().ca.parent().unwrap().to_owned();
-    let config: toml::Table = fs::read_to_string(&mesh.node(node).unwrap().config)
-        .unwrap()
-        .parse()
-        .unwrap();
-    let file = |name: &str| config["tls"][name].as_str().unwrap().to_owned();
-    let (ca, ca_key) = (root.join("ca.crt"), root.join("ca.key"));
-    let days = days.to_string();
-    let (cert, key) = (file("cert_file"), file("key_file"));
-    let (ca, ca_key) = (ca.to_str().unwrap(), ca_key.to_str().unwrap());
-    let from = ["certs", "renew", "--ca", ca, "--ca-key", ca_key, "--days", &days];
-    let of = ["--cert", &cert, "--key", &key];
-    mesh.programs().node(from.into_iter().chain(of)).ok().unwrap();
+/// Returns the paths of a node's certificate and key.
+fn certificate_files(mesh: &Mesh, node: u64) -> [String; 2] {
+    let config = fs::read_to_string(&mesh.node(node).unwrap().config).unwrap();
+    let config: toml::Table = config.parse().unwrap();
+    ["cert_file", "key_file"].map(|name| config["tls"][name].as_str().unwrap().to_owned())
+}
+
+/// Replaces a node's certificate by one for the same key that is `age` days old and lasts `days` more.
+fn reissue(mesh: &Mesh, node: u64, age: u32, days: u32, usages: &[ExtendedKeyUsagePurpose]) {
+    let key = |file: &Path| rcgen::KeyPair::from_pem(&fs::read_to_string(file).unwrap()).unwrap();
+    let (info, [certificate, own_key]) = (mesh.info(), certificate_files(mesh, node));
+    let ca = fs::read_to_string(&info.ca).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&ca, key(&info.ca.with_extension("key"))).unwrap();
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned(), "localhost".to_owned()]).unwrap();
+    let uri = format!("spiffe://{}/cluster/{}/node/{node}", info.mesh, info.clusters[0].id);
+    params
+        .subject_alt_names
+        .push(rcgen::SanType::URI(uri.try_into().unwrap()));
+    params.extended_key_usages = usages.to_vec();
+    let (now, day) = (
+        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now_s()),
+        Duration::from_secs(86_400),
+    );
+    (params.not_before, params.not_after) = (now - age * day, now + days * day);
+    let (signed, next) = (
+        params.signed_by(&key(Path::new(&own_key)), &issuer).unwrap(),
+        format!("{certificate}.new"),
+    );
+    fs::write(&next, signed.pem()).unwrap();
+    fs::rename(next, certificate).unwrap();
+}
+
+/// Gives a node a certificate of `age` days that lasts `days` more, and makes the node reload it.
+fn renew(mesh: &mut Mesh, node: u64, age: u32, days: u32) {
+    reissue(mesh, node, age, days, &[ServerAuth, ClientAuth]);
     mesh.signal(node, rustix::process::Signal::HUP).unwrap();
+}
+
+fn mesh_of_one() -> Mesh {
+    Mesh::start(Options {
+        nodes: 1,
+        ..Options::default()
+    })
+    .unwrap()
+}
+
+#[test]
+fn short_lived_certificate_warns_only_in_the_last_quarter_of_its_life() {
+    let mut mesh = mesh_of_one();
+    let client = super::world::client(&mesh, "read");
+    for (age, days, is_due) in [(0, 1, false), (4, 3, false), (9, 2, true)] {
+        renew(&mut mesh, 1, age, days);
+        let mut status = None;
+        wait_until(SOON, "the new certificate", || {
+            status = status_of(&mesh, &client, 1);
+            let ends = status.as_ref().and_then(|status| status.certificate_expires_at);
+            ends.is_some_and(|ends| ends.seconds.unsigned_abs().abs_diff(now_s() + u64::from(days) * 86_400) < 3_600)
+        })
+        .unwrap();
+        // The alarm is read before or after the expiry, so only a later response is sure to match it.
+        let status = status_of(&mesh, &client, 1).unwrap();
+        let alarms = status.alarms.iter().any(|alarm| alarm.name == "CERTIFICATE");
+        let warns = status.warnings.iter().any(|line| line.contains("certificate"));
+        assert_eq!((alarms, warns), (is_due, is_due), "{status:?}");
+    }
+    mesh.stop().unwrap();
+}
+
+#[test]
+fn certificate_without_a_needed_usage_is_refused_by_check_reload_and_start() {
+    let mut mesh = Mesh::start(Options::default()).unwrap();
+    let config = mesh.node(1).unwrap().config.to_str().unwrap().to_owned();
+    let log = |mesh: &Mesh| fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
+    for (usage, missing) in [(ClientAuth, "usage serverAuth"), (ServerAuth, "usage clientAuth")] {
+        reissue(&mesh, 1, 0, 365, &[usage]);
+        let checked = mesh.programs().node(["--check-config", "--config", &config]);
+        let refused = checked.expect_code(2).unwrap();
+        assert!(refused.stderr.contains(missing), "{refused:?}");
+        mesh.signal(1, rustix::process::Signal::HUP).unwrap();
+        wait_until(SOON, "the refused reload", || log(&mesh).contains(missing)).unwrap();
+    }
+    mesh.kill(1).unwrap();
+    mesh.restart(1).unwrap();
+    assert_eq!(mesh.wait_for_exit(1, SOON).unwrap().unwrap().code(), Some(2));
+    mesh.stop().unwrap();
+}
+
+/// A node without other members dials none.
+#[test]
+fn single_node_starts_with_a_server_certificate_and_warns() {
+    let mut mesh = mesh_of_one();
+    mesh.kill(1).unwrap();
+    reissue(&mesh, 1, 0, 365, &[ServerAuth]);
+    mesh.restart(1).unwrap();
+    mesh.wait_ready(1, SOON).unwrap();
+    let log = fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
+    assert!(log.contains("usage clientAuth"), "{log}");
+    mesh.stop().unwrap();
 }
 
 #[test]
@@ -436,8 +519,8 @@ fn every_node_warns_of_expiring_certificates() {
     })
     .unwrap();
     let (leads, other) = (leader(&mesh), follower(&mesh));
-    renew(&mut mesh, leads, 20);
-    renew(&mut mesh, other, 3);
+    renew(&mut mesh, leads, 345, 20);
+    renew(&mut mesh, other, 362, 3);
     let client = super::world::client(&mesh, "read");
     for (node, what) in [(leads, "days: plan to renew it"), (other, "days: renew it now")] {
         wait_until(SOON, what, || {
@@ -534,9 +617,28 @@ fn node_notifies_systemd_of_readiness_watchdog_and_stop() {
     assert_eq!(told.last().unwrap(), "STOPPING=1\nSTATUS=stop requested");
 }
 
-fn unit() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/systemd/meshkit-node.service");
+fn unit_of(program: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../deploy/systemd/meshkit-{program}.service"));
     fs::read_to_string(path).unwrap()
+}
+
+fn unit() -> String {
+    unit_of("node")
+}
+
+#[test]
+fn units_outlast_a_late_address_and_leave_the_allocator_its_kernel_settings() {
+    for unit in ["node", "witness"].map(unit_of) {
+        assert!(unit.lines().any(|line| line == "StartLimitIntervalSec=0"), "{unit}");
+        assert!(!unit.lines().any(|line| line == "ProcSubset=pid"), "{unit}");
+    }
+    // The units restart a node after this exit code. The address is reserved for documentation.
+    let mut mesh = mesh_of_one();
+    mesh.kill(1).unwrap();
+    mesh.restart_with(1, &[("MESHKIT_API__LISTEN", "192.0.2.1:7401".as_ref())])
+        .unwrap();
+    assert_eq!(mesh.wait_for_exit(1, SOON).unwrap().unwrap().code(), Some(1));
+    mesh.stop().unwrap();
 }
 
 #[test]
@@ -554,7 +656,6 @@ fn unit_file_prevents_restart_after_permanent_failures() {
         "NoNewPrivileges",
         "ProtectSystem",
         "UMask",
-        "StartLimitBurst",
     ] {
         assert!(!value(key).is_empty());
     }

@@ -143,6 +143,15 @@ fn certificate_outside_its_validity_is_refused_with_date_and_cure() {
 }
 
 #[test]
+fn certificate_without_the_api_host_causes_a_warning() {
+    let lone = Lone::new();
+    lone.run_line(ISSUE_NODE, 0);
+    assert!(!lone.check(0).contains("does not name the host"));
+    lone.run_line(&ISSUE_NODE.replace("127.0.0.1", "other.example"), 0);
+    assert_mentions(&lone.check(0), &["does not name the host", "127.0.0.1:2"]);
+}
+
+#[test]
 fn wide_peer_token_comes_with_a_note() {
     let issued = Lone::new().run_line("certs token --key ca.key --mesh m --peer a --out -", 0);
     assert_mentions(&issued.stderr, &["audit trail", "--own-shards-only"]);
