@@ -1,4 +1,4 @@
-//! A program that was written against the SDK as it was released. It is never run: that it compiles is the test, so nothing
+//! A program that was written against the SDK of release 0.1.0. It is never run: that it compiles is the test, so nothing
 //! in here changes. It covers every public item: signatures, fields, variants, traits that others implement.
 //!
 //! Messages and options are made with `..Default::default()`, which the SDK's documentation asks for; enums are matched with
@@ -40,6 +40,8 @@ macro_rules! calls {
         )*
     };
 }
+
+mod second;
 
 async fn calls(client: &Client) -> Result<()> {
     calls! { client:

@@ -12,7 +12,7 @@ use crate::encodings::{golden, hex};
 
 #[test]
 fn encodings_of_regions() {
-    let (mut a, mut b) = pair_with_lease(Some("w.example:1"));
+    let (mut a, mut b) = with_lease(pair_from(World::at_level(3)), Some("w.example:1"));
     let import = ImportTail {
         tail: "t1".to_owned(),
         units: vec![applied(&mut a.clone(), register(1)).bytes.to_vec()],

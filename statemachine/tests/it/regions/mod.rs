@@ -91,7 +91,7 @@ fn name_cluster(world: &mut World, name: &str) {
         api: String::new(),
         raft: String::new(),
         version: String::new(),
-        feature_level: 3,
+        feature_level: world.state.mesh.feature_level(),
         incarnation: Incarnation::default(),
     };
     change_cluster(world, |stamp| cluster::Command::DescribeNode {
@@ -163,7 +163,10 @@ fn change_voters(world: &World) -> ChangeVoters {
 }
 
 fn pair_with_lease(address: Option<&str>) -> (World, World) {
-    let (mut a, mut b) = pair();
+    with_lease(pair(), address)
+}
+
+fn with_lease((mut a, mut b): (World, World), address: Option<&str>) -> (World, World) {
     describe(&mut a, "c1", Fencing::Lease, None);
     applied(&mut a, witness(address));
     a.run(change_voters(&a).into()).unwrap();
@@ -195,7 +198,10 @@ fn items_after(world: &World, after: Revision) -> Vec<BatchItem> {
 }
 
 fn apply_batch(world: &mut World, entries: Vec<BatchItem>) -> Vec<ApplyOutcome> {
-    match world.apply(&Entry::Batch(Batch { level: 3, entries })) {
+    match world.apply(&Entry::Batch(Batch {
+        level: statemachine::FEATURE_LEVEL,
+        entries,
+    })) {
         ApplyOutcome::Batch(answers) => answers,
         other => panic!("{other:?}"),
     }

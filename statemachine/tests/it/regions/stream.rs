@@ -81,7 +81,8 @@ fn batch_declares_the_feature_level_of_its_items() {
     for (level, entries, needed) in [(1, vec![], 3), (4, vec![], 4), (3, vec![command], 5)] {
         assert_eq!(Entry::Batch(Batch { level, entries }).level(), needed);
     }
-    let answers = apply_batch(&mut World::default(), items_after(&World::at_level(4), Revision(0)));
+    let newer = World::at_level(statemachine::FEATURE_LEVEL + 1);
+    let answers = apply_batch(&mut World::default(), items_after(&newer, Revision(0)));
     assert!(matches!(refusal(&answers), ReplicationRefused::Damaged(_)));
 }
 

@@ -123,7 +123,7 @@ pub async fn replicate(from: &World, to: &World) {
         digest: raw.digest,
     });
     let batch = Batch {
-        level: 3,
+        level: statemachine::FEATURE_LEVEL,
         entries: entries.collect(),
     };
     target.propose_batch(batch, soon()).await.unwrap();

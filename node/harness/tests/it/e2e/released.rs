@@ -1,6 +1,8 @@
-//! Today's programs read and continue from all files of the latest release. These are data directories, a backup, an
+//! Today's programs read and continue from all files of each release. These are data directories, a backup, an
 //! audit export, tokens, cursors, a shard map, configuration and keys. The release's own programs made the files
 //! (`scripts/fixtures.py`).
+
+mod regions;
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +11,7 @@ use std::{
 };
 
 use api_client::shards::{Options, ShardMap};
-use node_harness::{Cluster, DevFile, Mesh, Node, Programs, Tokens, free_addresses, wait_until};
+use node_harness::{Cluster, DevFile, Mesh, Node, Output, Programs, Tokens, free_addresses, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 use statemachine::{
@@ -18,27 +20,23 @@ use statemachine::{
     record::{Overrides, PeerSpec},
     rows::Table,
 };
-use tempfile::TempDir;
 
 use super::{
     wire::{Caller, Wire},
     world::{SOON, agreed, caller, client, verify_audit},
 };
-use crate::released::{includes, path, text, unpacked};
+use crate::released::{FIRST, LATEST, Release, for_each_release, includes};
 
 const MESH: &str = "shop";
 const CLUSTER: &str = "main";
 
-/// Unpacks the released mesh's keys, certificates and configuration, and the data of one of its states.
-fn folder(state: &str) -> TempDir {
-    let folder = tempfile::Builder::new().prefix("meshkit-test-").tempdir().unwrap();
-    for part in ["home", state] {
-        let packed = fs::File::open(path(&format!("{part}.tar.gz"))).unwrap();
-        let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(packed));
-        archive.unpack(folder.path()).unwrap();
-    }
-    folder
-}
+for_each_release!(
+    a_killed_nodes_log_replays_to_the_same_state,
+    a_stopped_nodes_directory_is_opened,
+    a_backup_is_verified_and_restored,
+    an_export_of_the_trail_is_verified,
+    configuration_files_are_read,
+);
 
 /// Returns a token that is signed with the released key.
 fn signed(folder: &Path, subject: &str, scope: &str) -> String {
@@ -51,8 +49,8 @@ fn signed(folder: &Path, subject: &str, scope: &str) -> String {
 }
 
 /// Opens the released one-node mesh with the data of `state`, on free ports. Does not start the node.
-fn released(state: &str) -> Mesh {
-    let folder = folder(state);
+fn released(release: Release, state: &str) -> Mesh {
+    let folder = release.folder(&["home", state]);
     let at = |name: &str| folder.path().join(name);
     let [api, raft] = free_addresses().unwrap();
     let places = [("API", &api), ("RAFT", &raft)]
@@ -116,10 +114,10 @@ fn history(backup: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 /// Asserts that every revision of the release's backup, including its digest, is bit-identical in this mesh.
-fn equals(mesh: &Mesh, backup: &str) {
+fn equals(release: Release, mesh: &Mesh, backup: &str) {
     mesh.mesh(["backup", "save", "today.backup"]).ok().unwrap();
     let today = history(&fs::read(mesh.scratch().join("today.backup")).unwrap());
-    let released = history(&unpacked(backup));
+    let released = history(&release.unpacked(backup));
     assert!(released.len() > 100, "{}", released.len());
     for (key, row) in &released {
         let found = today.get(key);
@@ -137,9 +135,9 @@ fn joined(path: &str, name: &str, value: &str) -> String {
 }
 
 /// Cursors and watch tokens of the release still work, and return what the release's own nodes returned.
-fn cursors_and_tokens_resume(mesh: &Mesh) {
+fn cursors_and_tokens_resume(release: Release, mesh: &Mesh) {
     let at = caller(mesh, 1, Wire::H2, "admin");
-    let positions: Value = serde_json::from_str(&text("positions.json")).unwrap();
+    let positions: Value = serde_json::from_str(&release.text("positions.json")).unwrap();
     for cursor in positions["cursors"].as_array().unwrap() {
         let path = cursor["path"].as_str().unwrap();
         let page = at.get(&joined(path, "cursor", cursor["cursor"].as_str().unwrap())).ok();
@@ -192,26 +190,25 @@ fn watched(at: &Caller, path: &str, count: usize) -> Vec<Value> {
 }
 
 /// The node was killed before it flushed any state, so today's program replays every command.
-#[test]
-fn a_killed_nodes_log_replays_to_the_same_state() {
-    let mut mesh = released("killed");
+fn a_killed_nodes_log_replays_to_the_same_state(release: Release) {
+    let mut mesh = released(release, "killed");
     start(&mut mesh);
-    equals(&mesh, "killed.backup");
-    cursors_and_tokens_resume(&mesh);
+    equals(release, &mesh, "killed.backup");
+    cursors_and_tokens_resume(release, &mesh);
     verify_audit(&mesh);
     mesh.mesh(["audit", "export", "today.jsonl"]).ok().unwrap();
     for line in ["audit verify", "audit verify --file today.jsonl"] {
         let released = mesh.run_as(Programs::RELEASED_MESH, "admin", line.split(' '));
         released.ok().unwrap();
     }
-    shard_map_resumes(&mesh);
+    shard_map_resumes(release, &mesh);
     mesh.stop().unwrap();
 }
 
 /// A router serves from its cached map before it contacts the mesh, and updates the map from its token.
-fn shard_map_resumes(mesh: &Mesh) {
+fn shard_map_resumes(release: Release, mesh: &Mesh) {
     let file = mesh.scratch().join("shards.map");
-    fs::write(&file, unpacked("shards.map")).unwrap();
+    fs::write(&file, release.unpacked("shards.map")).unwrap();
     let options = Options {
         cache: Some(file),
         ..Options::default()
@@ -228,14 +225,18 @@ fn shard_map_resumes(mesh: &Mesh) {
         let now = map.standing();
         assert!(now.confirmed && now.revision > standing.revision, "{now:?}");
         assert_eq!(now.refused_older, 0, "{now:?}");
+        // The file of the first release has no endpoints.
+        assert_eq!(
+            map.locate("kept", b"customer-17").unwrap().endpoints(),
+            ["10.0.0.1:8443"]
+        );
         map.close().await;
     });
 }
 
 /// The directory is from a graceful stop, after a quorum recovery, with a pending invitation.
-#[test]
-fn a_stopped_nodes_directory_is_opened() {
-    let mut mesh = released("stopped");
+fn a_stopped_nodes_directory_is_opened(release: Release) {
+    let mut mesh = released(release, "stopped");
     let trail = |mesh: &Mesh| {
         let files = fs::read_dir(mesh.node(1).unwrap().data.join("audit")).unwrap();
         let mut files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
@@ -248,10 +249,10 @@ fn a_stopped_nodes_directory_is_opened() {
     let written = trail(&mesh);
     assert!(written.lines().count() > 100);
     start(&mut mesh);
-    equals(&mesh, "mesh.backup");
-    cursors_and_tokens_resume(&mesh);
+    equals(release, &mesh, "mesh.backup");
+    cursors_and_tokens_resume(release, &mesh);
     let checkpoint = mesh.scratch().join("checkpoint.json");
-    fs::write(&checkpoint, unpacked("checkpoint.json")).unwrap();
+    fs::write(&checkpoint, release.unpacked("checkpoint.json")).unwrap();
     let checkpoint = checkpoint.to_str().unwrap().to_owned();
     mesh.mesh(["audit", "verify", "--checkpoint", &checkpoint])
         .ok()
@@ -267,7 +268,9 @@ fn a_stopped_nodes_directory_is_opened() {
         .ok()
         .unwrap();
     let plan = |mesh: &Mesh| caller(mesh, 1, Wire::H2, "operate").call("CreateRebalancePlan", serde_json::json!({}));
-    plan(&mesh).refused("feature_level_too_low");
+    if release.version == FIRST.version {
+        plan(&mesh).refused("feature_level_too_low");
+    }
     mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
     wait_until(SOON, "a plan for the released shards", || plan(&mesh).is_ok()).unwrap();
     let level = mesh
@@ -286,9 +289,33 @@ fn a_stopped_nodes_directory_is_opened() {
     mesh.stop().unwrap();
 }
 
+/// Asserts that today's `mesh` shows the items that the release's showed. `lists` has them by command.
+fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
+    for (line, wanted) in lists.as_object().unwrap() {
+        let found = run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
+        assert!(wanted[0].is_object(), "{line}: {wanted}");
+        assert!(includes(&found["items"], wanted), "{line}: {found}\nnot {wanted}");
+    }
+}
+
+/// The node has them only in its log. They are compared before and after the upgrade is finalized.
+#[test]
+fn plans_policies_joined_peers_and_revocations_are_kept() {
+    let mut mesh = released(LATEST, "killed");
+    start(&mut mesh);
+    let lists = serde_json::from_str(&LATEST.text("lists.json")).unwrap();
+    lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    stop(&mut mesh);
+    start(&mut mesh);
+    lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
+    verify_audit(&mesh);
+    mesh.stop().unwrap();
+}
+
 /// Restores a backup into a new cluster with `program`, and starts the cluster with that program.
-fn restored(program: &str, backup: &[u8]) -> Mesh {
-    let mut mesh = released("stopped");
+fn restored(release: Release, program: &str, backup: &[u8]) -> Mesh {
+    let mut mesh = released(release, "stopped");
     fs::write(mesh.scratch().join("mesh.backup"), backup).unwrap();
     let node = mesh.node(1).unwrap().clone();
     fs::remove_dir_all(&node.data).unwrap();
@@ -313,11 +340,10 @@ fn restored(program: &str, backup: &[u8]) -> Mesh {
     mesh
 }
 
-#[test]
-fn a_backup_is_verified_and_restored() {
-    let mesh = restored("meshkit-node", &unpacked("mesh.backup"));
+fn a_backup_is_verified_and_restored(release: Release) {
+    let mesh = restored(release, "meshkit-node", &release.unpacked("mesh.backup"));
     mesh.mesh(["backup", "verify", "mesh.backup"]).ok().unwrap();
-    equals(&mesh, "mesh.backup");
+    equals(release, &mesh, "mesh.backup");
     verify_audit(&mesh);
     mesh.stop().unwrap();
 }
@@ -326,7 +352,7 @@ fn a_backup_is_verified_and_restored() {
 #[test]
 fn a_mesh_of_level_1_is_opened_and_raised() {
     Programs::find().unwrap().check_released().unwrap();
-    let mut mesh = restored(Programs::RELEASED_NODE, &made(1, Overrides::new()));
+    let mut mesh = restored(LATEST, Programs::RELEASED_NODE, &made(1, Overrides::new()));
     let level = |mesh: &Mesh| {
         let status = mesh.mesh(["upgrade", "status", "-o", "json"]).ok().unwrap();
         status.json().unwrap()["featureLevel"].as_u64().unwrap()
@@ -352,7 +378,7 @@ fn a_mesh_of_level_1_is_opened_and_raised() {
 fn settings_of_another_release_are_kept_shown_and_reset() {
     let (limit, rule) = ("limits.retired", "approvals.peers.retire");
     let settings = [(limit, 9), (rule, 2)].map(|(name, value)| (name.to_owned(), value));
-    let mesh = restored("meshkit-node", &made(FEATURE_LEVEL, settings.into()));
+    let mesh = restored(LATEST, "meshkit-node", &made(FEATURE_LEVEL, settings.into()));
     let log = || fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
     let set = || mesh.mesh(["config", "list", "--set", "-o", "json"]).ok().unwrap();
     let listed = set();
@@ -437,11 +463,10 @@ fn made(feature_level: u32, settings: Overrides) -> Vec<u8> {
     backup
 }
 
-#[test]
-fn an_export_of_the_trail_is_verified() {
-    let mesh = released("stopped");
+fn an_export_of_the_trail_is_verified(release: Release) {
+    let mesh = released(release, "stopped");
     for name in ["trail.jsonl", "checkpoint.json"] {
-        fs::write(mesh.scratch().join(name), unpacked(name)).unwrap();
+        fs::write(mesh.scratch().join(name), release.unpacked(name)).unwrap();
     }
     // The mesh does not run: the file, the CA and the kept checkpoint are enough.
     let verify = [
@@ -457,9 +482,8 @@ fn an_export_of_the_trail_is_verified() {
 }
 
 /// Reads the release's context file and its default node configuration, which lists every key.
-#[test]
-fn configuration_files_are_read() {
-    let mut mesh = released("stopped");
+fn configuration_files_are_read(release: Release) {
+    let mut mesh = released(release, "stopped");
     start(&mut mesh);
     let home = mesh.scratch().to_owned();
     let programs = mesh.programs().clone();
@@ -467,14 +491,17 @@ fn configuration_files_are_read() {
     let api = mesh.node(1).unwrap().api.clone();
     let context = home.join("context.toml");
     let environment = [("MESH_CONTEXT", context.as_os_str()), ("MESH_ENDPOINTS", api.as_ref())];
-    programs.run("mesh", ["status"], &environment, &home).ok().unwrap();
+    programs
+        .run("mesh", ["peers", "list"], &environment, &home)
+        .ok()
+        .unwrap();
     programs
         .run("mesh", ["context", "show"], &environment, &home)
         .ok()
         .unwrap();
 
     let config = home.join("all.toml");
-    fs::write(&config, text("node.default.toml")).unwrap();
+    fs::write(&config, release.text("node.default.toml")).unwrap();
     let files = [
         ("CA_FILE", "ca.crt"),
         ("CERT_FILE", "node-1/node.crt"),

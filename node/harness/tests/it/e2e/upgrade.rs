@@ -31,13 +31,13 @@ use super::{
         verify_audit, wait,
     },
 };
-use crate::released::includes;
+use crate::released::{LATEST, includes};
 
 const RUNBOOK: &str = "../../docs/runbooks/upgrade-a-cluster.md";
 
 /// The version of the latest release, and the highest feature level that it supports.
-const OLD: &str = "0.2.0";
-const OLD_LEVEL: u32 = 3;
+const OLD: &str = LATEST.version;
+const OLD_LEVEL: u32 = LATEST.level;
 
 /// Today's version, and the level that its nodes raise a mesh to.
 const NEW: &str = env!("CARGO_PKG_VERSION");

@@ -1,4 +1,4 @@
-//! Today's contract contains the released one, so programs, scripts and files for the release keep working. Additions
+//! Today's contract contains each released one, so programs, scripts and files for a release keep working. Additions
 //! are allowed. Each test compares the release's own description with today's, which other tests check against the
 //! programs.
 
@@ -6,9 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::{Cardinality, DescriptorPool, FieldDescriptor, Kind};
 use serde_json::Value;
-use statemachine::record::definition;
+use statemachine::record::{Config, definition};
 
-use super::{text, today, unpacked};
+use super::{FIRST, Release, for_each_release, today};
+
+for_each_release!(
+    protobuf_contains_the_released_one,
+    openapi_contains_the_released_one,
+    settings_contain_the_released_ones,
+    error_codes_contain_the_released_ones,
+    commands_and_flags_contain_the_released_ones,
+    configuration_keys_contain_the_released_ones,
+);
 
 /// Fails with all incompatibilities at once.
 #[track_caller]
@@ -88,9 +97,8 @@ fn shown(field: &FieldDescriptor) -> String {
     format!("{name} ({json}) = {number}: {repeated}{kind}{group}")
 }
 
-#[test]
-fn protobuf_contains_the_released_one() {
-    let released = DescriptorPool::decode(&unpacked("descriptors.bin")[..]).unwrap();
+fn protobuf_contains_the_released_one(release: Release) {
+    let released = DescriptorPool::decode(&release.unpacked("descriptors.bin")[..]).unwrap();
     contains(&protobuf(proto::pool()), &protobuf(&released));
 }
 
@@ -137,20 +145,21 @@ fn narrower(today: &Value, released: &Value, place: &str, broken: &mut Vec<Strin
     }
 }
 
-#[test]
-fn openapi_contains_the_released_one() {
-    let released: Value = serde_json::from_slice(&unpacked("openapi.json")).unwrap();
+fn openapi_contains_the_released_one(release: Release) {
+    let released: Value = serde_json::from_slice(&release.unpacked("openapi.json")).unwrap();
     let today: Value = serde_json::from_str(&today("api/server/tests/golden/openapi.json")).unwrap();
     assert!(released["paths"].as_object().unwrap().len() > 50);
     let mut broken = Vec::new();
     narrower(&today, &released, "", &mut broken);
-    // These parts of the released document broke generated clients. Correcting them did not change what a node accepts.
+    // These parts of the first release's document broke generated clients. Correcting them did not change what a node accepts.
     let corrected = [
         "/components/parameters/Mesh-Route/schema/default ",
         "/components/schemas/google.protobuf.",
         "/paths//meshkit/config/patch/requestBody/content/application/json/schema/properties/settings/additionalProperties/$ref ",
     ];
-    broken.retain(|difference| !corrected.iter().any(|place| difference.starts_with(place)));
+    if release.version == FIRST.version {
+        broken.retain(|difference| !corrected.iter().any(|place| difference.starts_with(place)));
+    }
     nothing(broken);
 }
 
@@ -177,13 +186,13 @@ fn a_narrower_openapi_is_noticed() {
 }
 
 /// Settings of the mesh, as the released `mesh config list -o json` shows them.
-#[test]
-fn settings_contain_the_released_ones() {
-    let released: Value = serde_json::from_slice(&unpacked("settings.json")).unwrap();
+fn settings_contain_the_released_ones(release: Release) {
+    let released: Value = serde_json::from_slice(&release.unpacked("settings.json")).unwrap();
     let released = released["items"].as_array().unwrap();
     assert!(released.len() > 40, "{}", released.len());
     let mut broken = Vec::new();
-    for setting in released {
+    // The witness's address is listed with the settings, but it is text and has no definition.
+    for setting in released.iter().filter(|setting| setting["name"] != Config::WITNESS) {
         let (name, number) = (setting["name"].as_str().unwrap(), |key: &str| {
             setting[key].as_u64().unwrap()
         });
@@ -209,12 +218,11 @@ fn settings_contain_the_released_ones() {
 }
 
 /// Error codes with their statuses and exit codes: scripts and clients branch on them.
-#[test]
-fn error_codes_contain_the_released_ones() {
+fn error_codes_contain_the_released_ones(release: Release) {
     let lines = |text: String| text.lines().map(str::to_owned).collect();
     contains(
         &lines(today("api/server/tests/golden/error_codes.txt")),
-        &lines(text("error_codes.txt")),
+        &lines(release.text("error_codes.txt")),
     );
 }
 
@@ -258,9 +266,8 @@ fn required(help: &str) -> BTreeMap<String, String> {
     required
 }
 
-#[test]
-fn commands_and_flags_contain_the_released_ones() {
-    let (today, released) = (today("cli/tests/golden/help.txt"), text("help.txt"));
+fn commands_and_flags_contain_the_released_ones(release: Release) {
+    let (today, released) = (today("cli/tests/golden/help.txt"), release.text("help.txt"));
     contains(&flags(&today), &flags(&released));
     let (today, released) = (required(&today), required(&released));
     assert_eq!(released["mesh peers label"], "mesh peers label <ID>");
@@ -302,12 +309,11 @@ fn keys(text: &str) -> BTreeMap<String, (bool, Option<(u64, u64)>)> {
     keys
 }
 
-#[test]
-fn configuration_keys_contain_the_released_ones() {
+fn configuration_keys_contain_the_released_ones(release: Release) {
     let today = keys(&today(
         "node/src/config/snapshots/meshkit_node__config__tests__print_default.snap",
     ));
-    let released = keys(&text("node.default.toml"));
+    let released = keys(&release.text("node.default.toml"));
     assert!(released.len() > 100, "{released:?}");
     assert_eq!(released["raft.heartbeat_interval_ms"], (false, Some((10, 10_000))));
     assert_eq!(released["mesh.members.raft"], (true, Some((3, 261))));

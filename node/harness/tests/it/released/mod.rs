@@ -1,4 +1,4 @@
-//! The contract of the latest release, as its own programs wrote it. `scripts/fixtures.py` made the files in
+//! The contract of each release, as its own programs wrote it. `scripts/fixtures.py` made the files in
 //! `tests/released/<version>`, and they never change.
 
 mod contract;
@@ -6,31 +6,79 @@ mod contract;
 use std::{collections::BTreeSet, fs, io::Read as _, path::PathBuf, process::Command};
 
 use serde_json::Value;
+use tempfile::TempDir;
 
-/// The latest release.
-pub const VERSION: &str = "0.1.0";
-
-/// Returns the path of a file of the release.
-pub fn path(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/released")
-        .join(VERSION)
-        .join(name)
+/// A release, and its files.
+#[derive(Debug, Clone, Copy)]
+pub struct Release {
+    pub version: &'static str,
+    /// The highest feature level that it supports.
+    pub level: u32,
 }
 
-/// Returns the content of the compressed file `<name>.gz`.
-pub fn unpacked(name: &str) -> Vec<u8> {
-    let packed = fs::read(path(&format!("{name}.gz"))).unwrap();
-    let mut bytes = Vec::new();
-    flate2::read::GzDecoder::new(&packed[..])
-        .read_to_end(&mut bytes)
-        .unwrap();
-    bytes
-}
+pub const FIRST: Release = Release {
+    version: "0.1.0",
+    level: 2,
+};
 
-/// Returns the text of a compressed file of the release.
-pub fn text(name: &str) -> String {
-    String::from_utf8(unpacked(name)).unwrap()
+/// The release whose programs `scripts/released.sh` builds.
+pub const LATEST: Release = Release {
+    version: "0.2.0",
+    level: 3,
+};
+
+/// Defines one test per release for each of these functions, which take a [`Release`].
+macro_rules! for_each_release {
+    ($($test:ident),* $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn release_0_1_0() {
+                super::$test($crate::released::FIRST);
+            }
+
+            #[test]
+            fn release_0_2_0() {
+                super::$test($crate::released::LATEST);
+            }
+        }
+    )*};
+}
+pub(crate) use for_each_release;
+
+impl Release {
+    /// Returns the path of a file of the release.
+    pub fn path(self, name: &str) -> PathBuf {
+        PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/released")
+            .join(self.version)
+            .join(name)
+    }
+
+    /// Returns the content of the compressed file `<name>.gz`.
+    pub fn unpacked(self, name: &str) -> Vec<u8> {
+        let packed = fs::read(self.path(&format!("{name}.gz"))).unwrap();
+        let mut bytes = Vec::new();
+        flate2::read::GzDecoder::new(&packed[..])
+            .read_to_end(&mut bytes)
+            .unwrap();
+        bytes
+    }
+
+    /// Returns the text of a compressed file of the release.
+    pub fn text(self, name: &str) -> String {
+        String::from_utf8(self.unpacked(name)).unwrap()
+    }
+
+    /// Unpacks the archives `<name>.tar.gz` into a new folder.
+    pub fn folder(self, archives: &[&str]) -> TempDir {
+        let folder = tempfile::Builder::new().prefix("meshkit-test-").tempdir().unwrap();
+        for name in archives {
+            let packed = fs::File::open(self.path(&format!("{name}.tar.gz"))).unwrap();
+            let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(packed));
+            archive.unpack(folder.path()).unwrap();
+        }
+        folder
+    }
 }
 
 /// Returns true if `found` contains all of `wanted`, which is JSON from the release. Tokens are opaque and not
@@ -63,9 +111,10 @@ fn today(name: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-#[test]
-fn released_files_are_unchanged_and_complete() {
-    let folder = path("");
+for_each_release!(released_files_are_unchanged_and_complete);
+
+fn released_files_are_unchanged_and_complete(release: Release) {
+    let folder = release.path("");
     let sums = fs::read_to_string(folder.join("SHA256SUMS")).unwrap();
     let listed: BTreeSet<&str> = sums.lines().map(|line| line.split_once("  ").unwrap().1).collect();
     let files = fs::read_dir(&folder).unwrap();
