@@ -354,6 +354,9 @@ fn ask(mesh: &Mesh, line: &str) -> Value {
 fn leader_keeps_leading_until_its_removal_is_approved_and_repeated_under_the_same_key() {
     let mesh = start(stable_leader_with(&[]));
     rule(&mesh, "approvals.members.remove", "admin");
+    // A node that has only just started cannot lead yet.
+    let can_transfer = || mesh.mesh(["leader", "transfer", "--dry-run"]).success();
+    wait_until(SOON, "a possible successor", can_transfer).unwrap();
     let before = leader(&mesh);
     let remove = format!("members remove {before} --reason worn --idempotency-key k1 --yes");
     let asked = ask(&mesh, &remove);
