@@ -26,7 +26,7 @@ async fn serving_member() -> (FakeMesh, Member) {
 #[tokio::test(start_paused = true)]
 async fn every_stop_waits_for_held_claims_and_grants_no_new_one() {
     let disabled = v1::Shard {
-        status: v1::shard::Status::Disabled.into(),
+        status: Status::Disabled.into(),
         ..shard("a", 1)
     };
     for (change, log) in [
