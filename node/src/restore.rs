@@ -62,13 +62,18 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
             config.mesh.cluster
         )));
     }
-    check_is_first_member(config)?;
     let backup = verify_backup(&options.backup)?;
     let origin = local_origin(config, &options.reason, &options.ticket)?;
     check_matches_config(&backup, config)?;
     let is_fenced = backup.state.mesh.is_replicated();
     let floor = options.floor.choose(&backup.state.mesh, is_fenced)?;
     print_plan(&backup.contents, config, is_fenced, floor);
+    if config.mesh.members.0.len() > 1 {
+        println!(
+            "WARNING: restore exactly one node, and start the others with empty data directories. Nodes that are \
+             restored separately get different histories and epochs."
+        );
+    }
     // The state is rebuilt from the stores, so drop this copy to save memory.
     let contents = backup.contents;
     drop(backup.state);
@@ -234,18 +239,6 @@ fn verify_backup(file: &Path) -> Result<VerifiedBackup, Failure> {
     })?;
     let end = end.ok_or_else(|| usage_error("the backup is truncated: its end marker is missing"))?;
     check.finish(end).map_err(|error| error_at(last, &error))
-}
-
-/// Admits one node of a cluster. Nodes that were restored separately would each have their own timeline and epoch.
-fn check_is_first_member(config: &Config) -> Result<(), Failure> {
-    match config.mesh.members.0.iter().map(|member| member.id).min() {
-        Some(first) if first < config.node.id => Err(usage_error(format!(
-            "cannot restore on node {}: only the first member, node {first}, is restored. Start this node with an empty \
-             data directory; it gets the state from node {first}",
-            config.node.id
-        ))),
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// Checks that the backup matches this configuration.

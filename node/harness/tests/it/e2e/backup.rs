@@ -561,7 +561,8 @@ fn unfit_backups_are_refused(mesh: &Mesh, restored: &Restored) {
     );
     refused(restore(&config, "nowhere.backup", confirm), 2, "nowhere.backup");
     let second = format!("{}/node-2/node.toml", restored.name);
-    refused(restore(&second, "mesh.backup", confirm), 2, "only the first member");
+    let plan = restore(&second, "mesh.backup", "");
+    assert!(plan.stdout.contains("restore exactly one node"), "{plan:?}");
     let good = fs::read(dev(mesh).join("mesh.backup")).unwrap();
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
