@@ -16,6 +16,8 @@ use super::{
 
 /// Longer than a lease, the promises and a freeze, so that the advice has stopped changing.
 const STEADY: Duration = Duration::from_secs(16);
+/// The time after an outage in which a peer may still report it, which fails the next pre-flight.
+const LATE_REPORTS: Duration = Duration::from_secs(8);
 /// Each seed plays one in this many pairs of a step and an outage. It shares no factor with the number of outages.
 const STRIDE: usize = 3;
 
@@ -68,6 +70,7 @@ pub(super) fn play(world: &mut World, seed: u64) -> Result {
         world.log_line(format!("case begins: {name}"));
         let played = world.follow_advice_in(step, outage).and_then(|()| world.settle());
         played.map_err(|error| format!("{name}: {error}"))?;
+        world.advance(LATE_REPORTS)?;
     }
     Ok(())
 }
