@@ -187,13 +187,15 @@ async fn other_mesh_wrong_sender_and_damage_are_refused() {
 async fn probe_reply_and_stored_state_keep_their_encoding() {
     let (machine, witness) = informed_witness().await;
     let request = probe("b", 7, SEIZE);
-    let reply = witness.exchange(&id("b"), request.clone()).await;
+    let mut reply = Frame::<Response>::decode(&witness.exchange(&id("b"), request.clone()).await).unwrap();
+    // The golden reply is from a witness of level 3.
+    assert_eq!(std::mem::replace(&mut reply.header.level, 3), FEATURE_LEVEL);
     let stored = machine.file.lock().clone().unwrap();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let found = format!(
         "probe {}\nreply {}\nstate {}\n",
         hex(&request),
-        hex(&reply),
+        hex(&reply.encode()),
         hex(&stored)
     );
     assert_eq!(found, include_str!("golden.txt"));
