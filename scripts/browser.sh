@@ -20,4 +20,4 @@ if [[ ! -x /usr/bin/chromium ]]; then
 fi
 command -v openssl >/dev/null || die "cannot find openssl (Debian: apt-get install openssl)"
 build_workspace
-cargo test --locked --release --workspace --test it -- e2e::browser:: --nocapture
+cargo test --locked --workspace --test it -- e2e::browser:: --nocapture

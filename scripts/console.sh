@@ -6,7 +6,7 @@
 #   - scripts/console.sh test [ARG...]  runs the browser tests; the arguments go to Playwright
 #   - scripts/console.sh bench          measures the figures of docs/console.md
 #
-# test and bench need /usr/bin/chromium, and the built programs in MESHKIT_BIN (target/release).
+# test and bench need /usr/bin/chromium, and the built programs in MESHKIT_BIN (target/debug).
 set -euo pipefail
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
 cache=${MESHKIT_CACHE:-$HOME/.cache/meshkit}

@@ -19,5 +19,5 @@ fi
 # shellcheck source=scripts/setup.sh
 . "$here/setup.sh"
 cd "$ROOT"
-MESHKIT_FUZZ_INPUTS=$inputs MESHKIT_FUZZ_SEED=$seed cargo test --locked --release --workspace --lib --test it -- \
+MESHKIT_FUZZ_INPUTS=$inputs MESHKIT_FUZZ_SEED=$seed cargo test --locked --workspace --lib --test it -- \
     --nocapture fuzz::decoders_survive_whatever_comes

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Puts the programs of the latest release where the upgrade tests find them: target/release/released/{meshkit-node,mesh}.
+# Puts the programs of the latest release where the upgrade tests find them: target/debug/released/{meshkit-node,mesh}.
 #
 # Builds them once from that release's commit, and keeps them in $MESHKIT_CACHE. Later runs only create a link. Run it
 # after cargo build, as ./check does, so that it reuses the external crates. Exits with 3 if the commit is unavailable.
@@ -32,7 +32,7 @@ fetch_commit() {
 # Compiles the release in a temporary folder. Its workspace crates are optimised less, which halves the build time. No
 # test measures its speed.
 build() {
-    local sources=$1 options=(--locked --release --workspace) program member
+    local sources=$1 options=(--locked --workspace) program member
     git -C "$ROOT" archive "$commit" | tar -x -C "$sources" || return 1
     # With other build settings, cargo would compile the shared external crates again, and then once more for this tree.
     cp "$ROOT/.cargo/config.toml" "$sources/.cargo/"
@@ -47,7 +47,7 @@ build() {
         cargo build "${options[@]}") || return 1
     mkdir "$sources/kept"
     for program in "${programs[@]}"; do
-        strip --strip-debug -o "$sources/kept/$program" "$sources/target/release/$program" || return 1
+        strip --strip-debug -o "$sources/kept/$program" "$sources/target/debug/$program" || return 1
     done
 }
 
@@ -65,5 +65,5 @@ The upgrade tests run its programs. Fetch it (git fetch --unshallow), or put its
     # Another run may have finished first.
     mv -T "$sources/kept" "$kept" 2>/dev/null || [[ -d $kept ]] || die "could not keep the programs in $kept"
 fi
-mkdir -p "$TARGET_DIR/release"
-ln -sfn "$kept" "$TARGET_DIR/release/released"
+mkdir -p "$TARGET_DIR/debug"
+ln -sfn "$kept" "$TARGET_DIR/debug/released"

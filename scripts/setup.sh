@@ -231,31 +231,31 @@ cargo_build() {
 
 # Builds the workspace in the one shared profile, so that RocksDB is compiled once.
 build_workspace() {
-    if [[ ! -x $TARGET_DIR/release/meshkit-node ]]; then
+    if [[ ! -x $TARGET_DIR/debug/meshkit-node ]]; then
         if [[ -n ${ROCKSDB_LIB_DIR:-} ]]; then
             say "first build of this tree, with the RocksDB kept in $ROCKSDB_LIB_DIR: 5-10 minutes on two cores"
         else
             say "the first build takes 15-30 minutes on two cores, a third of it RocksDB (C++); later builds take seconds to minutes"
         fi
     fi
-    cargo_build --release --workspace || return 1
+    cargo_build --workspace || return 1
     keep_rocksdb
     if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
         # Relinks against the cached library now instead of during the next command. This takes about a minute.
         setup_rocksdb
         write_local_config
-        [[ -z ${ROCKSDB_LIB_DIR:-} ]] || (cd "$ROOT" && cargo build --locked --release --workspace) || return 1
+        [[ -z ${ROCKSDB_LIB_DIR:-} ]] || (cd "$ROOT" && cargo build --locked --workspace) || return 1
     fi
 }
 
 # Checks the free space first, because a full disk causes misleading errors in the middle of a build.
 check_space() {
     local folder=$TARGET_DIR free needed=3
-    [[ -d $TARGET_DIR/release ]] || needed=12
+    [[ -d $TARGET_DIR/debug ]] || needed=12
     while [[ ! -d $folder ]]; do folder=$(dirname "$folder"); done
     free=$(($(df -Pk "$folder" | awk 'NR == 2 { print $4 }') / 1048576))
     [[ $free -ge $needed ]] || die "$free GB are free in $folder; a build needs $needed GB. Make room, or set CARGO_TARGET_DIR \
-to a folder on a larger disk. (You can delete $TARGET_DIR/release/incremental at any time.)"
+to a folder on a larger disk. (You can delete $TARGET_DIR/debug/incremental at any time.)"
 }
 
 leave_local_config=''
@@ -270,5 +270,5 @@ setup_libclang
 setup_rocksdb
 write_local_config
 if [[ ${BASH_SOURCE[0]} == "$0" ]]; then
-    say "cargo is ready: cargo build --release --workspace (the tree has one profile, release)"
+    say "cargo is ready: cargo build --workspace"
 fi

@@ -20,7 +20,7 @@ build_workspace
 scripts/released.sh
 
 # Builds the test programs once and runs them directly, because cargo would check the whole tree each time.
-mapfile -t built < <(cargo test --locked --release --workspace --no-run --message-format=json 2>/dev/null |
+mapfile -t built < <(cargo test --locked --workspace --no-run --message-format=json 2>/dev/null |
     sed -n 's/.*"reason":"compiler-artifact".*"src_path":"\([^"]*\)".*"executable":"\([^"]*\)".*/\1 \2/p')
 binary() {
     local pair

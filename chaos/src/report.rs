@@ -65,7 +65,7 @@ pub fn write(out: &mut impl Write, result: &RunResult, trace: bool) -> io::Resul
     if failed {
         writeln!(
             out,
-            "replay: cargo run --release --bin meshkit-chaos -- run --seed {seed}{} --trace",
+            "replay: cargo run --bin meshkit-chaos -- run --seed {seed}{} --trace",
             plant_flag(result.options.plant)
         )?;
     }

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[3]
-PROGRAMS = Path(os.environ.get("MESHKIT_BIN", ROOT / "target/release")).absolute()
+PROGRAMS = Path(os.environ.get("MESHKIT_BIN", ROOT / "target/debug")).absolute()
 PATIENCE = 90.0
 
 

@@ -215,7 +215,7 @@ impl Outcome {
             let command = self.options.command();
             writeln!(
                 out,
-                "replay: cargo run --release --bin meshkit-chaos -- {command} --seed {seed} --trace"
+                "replay: cargo run --bin meshkit-chaos -- {command} --seed {seed} --trace"
             )?;
         }
         Ok(())

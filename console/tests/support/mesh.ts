@@ -12,7 +12,7 @@ import { expect } from "@playwright/test";
 import type { Path, Result } from "../../src/api/types";
 
 const run = promisify(execFile);
-const BIN = process.env.MESHKIT_BIN ?? "../target/release";
+const BIN = process.env.MESHKIT_BIN ?? "../target/debug";
 const HEARTBEAT_MS = 500;
 
 export type Role = "read" | "observe" | "operate" | "admin" | "admin2";

@@ -36,7 +36,7 @@ impl Programs {
             let path = found.path(program);
             if !path.is_file() {
                 return Err(Error::new(format!(
-                    "{} is missing. These tests drive built programs: run `cargo build --release --workspace` \
+                    "{} is missing. These tests drive built programs: run `cargo build --workspace` \
                      first, or name their directory in MESHKIT_BIN_DIR",
                     path.display()
                 )));

@@ -56,7 +56,7 @@ impl Outcome {
             let arguments = format!("rebalance --seed {seed} --shards {shards}{}", plant_flag(plant));
             writeln!(
                 out,
-                "replay: cargo run --release --bin meshkit-chaos -- {arguments} --trace"
+                "replay: cargo run --bin meshkit-chaos -- {arguments} --trace"
             )?;
         }
         Ok(())
