@@ -19,5 +19,5 @@ if [[ ! -x /usr/bin/chromium ]]; then
         die "Chromium could not be installed"
 fi
 command -v openssl >/dev/null || die "cannot find openssl (Debian: apt-get install openssl)"
-build_workspace
+build_programs
 cargo test --locked --workspace --test it -- e2e::browser:: --nocapture

@@ -43,13 +43,11 @@ build_node() {
 
 step_clients() {
     cargo_build --profile dist -p meshkit-cli -p meshkit-bench
-    keep_rocksdb
     install -D -t "$out" "$TARGET_DIR"/dist/{mesh,meshkit-bench}
 }
 
 step_instrument() {
     build_node "$work" -Cprofile-generate
-    keep_rocksdb
 }
 
 step_train() {

@@ -19,6 +19,6 @@ done
 # shellcheck source=scripts/setup.sh
 . "$here/setup.sh"
 cd "$ROOT"
-build_workspace
+cargo_build --release --workspace
 MESHKIT_FLEET=$peers,$shards,$watchers cargo test --locked --release --workspace --test it -- \
     --exact e2e::fleet::a_rolling_restart_leaves_every_watcher_with_the_exact_map --nocapture

@@ -9,7 +9,7 @@
 # ROCKSDB_LIB_DIR and ROCKSDB_STATIC. It also writes them to .cargo/local.toml, which .cargo/config.toml includes. Plain
 # cargo must see them too, because any change makes it rebuild RocksDB.
 #
-# It defines for other scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_workspace, cargo_build, pip_tool, say, die.
+# It defines for other scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_programs, cargo_build, pip_tool, say, die.
 
 ROOT=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 MESHKIT_CACHE=${MESHKIT_CACHE:-$HOME/.cache/meshkit}
@@ -205,47 +205,32 @@ write_local_config() {
     [[ -f $file && $(<"$file")$'\n' == "$text" ]] || printf '%s' "$text" >"$file"
 }
 
-# Copies the compiled library into the cache for later builds.
+# Compiles RocksDB alone and keeps it in the cache, so that nothing else is compiled before its settings are final.
 keep_rocksdb() {
     local key library tmp
-    [[ -z ${ROCKSDB_LIB_DIR:-} ]] || return 0
-    key=$(rocksdb_key) && library=$(rocksdb_built_here "$key") || return 0
-    [[ ! -e $MESHKIT_CACHE/$key ]] || return 0
-    mkdir -p "$MESHKIT_CACHE" && tmp=$(mktemp -d "$MESHKIT_CACHE/.rocksdb.XXXXXX") || return 0
-    if cp "$library" "$tmp/" && chmod 755 "$tmp" && mv -T "$tmp" "$MESHKIT_CACHE/$key"; then
-        say "kept the compiled RocksDB in $MESHKIT_CACHE/$key: no later build on this machine compiles it"
-    else
-        rm -rf "$tmp"
-    fi
+    [[ -z ${ROCKSDB_LIB_DIR:-}${ROCKSDB_COMPILE:-} ]] && key=$(rocksdb_key) || return 0
+    say "compiling RocksDB (C++), once on this machine: about 5 minutes on two cores"
+    # Only RocksDB's build reads this spelling of CXX. With plain CXX, aws-lc and its dependants would be built twice.
+    (cd "$ROOT" && env "MESHKIT_CXX=${CXX:-c++}" "CXX_$(rustc --print host-tuple)=$ROOT/scripts/unity-cxx.sh" \
+        cargo build --locked -p librocksdb-sys) || return 1
+    library=$(rocksdb_built_here "$key") || die "cannot find the compiled librocksdb.a in $TARGET_DIR/debug/build"
+    mkdir -p "$MESHKIT_CACHE" && tmp=$(mktemp -d "$MESHKIT_CACHE/.rocksdb.XXXXXX") || return 1
+    # Another run may have finished first.
+    { cp "$library" "$tmp/" && chmod 755 "$tmp" && mv -T "$tmp" "$MESHKIT_CACHE/$key"; } || rm -rf "$tmp"
+    setup_rocksdb
+    write_local_config
 }
 
-# cargo_build ARGUMENT...: runs cargo build. If no RocksDB is kept, it is compiled in large units, which is faster.
+# cargo_build ARGUMENT...: runs cargo build with the cached RocksDB.
 cargo_build() {
-    local cargo=(cargo)
-    if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
-        # Only RocksDB's build reads this spelling of CXX. With plain CXX, aws-lc and its dependants would be built twice.
-        cargo=(env "MESHKIT_CXX=${CXX:-c++}" "CXX_$(cd "$ROOT" && rustc --print host-tuple)=$ROOT/scripts/unity-cxx.sh" cargo)
-    fi
-    (cd "$ROOT" && "${cargo[@]}" build --locked "$@")
+    keep_rocksdb && (cd "$ROOT" && cargo build --locked "$@")
 }
 
-# Builds the workspace in the one shared profile, so that RocksDB is compiled once.
-build_workspace() {
-    if [[ ! -x $TARGET_DIR/debug/meshkit-node ]]; then
-        if [[ -n ${ROCKSDB_LIB_DIR:-} ]]; then
-            say "first build of this tree, with the RocksDB kept in $ROCKSDB_LIB_DIR: 5-10 minutes on two cores"
-        else
-            say "the first build takes 15-30 minutes on two cores, a third of it RocksDB (C++); later builds take seconds to minutes"
-        fi
-    fi
-    cargo_build --workspace || return 1
-    keep_rocksdb
-    if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
-        # Relinks against the cached library now instead of during the next command. This takes about a minute.
-        setup_rocksdb
-        write_local_config
-        [[ -z ${ROCKSDB_LIB_DIR:-} ]] || (cd "$ROOT" && cargo build --locked --workspace) || return 1
-    fi
+# build_programs [NAME...]: builds these programs, or all. --workspace gives external crates the same features in both
+# cases, so that none is compiled twice.
+build_programs() {
+    [[ -x $TARGET_DIR/debug/meshkit-node ]] || say "this is the tree's first build: docs/build-times.md says how long it takes"
+    cargo_build --workspace "${@/#/--bin=}"
 }
 
 # Checks the free space first, because a full disk causes misleading errors in the middle of a build.

@@ -16,7 +16,7 @@ fi
 # shellcheck source=scripts/setup.sh
 . "$here/setup.sh"
 cd "$ROOT"
-build_workspace
+build_programs
 scripts/released.sh
 
 # Builds the test programs once and runs them directly, because cargo would check the whole tree each time.
