@@ -1,0 +1,177 @@
+# The chapters of the guided tour. ./demo sources this file, and provides the functions that start and stop a mesh.
+# shellcheck shell=bash disable=SC2154 # ./demo sets the variables.
+
+hot_fleet=(--peers 6 --shards 60 --load hot-peer)
+
+# Prints the arguments as one would type them.
+typed() {
+    local arg line=''
+    for arg in "$@"; do
+        [[ $arg =~ ^[A-Za-z0-9_./:=@,-]+$ ]] || arg="'$arg'"
+        line+=" $arg"
+    done
+    printf '%s%s%s\n' "$dim\$" "$line" "$plain"
+}
+
+# Prints a command, then runs it.
+show() {
+    typed "$@"
+    "$@" || fail "the command failed (exit code $?)"
+}
+
+# show_at ENDPOINT COMMAND...: prints a command, then runs it against one node.
+show_at() {
+    local endpoint=$1
+    shift
+    typed "MESH_ENDPOINTS=$endpoint" "$@"
+    MESH_ENDPOINTS=$endpoint "$@" || fail "the command failed (exit code $?)"
+}
+
+now_ms() { date +%s%3N; }
+
+# Prints the load of the fleet's hot peer in percent of its fair share, from its latest heartbeat.
+hot_percent() {
+    mesh shards rebalance explain peer-0001 -o json | sed -nE 's/.*"percent": ([0-9]+).*/\1/p'
+}
+
+tour_rebalancer() {
+    local before after deadline
+    chapter "Six simulated peers serve ten shards each and report their load. One carries twice its share"
+    deadline=$((SECONDS + 30))
+    until before=$(hot_percent) && [[ $before -gt 120 ]]; do
+        [[ $SECONDS -lt $deadline ]] || fail "peer-0001 should be hot, and is at $before% of its share."
+        sleep 0.5
+    done
+    show mesh presence list
+    chapter "The rebalancer waits before it proposes a plan, and says why"
+    show mesh shards rebalance explain peer-0001
+    chapter "Ask for a plan now: every move has a reason, and only the listed moves run"
+    show mesh shards rebalance plan --reason 'peer-0001 is hot' --ticket OPS-16 --yes --wait --timeout 60s
+    deadline=$((SECONDS + 30))
+    until after=$(hot_percent) && [[ -n $after && $after -le 110 ]]; do
+        [[ $SECONDS -lt $deadline ]] || fail "peer-0001 is still at $after% of its share."
+        sleep 0.5
+    done
+    chapter "peer-0001 went from $before% to $after% of its share"
+    show mesh shards rebalance explain
+    tell "The tour continues with an empty mesh. To try the rebalancer yourself:"
+    tell "  $TARGET_DIR/debug/meshkit-node dev --fresh ${hot_fleet[*]}"
+}
+
+# The client is configured with the first region only. It learns the second from the mesh.
+tour_regions() {
+    local pid killed deadline
+    export MESH_CONTEXT=$data_dir/dev-1/context.toml
+    pid=$(node_field 1 pid)
+    chapter "Two regions and a witness: dev-1 takes the writes, and dev-2 replicates them"
+    show mesh peers register before-outage --endpoint 10.0.2.1:8443
+    deadline=$((SECONDS + 30))
+    until mesh peers get before-outage --in-cluster dev-2 --consistency local >/dev/null 2>&1; do
+        [[ $SECONDS -lt $deadline ]] || fail "the write did not reach dev-2."
+        sleep 0.1
+    done
+    show mesh replication status
+    chapter "Kill the active region, and ask what a takeover would lose"
+    show kill -9 "$pid"
+    killed=$(now_ms)
+    show mesh clusters promote dev-2 --emergency --dry-run
+    chapter "Promote dev-2. It takes over only after the lease of dev-1 has expired, so the two never both write"
+    show mesh clusters promote dev-2 --emergency --allow-data-loss --confirm dev-2 --reason 'dev-1 is down'
+    show mesh peers register after-outage --endpoint 10.0.2.2:8443
+    tell "That write was acknowledged $(($(now_ms) - killed)) ms after the kill. The client's configuration names only dev-1."
+    mesh peers get before-outage >/dev/null || fail "before-outage was replicated, and is gone."
+    show mesh peers list
+    show mesh replication status
+    tell "The tour continues with one region. To try failovers yourself:"
+    tell "  $TARGET_DIR/debug/meshkit-node dev --fresh --regions 2"
+}
+
+tour_peers() {
+    chapter "Three nodes are up: one mesh with one leader, and TLS on every connection"
+    show mesh status
+
+    chapter "Register three peers (members of your data plane)"
+    show mesh peers register edge-1 --endpoint 10.0.0.1:8443 --zone a --label tier=edge
+    show mesh peers register edge-2 --endpoint 10.0.0.2:8443 --zone b --label tier=edge
+    show mesh peers register edge-3 --endpoint 10.0.0.3:8443 --zone c --label tier=edge
+    show mesh peers list
+}
+
+tour_shards() {
+    chapter "Split the keys of a namespace into shards: each has one owner, under a fencing token that only grows"
+    show mesh namespaces create orders --shards 12 --replicas 1 --wait
+    show mesh shards locate orders customer-17
+    chapter "Simulate the loss of edge-2. A simulation changes nothing"
+    show mesh shards simulate --namespace orders --without edge-2
+}
+
+tour_drain() {
+    local leader=$1 other
+    other=$((leader % 3 + 1))
+    chapter "Drain a peer. The request goes to node $other, a follower: clients may contact any node"
+    show_at "$(node_field "$other" api)" mesh peers drain edge-2 \
+        --reason 'kernel update' --ticket OPS-17 --yes --wait --timeout 20s
+    show mesh peers list
+    show mesh operations list
+    show mesh namespaces get orders
+}
+
+# Writes continue while the leader dies. Every acknowledged write must survive.
+tour_failover() {
+    local leader=$1 n started killed=0 took worst=0 listed
+    local -a acknowledged=()
+    chapter "Kill the leader (node $leader, process $(node_field "$leader" pid)) in the middle of twelve writes"
+    for n in 1 2 3 4 5 6 7 8 9 10 11 12; do
+        if [[ $n -eq 5 ]]; then
+            tell "  kill -9 $(node_field "$leader" pid)"
+            kill -KILL "$(node_field "$leader" pid)" || fail "the leader could not be killed."
+            killed=$(now_ms)
+        fi
+        started=$(now_ms)
+        mesh peers register "batch-$n" --endpoint "10.0.1.$n:8443" --request-timeout 15s >/dev/null ||
+            fail "the write of batch-$n was refused (exit code $?)."
+        took=$(($(now_ms) - started))
+        [[ $took -le $worst ]] || worst=$took
+        acknowledged+=("batch-$n")
+        if [[ $n -eq 5 ]]; then
+            tell "  batch-$n acknowledged $(($(now_ms) - killed)) ms after the kill"
+        else
+            tell "  batch-$n acknowledged after $took ms"
+        fi
+    done
+    listed=$(mesh peers list -o name) || fail "the peers could not be listed."
+    for n in edge-1 edge-2 edge-3 "${acknowledged[@]}"; do
+        grep -qE "(^|/)$n\$" <<<"$listed" || fail "$n was acknowledged, and is gone."
+    done
+    tell "All 15 acknowledged peers are there. The slowest write took $worst ms, because the other two nodes had to elect a leader."
+    show mesh status
+    tell "The killed node does not restart automatically. To restart it, run in another terminal:"
+    tell "  $TARGET_DIR/debug/meshkit-node --config $(node_field "$leader" config)"
+}
+
+tour_audit() {
+    chapter "The audit trail has a hash-chained record of every command. The leader signs the chain every minute"
+    show mesh audit list
+    show mesh audit verify
+}
+
+# Runs all chapters, and leaves the last mesh running.
+tour() {
+    local leader
+    start_mesh "${hot_fleet[@]}"
+    tour_rebalancer
+    stop_mesh
+
+    start_mesh --regions 2 --nodes 1
+    tour_regions
+    stop_mesh
+
+    start_mesh
+    tour_peers
+    tour_shards
+    leader=$(wait_for_leader)
+    tour_drain "$leader"
+    leader=$(wait_for_leader)
+    tour_failover "$leader"
+    tour_audit
+}
