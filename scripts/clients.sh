@@ -7,6 +7,7 @@
 #   - api          Python's gRPC, protobuf and HTTP/3
 #   - console      the build tools and the browser driver of console/
 #   - contract     schemathesis and an OpenAPI validator
+#   - lint         ruff and mypy, for scripts/lint-python.sh
 #   - python       openapi-python-client
 #   - sdk          the dependencies, build tools, type stubs and pytest for api/python
 #   - typescript   openapi-typescript, openapi-fetch, the compiler and Biome
@@ -77,7 +78,7 @@ if command -v flock >/dev/null; then
     exec 9>"$cache/lock"
     flock 9
 fi
-[[ $# -gt 0 ]] || set -- api console contract python sdk typescript
+[[ $# -gt 0 ]] || set -- api console contract lint python sdk typescript
 for name in "$@"; do
     case $name in
     api)
@@ -86,12 +87,13 @@ for name in "$@"; do
         ;;
     console) install_npm console "$here/../console" ;;
     contract) install_pip contract 10 ;;
+    lint) install_pip lint 10 ;;
     python) install_pip python 11 ;;
     sdk)
         install_pip sdk 10
         download_wheels sdk
         ;;
     typescript) install_npm typescript "$here/clients/typescript" ;;
-    *) missing "there is no set '$name'; the sets are api, console, contract, python, sdk and typescript" ;;
+    *) missing "there is no set '$name'; the sets are api, console, contract, lint, python, sdk and typescript" ;;
     esac
 done

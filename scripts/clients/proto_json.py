@@ -12,7 +12,7 @@ from typing import Any
 from google.protobuf import descriptor_pb2, json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor as Field
 
-OPTIONS = {
+OPTIONS: dict[str, tuple[Any, Any]] = {
     "always_print_fields_with_no_presence": (False, True),
     "preserving_proto_field_name": (False, True),
     "use_integers_for_enums": (False, True),
@@ -39,7 +39,7 @@ def sample(field: Any, depth: int) -> Any:
         return field.enum_type.values[-1].number
     if not field.message_type:
         return SCALARS[field.type]
-    message = message_factory.GetMessageClass(field.message_type)
+    message: Any = message_factory.GetMessageClass(field.message_type)
     match field.message_type.full_name:
         case "google.protobuf.Timestamp" | "google.protobuf.Duration":
             return message(seconds=90, nanos=1)
