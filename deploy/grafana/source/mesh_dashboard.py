@@ -83,8 +83,8 @@ DASHBOARD = dashboard(
             (f"floor(max by (node_cluster) ({VOTERS}) / 2) + 1", "{{node_cluster}} needed"),
         ),
         graph(
-            "Member lag",
-            "Log entries that each member is behind its leader.",
+            "Node lag",
+            "Log entries that each node is behind its leader.",
             (
                 f"max by (node_cluster, node) (meshkit_raft_member_lag_entries{{{CLUSTER}}})",
                 "{{node_cluster}}/{{node}}",
@@ -92,7 +92,7 @@ DASHBOARD = dashboard(
         ),
         graph(
             "Clock offset",
-            "How far each member's clock is ahead of the voters' median. By default, the alarm goes up at 1 s.",
+            "How far each node's clock is ahead of the voters' median. By default, the alarm goes up at 1 s.",
             (f"max by (node_cluster, node) (meshkit_clock_offset_seconds{{{CLUSTER}}})", "{{node_cluster}}/{{node}}"),
             unit="s",
         ),

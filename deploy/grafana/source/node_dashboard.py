@@ -121,7 +121,7 @@ DASHBOARD = dashboard(
         ),
         graph(
             "Round trips",
-            "Median round trip from each node to the members that it has measured.",
+            "Median round trip from each node to the others that it has measured.",
             (f"meshkit_raft_member_round_trip_seconds{{{NODE}}}", "{{instance}} to {{node}}"),
             unit="s",
         ),

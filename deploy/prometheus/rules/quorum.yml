@@ -51,7 +51,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A member has been 1,000 entries or more behind the leader's log for 10 minutes.
+          summary: A node has been 1,000 entries or more behind the leader's log for 10 minutes.
           description: Run `mesh status` to see whether the node is down, slow or being rebuilt.
           runbook: docs/runbooks/node-alerts.md#meshkitmemberlagging
       - alert: MeshKitNodeDown

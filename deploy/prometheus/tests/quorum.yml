@@ -145,7 +145,7 @@ tests:
         eval_time: 35m
         exp_samples: []
 
-  - name: a lagging member fires across a leader change
+  - name: a lagging node fires across a leader change
     interval: 1m
     input_series:
       - series: 'meshkit_raft_member_lag_entries{job="mesh", node_cluster="us", instance="a1", node="3"}'

@@ -1,4 +1,4 @@
-"""Turns a shard watch into whole updates that never go back. Routers and members both follow it."""
+"""Turns a shard watch into whole updates that never go back. Routers and peers both follow it."""
 
 import asyncio
 from collections.abc import AsyncGenerator

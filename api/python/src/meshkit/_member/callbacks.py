@@ -97,7 +97,7 @@ class Callbacks:
         await self.tasks.cancel()
 
     async def _wait_for_holds(self, shard: ShardKey, released: asyncio.Future[None]) -> None:
-        """Never returns while a claim is held. At the time limit the member ends, which cancels this wait."""
+        """Never returns while a claim is held. At the time limit the peer ends, which cancels this wait."""
         if not (await asyncio.wait([released], timeout=self._hold_timeout))[0]:
             detail = f"cannot stop shard {shard[0]}/{shard[1]}: a claim is still held after {self._hold_timeout:g} s"
             self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))

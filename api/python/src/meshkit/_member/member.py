@@ -1,4 +1,4 @@
-"""The blocking and the asyncio member."""
+"""The blocking and the asyncio `Member`."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class _BaseMember:
     def report(
         self, *, busy: bool = False, capacity: int = 0, load: int = 0, telemetry: Mapping[str, int] | None = None
     ) -> None:
-        """Replaces the figures that heartbeats carry. A busy member asks for no further shards.
+        """Replaces the figures that heartbeats carry. A busy peer asks for no further shards.
 
         If `load` is 0, it is the recorded cost per second. If `capacity` is 0, peers count as equally strong.
         """
@@ -133,7 +133,7 @@ class _BaseMember:
             raise RuntimeError("cannot wait for a member inside `hold`: the member waits for the claim")
 
     def _request_stop(self) -> bool:
-        """Returns true if the caller can wait for the end. A forked child must not stop its parent's member."""
+        """Returns true if the caller can wait for the end. A forked child must not stop its parent's peer."""
         task = self._runner.task
         if task is None or task.done() or _loop.forked:
             return False
@@ -170,12 +170,12 @@ class Member(_BaseMember):
         return cls(service, listener, endpoint=endpoint, context=context, **options)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Returns true once the member has stopped, or false after `timeout`. Raises the MeshError that ended it."""
+        """Returns true once the peer has stopped, or false after `timeout`. Raises the MeshError that ended it."""
         self._check_may_wait()
         return self._outcome(self._wait_for_end(math.inf if timeout is None else timeout))
 
     def stop(self, *, wait: bool = True) -> None:
-        """Hands the shards over and leaves. Keep serving requests until the member has stopped.
+        """Hands the shards over and leaves. Keep serving requests until the peer has stopped.
 
         Safe to repeat, and safe in a signal handler. In a callback or inside `hold` it never waits.
         """
@@ -235,7 +235,7 @@ class AsyncMember(_BaseMember):
         return await cls(service, listener, endpoint=endpoint, context=context, **options).__aenter__()
 
     async def wait(self, timeout: float | None = None) -> bool:
-        """Returns true once the member has stopped, or false after `timeout`. Raises the MeshError that ended it."""
+        """Returns true once the peer has stopped, or false after `timeout`. Raises the MeshError that ended it."""
         self._check_may_wait()
         return self._outcome(await self._runner.wait(timeout))
 

@@ -1,4 +1,4 @@
-"""The types that a program exchanges with its member."""
+"""The types that a program exchanges with its `Member`."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Claim(NamedTuple):
 
 
 class Source(NamedTuple):
-    """The peer that still serves a shard while this member prepares it."""
+    """The peer that still serves a shard while this one prepares it."""
 
     peer: str
     endpoints: tuple[str, ...]
@@ -71,7 +71,7 @@ class StopReason(str, enum.Enum):
     """The reason for `Listener.stop`."""
 
     MOVING = "moving"
-    """The next owner waits for this member to stop."""
+    """The next owner waits for this peer to stop."""
     LOST = "lost"
     """The shard was reassigned, disabled or deleted."""
     LEASE = "lease"
@@ -81,7 +81,7 @@ class StopReason(str, enum.Enum):
     EPOCH = "epoch"
     """The mesh began a new epoch, after an emergency failover or a restore."""
     LEAVING = "leaving"
-    """The member is stopping."""
+    """The peer is stopping."""
 
     def __str__(self) -> str:
         return str(self.value)
@@ -116,7 +116,7 @@ class Listener:
     """
 
     def attach(self, member: Any, /) -> None:
-        """Receives the member before it joins. The other callbacks may begin before `join` returns."""
+        """Receives the `Member` before it joins. The other callbacks may begin before `join` returns."""
 
     def prepare(self, shard: Shard, owner: Source | None, /) -> Awaitable[None] | None:
         """Loads a shard that is moving here. An exception refuses the move.
@@ -130,7 +130,7 @@ class Listener:
         return None
 
     def start(self, shard: Shard, token: Token, /) -> Awaitable[None] | None:
-        """Opens a shard, which may not have been prepared. Claims succeed afterwards. An exception ends the member."""
+        """Opens a shard, which may not have been prepared. Claims succeed afterwards. An exception ends the peer."""
         return None
 
     def stop(self, shard: Shard, token: Token, why: StopReason, /) -> Awaitable[None] | None:
@@ -138,5 +138,5 @@ class Listener:
         return None
 
     def failed(self, error: MeshError, /) -> Awaitable[None] | None:
-        """Receives the error that ended the member."""
+        """Receives the error that ended the peer."""
         return None

@@ -1,4 +1,4 @@
-"""The arguments of a member, and the checks that need no control plane."""
+"""The arguments of a `Member`, and the checks that need no control plane."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member's life on its event loop: join, rejoin, hand over and leave."""
+"""A peer's life on its event loop: join, rejoin, hand over and leave."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Runner:
         return self.task
 
     async def wait_joined(self) -> None:
-        """Returns once the member has a heartbeat response and a view. Nothing keeps running after an exception."""
+        """Returns once the peer has a heartbeat response and a view. Nothing keeps running after an exception."""
         try:
             await self._join_ended.wait()
         except asyncio.CancelledError:
@@ -146,7 +146,7 @@ class Runner:
             await asyncio.sleep(backoff.next())
 
     async def _register(self) -> str:
-        """Returns the peer's id. A member that has joined before waits out an outage of any length."""
+        """Returns the peer's id. A peer that has joined before waits out an outage of any length."""
         backoff, warned = Backoff(0.2, 2), False
         deadline = self._clock() + self._options.timeout
         while True:

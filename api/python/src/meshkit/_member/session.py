@@ -1,4 +1,4 @@
-"""Executes the core's actions, from one successful join until the mesh refuses the peer or the member stops."""
+"""Executes the core's actions, from one successful join until the peer is refused by the mesh or stops."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _REFUSALS = frozenset({"not_found", "unauthenticated", "credential_expired", "sc
 
 @dataclass
 class SharedState:
-    """The parts of a member that outlive a session."""
+    """The parts of a `Member` that outlive a session."""
 
     wire: Wire
     claims: ClaimTable

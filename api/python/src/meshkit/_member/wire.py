@@ -1,4 +1,4 @@
-"""The calls that a member makes to the mesh."""
+"""The calls that a peer makes to the mesh."""
 
 from __future__ import annotations
 

@@ -106,7 +106,7 @@ class Follower:
     async def _apply(self, update: Update, feed: Feed) -> None:
         received = LEASE_CLOCK()
         build = partial(self.map.updated, update, feed.mesh, feed.epoch, feed.resume_token)
-        # A large snapshot would stall the loop, which may also carry a member's heartbeats.
+        # A large snapshot would stall the loop, which may also carry a peer's heartbeats.
         self.map = await in_thread(build) if update.is_snapshot else build()
         self.confirmed_until = received + _CONFIRMED_FOR
         if self.error:

@@ -53,7 +53,7 @@ async def _probe_cluster(session: Session, cluster: str, probe: Probe) -> None:
 async def first_live(session: Session, endpoints: list[str]) -> str | None:
     """Returns the first endpoint that responds and accepts a credential of the client.
 
-    A node sends its routing table only to a caller that it accepts. A failover or a restore may have lost a member's
+    A node sends its routing table only to a caller that it accepts. A failover or a restore may have lost a peer's
     secret, so the probe falls back to the context's credential.
     """
 
