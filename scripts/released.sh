@@ -29,21 +29,21 @@ fetch_commit() {
     has_commit
 }
 
-# Compiles the release in a temporary folder. Its workspace crates are optimised less, which halves the build time. No
-# test measures its speed.
+# Compiles the release in a temporary folder. Its workspace crates are not optimised, because no test measures their
+# speed.
 build() {
     local sources=$1 options=(--locked --workspace) program member
     git -C "$ROOT" archive "$commit" | tar -x -C "$sources" || return 1
     # With other build settings, cargo would compile the shared external crates again, and then once more for this tree.
-    cp "$ROOT/.cargo/config.toml" "$sources/.cargo/"
+    { cat "$ROOT/.cargo/config.toml" && sed -n '/^\[profile\.dev/,/^$/p' "$ROOT/Cargo.toml"; } >"$sources/.cargo/config.toml"
     [[ ! -f $ROOT/.cargo/local.toml ]] || cp "$ROOT/.cargo/local.toml" "$sources/.cargo/"
     for program in "${programs[@]}"; do options+=(--bin "$program"); done
     while read -r member; do
-        options+=(--config "profile.release.package.$member.opt-level=1")
+        options+=(--config "profile.dev.package.$member.opt-level=0")
     done < <(cd "$sources" && sed -n 's/^name = "\(meshkit-.*\)"/\1/p' Cargo.lock)
     # Shares this tree's build folder to reuse the external crates. Uses another output folder to keep this tree's
     # programs.
-    (cd "$sources" && CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$TARGET_DIR CARGO_TARGET_DIR=$sources/target \
+    (cd "$sources" && RUSTC_WORKSPACE_WRAPPER='' CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$TARGET_DIR CARGO_TARGET_DIR=$sources/target \
         cargo build "${options[@]}") || return 1
     mkdir "$sources/kept"
     for program in "${programs[@]}"; do

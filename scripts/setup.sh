@@ -228,6 +228,7 @@ cargo_build() {
 
 # build_programs [NAME...]: builds these programs, or all. --workspace gives external crates the same features in both
 # cases, so that none is compiled twice.
+# shellcheck disable=SC2120 # The names are optional.
 build_programs() {
     [[ -x $TARGET_DIR/debug/meshkit-node ]] || say "this is the tree's first build: docs/build-times.md says how long it takes"
     cargo_build --workspace "${@/#/--bin=}"

@@ -1,0 +1,98 @@
+# shellcheck shell=bash
+# The steps of ./check that build the programs and run the tests.
+
+PROGRAMS=$TARGET_DIR/debug
+
+step_build() {
+    build_programs
+}
+
+# Compiles all tests in one cargo command, which keeps every core busy.
+step_compile() {
+    cargo test --locked --workspace --no-run
+}
+
+step_tidy() { cargo_test --test tidy; }
+step_test() { cargo_test --lib --bins --test it; }
+step_doctests() { cargo_test --doc; }
+step_simulation() { cargo_test --test simulation; }
+
+# Tests that start programs mostly wait, so they run on more threads than there are cores.
+step_e2e() { cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((4 * $(nproc)))}"; }
+
+# cargo_test ARGUMENT...: runs Rust tests, and counts them. An ignored test counts as skipped.
+cargo_test() {
+    local code=0 output=$log/$step.output passed failed name why
+    limited cargo test --locked --workspace --no-fail-fast "$@" 2>&1 | tee "$output" || code=$?
+    read -r passed failed < <(awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }' "$output")
+    while read -r name why; do
+        [[ $why != needs\ * ]] || why=$(why_missing "${why#needs }")
+        skip "$name" "${why:-ignored without a reason}"
+    done < <(sed -nE 's/^test (.*) \.\.\. ignored,?/\1 /p' "$output")
+    # Repeats the failures above the summary, because long logs get cut.
+    awk '/^---- .* ----$/ { left = 40 } /^test result:/ { left = 0 } left-- > 0' "$output" >>"$log/failures"
+    conclude "$code" "$passed" "$failed"
+}
+
+# limited COMMAND...: runs tests under a deadline.
+limited() {
+    timeout --verbose --kill-after=30 "${MESHKIT_TEST_TIMEOUT:-3000}" "$@"
+}
+
+# conclude CODE PASSED FAILED: counts a runner's tests. Fails if the runner did, or if it ran none.
+conclude() {
+    count "$2" "$3"
+    [[ $(($2 + $3)) -gt 0 ]] || { echo "check: no test ran" >&2 && return 1; }
+    return "$1"
+}
+
+# The tests of the Python package.
+step_pytest() {
+    local code=0 output=$log/pytest.output where why
+    needs sdk
+    MESHKIT_BIN=$PROGRAMS limited scripts/python.sh -m pytest -q -rpfEs --no-fold-skipped --basetemp "$log/pytest" api/python 2>&1 |
+        tee "$output" || code=$?
+    while read -r _ where why; do skip "$where" "$why"; done < <(grep '^SKIPPED ' "$output")
+    grep -E '^(FAILED|ERROR) [^ ]*\.py' "$output" >>"$log/failures" || true
+    conclude "$code" "$(grep -c '^PASSED ' "$output")" "$(grep -cE '^(FAILED|ERROR) [^ ]*\.py' "$output")"
+}
+
+# The tests of the web console, in Chromium.
+step_browser() {
+    local code=0 output=$log/browser.output passed failed skipped
+    needs console chromium
+    MESHKIT_BIN=$PROGRAMS TMPDIR=$log FORCE_COLOR=0 limited scripts/console.sh test 2>&1 | tee "$output" || code=$?
+    read -r passed failed skipped < <(awk '/^  [0-9]+ [a-z]+/ { n[$2] = $1 } END { print n["passed"] + 0, n["failed"] + 0, n["skipped"] + 0 }' "$output")
+    while ((skipped-- > 0)); do skip "a test of the console" "see the output of the step browser"; done
+    conclude "$code" "$passed" "$failed"
+}
+
+# Runs every snippet of the README as printed.
+step_readme() {
+    needs isolation sdk
+    limited scripts/readme.sh "$PROGRAMS" "$log/readme"
+}
+
+# Packages the built programs, and runs the quick start from the unpacked files.
+step_packages() {
+    needs debian isolation sdk
+    limited scripts/package/test.sh "$PROGRAMS" "$log/packages"
+}
+
+# Validates the manifests by schema, and runs their pods as local processes.
+step_kubernetes() {
+    needs schemas isolation sdk
+    manifest_test schema.py
+    manifest_test play.py
+}
+
+manifest_test() {
+    local validator
+    validator=$(schemas)
+    PATH=$PROGRAMS:$validator/bin:$PATH PYTHONPATH=$validator limited scripts/package/isolate.sh python3 -B "deploy/kubernetes/tests/$1"
+}
+
+# Runs the whole guided tour on free ports, in a temporary folder.
+step_tour() {
+    limited ./demo --exit --base-port 0 --data-dir "$log/demo"
+}
