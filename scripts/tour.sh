@@ -29,6 +29,60 @@ show_at() {
 
 now_ms() { date +%s%3N; }
 
+# Succeeds if three peers own the lease service's shards, and no plan still moves them.
+keys_are_shared() {
+    [[ $(mesh shards list --namespace leases -o json | grep -o '"owner": *"[^"]\+"' | sort -u | wc -l) -eq 3 ]] &&
+        [[ -z $(mesh shards rebalance list --state executing -o name) ]]
+}
+
+# Shows the owner of the key "printer", and sets owner and token.
+locate_printer() {
+    local shard
+    typed mesh shards locate leases printer
+    shard=$(mesh shards locate leases printer) || fail "the key could not be located."
+    tell "$shard"
+    owner=$(sed -n 's/^owner: *//p' <<<"$shard") token=$(sed -n 's/^token: *//p' <<<"$shard")
+}
+
+# acquire_printer HOLDER REPLY: shows a client's request, and fails on another reply.
+acquire_printer() {
+    local reply
+    typed meshkit-sample-lease acquire printer "$1" 600
+    reply=$(meshkit-sample-lease acquire printer "$1" 600) || fail "the request of $1 failed."
+    tell "$reply"
+    [[ $reply == "$2" ]] || fail "the reply should be: $2"
+}
+
+tour_service() {
+    local name store owner token old_owner old_token killed deadline=$((SECONDS + 60))
+    chapter "Three processes of a lease service (samples/lease) join the mesh, and share its keys"
+    start_sample store store 127.0.0.1:0
+    store=$(sed -n 's/.* serves on //p' "$data_dir/store.log")
+    for name in peer-1 peer-2 peer-3; do start_sample "$name" serve 127.0.0.1:0 "$store"; done
+    until keys_are_shared; do
+        [[ $SECONDS -lt $deadline ]] || fail "the three processes do not share the keys."
+        sleep 0.2
+    done
+    show mesh namespaces get leases
+    chapter "A client sends its request to the one process that owns the key"
+    acquire_printer alice "printer is granted to alice"
+    locate_printer
+    old_owner=$owner old_token=$token
+    chapter "Kill that owner. The next request waits about 17 s, until the owner's lease has expired: a key never has two owners"
+    name=$(basename "$(grep -lF "$owner serves on " "$data_dir"/peer-?.log)" .log)
+    [[ -n $name ]] || fail "the owner '$owner' is none of the three processes."
+    typed kill -9 "${sample_pids[$name]}"
+    kill_sample "$name"
+    killed=$SECONDS
+    acquire_printer bob "printer is held by alice"
+    locate_printer
+    [[ -n $owner && $owner != "$old_owner" ]] || fail "the key has no new owner."
+    printf '%s\n' "$old_token" "$token" | sort --check=quiet --unique --version-sort ||
+        fail "the fencing token went from $old_token to $token, and should have risen."
+    tell "After $((SECONDS - killed)) s the key has a new owner, and its fencing token rose from $old_token to $token."
+    tell "The store now refuses any late write under $old_token. The tour continues with an empty mesh."
+}
+
 # Prints the load of the fleet's hot peer in percent of its fair share, from its latest heartbeat.
 hot_percent() {
     mesh shards rebalance explain peer-0001 -o json | sed -nE 's/.*"percent": ([0-9]+).*/\1/p'
@@ -158,6 +212,10 @@ tour_audit() {
 # Runs all chapters, and leaves the last mesh running.
 tour() {
     local leader
+    start_mesh --service leases --nodes 1
+    tour_service
+    stop_mesh
+
     start_mesh "${hot_fleet[@]}"
     tour_rebalancer
     stop_mesh
