@@ -6,6 +6,7 @@ export default defineConfig({
   projects: [
     { name: "tests", testDir: "tests" },
     { name: "bench", testDir: "bench", timeout: 600_000 },
+    { name: "picture", testMatch: "picture.spec.ts" },
   ],
   outputDir: join(tmpdir(), "meshkit-console-results"),
   reporter: "list",

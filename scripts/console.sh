@@ -5,12 +5,13 @@
 #   - scripts/console.sh check          checks format, lints and types, and fails if console/dist is out of date
 #   - scripts/console.sh test [ARG...]  runs the browser tests; the arguments go to Playwright
 #   - scripts/console.sh bench          measures the figures of docs/console.md
+#   - scripts/console.sh picture        retakes the README's picture, docs/console.png
 #
-# test and bench need /usr/bin/chromium, and the built programs in MESHKIT_BIN (target/debug).
+# test, bench and picture need /usr/bin/chromium, and the built programs in MESHKIT_BIN (target/debug).
 set -euo pipefail
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
 cache=${MESHKIT_CACHE:-$HOME/.cache/meshkit}
-export MESHKIT_BIN=${MESHKIT_BIN:-${CARGO_TARGET_DIR:-$here/../target}/release}
+export MESHKIT_BIN=${MESHKIT_BIN:-${CARGO_TARGET_DIR:-$here/../target}/debug}
 BUNDLE_BYTES_MAX=300000
 
 generate_types() {
@@ -58,9 +59,9 @@ check)
     check_bundle
     ;;
 test) playwright test --project=tests "${@:2}" ;;
-bench) playwright test --project=bench ;;
+bench | picture) playwright test --project="$1" ;;
 *)
-    echo "console: expected build, check, test or bench" >&2
+    echo "console: expected build, check, test, bench or picture" >&2
     exit 2
     ;;
 esac
