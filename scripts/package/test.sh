@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packages existing programs, checks the files, and runs the README's quick start from the unpacked Debian packages.
+# Packages existing programs, checks the files, and runs the quick start of docs/install.md from the unpacked Debian packages.
 #
 #   scripts/package/test.sh PROGRAMS SCRATCH
 #
@@ -23,4 +23,4 @@ for unit in meshkit-node.service meshkit-witness.service; do
     grep -q '^ExecStart=/usr/local/bin/meshkit-node ' "tarball/lib/systemd/system/$unit"
 done
 
-"$here/isolate.sh" env -i HOME="$PWD" LANG=C.UTF-8 "$here/quick-start.sh" deb/usr/share/doc/meshkit/README.md "$PWD/deb"
+"$here/isolate.sh" env -i HOME="$PWD" LANG=C.UTF-8 "$here/../quick-start.sh" "$here/../../docs/install.md" "$PWD/deb"
