@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests built nodes with a real browser. It exchanges a token for a cookie, watches by EventSource, and resumes by
-# Last-Event-ID after its node is killed. See node/harness/tests/it/e2e/browser.rs and scripts/clients/browser.py.
+# Last-Event-ID after its node is killed. See tests/e2e/watch/browser.rs and scripts/clients/browser.py.
 #
 #   scripts/browser.sh         installs Debian's Chromium if there is none (as root), builds, and runs the test
 #
@@ -20,4 +20,4 @@ if [[ ! -x /usr/bin/chromium ]]; then
 fi
 command -v openssl >/dev/null || die "cannot find openssl (Debian: apt-get install openssl)"
 build_programs
-cargo test --locked --workspace --test it -- e2e::browser:: --nocapture
+cargo test --locked --workspace --test e2e -- watch::browser:: --nocapture

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the files of a release that every later version has to read: node/harness/tests/released/<version>/.
+"""Makes the files of a release that every later version has to read: tests/released/<version>/.
 
 Run it once for each release, after scripts/released.sh, which builds that release's programs. They write everything here: a
 mesh is created, every command is applied once and refused once, and the resulting files are kept. A second mesh has two
@@ -360,7 +360,7 @@ def recovered(home, one, call):
 def main():
     release = (ROOT / "scripts/released.sh").read_text()
     version, commit = (re.search(rf"^{name}=(\S+)$", release, re.M).group(1) for name in ("version", "commit"))
-    out = ROOT / "node/harness/tests/released" / version
+    out = ROOT / "tests/released" / version
     if out.exists():
         raise SystemExit(f"{out} already exists: the files of a release are made once")
     if not PROGRAMS.exists():

@@ -20,5 +20,5 @@ done
 . "$here/setup.sh"
 cd "$ROOT"
 cargo_build --release --workspace
-MESHKIT_FLEET=$peers,$shards,$watchers cargo test --locked --release --workspace --test it -- \
-    --exact e2e::fleet::a_rolling_restart_leaves_every_watcher_with_the_exact_map --nocapture
+MESHKIT_FLEET=$peers,$shards,$watchers cargo test --locked --release --workspace --test e2e -- \
+    --exact shards::fleet::a_rolling_restart_leaves_every_watcher_with_the_exact_map --nocapture

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks that tests can create network namespaces and a bridge, as node/harness/src/network.rs does. That needs
+# Checks that tests can create network namespaces and a bridge, as tests/harness/src/network.rs does. That needs
 # `unshare`, `ip`, and either root or unprivileged user namespaces.
 #
 #   scripts/namespaces.sh      exits with 1 and the reason if they cannot be created; leaves nothing behind

@@ -25,16 +25,16 @@ mapfile -t built < <(cargo test --locked --workspace --no-run --message-format=j
 binary() {
     local pair
     for pair in "${built[@]}"; do
-        if [[ ${pair% *} == "$ROOT/$1/tests/it/main.rs" ]]; then
+        if [[ ${pair% *} == "$ROOT/$1/main.rs" ]]; then
             printf '%s' "${pair#* }"
             return
         fi
     done
     die "no test program of $1 was built"
 }
-programs=$(binary node/harness)
-registers=$(binary jepsen-style-tests)
-plays=(e2e::growing e2e::joining e2e::edges e2e::copies e2e::rotation e2e::upgrade e2e::backup e2e::rebuilt e2e::kills e2e::fitness e2e::contract)
+programs=$(binary tests/e2e)
+registers=$(binary jepsen-style-tests/tests/it)
+plays=(cluster::grow_and_shrink cluster::node_joins cluster::interrupted_changes storage::old_copies auth::rotation release::upgrade storage::backup storage::wiped_node cluster::kills storage::full_disks docs::openapi)
 
 log=$(mktemp -d "${TMPDIR:-/tmp}/meshkit-soak.XXXXXX")
 end=$((SECONDS + seconds))
@@ -48,12 +48,12 @@ play() {
         exit 1
     fi
     runs=$((runs + 1))
-    printf '%6d s  %-16s ok, %d s\n' "$SECONDS" "${name:-registers}" $((SECONDS - started))
+    printf '%6d s  %-28s ok, %d s\n' "$SECONDS" "${name:-registers}" $((SECONDS - started))
 }
 while [[ $SECONDS -lt $end ]]; do
     for name in "${plays[@]}"; do
         [[ $SECONDS -lt $end ]] || break
-        play node/harness "$programs" "$name"
+        play tests/e2e "$programs" "$name"
     done
     [[ $SECONDS -lt $end ]] && play jepsen-style-tests "$registers" ''
 done

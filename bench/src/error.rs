@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum Error {
     /// Programs could not be started or found.
     #[error(transparent)]
-    Harness(#[from] node_harness::Error),
+    Harness(#[from] harness::Error),
     /// An SDK call failed.
     #[error("{doing}: {error}")]
     Call {

@@ -11,7 +11,7 @@ use std::{
 
 use api_client::{Endpoint, TlsConnect};
 use bytes::Bytes;
-use node_harness::{Programs, Running};
+use harness::{Programs, Running};
 use tonic::{Request, Status};
 
 use crate::{Error, Result, link::Link, load::Target};

@@ -31,7 +31,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The running nodes. Dropping it kills them.
 pub struct Mesh {
-    processes: node_harness::Mesh,
+    processes: harness::Mesh,
     client: Client,
     tls: Arc<TlsConnect>,
 }
@@ -42,15 +42,15 @@ impl Mesh {
     /// # Errors
     /// The nodes do not become ready.
     pub fn start() -> Result<Self> {
-        Self::start_with(node_harness::Options::default())
+        Self::start_with(harness::Options::default())
     }
 
     /// Starts the nodes with the given options.
     ///
     /// # Errors
     /// The nodes do not become ready.
-    pub fn start_with(options: node_harness::Options) -> Result<Self> {
-        let processes = node_harness::Mesh::start(options)?;
+    pub fn start_with(options: harness::Options) -> Result<Self> {
+        let processes = harness::Mesh::start(options)?;
         let call = |doing: &str| {
             let doing = doing.to_owned();
             move |error| Error::Call { doing, error }
@@ -72,12 +72,12 @@ impl Mesh {
     }
 
     /// The processes.
-    pub fn processes(&self) -> &node_harness::Mesh {
+    pub fn processes(&self) -> &harness::Mesh {
         &self.processes
     }
 
     /// Returns the processes, for killing and restarting them.
-    pub fn processes_mut(&mut self) -> &mut node_harness::Mesh {
+    pub fn processes_mut(&mut self) -> &mut harness::Mesh {
         &mut self.processes
     }
 

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use node_harness::Options;
+use harness::Options;
 use tokio::runtime::Runtime;
 
 pub use self::report::{Memory, RebuildResult, Report};

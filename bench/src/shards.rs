@@ -16,8 +16,8 @@ use std::{
 
 use api_client::ShardMap;
 use futures::{StreamExt as _, TryStreamExt as _};
+use harness::Options;
 use http_body_util::BodyExt as _;
-use node_harness::Options;
 use proto::v1::{
     CreateNamespaceRequest, FencingToken, GetOperationRequest, ListShardsRequest, ListShardsResponse, Namespace,
     Operation, Shard, SimulateShardsRequest, SimulateShardsResponse,

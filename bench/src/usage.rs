@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use node_harness::Programs;
-pub use node_harness::Usage;
+use harness::Programs;
+pub use harness::Usage;
 
 use crate::{Error, Result};
 

@@ -14,8 +14,8 @@ use std::{
 use api_client::{Endpoint, TlsConnect};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use harness::Options;
 use http_body_util::BodyExt as _;
-use node_harness::Options;
 use tonic::Request;
 
 use crate::{

@@ -10,7 +10,7 @@ use api_client::{
     context::{Environment, Flags},
     methods::GetStatus,
 };
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::{GetStatusRequest, Status};
 
 use crate::{Error, Result, error::Doing as _};
@@ -43,7 +43,7 @@ impl Cluster {
         let mut nodes = Vec::new();
         for id in mesh.ids() {
             let api = &mesh.node(id)?.api;
-            let endpoint = Endpoint::parse_any(api).map_err(|error| node_harness::Error::new(error.to_string()))?;
+            let endpoint = Endpoint::parse_any(api).map_err(|error| harness::Error::new(error.to_string()))?;
             nodes.push((id, endpoint));
         }
         Ok(Self {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum Error {
     /// Programs could not be started, killed or found.
     #[error(transparent)]
-    Harness(#[from] node_harness::Error),
+    Harness(#[from] harness::Error),
     /// A call that the run itself needs has failed. Workload calls are recorded instead.
     #[error("{doing}: {error}")]
     Call {

@@ -18,7 +18,7 @@ use std::{
 };
 
 use api_client::{CallOptions, Client, Endpoint, methods::PatchPeer};
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::{PatchPeerRequest, RegisterPeerRequest};
 use tokio::{runtime::Runtime, sync::Semaphore, task::JoinSet};
 
@@ -128,7 +128,7 @@ impl Report {
 /// # Errors
 /// A trial cannot be run, or no write is acknowledged within 30 s of a kill.
 pub fn run(plan: &Plan, mut progress: impl FnMut(u32, &Trial)) -> Result<Report> {
-    let mut mesh = Mesh::start(node_harness::Options {
+    let mut mesh = Mesh::start(harness::Options {
         nodes: plan.nodes,
         environment: plan.environment.clone(),
     })?;

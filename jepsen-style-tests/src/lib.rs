@@ -15,7 +15,7 @@
 //! meshkit-jepsen-style-tests operators                      50 operators, approvals, mass drains, watches, audit
 //! ```
 //!
-//! Process control is in `node/harness`, and simulated faults are in `chaos/`.
+//! Process control is in `tests/harness`, and simulated faults are in `chaos/`.
 
 pub mod cluster;
 mod error;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use api_client::Client;
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::TransferLeadershipRequest;
 use rand::{Rng as _, rngs::StdRng};
 use tokio::runtime::Handle;

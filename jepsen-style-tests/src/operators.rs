@@ -34,7 +34,7 @@ use std::{
 };
 
 use api_client::Client;
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::{
     AuditRecord, GetConfigRequest, ListApprovalsRequest, ListClustersRequest, ListOperationsRequest, ListPeersRequest,
 };
@@ -185,7 +185,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 /// # Errors
 /// The run could not be completed. Violations are in the verdict instead.
 pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> {
-    let mut mesh = Mesh::start(node_harness::Options {
+    let mut mesh = Mesh::start(harness::Options {
         nodes: 3,
         environment: plan.environment.clone(),
     })?;

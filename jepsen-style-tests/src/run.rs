@@ -11,7 +11,7 @@ use std::{
 };
 
 use api_client::Client;
-use node_harness::Mesh;
+use harness::Mesh;
 use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::runtime::Runtime;
 
@@ -168,7 +168,7 @@ pub fn run(plan: &Plan) -> Result<Verdict> {
         move |error| Error::File { path, error }
     };
     std::fs::create_dir_all(&plan.out).map_err(failed(&plan.out))?;
-    let mut mesh = Mesh::start(node_harness::Options {
+    let mut mesh = Mesh::start(harness::Options {
         nodes: plan.nodes,
         environment: plan.environment.clone(),
     })?;

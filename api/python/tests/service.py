@@ -1,4 +1,4 @@
-"""A member and a router of one service, for the end-to-end tests in `node/harness`.
+"""A member and a router of one service, for the end-to-end tests in `tests/e2e`.
 
 Usage: service.py CONTEXT SERVICE. For each line of input it prints the mesh epochs of the member's claim and of the
 router's confirmed route, or 0 for one that is missing.

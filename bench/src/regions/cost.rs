@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use node_harness::{RegionOptions, Regions, Usage, wait_until};
+use harness::{RegionOptions, Regions, Usage, wait_until};
 use tokio::runtime::Handle;
 
 use super::{Options, Report, WAIT_TIMEOUT, applied_revision, writers::Writers};

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use node_harness::{Regions, Running, wait_for};
+use harness::{Regions, Running, wait_for};
 use serde_json::Value;
 
 use super::WAIT_TIMEOUT;

@@ -7,8 +7,8 @@ use std::{
 };
 
 use api_client::{TlsConnect, methods};
+use harness::{RegionOptions, Regions, wait_until};
 use http_body_util::BodyExt as _;
-use node_harness::{RegionOptions, Regions, wait_until};
 use proto::v1;
 use tokio::runtime::Handle;
 

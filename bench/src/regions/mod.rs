@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use api_client::{CallOptions, Client, Consistency, Method, methods};
 use clap::ValueEnum;
-use node_harness::{RegionOptions, Regions};
+use harness::{RegionOptions, Regions};
 use proto::v1;
 use tokio::runtime::{Handle, Runtime};
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use api_client::{Client, methods};
-use node_harness::Regions;
+use harness::Regions;
 use proto::v1;
 use tokio::{runtime::Handle, task::JoinSet, time::MissedTickBehavior};
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use api_client::{Client, Peer, peer::Member};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::{ListPeersRequest, peer::Health};
 
 use super::{Options, SERVICE, call_error, create_namespace, new_client, time_until};

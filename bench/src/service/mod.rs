@@ -9,7 +9,7 @@ use api_client::{
     Client, Context,
     context::{Environment, Flags},
 };
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::CreateNamespaceRequest;
 
 use crate::{Error, Result, report::Report};
@@ -42,12 +42,12 @@ pub fn run(options: Options, progress: impl Fn(&str)) -> Result<Report> {
     let mut report = Report::default();
     if options.shards > 0 {
         progress("measuring the router");
-        let mut mesh = Mesh::start(node_harness::Options::default())?;
+        let mut mesh = Mesh::start(harness::Options::default())?;
         runtime.block_on(router::measure(&mut mesh, options.shards, &mut report))?;
     }
     if options.joins > 0 {
         progress("measuring joins");
-        let mesh = Mesh::start(node_harness::Options::default())?;
+        let mesh = Mesh::start(harness::Options::default())?;
         runtime.block_on(joins::measure(&mesh, options, &mut report, &progress))?;
     }
     Ok(report)

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api_client::Router;
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::RegisterPeerRequest;
 
 use super::{SERVICE, WAIT_TIMEOUT, call_error, create_namespace, new_client};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use api_client::Client;
-use node_harness::{Mesh, Usage};
+use harness::{Mesh, Usage};
 use proto::v1::GetStatusRequest;
 use tokio::{runtime::Runtime, task::JoinHandle};
 

@@ -6,7 +6,7 @@ use api_client::{
     Client, Context,
     context::{Environment, Flags},
 };
-use node_harness::Mesh;
+use harness::Mesh;
 
 use crate::{Result, error::Doing as _};
 

@@ -12,7 +12,7 @@ use api_client::{
     Client, TlsConnect,
     watch::{Event, Part, Watch, WatchAudit, WatchMesh, WatchMethod},
 };
-use node_harness::Mesh;
+use harness::Mesh;
 use proto::v1::{self, watch_audit_message, watch_message};
 use tokio::{sync::watch, task::JoinHandle};
 

@@ -1,0 +1,348 @@
+//! Runs the commands in the documentation.
+//!
+//! Runs every ```` ```console ```` block of README.md, docs/runbooks/ and docs/adding-a-command.md, line by line. The
+//! mesh has the peers that the documents name. Commands that build or check the tree are left to `./check`. Any other
+//! line that cannot be run fails the test.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+
+use harness::{Mesh, Output};
+use serde_json::Value;
+
+use crate::support::{
+    wire::Wire,
+    world::{caller, register, stable_leader_with},
+};
+
+/// Commands that build or test the tree, and so cannot run inside a test.
+const LEFT_TO_CHECK: [&str; 5] = ["./demo", "./check", "scripts/setup.sh", "cargo ", "export "];
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .unwrap()
+        .to_owned()
+}
+
+/// Runbooks that change the mesh permanently or need several people. Each has its own test: see [`crate::auth::approvals`],
+/// [`crate::auth::rotation`], [`crate::shards::rebalance`], [`crate::regions`], [`crate::storage::backup`], [`crate::cluster::grow_and_shrink`],
+/// [`crate::release::upgrade`], [`crate::storage::bit_flips`] and [`crate::storage::full_disks`].
+const PLAYED_ELSEWHERE: [&str; 17] = [
+    "add-a-region.md",
+    "approve-a-change.md",
+    "back-up-and-restore.md",
+    "corrupt-node.md",
+    "decommission-a-node.md",
+    "disk-full.md",
+    "emergency-failover.md",
+    "failback.md",
+    "grow-a-cluster.md",
+    "planned-failover.md",
+    "rebalance-shards.md",
+    "rebalancer-alerts.md",
+    "recover-lost-quorum.md",
+    "replace-a-node.md",
+    "rotate-certificates-and-keys.md",
+    "split-histories.md",
+    "upgrade-a-cluster.md",
+];
+
+/// Runbooks that need an existing namespace.
+const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "move-shards.md", "stuck-move.md"];
+
+fn documents() -> Vec<PathBuf> {
+    let mut found = vec![root().join("README.md"), root().join("docs/adding-a-command.md")];
+    let runbooks = fs::read_dir(root().join("docs/runbooks")).unwrap();
+    found.extend(runbooks.map(|entry| entry.unwrap().path()).filter(|path| {
+        path.extension() == Some(OsStr::new("md")) && !PLAYED_ELSEWHERE.iter().any(|name| path.ends_with(name))
+    }));
+    found.sort();
+    found
+}
+
+/// Returns the commands of a runbook, in order.
+pub fn commands_of(runbook: &str) -> Vec<String> {
+    commands(&fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap())
+}
+
+/// Returns the commands under one heading of a runbook, in order. Panics if there are none.
+pub fn commands_under(runbook: &str, heading: &str) -> Vec<String> {
+    let text = fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap();
+    let begin = format!("## {heading}\n");
+    let mut sections = text.split_inclusive('\n').skip_while(|line| **line != begin).skip(1);
+    let section: String = sections.by_ref().take_while(|line| !line.starts_with("## ")).collect();
+    let found = commands(&section);
+    assert!(!found.is_empty(), "{runbook} has nothing to type under `{heading}`");
+    found
+}
+
+/// Returns the commands in a document's console blocks, without prompts. A trailing `\` continues a line.
+fn commands(text: &str) -> Vec<String> {
+    let mut commands = Vec::new();
+    let mut inside = false;
+    let mut open: Option<String> = None;
+    for line in text.lines() {
+        if line.trim_start().starts_with("```") {
+            inside = !inside && line.trim() == "```console";
+            continue;
+        }
+        let begun = open.take();
+        let so_far = match (begun, line.trim_start().strip_prefix("$ ")) {
+            (Some(begun), _) => format!("{begun} {}", line.trim()),
+            (None, Some(command)) if inside => command.to_owned(),
+            (None, _) => continue,
+        };
+        match so_far.strip_suffix('\\') {
+            Some(begun) => open = Some(begun.trim_end().to_owned()),
+            None => commands.push(without_comment(&so_far)),
+        }
+    }
+    commands
+}
+
+/// Removes the README's quick start, which `./check packages` runs from the package files.
+fn without_quick_start(text: &str) -> String {
+    let sections = text.split_inclusive("\n## ");
+    sections.filter(|part| !part.starts_with("Quick start\n")).collect()
+}
+
+/// Removes a comment. The documents start one with two spaces and `#`.
+fn without_comment(command: &str) -> String {
+    command.split("  #").next().unwrap_or_default().trim().to_owned()
+}
+
+#[test]
+fn every_command_in_the_documents_works() {
+    // Signs often, so that there is a checkpoint to export.
+    let often = ("MESHKIT_RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS", "500");
+    let mesh = Mesh::start(stable_leader_with(&[often])).unwrap();
+    let mut run = 0;
+    for document in documents() {
+        // Each document starts from the same peers.
+        for peer in ["edge-1", "edge-2", "edge-3"] {
+            if !mesh.mesh(["peers", "get", peer]).success() {
+                register(&mesh, peer);
+            }
+        }
+        for peer in ["edge-4", "edge-5"] {
+            mesh.mesh(["peers", "deregister", peer, "--yes"]);
+        }
+        let of_shards = OF_SHARDS.iter().any(|name| document.ends_with(name));
+        if of_shards {
+            mesh.mesh(["namespaces", "create", "orders", "--shards", "12", "--wait"])
+                .ok()
+                .unwrap();
+        }
+        for command in commands(&without_quick_start(&fs::read_to_string(&document).unwrap())) {
+            let name = document.strip_prefix(root()).unwrap().display().to_string();
+            run += usize::from(runs(&mesh, &name, &command));
+        }
+        if of_shards {
+            // Restores the peers' state: other documents drain them, and no process here hands shards over.
+            let forced = ["--force", "--confirm", "orders", "--wait"];
+            let delete = ["namespaces", "delete", "orders"].into_iter().chain(forced);
+            mesh.mesh(delete).ok().unwrap();
+        }
+    }
+    assert!(
+        run >= 15,
+        "only {run} commands were found: has the form of the blocks changed?"
+    );
+    mesh.stop().unwrap();
+}
+
+/// Runs a command of a document. Returns false if the command is skipped.
+fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
+    if LEFT_TO_CHECK.iter().any(|left| command.starts_with(left)) {
+        return false;
+    }
+    if command.starts_with("curl ") {
+        curl(mesh, document, command);
+        return true;
+    }
+    assert!(command.contains("mesh "), "{document}: `{command}` is run by no test");
+    assert!(
+        !command.contains('…') && !command.contains("..."),
+        "{document}: `{command}` cannot be typed"
+    );
+    let output = shell(mesh, command);
+    // Without a terminal, a command that needs confirmation is refused. Repeats it with `--yes`.
+    if output.code == Some(6) && output.stderr.contains("--yes") {
+        assert!(!command.contains("--yes"), "{document}: {output:?}");
+        shell(mesh, &format!("{command} --yes"))
+            .ok()
+            .unwrap_or_else(|error| panic!("{document}: {error}"));
+        return true;
+    }
+    // These exit codes are results for scripts: two revisions differ, or a change would be refused.
+    let is_answer = match output.code {
+        Some(1) => command.starts_with("mesh shards diff "),
+        Some(6) => command.starts_with("mesh shards simulate ") || command.contains("--dry-run"),
+        Some(_) | None => false,
+    };
+    let output = match is_answer {
+        true => output,
+        false => output.ok().unwrap_or_else(|error| panic!("{document}: {error}")),
+    };
+    assert!(
+        !output.stdout.trim().is_empty(),
+        "{document}: `{command}` shows nothing"
+    );
+    true
+}
+
+/// Runs a line in a shell. `https://HOSTn:7401` stands for node n. A stand-in for `jq` checks that the named fields
+/// exist.
+pub fn shell(mesh: &Mesh, command: &str) -> Output {
+    let mut script = String::from("set -e\n");
+    script.push_str("node() { case $1 in\n");
+    for node in mesh.ids() {
+        script.push_str(&format!("{node}) echo {} ;;\n", mesh.node(node).unwrap().api));
+    }
+    script.push_str("esac; }\n");
+    // A failed command prints no JSON, so a pipe cannot hide the failure.
+    script.push_str("jq() { cat; }\n");
+    let mut line = command.replace("https://HOST$n:7401", "$(node $n)");
+    for node in mesh.ids() {
+        line = line.replace(&format!("https://HOST{node}:7401"), &mesh.node(node).unwrap().api);
+    }
+    script.push_str(&line);
+    let path = std::env::join_paths([
+        mesh.programs().path("mesh").parent().unwrap(),
+        Path::new("/usr/bin"),
+        Path::new("/bin"),
+    ])
+    .unwrap();
+    let file = mesh.scratch().join("typed.sh");
+    fs::write(&file, &script).unwrap();
+    let mut shell = std::process::Command::new("sh");
+    shell
+        .arg(&file)
+        .env_clear()
+        .env("PATH", path)
+        .env("NO_COLOR", "1")
+        .env("MESH_CONTEXT", mesh.context("admin"));
+    shell.stdin(Stdio::null()).current_dir(mesh.scratch());
+    let done = shell.output().unwrap();
+    let output = Output {
+        command: command.to_owned(),
+        stdout: String::from_utf8_lossy(&done.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&done.stderr).into_owned(),
+        code: done.status.code(),
+    };
+    if let Some((_, asked)) = command.split_once("jq ") {
+        let first = serde_json::Deserializer::from_str(&output.stdout)
+            .into_iter::<Value>()
+            .next();
+        let json = first.unwrap().unwrap();
+        let asked = asked.split(['\'', '"']).nth(1).unwrap_or_default();
+        for member in asked.split(',').map(|member| member.trim().trim_start_matches('.')) {
+            assert!(
+                json.get(member).is_some(),
+                "`{command}`: there is no {member} in {json}"
+            );
+        }
+    }
+    output
+}
+
+/// Sends the request of a `curl` line, without curl.
+fn curl(mesh: &Mesh, document: &str, command: &str) {
+    let words = words(command);
+    let value = |flag: &str| {
+        words
+            .iter()
+            .position(|word| word == flag)
+            .map(|at| words[at + 1].clone())
+    };
+    let url = words
+        .iter()
+        .find(|word| word.starts_with("https://"))
+        .unwrap_or_else(|| panic!("{document}: {command}"));
+    let path = url.splitn(4, '/').nth(3).map(|path| format!("/{path}")).unwrap();
+    let follower = crate::support::world::follower(mesh);
+    let mut at = caller(mesh, follower, Wire::H2, "admin");
+    for (at_word, word) in words.iter().enumerate().filter(|(_, word)| *word == "-H") {
+        let (name, text) = words[at_word + 1]
+            .split_once(": ")
+            .unwrap_or_else(|| panic!("{document}: {word}"));
+        if name.eq_ignore_ascii_case("authorization") {
+            assert_eq!(text, "Bearer $TOKEN", "{document}: {command}");
+        } else {
+            at.headers.insert(
+                http::HeaderName::try_from(name.to_lowercase()).unwrap(),
+                text.parse().unwrap(),
+            );
+        }
+    }
+    assert!(value("--cacert").is_some(), "{document}: {command} lacks --cacert");
+    let reply = match value("--json") {
+        Some(body) => at.raw(
+            &value("-X").unwrap_or_else(|| "POST".to_owned()),
+            &path,
+            "application/json",
+            body,
+        ),
+        None => at.raw(&value("-X").unwrap_or_else(|| "GET".to_owned()), &path, "", ""),
+    };
+    reply.ok();
+}
+
+/// Splits a line into words as a shell does, with quotes but without expansion.
+fn words(line: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote: Option<char> = None;
+    for c in line.chars() {
+        match quote {
+            Some(open) if c == open => quote = None,
+            None if c == '\'' || c == '"' => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            None if c.is_whitespace() => words.extend(word.take()),
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Every file that `docs/adding-a-command.md` names must exist.
+#[test]
+fn the_guide_names_files_that_exist() {
+    let text = fs::read_to_string(root().join("docs/adding-a-command.md")).unwrap();
+    let mut named = 0;
+    for path in text
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .filter(|word| word.contains('/') && word.contains('.'))
+    {
+        let is_file = [".rs", ".md", ".proto", ".toml", ".txt"]
+            .iter()
+            .any(|end| path.ends_with(end));
+        if !is_file || path.contains("retire") || path.contains('<') {
+            continue;
+        }
+        named += 1;
+        assert!(
+            root().join(path).exists(),
+            "docs/adding-a-command.md names {path}, which is not there"
+        );
+    }
+    assert!(named >= 5, "only {named} files are named");
+}
+
+#[test]
+fn console_blocks_are_parsed() {
+    let text = "```console\n$ mesh a   # why\noutput\n$ mesh b \\\n    --c 'd  e'\n```\n$ not this\n```text\n$ nor this\n```\n";
+    assert_eq!(commands(text), ["mesh a", "mesh b --c 'd  e'"]);
+    assert_eq!(words("curl -H 'A: b c' \"d\"e"), ["curl", "-H", "A: b c", "de"]);
+}

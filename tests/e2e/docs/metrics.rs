@@ -1,0 +1,147 @@
+//! Metrics: a node exports exactly the metrics in `docs/metrics.md`, in a valid format.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::Write as _,
+    process::{Command, Stdio},
+};
+
+use harness::{Mesh, Options, wait_for};
+
+use super::api_guide::root;
+use crate::support::{
+    wire::Wire,
+    world::{SOON, caller, leader, register, unique},
+};
+
+/// Each documented metric's type and labels, and true if it is exported from the start.
+type Documented = BTreeMap<String, (String, BTreeSet<String>, bool)>;
+
+fn documented() -> Documented {
+    let text = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
+    let rows = text.lines().filter_map(|line| line.strip_prefix("| `meshkit_"));
+    rows.map(|row| {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let [name, kind, labels, help, shown] = cells[..5] else {
+            panic!("{row}")
+        };
+        assert!(!help.is_empty(), "{row}");
+        let labels = labels
+            .split(',')
+            .map(|label| label.trim().to_owned())
+            .filter(|label| !label.is_empty());
+        let name = format!("meshkit_{}", name.trim_end_matches('`'));
+        (name, (kind.to_owned(), labels.collect(), shown.is_empty()))
+    })
+    .collect()
+}
+
+/// Scrapes the leader, once it has checked its members.
+fn scrape(mesh: &Mesh) -> String {
+    let seen = wait_for(SOON, "the leader's view of the clocks", || {
+        let text = caller(mesh, leader(mesh), Wire::H2, "observe")
+            .get("/metrics")
+            .ok()
+            .text;
+        text.contains("meshkit_clock_offset_seconds{").then_some(text)
+    });
+    seen.unwrap()
+}
+
+#[test]
+fn exported_metrics_match_the_documentation() {
+    let mesh = Mesh::start(Options::default()).unwrap();
+    register(&mesh, &unique("counted"));
+    caller(&mesh, leader(&mesh), Wire::H1, "read")
+        .get("/meshkit/peers/absent")
+        .refused("not_found");
+    let text = scrape(&mesh);
+    let said = documented();
+    let mut shown = BTreeSet::new();
+    for line in text.lines() {
+        if let Some(declared) = line.strip_prefix("# TYPE ") {
+            let (name, kind) = declared.split_once(' ').unwrap();
+            let (documented, ..) = said
+                .get(name)
+                .unwrap_or_else(|| panic!("docs/metrics.md does not know {name}"));
+            assert_eq!(kind, documented, "{name}");
+            shown.insert(name.to_owned());
+            continue;
+        }
+        let Some((sample, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) else {
+            continue;
+        };
+        let (labels, _) = labels.rsplit_once('}').unwrap();
+        let base = ["_bucket", "_sum", "_count"]
+            .iter()
+            .find_map(|end| sample.strip_suffix(end))
+            .unwrap_or(sample);
+        let (_, known, _) = said
+            .get(base)
+            .or_else(|| said.get(sample))
+            .unwrap_or_else(|| panic!("{line}"));
+        for label in labels
+            .split("\",")
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(label, _)| label)
+        {
+            assert!(
+                label == "le" || known.contains(label),
+                "{sample} has an undocumented label: {label}"
+            );
+        }
+    }
+    for (name, (.., always)) in &said {
+        assert!(!always || shown.contains(name), "{name} is documented and not shown");
+    }
+    check_with_promtool(&text);
+    mesh.stop().unwrap();
+}
+
+/// Every documented metric occurs in the source, including those that are exported only after an event.
+#[test]
+fn documented_metrics_exist_in_the_source() {
+    let mut source = String::new();
+    for folder in ["api/server/src", "node/src", "controllers/src"] {
+        read_all(&root().join(folder), &mut source);
+    }
+    for name in documented().keys() {
+        let name = name.trim_end_matches("_total");
+        let short = name.strip_prefix("meshkit_api_").unwrap_or(name);
+        assert!(source.contains(&format!("\"{short}\"")), "{name} is counted nowhere");
+    }
+}
+
+fn read_all(folder: &std::path::Path, into: &mut String) {
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            read_all(&path, into);
+        } else if path.extension().is_some_and(|end| end == "rs") {
+            into.push_str(&fs::read_to_string(path).unwrap());
+        }
+    }
+}
+
+/// Runs `promtool check metrics`. `./check` lists this as left out if the tool is not installed.
+fn check_with_promtool(text: &str) {
+    let tool = Command::new("promtool")
+        .args(["check", "metrics"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut tool = match tool {
+        Ok(tool) => tool,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            eprintln!("left out: promtool is not installed");
+            return;
+        }
+        Err(error) => panic!("{error}"),
+    };
+    tool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+    let said = tool.wait_with_output().unwrap();
+    let told = String::from_utf8_lossy(&said.stderr).into_owned() + &String::from_utf8_lossy(&said.stdout);
+    assert!(said.status.success() && told.trim().is_empty(), "promtool: {told}");
+}

@@ -1,0 +1,108 @@
+//! SDK peers that were configured with region 0 only and hold only `mesh.peer`. Records every start and stop of a shard.
+
+use std::{
+    collections::BTreeMap,
+    pin::Pin,
+    sync::{Arc, Mutex},
+};
+
+use api_client::{
+    Peer,
+    peer::{ClientWire, Duty, ShardKey, Why},
+    shards::Token,
+};
+use harness::{Regions, wait_until};
+use tokio::task::JoinSet;
+
+use super::operator::run;
+use crate::support::{
+    peers::token,
+    wire::runtime,
+    world::{SOON, client},
+};
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+const PEERS: [&str; 2] = ["edge-1", "edge-2"];
+const SHARDS: usize = 8;
+
+pub struct Fleet {
+    log: Arc<ShardLog>,
+    _peers: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct ShardLog {
+    serving: Mutex<BTreeMap<u32, Token>>,
+    stopped: Mutex<Vec<(u32, Token)>>,
+    violations: Mutex<Vec<String>>,
+}
+
+impl Fleet {
+    pub fn start(regions: &Regions) -> Self {
+        let log = Arc::<ShardLog>::default();
+        let mut peers = JoinSet::new();
+        for id in PEERS {
+            run(
+                regions,
+                0,
+                &format!("peers register {id} --endpoint 127.0.0.1:1 --label tier=edge"),
+            );
+            let token = token(regions.region(0), id).into();
+            let client = client(regions.region(0), "read").with_token(&token).unwrap();
+            let wire = Arc::new(ClientWire::new(client));
+            let peer = Peer::over(wire, id, log.clone());
+            peers.spawn_on(peer.run(std::future::pending()), runtime().handle());
+        }
+        // A shard that the rebalancer moves would count as stopped.
+        run(regions, 0, "config set rebalance.mode=off rebalance.newcomers=off");
+        run(
+            regions,
+            0,
+            &format!("namespaces create orders --shards {SHARDS} --selector tier=edge --wait"),
+        );
+        let fleet = Self { log, _peers: peers };
+        fleet.wait_until_serving_above(0);
+        fleet
+    }
+
+    /// Waits until every shard is served above a mesh epoch. Fails if a shard had two servers or its token went back.
+    pub fn wait_until_serving_above(&self, epoch: u64) {
+        wait_until(2 * SOON, "all shards to be served", || {
+            let serving = self.log.serving.lock().unwrap();
+            serving.values().filter(|token| token.mesh_epoch > epoch).count() == SHARDS
+        })
+        .unwrap();
+        assert_eq!(*self.log.violations.lock().unwrap(), [""; 0]);
+    }
+
+    pub fn stops(&self) -> usize {
+        self.log.stopped.lock().unwrap().len()
+    }
+}
+
+impl Duty for ShardLog {
+    fn prepare(&self, _: &ShardKey) -> BoxFuture<Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn abandon(&self, _: &ShardKey) {}
+
+    fn start(&self, shard: &ShardKey, token: Token) {
+        let running = self.serving.lock().unwrap().insert(shard.shard, token);
+        let stopped = self.stopped.lock().unwrap();
+        let newer = stopped
+            .iter()
+            .find(|(number, earlier)| *number == shard.shard && *earlier > token);
+        if running.is_some() || newer.is_some() {
+            let violation = format!("{shard} starts with {token:?}; running: {running:?}; earlier: {newer:?}");
+            self.violations.lock().unwrap().push(violation);
+        }
+    }
+
+    fn stop(&self, shard: &ShardKey, token: Token, _: Why) -> BoxFuture<()> {
+        self.serving.lock().unwrap().remove(&shard.shard);
+        self.stopped.lock().unwrap().push((shard.shard, token));
+        Box::pin(async {})
+    }
+}

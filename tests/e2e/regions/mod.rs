@@ -1,0 +1,13 @@
+//! Replication and failover between regions, on the built programs.
+
+mod advice;
+mod cluster_records;
+mod drill;
+mod fleet;
+mod links;
+mod operator;
+mod partition;
+mod refounded;
+mod refusals;
+mod upgraded;
+mod writer;

@@ -1,0 +1,135 @@
+//! The contract of each release, as its own programs wrote it. `scripts/fixtures.py` made the files in
+//! `tests/released/<version>`, and they never change.
+
+mod contract;
+mod stored_files;
+mod upgrade;
+
+use std::{collections::BTreeSet, fs, io::Read as _, path::PathBuf, process::Command};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// A release, and its files.
+#[derive(Debug, Clone, Copy)]
+pub struct Release {
+    pub version: &'static str,
+    /// The highest feature level that it supports.
+    pub level: u32,
+}
+
+pub const FIRST: Release = Release {
+    version: "0.1.0",
+    level: 2,
+};
+
+/// The release whose programs `scripts/released.sh` builds.
+pub const LATEST: Release = Release {
+    version: "0.2.0",
+    level: 3,
+};
+
+/// Defines one test per release for each of these functions, which take a [`Release`].
+macro_rules! for_each_release {
+    ($($test:ident),* $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn release_0_1_0() {
+                super::$test($crate::release::FIRST);
+            }
+
+            #[test]
+            fn release_0_2_0() {
+                super::$test($crate::release::LATEST);
+            }
+        }
+    )*};
+}
+pub(crate) use for_each_release;
+
+impl Release {
+    /// Returns the path of a file of the release.
+    pub fn path(self, name: &str) -> PathBuf {
+        PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+            .join("../released")
+            .join(self.version)
+            .join(name)
+    }
+
+    /// Returns the content of the compressed file `<name>.gz`.
+    pub fn unpacked(self, name: &str) -> Vec<u8> {
+        let packed = fs::read(self.path(&format!("{name}.gz"))).unwrap();
+        let mut bytes = Vec::new();
+        flate2::read::GzDecoder::new(&packed[..])
+            .read_to_end(&mut bytes)
+            .unwrap();
+        bytes
+    }
+
+    /// Returns the text of a compressed file of the release.
+    pub fn text(self, name: &str) -> String {
+        String::from_utf8(self.unpacked(name)).unwrap()
+    }
+
+    /// Unpacks the archives `<name>.tar.gz` into a new folder.
+    pub fn folder(self, archives: &[&str]) -> TempDir {
+        let folder = tempfile::Builder::new().prefix("meshkit-test-").tempdir().unwrap();
+        for name in archives {
+            let packed = fs::File::open(self.path(&format!("{name}.tar.gz"))).unwrap();
+            let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(packed));
+            archive.unpack(folder.path()).unwrap();
+        }
+        folder
+    }
+}
+
+/// Returns true if `found` contains all of `wanted`, which is JSON from the release. Tokens are opaque and not
+/// compared.
+pub fn includes(found: &Value, wanted: &Value) -> bool {
+    match (found, wanted) {
+        (Value::Object(found), Value::Object(wanted)) => wanted
+            .iter()
+            .filter(|(name, _)| *name != "token")
+            .all(|(name, wanted)| found.get(name).is_some_and(|found| includes(found, wanted))),
+        // Named items, such as settings, are a set that later releases add to.
+        (Value::Array(found), Value::Array(wanted))
+            if wanted.first().is_some_and(|item| item.get("name").is_some()) =>
+        {
+            let named = |wanted: &Value| found.iter().find(|found| found.get("name") == wanted.get("name"));
+            wanted
+                .iter()
+                .all(|wanted| named(wanted).is_some_and(|found| includes(found, wanted)))
+        }
+        (Value::Array(found), Value::Array(wanted)) => {
+            found.len() == wanted.len() && found.iter().zip(wanted).all(|(found, wanted)| includes(found, wanted))
+        }
+        (found, wanted) => found == wanted,
+    }
+}
+
+/// Returns the current text of a file, by its path from the repository's root.
+fn today(name: &str) -> String {
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+for_each_release!(released_files_are_unchanged_and_complete);
+
+fn released_files_are_unchanged_and_complete(release: Release) {
+    let folder = release.path("");
+    let sums = fs::read_to_string(folder.join("SHA256SUMS")).unwrap();
+    let listed: BTreeSet<&str> = sums.lines().map(|line| line.split_once("  ").unwrap().1).collect();
+    let files = fs::read_dir(&folder).unwrap();
+    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+    let found: BTreeSet<String> = names.filter(|name| name != "SHA256SUMS").collect();
+    assert!(
+        found.iter().map(String::as_str).eq(listed.iter().copied()),
+        "{found:?}, not {listed:?}"
+    );
+    let check = Command::new("sha256sum")
+        .args(["--check", "--strict", "--quiet", "SHA256SUMS"])
+        .current_dir(&folder)
+        .output()
+        .unwrap();
+    assert!(check.status.success(), "{}", String::from_utf8_lossy(&check.stdout));
+}

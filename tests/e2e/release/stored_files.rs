@@ -1,0 +1,524 @@
+//! Today's programs read and continue from all files of each release. These are data directories, a backup, an
+//! audit export, tokens, cursors, a shard map, configuration and keys. The release's own programs made the files
+//! (`scripts/fixtures.py`).
+
+mod regions;
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use api_client::shards::{Options, ShardMap};
+use harness::{Cluster, DevFile, Mesh, Node, Output, Programs, Tokens, free_addresses, wait_until};
+use rustix::process::Signal;
+use serde_json::Value;
+use statemachine::{
+    self as sm, ClusterId, FEATURE_LEVEL,
+    backup::{Decoder, Encoder, Header, Part, Row, TABLES},
+    record::{Overrides, PeerSpec},
+    rows::Table,
+};
+
+use super::{FIRST, LATEST, Release, for_each_release, includes};
+use crate::support::{
+    wire::{Caller, Wire},
+    world::{SOON, agreed, caller, client, verify_audit},
+};
+
+const MESH: &str = "shop";
+const CLUSTER: &str = "main";
+
+for_each_release!(
+    a_killed_nodes_log_replays_to_the_same_state,
+    a_stopped_nodes_directory_is_opened,
+    a_backup_is_verified_and_restored,
+    an_export_of_the_trail_is_verified,
+    configuration_files_are_read,
+);
+
+/// Returns a token that is signed with the released key.
+fn signed(folder: &Path, subject: &str, scope: &str) -> String {
+    let (key, out) = (folder.join("jwt.key"), folder.join(format!("{subject}.signed")));
+    let paths = [&key, &out].map(|path| path.to_str().unwrap().to_owned());
+    let line = ["certs", "token", "--key", &paths[0], "--out", &paths[1], "--mesh", MESH];
+    let line = line.into_iter().chain(["--subject", subject, "--scope", scope]);
+    Programs::find().unwrap().node(line).ok().unwrap();
+    fs::read_to_string(out).unwrap().trim().to_owned()
+}
+
+/// Opens the released one-node mesh with the data of `state`, on free ports. Does not start the node.
+fn released(release: Release, state: &str) -> Mesh {
+    let folder = release.folder(&["home", state]);
+    let at = |name: &str| folder.path().join(name);
+    let [api, raft] = free_addresses().unwrap();
+    let places = [("API", &api), ("RAFT", &raft)]
+        .into_iter()
+        .flat_map(|(section, address)| {
+            ["LISTEN", "ADVERTISE"].map(|key| (format!("MESHKIT_{section}__{key}"), address.clone()))
+        });
+    let node = Node {
+        id: 1,
+        pid: 0,
+        api: format!("https://{api}"),
+        raft: raft.clone(),
+        config: at("node-1/node.toml"),
+        data: at("node-1/data"),
+        log: at("node-1/node.log"),
+    };
+    let token = |subject, scope| signed(folder.path(), subject, scope);
+    let info = DevFile {
+        mesh: MESH.to_owned(),
+        ca: at("ca.crt"),
+        context: at("context.toml"),
+        tokens: Tokens {
+            read: token("erik", "mesh.read"),
+            observe: token("dora", "mesh.observe"),
+            operate: token("carol", "mesh.operate"),
+            admin: token("alice", "mesh.admin"),
+            admin2: token("bob", "mesh.admin"),
+        },
+        clusters: vec![Cluster {
+            id: CLUSTER.to_owned(),
+            nodes: vec![node],
+        }],
+    };
+    let environment = places.collect();
+    Mesh::open(folder, info, environment).unwrap()
+}
+
+fn start(mesh: &mut Mesh) {
+    mesh.restart(1).unwrap();
+    mesh.wait_ready(1, SOON).unwrap();
+}
+
+fn stop(mesh: &mut Mesh) {
+    mesh.signal(1, Signal::TERM).unwrap();
+    mesh.wait_for_exit(1, SOON).unwrap();
+}
+
+/// Returns the history rows of a backup by key. Each has a revision's canonical bytes, chain hash and digest.
+fn history(backup: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut decoder = Decoder::new();
+    decoder.push(backup);
+    let mut history = BTreeMap::new();
+    while let Some(part) = decoder.next_part().unwrap() {
+        if let Part::Rows(rows) = part {
+            let rows = rows.into_iter().filter(|row| row.table() == Some(Table::History));
+            history.extend(rows.map(|row| (row.key, row.value)));
+        }
+    }
+    decoder.finish().unwrap();
+    history
+}
+
+/// Asserts that every revision of the release's backup, including its digest, is bit-identical in this mesh.
+fn equals(release: Release, mesh: &Mesh, backup: &str) {
+    mesh.mesh(["backup", "save", "today.backup"]).ok().unwrap();
+    let today = history(&fs::read(mesh.scratch().join("today.backup")).unwrap());
+    let released = history(&release.unpacked(backup));
+    assert!(released.len() > 100, "{}", released.len());
+    for (key, row) in &released {
+        let found = today.get(key);
+        assert!(
+            found == Some(row),
+            "revision {key:02x?} differs:\n{found:02x?}\n{row:02x?}"
+        );
+    }
+}
+
+fn joined(path: &str, name: &str, value: &str) -> String {
+    let value: String = value.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let separator = if path.contains('?') { '&' } else { '?' };
+    format!("/meshkit/{path}{separator}{name}={value}")
+}
+
+/// Cursors and watch tokens of the release still work, and return what the release's own nodes returned.
+fn cursors_and_tokens_resume(release: Release, mesh: &Mesh) {
+    let at = caller(mesh, 1, Wire::H2, "admin");
+    let positions: Value = serde_json::from_str(&release.text("positions.json")).unwrap();
+    for cursor in positions["cursors"].as_array().unwrap() {
+        let path = cursor["path"].as_str().unwrap();
+        let page = at.get(&joined(path, "cursor", cursor["cursor"].as_str().unwrap())).ok();
+        let (found, wanted) = (&page.json["items"], &cursor["items"]);
+        assert!(includes(found, wanted), "{path}: {found}\nnot {wanted}");
+    }
+    // Runs the watches in parallel, because each lasts for its whole timeout.
+    std::thread::scope(|all| {
+        for token in positions["tokens"].as_array().unwrap() {
+            all.spawn(|| watch_resumes(&at, token));
+        }
+    });
+}
+
+/// A watch with a token of the release begins with the events that the release's own node sent.
+fn watch_resumes(at: &Caller, token: &Value) {
+    let path = token["path"].as_str().unwrap();
+    let wanted = token["events"].as_array().unwrap();
+    let resumed = joined(path, "token", token["token"].as_str().unwrap());
+    let events = watched(at, &resumed, wanted.len());
+    for (found, wanted) in events.iter().zip(wanted) {
+        assert!(includes(found, wanted), "{path}: {found}\nnot {wanted}");
+    }
+}
+
+/// Returns the first units or records of a watch, as `[event, data]`.
+fn watched(at: &Caller, path: &str, count: usize) -> Vec<Value> {
+    let mut said = String::new();
+    // A watch lasts for its whole timeout. The short one is nearly always enough.
+    for lasts in ["3s", "20s"] {
+        let at = at
+            .clone()
+            .with("mesh-timeout", lasts)
+            .with("accept", "text/event-stream");
+        let reply = at.get(path);
+        let mut events = Vec::new();
+        for event in reply.text.split("\n\n") {
+            let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+            if let (Some(name @ ("unit" | "record")), Some(data)) = (field("event:"), field("data:")) {
+                let data: Value = serde_json::from_str(data).unwrap();
+                events.push(serde_json::json!([name, data]));
+            }
+        }
+        if events.len() >= count {
+            return events;
+        }
+        said = format!("{} of {count}: {reply:?}", events.len());
+    }
+    panic!("{path} brought {said}")
+}
+
+/// The node was killed before it flushed any state, so today's program replays every command.
+fn a_killed_nodes_log_replays_to_the_same_state(release: Release) {
+    let mut mesh = released(release, "killed");
+    start(&mut mesh);
+    equals(release, &mesh, "killed.backup");
+    cursors_and_tokens_resume(release, &mesh);
+    verify_audit(&mesh);
+    mesh.mesh(["audit", "export", "today.jsonl"]).ok().unwrap();
+    for line in ["audit verify", "audit verify --file today.jsonl"] {
+        let released = mesh.run_as(Programs::RELEASED_MESH, "admin", line.split(' '));
+        released.ok().unwrap();
+    }
+    shard_map_resumes(release, &mesh);
+    mesh.stop().unwrap();
+}
+
+/// A router serves from its cached map before it contacts the mesh, and updates the map from its token.
+fn shard_map_resumes(release: Release, mesh: &Mesh) {
+    let file = mesh.scratch().join("shards.map");
+    fs::write(&file, release.unpacked("shards.map")).unwrap();
+    let options = Options {
+        cache: Some(file),
+        ..Options::default()
+    };
+    // On one thread, the map's task cannot update the map before the cached revision is read.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.unwrap().block_on(async {
+        let map = ShardMap::start(&client(mesh, "observe"), options).await;
+        let standing = map.standing();
+        assert_eq!(standing.cache_refused, None);
+        assert!(standing.revision > 0, "{standing:?}");
+        assert!(map.locate("kept", b"customer-17").is_ok());
+        map.wait(SOON).await.unwrap();
+        let now = map.standing();
+        assert!(now.confirmed && now.revision > standing.revision, "{now:?}");
+        assert_eq!(now.refused_older, 0, "{now:?}");
+        // The file of the first release has no endpoints.
+        assert_eq!(
+            map.locate("kept", b"customer-17").unwrap().endpoints(),
+            ["10.0.0.1:8443"]
+        );
+        map.close().await;
+    });
+}
+
+/// The directory is from a graceful stop, after a quorum recovery, with a pending invitation.
+fn a_stopped_nodes_directory_is_opened(release: Release) {
+    let mut mesh = released(release, "stopped");
+    let trail = |mesh: &Mesh| {
+        let files = fs::read_dir(mesh.node(1).unwrap().data.join("audit")).unwrap();
+        let mut files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
+        files.sort();
+        files
+            .iter()
+            .map(|file| fs::read_to_string(file).unwrap())
+            .collect::<String>()
+    };
+    let written = trail(&mesh);
+    assert!(written.lines().count() > 100);
+    start(&mut mesh);
+    equals(release, &mesh, "mesh.backup");
+    cursors_and_tokens_resume(release, &mesh);
+    let checkpoint = mesh.scratch().join("checkpoint.json");
+    fs::write(&checkpoint, release.unpacked("checkpoint.json")).unwrap();
+    let checkpoint = checkpoint.to_str().unwrap().to_owned();
+    mesh.mesh(["audit", "verify", "--checkpoint", &checkpoint])
+        .ok()
+        .unwrap();
+    let recovered = mesh
+        .mesh(["audit", "list", "--action", "mesh.recover", "-o", "json"])
+        .ok()
+        .unwrap();
+    assert_eq!(recovered.json().unwrap()["items"].as_array().unwrap().len(), 1);
+
+    // The node's audit files continue without a gap, and the mesh is raised to today's feature level.
+    mesh.mesh(["peers", "register", "today", "--endpoint", "10.0.0.1:8443"])
+        .ok()
+        .unwrap();
+    let plan = |mesh: &Mesh| caller(mesh, 1, Wire::H2, "operate").call("CreateRebalancePlan", serde_json::json!({}));
+    if release.version == FIRST.version {
+        plan(&mesh).refused("feature_level_too_low");
+    }
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    wait_until(SOON, "a plan for the released shards", || plan(&mesh).is_ok()).unwrap();
+    let level = mesh
+        .mesh(["upgrade", "status", "-o", "json"])
+        .ok()
+        .unwrap()
+        .json()
+        .unwrap();
+    assert_eq!(level["featureLevel"], FEATURE_LEVEL);
+    wait_until(SOON, "the node's own trail", || trail(&mesh).contains("peer/today")).unwrap();
+    assert!(trail(&mesh).starts_with(&written) && !trail(&mesh)[written.len()..].contains("\"gap\""));
+    stop(&mut mesh);
+    start(&mut mesh);
+    agreed(&mesh);
+    verify_audit(&mesh);
+    mesh.stop().unwrap();
+}
+
+/// Asserts that today's `mesh` shows the items that the release's showed. `lists` has them by command.
+fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
+    for (line, wanted) in lists.as_object().unwrap() {
+        let found = run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
+        assert!(wanted[0].is_object(), "{line}: {wanted}");
+        assert!(includes(&found["items"], wanted), "{line}: {found}\nnot {wanted}");
+    }
+}
+
+/// The node has them only in its log. They are compared before and after the upgrade is finalized.
+#[test]
+fn plans_policies_joined_peers_and_revocations_are_kept() {
+    let mut mesh = released(LATEST, "killed");
+    start(&mut mesh);
+    let lists = serde_json::from_str(&LATEST.text("lists.json")).unwrap();
+    lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    stop(&mut mesh);
+    start(&mut mesh);
+    lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
+    verify_audit(&mesh);
+    mesh.stop().unwrap();
+}
+
+/// Restores a backup into a new cluster with `program`, and starts the cluster with that program.
+fn restored(release: Release, program: &str, backup: &[u8]) -> Mesh {
+    let mut mesh = released(release, "stopped");
+    fs::write(mesh.scratch().join("mesh.backup"), backup).unwrap();
+    let node = mesh.node(1).unwrap().clone();
+    fs::remove_dir_all(&node.data).unwrap();
+    let config = fs::read_to_string(&node.config).unwrap();
+    fs::write(
+        &node.config,
+        config.replace("cluster = \"main\"", "cluster = \"rescue\""),
+    )
+    .unwrap();
+    let home = mesh.scratch().to_str().unwrap();
+    let certificate = format!(
+        "certs node --ca {home}/ca.crt --ca-key {home}/ca.key --mesh {MESH} --cluster rescue --node 1 --host 127.0.0.1 --out \
+         {home}/node-1/node --force"
+    );
+    let restore = format!("restore --config {home}/node-1/node.toml --backup {home}/mesh.backup --confirm rescue");
+    for line in [certificate, restore] {
+        let done = mesh.programs().run(program, line.split(' '), &[], Path::new("."));
+        done.ok().unwrap();
+    }
+    mesh.restart_as(1, program).unwrap();
+    mesh.wait_ready(1, SOON).unwrap();
+    mesh
+}
+
+fn a_backup_is_verified_and_restored(release: Release) {
+    let mesh = restored(release, "meshkit-node", &release.unpacked("mesh.backup"));
+    mesh.mesh(["backup", "verify", "mesh.backup"]).ok().unwrap();
+    equals(release, &mesh, "mesh.backup");
+    verify_audit(&mesh);
+    mesh.stop().unwrap();
+}
+
+/// A mesh at feature level 1. The released program does not create such a mesh, but can run one.
+#[test]
+fn a_mesh_of_level_1_is_opened_and_raised() {
+    Programs::find().unwrap().check_released().unwrap();
+    let mut mesh = restored(LATEST, Programs::RELEASED_NODE, &made(1, Overrides::new()));
+    let level = |mesh: &Mesh| {
+        let status = mesh.mesh(["upgrade", "status", "-o", "json"]).ok().unwrap();
+        status.json().unwrap()["featureLevel"].as_u64().unwrap()
+    };
+    assert_eq!(level(&mesh), 1);
+    mesh.mesh(["peers", "register", "p2", "--endpoint", "10.0.0.1:8443"])
+        .ok()
+        .unwrap();
+    stop(&mut mesh);
+    start(&mut mesh);
+    assert_eq!(level(&mesh), 1);
+    mesh.mesh(["peers", "cordon", "p2", "--reason", "fan"]).ok().unwrap();
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    assert_eq!(level(&mesh), u64::from(FEATURE_LEVEL));
+    stop(&mut mesh);
+    start(&mut mesh);
+    verify_audit(&mesh);
+    mesh.stop().unwrap();
+}
+
+/// If a release renames or drops a setting, the stored value remains. It must be shown, not silently lost.
+#[test]
+fn settings_of_another_release_are_kept_shown_and_reset() {
+    let (limit, rule) = ("limits.retired", "approvals.peers.retire");
+    let settings = [(limit, 9), (rule, 2)].map(|(name, value)| (name.to_owned(), value));
+    let mesh = restored(LATEST, "meshkit-node", &made(FEATURE_LEVEL, settings.into()));
+    let log = || fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
+    let set = || mesh.mesh(["config", "list", "--set", "-o", "json"]).ok().unwrap();
+    let listed = set();
+    for name in [limit, rule] {
+        let items = listed.json().unwrap()["items"].as_array().unwrap().clone();
+        let item = items.iter().find(|item| item["name"] == name).unwrap();
+        assert_eq!(item["unit"], "unknown", "{item}");
+        assert!(listed.stderr.contains(name), "{}", listed.stderr);
+        let logged = wait_until(SOON, name, || log().contains(name));
+        assert!(logged.is_ok(), "{}", log());
+    }
+    // The rule's action is unknown, so the rule applies to every action that can have one.
+    let admin = caller(&mesh, 1, Wire::H2, "admin");
+    let waits = |call: &str, request: Value| {
+        let reply = admin.call(call, request);
+        assert_eq!(
+            (reply.status, reply.str("status")),
+            (202, "PENDING_APPROVAL"),
+            "{reply:?}"
+        );
+        reply.str("id").to_owned()
+    };
+    waits("DeregisterPeer", serde_json::json!({ "id": "p1" }));
+    let id = waits(
+        "PatchConfig",
+        serde_json::json!({ "settings": { limit: null, rule: null } }),
+    );
+    mesh.mesh_as("admin2", ["approvals", "approve", &id, "--yes"])
+        .ok()
+        .unwrap();
+    let left = set();
+    assert_eq!(left.json().unwrap()["items"].as_array().unwrap().len(), 0, "{left:?}");
+    let gone = mesh.mesh(["config", "history"]).ok().unwrap();
+    assert!(gone.stdout.contains(limit), "{}", gone.stdout);
+    mesh.stop().unwrap();
+}
+
+/// Builds the backup of a mesh at a feature level, with these settings and one peer.
+fn made(feature_level: u32, settings: Overrides) -> Vec<u8> {
+    let main = ClusterId::new(CLUSTER).unwrap();
+    let init = sm::InitMesh {
+        mesh: sm::MeshId::new(MESH).unwrap(),
+        cluster: main.clone(),
+        timeline: sm::TimelineId(7),
+        settings,
+        feature_level,
+    };
+    let spec = PeerSpec {
+        cluster: main.clone(),
+        role: "worker".into(),
+        region: "eu".into(),
+        zone: "a".into(),
+        endpoints: vec!["10.0.0.1:8443".into()],
+        labels: Default::default(),
+        metadata: Default::default(),
+        weight: 100,
+    };
+    let id = sm::PeerId::new("p1").unwrap();
+    let (mut state, mut rows) = (sm::State::default(), BTreeMap::new());
+    for command in [sm::Command::from(init), sm::RegisterPeer { id, spec }.into()] {
+        let proposal = sm::Proposal {
+            stamp: sm::Stamp {
+                mesh_time_ms: 1_000,
+                wall_ms: 1_000,
+            },
+            origin: sm::Origin::default(),
+            conditions: sm::Conditions::default(),
+            command,
+        };
+        for row in sm::apply(&mut state, &sm::Entry::Command(Box::new(proposal))).rows {
+            let value = row.value.unwrap();
+            rows.insert((row.table, row.key), value);
+        }
+    }
+    let (mut encoder, mut backup) = Encoder::begin(Header::of(&state, main, 1_000).unwrap());
+    for table in TABLES {
+        let rows = rows.iter().filter(|((of, _), _)| *of == table);
+        let rows = rows.map(|((_, key), value)| Row::new(table, key.clone(), value.clone()).unwrap());
+        backup.extend(encoder.encode_rows(rows.collect()));
+    }
+    backup.extend(encoder.finish().1);
+    backup
+}
+
+fn an_export_of_the_trail_is_verified(release: Release) {
+    let mesh = released(release, "stopped");
+    for name in ["trail.jsonl", "checkpoint.json"] {
+        fs::write(mesh.scratch().join(name), release.unpacked(name)).unwrap();
+    }
+    // The mesh does not run: the file, the CA and the kept checkpoint are enough.
+    let verify = [
+        "audit",
+        "verify",
+        "--file",
+        "trail.jsonl",
+        "--checkpoint",
+        "checkpoint.json",
+    ];
+    let told = mesh.mesh(verify).ok().unwrap();
+    assert!(!told.stdout.is_empty(), "{told:?}");
+}
+
+/// Reads the release's context file and its default node configuration, which lists every key.
+fn configuration_files_are_read(release: Release) {
+    let mut mesh = released(release, "stopped");
+    start(&mut mesh);
+    let home = mesh.scratch().to_owned();
+    let programs = mesh.programs().clone();
+    fs::write(home.join("admin.jwt"), &mesh.info().tokens.admin).unwrap();
+    let api = mesh.node(1).unwrap().api.clone();
+    let context = home.join("context.toml");
+    let environment = [("MESH_CONTEXT", context.as_os_str()), ("MESH_ENDPOINTS", api.as_ref())];
+    programs
+        .run("mesh", ["peers", "list"], &environment, &home)
+        .ok()
+        .unwrap();
+    programs
+        .run("mesh", ["context", "show"], &environment, &home)
+        .ok()
+        .unwrap();
+
+    let config = home.join("all.toml");
+    fs::write(&config, release.text("node.default.toml")).unwrap();
+    let files = [
+        ("CA_FILE", "ca.crt"),
+        ("CERT_FILE", "node-1/node.crt"),
+        ("KEY_FILE", "node-1/node.key"),
+    ];
+    let files = files.map(|(key, file)| (format!("MESHKIT_TLS__{key}"), home.join(file)));
+    let mut environment: Vec<_> = files
+        .iter()
+        .map(|(key, file)| (key.as_str(), file.as_os_str()))
+        .collect();
+    environment.extend([
+        ("MESHKIT_MESH__ID", MESH.as_ref()),
+        ("MESHKIT_MESH__CLUSTER", CLUSTER.as_ref()),
+        ("MESHKIT_API__ADVERTISE", "127.0.0.1:7401".as_ref()),
+        ("MESHKIT_RAFT__ADVERTISE", "127.0.0.1:7501".as_ref()),
+    ]);
+    let check = ["--check-config", "--config", config.to_str().unwrap()];
+    programs.run("meshkit-node", check, &environment, &home).ok().unwrap();
+    mesh.stop().unwrap();
+}

@@ -1,0 +1,34 @@
+//! The Python cache in `samples/cache`. Its drill holds the checks.
+
+use std::process::{Command, Stdio};
+
+use harness::{Programs, free_base_port};
+
+use crate::docs::api_guide::{clients, ended_well, root};
+
+#[test]
+fn cache_serves_through_scale_out_rolling_restart_killed_process_and_killed_region() {
+    let Some(_) = clients("sdk") else { return };
+    let node = Programs::find().unwrap().path("meshkit-node");
+    let path = format!(
+        "{}:{}",
+        node.parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
+    let mut drill = Command::new("timeout");
+    drill
+        .args([
+            "--kill-after=10",
+            "420",
+            "scripts/python.sh",
+            "samples/cache/drill.py",
+            "--small",
+            "--base-port",
+        ])
+        .arg(free_base_port(2, 1).unwrap())
+        .env("PATH", path)
+        .current_dir(root())
+        .stdin(Stdio::null());
+    let output = ended_well(drill, "drill.py");
+    assert!(output.contains("All checks passed"), "{output}");
+}

@@ -1,0 +1,231 @@
+//! Credential files that are replaced, damaged or about to expire while their clients run.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use harness::{Mesh, Options, Running, wait_until};
+
+use super::{
+    PYTHON, RUST, Services, client_of, create_namespace, create_with_token, file, issue_token, run, shell,
+    shorten_leases, write_context,
+};
+use crate::{
+    auth::rotation::{ends, play, runbook, short_lived},
+    support::world::{SOON, unique, wait},
+};
+
+const BY_CERTIFICATE: [&str; 2] = ["python-cert", "rust-cert"];
+
+fn start() -> Mesh {
+    let bindings = r#"[{ spiffe = "spiffe://dev/service/*", scopes = ["mesh.join"] },
+        { spiffe = "spiffe://dev/client/*", scopes = ["mesh.operate"] }]"#;
+    let settings = [
+        ("AUTH__BINDING", bindings.replace('\n', "")),
+        ("AUTH__CLOCK_SKEW_S", "0".to_owned()),
+        ("TLS__RELOAD_INTERVAL_MS", "100".to_owned()),
+    ];
+    let environment = settings.map(|(name, value)| (format!("MESHKIT_{name}"), value)).into();
+    let mesh = Mesh::start(Options { nodes: 1, environment }).unwrap();
+    shorten_leases(&mesh);
+    mesh
+}
+
+/// Issues `NAME.crt` and `NAME.key` from the CA `ca`. `kind` is `service` or `name`.
+fn issue_certificate(mesh: &Mesh, ca: &str, kind: &str, name: &str) {
+    let arguments = format!("--ca {ca}.crt --ca-key {ca}.key --{kind} {name} --out {name} --force");
+    shell(mesh, &format!("meshkit-node certs client --mesh $MESH {arguments}"));
+}
+
+fn certificate_context(mesh: &Mesh, name: &str) -> PathBuf {
+    write_context(mesh, name, &format!("cert = '{name}.crt'\nkey = '{name}.key'"))
+}
+
+/// Starts a service with a token and one with a certificate, in each SDK.
+fn start_services(mesh: &Mesh) -> Services {
+    for name in BY_CERTIFICATE {
+        create_namespace(mesh, name);
+        issue_certificate(mesh, "ca", "service", name);
+        certificate_context(mesh, name);
+    }
+    create_with_token(mesh, PYTHON);
+    create_with_token(mesh, RUST);
+    Services::start(mesh, &[PYTHON, BY_CERTIFICATE[0], RUST, BY_CERTIFICATE[1]])
+}
+
+/// A running `mesh watch`.
+struct Watcher {
+    _process: Running,
+    output: PathBuf,
+}
+
+impl Watcher {
+    fn start(mesh: &Mesh, context: &Path) -> Self {
+        let output = context.with_extension("out");
+        let out = File::create(&output).unwrap();
+        let mut command = mesh.programs().command("mesh");
+        command.args(["watch", "--kind", "peer", "--context"]).arg(context);
+        command.stderr(out.try_clone().unwrap()).stdout(out);
+        let _process = Running::start(command).unwrap();
+        let watcher = Self { _process, output };
+        watcher.assert_follows(mesh);
+        watcher
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(&self.output).unwrap()
+    }
+
+    /// Registers peers until the watch shows one. It misses those from before its start.
+    #[track_caller]
+    fn assert_follows(&self, mesh: &Mesh) {
+        let prefix = unique("seen");
+        let shown = wait_until(SOON, "a new peer", || {
+            run(
+                mesh,
+                &format!(
+                    "peers register {} --endpoint 127.0.0.1:2",
+                    unique(&format!("{prefix}-x"))
+                ),
+            );
+            self.text().contains(&format!("{prefix}-x"))
+        });
+        assert!(shown.is_ok(), "{}", self.text());
+    }
+
+    #[track_caller]
+    fn wait_for(&self, text: &str) {
+        let shown = wait_until(SOON, text, || self.text().contains(text));
+        assert!(shown.is_ok(), "no `{text}` in {}", self.text());
+    }
+}
+
+#[test]
+fn members_routers_and_watches_outlive_the_runbooks_ca_rotation() {
+    let mut mesh = start();
+    let mut services = start_services(&mesh);
+    issue_certificate(&mesh, "ca", "name", "ops");
+    let ops = certificate_context(&mesh, "ops");
+    let (watcher, caller) = (Watcher::start(&mesh, &ops), client_of(&ops));
+    wait(caller.list_peers(Default::default())).unwrap();
+
+    let steps = runbook();
+    let step = |mesh: &Mesh, heading: &str| {
+        let is_step = |title: &str| title.contains("certificate authority") && title.ends_with(heading);
+        let (_, commands) = steps.iter().find(|(title, _)| is_step(title)).unwrap();
+        let for_one_node = commands.iter().map(|command| command.replace("in 1 2 3", "in 1"));
+        play(mesh, &for_one_node.collect::<Vec<_>>());
+    };
+    step(&mesh, "Trust both");
+    wait_until(SOON, "two authorities", || ends(&mesh, 1, "ca").len() == 2).unwrap();
+    let before = ends(&mesh, 1, "node");
+    step(&mesh, "Issue everything anew");
+    for name in BY_CERTIFICATE {
+        issue_certificate(&mesh, "new-ca", "service", name);
+    }
+    wait_until(SOON, "the node's new certificate", || ends(&mesh, 1, "node") != before).unwrap();
+    step(&mesh, "Drop the old one");
+    wait_until(SOON, "one authority", || ends(&mesh, 1, "ca").len() == 1).unwrap();
+
+    // The node has cut the connections with old certificates.
+    wait(caller.list_peers(Default::default())).unwrap();
+    watcher.assert_follows(&mesh);
+    services.interrupt(&mut mesh);
+    services.wait_until_serving(0);
+    watcher.assert_follows(&mesh);
+}
+
+#[test]
+fn half_written_and_mismatched_files_leave_the_last_good_ones_in_use() {
+    let mut mesh = start();
+    shell(
+        &mesh,
+        "meshkit-node certs ca --mesh $MESH --out other-ca && cp ca.crt whole-ca.crt",
+    );
+    let mut services = start_services(&mesh);
+    for name in BY_CERTIFICATE {
+        shell(&mesh, &format!("cp other-ca.key {name}.key"));
+    }
+    shell(&mesh, &format!("truncate -s -9 {PYTHON}.jwt {RUST}.jwt"));
+    // The bundle ends inside its second certificate, which is the mesh's.
+    shell(
+        &mesh,
+        "cat other-ca.crt whole-ca.crt | head -c -40 > ca.next && mv ca.next ca.crt",
+    );
+    services.wait_for_warning("ca.crt");
+    // The node needs its CA to start.
+    let config = &mesh.node(1).unwrap().config;
+    shell(&mesh, &format!("sed -i 's,/ca.crt,/whole-ca.crt,' {config:?}"));
+
+    services.interrupt(&mut mesh);
+    services.wait_until_serving(0);
+    for (name, service) in &mut services.0 {
+        let fault = if name.ends_with("cert") {
+            "`key`"
+        } else {
+            "refused the new token"
+        };
+        let log = service.log();
+        assert!(
+            log.contains(fault) && log.contains("the last good one stays in use"),
+            "{name}: {log}"
+        );
+    }
+}
+
+#[test]
+fn members_warn_before_and_after_their_unused_service_token_expires() {
+    let mesh = start();
+    create_with_token(&mesh, PYTHON);
+    create_with_token(&mesh, RUST);
+    let mut services = Services::start(&mesh, &[PYTHON, RUST]);
+    for (name, service) in &mut services.0 {
+        assert!(!service.log().contains("expire"), "{name}: {}", service.log());
+        write_token(&mesh, name, 3_600, 6);
+    }
+    services.wait_for_warning(".jwt expires on");
+    services.wait_for_warning(".jwt expired on");
+    services.wait_until("claim", |service| service.epochs()[0] > 0);
+
+    issue_token(&mesh, PYTHON, "1h");
+    issue_token(&mesh, RUST, "1h");
+    services.wait_until_serving(0);
+}
+
+/// Replaces a service's token by one that was issued `age_s` ago and has `left_s` left.
+fn write_token(mesh: &Mesh, service: &str, age_s: u64, left_s: u64) {
+    use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+    let path = file(mesh, &format!("{service}.jwt"));
+    let old = fs::read_to_string(&path).unwrap();
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(old.split('.').nth(1).unwrap()).unwrap();
+    let mut claims: serde_json::Value = serde_json::from_slice(&claims).unwrap();
+    let now = jsonwebtoken::get_current_timestamp();
+    (claims["iat"], claims["exp"]) = ((now - age_s).into(), (now + left_s).into());
+    let header = jsonwebtoken::decode_header(old.trim()).unwrap();
+    let pem = fs::read(file(mesh, "jwt.key")).unwrap();
+    let key = jsonwebtoken::EncodingKey::from_ec_pem(&pem).unwrap();
+    fs::write(path, jsonwebtoken::encode(&header, &claims, &key).unwrap()).unwrap();
+}
+
+#[test]
+fn watch_warns_before_its_certificate_expires_and_goes_on_with_the_renewed_one() {
+    let mesh = start();
+    let context = certificate_context(&mesh, "ops");
+    let (cert, key) = short_lived(&mesh, "ca", Duration::from_secs(10));
+    fs::write(file(&mesh, "ops.crt"), &cert).unwrap();
+    fs::write(file(&mesh, "ops.key"), &key).unwrap();
+    let expired = write_context(&mesh, "expired", "cert = 'old.crt'\nkey = 'old.key'");
+    shell(&mesh, "cp ops.crt old.crt && cp ops.key old.key");
+    let watcher = Watcher::start(&mesh, &context);
+    watcher.wait_for("ops.crt expires on");
+    issue_certificate(&mesh, "ca", "name", "ops");
+
+    let is_refused = || wait(client_of(&expired).list_peers(Default::default())).is_err();
+    wait_until(SOON, "the end of the first certificate", is_refused).unwrap();
+    watcher.assert_follows(&mesh);
+    if let Some(error) = super::python_error(&expired) {
+        assert!(error.contains("old.crt expired on"), "{error}");
+    }
+}

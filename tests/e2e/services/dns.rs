@@ -1,0 +1,158 @@
+//! Name servers that are silent or fail. The system's resolver asks the second one after 5 s.
+
+use std::fs;
+
+use api_client::{CallOptions, Consistency, methods::GetPeer};
+use harness::{DnsMode, Mesh, Network, Options, RegionOptions, Regions, wait_until};
+use proto::v1::{GetPeerRequest, RegisterPeerRequest};
+
+use super::{PYTHON, RUST, Services, create_with_token, python_error, run, shell, shorten_leases};
+use crate::support::world::{SOON, client, follower, only, registration, stable_leader, wait};
+
+fn enter(test: &str, nodes: u64) -> Option<Network> {
+    Network::enter(&format!("services::dns::{test}"), nodes).unwrap()
+}
+
+#[test]
+fn restarted_node_rejoins_if_one_name_server_is_silent_or_both_fail() {
+    let Some(mut network) = enter("restarted_node_rejoins_if_one_name_server_is_silent_or_both_fail", 3) else {
+        return;
+    };
+    let [first, second] = network.use_names().unwrap();
+    let mut mesh = Mesh::start_in_network(network, stable_leader()).unwrap();
+    let (admin, node) = (client(&mesh, "admin"), follower(&mesh));
+    let register = |id: &str| {
+        let request = RegisterPeerRequest {
+            id: id.to_owned(),
+            endpoints: vec!["127.0.0.1:1".to_owned()],
+            ..RegisterPeerRequest::default()
+        };
+        wait(admin.register_peer(request)).unwrap();
+    };
+    let wait_for_read = |mesh: &Mesh, id: &str, consistency| {
+        let options = CallOptions {
+            consistency: Some(consistency),
+            ..only(mesh, node)
+        };
+        let read = || wait(admin.call::<GetPeer>(GetPeerRequest { id: id.to_owned() }, options.clone()));
+        wait_until(SOON, id, || read().is_ok()).unwrap();
+    };
+    register("before");
+
+    // A linearizable read needs a connection that the restarted node has opened itself.
+    first.set(DnsMode::Silent);
+    mesh.kill(node).unwrap();
+    mesh.restart(node).unwrap();
+    wait_for_read(&mesh, "before", Consistency::Linearizable);
+    assert!(first.faults() > 0);
+
+    // The node has yet to look up the leader's API, to which it forwards this request.
+    let api = &mesh.node(node).unwrap().api;
+    let (token, body) = (mesh.scratch().join("header"), registration("forwarded"));
+    fs::write(&token, format!("authorization: Bearer {}", mesh.info().tokens.operate)).unwrap();
+    shell(
+        &mesh,
+        &format!(
+            "curl -sS --fail-with-body --cacert ca.crt --resolve api-{node}.mesh.test:7400:10.98.{node}.2 -H @{token:?} \
+         -H 'mesh-route: forward' -H 'content-type: application/json' -d '{body}' {api}/meshkit/peers >&2"
+        ),
+    );
+
+    // The leader and the client reach the node at its last known address.
+    first.set(DnsMode::Failing);
+    second.set(DnsMode::Failing);
+    mesh.kill(node).unwrap();
+    register("without-dns");
+    mesh.restart(node).unwrap();
+    wait_for_read(&mesh, "without-dns", Consistency::Local);
+    let log = || fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
+    wait_until(SOON, "DNS in the log", || {
+        log().contains("temporary failure in name resolution")
+    })
+    .unwrap();
+}
+
+#[test]
+fn mesh_command_reaches_the_leader_if_one_name_server_is_silent() {
+    let Some(mut network) = enter("mesh_command_reaches_the_leader_if_one_name_server_is_silent", 3) else {
+        return;
+    };
+    let [first, second] = network.use_names().unwrap();
+    let mesh = Mesh::start_in_network(network, stable_leader()).unwrap();
+    // The redirect to the leader must not cost a second wait.
+    let mut endpoints = mesh.endpoints();
+    endpoints.rotate_left(usize::try_from(follower(&mesh)).unwrap() - 1);
+    let endpoints = endpoints.join(",");
+    first.set(DnsMode::Silent);
+    run(
+        &mesh,
+        &format!("peers register p --endpoint 127.0.0.1:1 --endpoints {endpoints} --request-timeout 10s"),
+    );
+    assert!(first.faults() > 0);
+
+    second.set(DnsMode::Silent);
+    let failed = mesh
+        .mesh(["peers", "list", "--request-timeout", "1s"])
+        .expect_code(3)
+        .unwrap();
+    assert!(
+        failed.stderr.contains("DNS cannot resolve api-1.mesh.test"),
+        "{failed:?}"
+    );
+}
+
+#[test]
+fn services_start_with_a_silent_name_server_and_reconnect_without_any() {
+    let Some(mut network) = enter("services_start_with_a_silent_name_server_and_reconnect_without_any", 1) else {
+        return;
+    };
+    let [first, second] = network.use_names().unwrap();
+    let mut mesh = Mesh::start_in_network(network, Options::default()).unwrap();
+    shorten_leases(&mesh);
+    create_with_token(&mesh, RUST);
+    create_with_token(&mesh, PYTHON);
+    first.set(DnsMode::Silent);
+    let mut services = Services::start(&mesh, &[PYTHON, RUST]);
+
+    second.set(DnsMode::Silent);
+    services.interrupt(&mut mesh);
+    services.wait_until_serving(0);
+    wait_until(SOON, "a query that both servers drop", || second.faults() > 0).unwrap();
+
+    first.set(DnsMode::Failing);
+    second.set(DnsMode::Failing);
+    let rust = wait(client(&mesh, "read").list_peers(Default::default())).unwrap_err();
+    for error in python_error(&mesh.context("read"))
+        .into_iter()
+        .chain([rust.to_string()])
+    {
+        assert!(
+            error.contains("DNS cannot resolve api-1.mesh.test") && error.contains("resolv.conf"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn restarted_region_gets_its_lease_if_one_name_server_is_silent() {
+    let options = RegionOptions::default();
+    let Some(mut network) = enter(
+        "restarted_region_gets_its_lease_if_one_name_server_is_silent",
+        options.slots(),
+    ) else {
+        return;
+    };
+    let [first, _] = network.use_names().unwrap();
+    let mut regions = Regions::start_in_network(network, options).unwrap();
+    let admin = regions.client(0, "admin").unwrap();
+    let read = || wait(admin.list_peers(Default::default()));
+    read().unwrap();
+
+    // Only the witness can grant the lease, which a linearizable read needs.
+    first.set(DnsMode::Silent);
+    regions.kill(1).unwrap();
+    regions.kill(0).unwrap();
+    regions.restart(0).unwrap();
+    wait_until(SOON, "the lease", || read().is_ok()).unwrap();
+    assert!(first.faults() > 0);
+}

@@ -1,0 +1,66 @@
+//! Members whose join the mesh has lost, and with it their secret.
+
+use harness::{Mesh, Options, RegionOptions, Regions, wait_until};
+
+use super::{PYTHON, RUST, Services, create_with_token, run, shell, shorten_leases};
+use crate::support::world::SOON;
+
+fn create_services(mesh: &Mesh) {
+    shorten_leases(mesh);
+    create_with_token(mesh, RUST);
+    create_with_token(mesh, PYTHON);
+}
+
+#[test]
+fn members_whose_join_was_lost_in_an_emergency_failover_join_the_new_region() {
+    let mut regions = Regions::start(RegionOptions::default()).unwrap();
+    create_services(regions.region(0));
+    let read_passive = |regions: &Regions, what: &str| {
+        let output = regions.mesh(1, [what, "list", "--consistency", "local", "-o", "name"]);
+        output.success().then_some(output.stdout)
+    };
+    let has_namespaces = || read_passive(&regions, "namespaces").is_some_and(|list| list.contains(PYTHON));
+    wait_until(SOON, "replicated namespaces", has_namespaces).unwrap();
+
+    // The witness keeps the lease alive, so region 0 acknowledges joins that region 1 never receives.
+    regions.kill(1).unwrap();
+    let mut services = Services::start(regions.region(0), &[PYTHON, RUST]);
+    let epoch = services.epoch();
+    regions.kill(0).unwrap();
+    regions.restart(1).unwrap();
+    let has_no_peers = || read_passive(&regions, "peers").is_some_and(|list| list.is_empty());
+    wait_until(SOON, "region 1 without the joins", has_no_peers).unwrap();
+
+    let promote = "clusters promote dev-2 --emergency --allow-data-loss --confirm dev-2";
+    wait_until(2 * SOON, promote, || regions.mesh(1, promote.split(' ')).success()).unwrap();
+    services.wait_until_serving(epoch);
+}
+
+#[test]
+fn members_whose_join_was_lost_in_a_restore_join_again() {
+    let mut mesh = Mesh::start(Options {
+        nodes: 1,
+        ..Options::default()
+    })
+    .unwrap();
+    create_services(&mesh);
+    let backup = mesh.scratch().join("before-joins.backup");
+    run(&mesh, &format!("backup save {}", backup.display()));
+    let mut services = Services::start(&mesh, &[PYTHON, RUST]);
+    let epoch = services.epoch();
+
+    mesh.kill(1).unwrap();
+    let node = mesh.node(1).unwrap();
+    std::fs::remove_dir_all(&node.data).unwrap();
+    let config = &node.config;
+    for command in [
+        format!("sed -i 's/^cluster = .*/cluster = \"restored\"/' {config:?}"),
+        "meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster restored --node 1 --host 127.0.0.1 \
+         --out $CLUSTER/node-1/node --force".to_owned(),
+        format!("meshkit-node restore --config {config:?} --backup {backup:?} --confirm restored --reason drill"),
+    ] {
+        shell(&mesh, &command);
+    }
+    mesh.restart(1).unwrap();
+    services.wait_until_serving(epoch);
+}

@@ -1,0 +1,185 @@
+//! A restored or recovered mesh gets an epoch that it has never used, and running clients follow it.
+
+use std::{fs, net::TcpListener};
+
+use api_client::{Peer, Router, shards::Token};
+use harness::{Mesh, Options, Output, Programs, wait_for};
+
+use super::typed;
+use crate::support::world::{SOON, agreed, client, register, unique, wait};
+
+const NODE: &str = "meshkit-node";
+const KEY: &str = "customer-17";
+
+fn start(program: &str, nodes: u16) -> Mesh {
+    let options = Options {
+        nodes,
+        ..Options::default()
+    };
+    Mesh::start_as(options, program).unwrap()
+}
+
+/// Runs a shell command in which `$NODE` is a node program, and `$CONFIG` and `$DATA` are those of node 1.
+fn shell(mesh: &Mesh, program: &str, command: &str) -> Output {
+    let (node, program) = (mesh.node(1).unwrap(), mesh.programs().path(program));
+    let variables = [("NODE", &program), ("CONFIG", &node.config), ("DATA", &node.data)];
+    typed(
+        mesh,
+        command,
+        &variables.map(|(name, path)| (name, path.to_str().unwrap())),
+    )
+}
+
+fn run(mesh: &Mesh, command: &str) -> Output {
+    shell(mesh, NODE, command).ok().unwrap()
+}
+
+/// Replaces the data of the stopped node 1 with a backup. The new cluster has the addresses of the old one.
+fn restore(mesh: &Mesh, program: &str, backup: &str, flags: &str) -> Output {
+    let (config, name) = (&mesh.node(1).unwrap().config, unique("restored"));
+    let text = fs::read_to_string(config).unwrap();
+    let cluster = text.lines().find(|line| line.starts_with("cluster = ")).unwrap();
+    fs::write(config, text.replace(cluster, &format!("cluster = {name:?}"))).unwrap();
+    let command = format!(
+        r#"rm -rf "$DATA"
+        "$NODE" certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster {name} --node 1 --host 127.0.0.1 \
+            --out "${{CONFIG%.toml}}" --force
+        "$NODE" restore --config "$CONFIG" --backup {backup} --confirm {name} {flags}"#
+    );
+    shell(mesh, program, &command)
+}
+
+/// Starts node 1, and returns the mesh's epoch.
+fn resume(mesh: &mut Mesh, program: &str) -> u64 {
+    mesh.restart_as(1, program).unwrap();
+    mesh.wait_ready(1, SOON).unwrap();
+    status(mesh, "epoch")
+}
+
+fn status(mesh: &Mesh, field: &str) -> u64 {
+    let status = mesh.mesh_at(1, ["status", "-o", "json"]).unwrap().json().unwrap();
+    status[field].as_u64().unwrap()
+}
+
+/// Restores one backup twice under a running member and router. Returns their token before and after each restore.
+fn tokens_across_two_restores(program: &str) -> Vec<Token> {
+    let mut mesh = start(program, 1);
+    run(
+        &mesh,
+        "mesh config set presence.lease=3s presence.suspect_after=2s presence.drift=200ms --yes",
+    );
+    run(&mesh, "mesh namespaces create orders --shards 4 --service orders --yes");
+    let sdk = client(&mesh, "read")
+        .with_token(&mesh.service_token("orders").unwrap().into())
+        .unwrap();
+    let member = wait(Peer::join("orders", "127.0.0.1:1").client(sdk.clone()).into_future()).unwrap();
+    let router = wait(Router::connect("orders").client(sdk).into_future()).unwrap();
+    let agreed_token = |mesh: &Mesh, at_least: u64| {
+        let token = wait_for(2 * SOON, "a member and a router that follow the mesh", || {
+            let (standing, epoch) = (router.standing(), status(mesh, "epoch"));
+            let is_current = (at_least..=status(mesh, "revision")).contains(&standing.revision);
+            let route = router.owner(KEY).ok().filter(|route| is_current && !route.believed())?;
+            let token = member.claim(KEY)?.token;
+            (token == route.token() && token.mesh_epoch == epoch).then_some(token)
+        });
+        token.unwrap_or_else(|error| panic!("{error}: {:?}", router.standing()))
+    };
+    let mut tokens = vec![agreed_token(&mesh, 0)];
+    run(&mesh, "mesh backup save mesh.backup");
+    for _ in 0..2 {
+        // The clients see revisions that the next history does not reach.
+        for _ in 0..40 {
+            register(&mesh, &unique("lost"));
+        }
+        agreed_token(&mesh, status(&mesh, "revision"));
+        mesh.kill(1).unwrap();
+        restore(&mesh, program, "mesh.backup", "").ok().unwrap();
+        resume(&mut mesh, program);
+        tokens.push(agreed_token(&mesh, 0));
+    }
+    tokens
+}
+
+#[test]
+fn tokens_rise_if_one_backup_is_restored_twice() {
+    let tokens = tokens_across_two_restores(NODE);
+    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
+}
+
+#[test]
+fn clients_follow_another_history_of_the_same_epoch() {
+    // Release 0.2.0 gives both restores one epoch.
+    tokens_across_two_restores(Programs::RELEASED_NODE);
+}
+
+#[test]
+fn older_backup_of_the_released_program_gets_a_higher_epoch_and_obeys_the_floor() {
+    let mut mesh = start(Programs::RELEASED_NODE, 1);
+    let mut epochs = vec![status(&mesh, "epoch")];
+    for (save, restored) in [("older", "older"), ("newer", "newer"), ("unused", "older")] {
+        run(&mesh, &format!("mesh backup save {save}.backup"));
+        mesh.kill(1).unwrap();
+        restore(&mesh, NODE, &format!("{restored}.backup"), "").ok().unwrap();
+        epochs.push(resume(&mut mesh, Programs::RELEASED_NODE));
+    }
+    assert!(epochs.is_sorted_by(|earlier, later| earlier < later), "{epochs:?}");
+
+    mesh.kill(1).unwrap();
+    let floor = 1_u64 << 50;
+    let ahead = restore(&mesh, NODE, "older.backup", &format!("--epoch-above {floor}"));
+    assert!(ahead.ok().unwrap().stdout.contains("ahead of this machine's clock"));
+    assert_eq!(resume(&mut mesh, NODE), floor + 1);
+    run(&mesh, "mesh backup save ahead.backup");
+    mesh.kill(1).unwrap();
+    // The clock is no floor for this mesh any more. A number that JSON would round is none either.
+    for flags in ["", "--epoch-above 9007199254740993"] {
+        let refused = restore(&mesh, NODE, "ahead.backup", flags).expect_code(2).unwrap();
+        assert!(refused.stderr.contains("--epoch-above"), "{refused:?}");
+    }
+}
+
+/// Recovers one copy of a data directory twice, and starts the released program on the result.
+fn recover_twice(mut mesh: Mesh) {
+    agreed(&mesh);
+    let mut epochs = vec![status(&mesh, "epoch")];
+    mesh.kill_all().unwrap();
+    for node in [2, 3] {
+        mesh.remove_node(node).unwrap();
+    }
+    run(&mesh, r#"cp -a "$DATA" copy"#);
+    let mut last_output = String::new();
+    for _ in 0..2 {
+        run(&mesh, r#"rm -rf "$DATA"; cp -a copy "$DATA""#);
+        let said = run(
+            &mesh,
+            r#""$NODE" recover --force-single --config "$CONFIG" --confirm $CLUSTER"#,
+        )
+        .stdout;
+        let epoch = resume(&mut mesh, Programs::RELEASED_NODE);
+        assert!(epochs.iter().all(|used| *used < epoch), "{epoch} after {epochs:?}");
+        last_output = said;
+        epochs.push(epoch);
+        run(&mesh, "mesh audit verify");
+        mesh.kill(1).unwrap();
+    }
+    assert!(
+        last_output.contains(&format!("in epoch {}.", epochs[2])),
+        "{last_output}"
+    );
+}
+
+#[test]
+fn epoch_rises_if_one_copy_is_recovered_twice() {
+    recover_twice(start(Programs::RELEASED_NODE, 3));
+}
+
+#[test]
+fn epoch_rises_if_one_copy_of_a_cluster_with_a_witness_is_recovered_twice() {
+    let (mesh, witness) = (
+        start(Programs::RELEASED_NODE, 3),
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    let address = witness.local_addr().unwrap();
+    run(&mesh, &format!("mesh config set replication.witness={address} --yes"));
+    recover_twice(mesh);
+}

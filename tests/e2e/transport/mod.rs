@@ -1,0 +1,12 @@
+//! The API over every protocol, with valid, invalid and excessive input.
+
+pub mod bad_input;
+mod fallback;
+mod generic_grpc;
+mod goaway;
+pub mod http3;
+mod misspelt_names;
+mod rebinding;
+mod tcp_floods;
+mod traces;
+mod verbs;

@@ -1,0 +1,44 @@
+//! Starts the built programs for tests, and injects faults.
+//!
+//! End-to-end tests drive the built `meshkit-node` and `mesh` over real sockets. This crate finds the programs, starts
+//! a mesh, kills and restarts its nodes, runs the CLI against it, and cleans up:
+//!
+//! ```no_run
+//! use meshkit_harness::{Mesh, Options, wait_until};
+//! use std::time::Duration;
+//!
+//! let mut mesh = Mesh::start(Options::default()).unwrap();
+//! mesh.mesh(["peers", "register", "p1", "--endpoint", "127.0.0.1:9001"]).ok().unwrap();
+//! mesh.kill(1).unwrap();
+//! wait_until(Duration::from_secs(5), "a new leader", || mesh.mesh(["status"]).success()).unwrap();
+//! mesh.restart(1).unwrap();
+//! ```
+//!
+//! This crate holds no expectations and no API client. The client is `api-client`.
+
+#![allow(clippy::print_stderr, reason = "a failed test prints the logs")]
+
+mod dev_file;
+mod error;
+mod mesh;
+mod network;
+mod output;
+mod ports;
+mod process;
+mod programs;
+mod regions;
+mod setup;
+mod usage;
+mod wait;
+
+pub use dev_file::{Cluster, DevFile, Node, Tokens};
+pub use error::Error;
+pub use mesh::{Mesh, Options};
+pub use network::{DnsMode, NameServer, Network, Wires};
+pub use output::Output;
+pub use ports::{free_addresses, free_base_port};
+pub use process::Running;
+pub use programs::Programs;
+pub use regions::{RegionOptions, Regions, Site, Witness};
+pub use usage::Usage;
+pub use wait::{wait_for, wait_until};

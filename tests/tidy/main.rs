@@ -1,0 +1,87 @@
+//! Checks of the repository's conventions.
+//!
+//! Each rule is a function from files to complaints. Each has a test with a planted violation, so that a broken rule is
+//! noticed.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
+
+mod alerts;
+mod arrows;
+mod banned;
+mod circles;
+mod dashboards;
+mod imports;
+mod plain_english;
+mod promql;
+mod sdk_tree;
+mod source;
+mod tree;
+
+use tree::Tree;
+
+/// Fails with all complaints at once.
+fn none(complaints: &[String]) {
+    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
+}
+
+#[test]
+fn dependencies_point_one_way() {
+    none(&arrows::complaints(&Tree::load().manifests()));
+}
+
+#[test]
+fn raft_has_no_import_circle() {
+    none(&circles::complaints(&Tree::load().sources(), "raft/src"));
+}
+
+#[test]
+fn api_server_has_no_import_circle() {
+    none(&circles::complaints(&Tree::load().sources(), "api/server/src"));
+}
+
+#[test]
+fn replication_has_no_import_circle() {
+    none(&circles::complaints(&Tree::load().sources(), "replication/src"));
+}
+
+#[test]
+fn replication_uses_nothing_that_a_simulation_cannot_replace() {
+    none(&banned::unsimulated(&Tree::load().sources()));
+}
+
+#[test]
+fn the_pure_core_is_pure() {
+    none(&banned::impure(&Tree::load().sources()));
+}
+
+#[test]
+fn openraft_and_rocksdb_are_named_only_under_raft() {
+    let tree = Tree::load();
+    none(&banned::outside_raft(&tree.sources()));
+    none(&arrows::outside_raft(&tree.manifests()));
+}
+
+#[test]
+fn bincode_stays_in_one_module() {
+    none(&banned::second_bincode(&Tree::load().sources()));
+}
+
+#[test]
+fn files_are_small_enough_to_read() {
+    none(&source::too_long(&Tree::load().sources()));
+}
+
+#[test]
+fn comments_and_documents_are_in_plain_english() {
+    let files = Tree::load().matching(plain_english::is_checked);
+    none(&plain_english::complaints(&files, plain_english::EXCEPTIONS));
+}
+
+#[test]
+fn every_alert_has_a_test_and_a_runbook() {
+    none(&alerts::complaints(&Tree::load().docs_and_rules()));
+}
+
+#[test]
+fn dashboard_panels_are_described_and_read_documented_metrics() {
+    none(&dashboards::complaints(&Tree::load().docs_and_rules()));
+}
