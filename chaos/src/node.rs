@@ -12,8 +12,8 @@ use std::{
 use ::node::{
     Config, Env, Node,
     config::{sections::Member, value::Tables},
-    disk,
     exit::Exit,
+    machine::disk,
 };
 use api_server::{AuthConfig, Authenticator, auth::Binding};
 use parking_lot::Mutex;

@@ -2,31 +2,10 @@
 
 use std::path::PathBuf;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
-use crate::printing::eprintln;
-use crate::{certs, dev, recover, restore, witness};
-
-/// An input file: `-` is standard input.
-pub fn input_file() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(api_input::standard::input)
-}
-
-/// An input file that holds a key or token. Prints a warning if every user can read it.
-pub fn secret_file() -> impl TypedValueParser<Value = PathBuf> {
-    input_file().map(|file| {
-        if let Some(warning) = api_input::secret::permission_warning(&file) {
-            eprintln!("meshkit-node: warning: {warning}");
-        }
-        file
-    })
-}
-
-/// A file or directory to write. A leading `~` is expanded.
-pub fn output_path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(api_input::path::expand)
-}
+use crate::commands::paths::{input_file, secret_file};
+use crate::commands::{certs, dev, recover, restore, witness};
 
 /// Runs a node of a MeshKit cluster.
 ///
@@ -86,13 +65,13 @@ pub enum Command {
         token_file: PathBuf,
     },
     /// Run a witness: the third vote on the lease of a mesh with two regions. It stores no mesh data.
-    Witness(witness::command::Options),
+    Witness(witness::Options),
     /// Show configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Create certificates, signing keys and tokens. Works offline.
     #[command(subcommand)]
-    Certs(certs::command::Command),
+    Certs(certs::Command),
     /// Run a complete development mesh on this machine.
     Dev(dev::Options),
 }

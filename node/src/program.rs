@@ -11,13 +11,16 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, uma
 use statemachine::load::Scorers;
 
 use crate::args::{Args, Command, ConfigCommand};
+use crate::certs;
+use crate::commands::join::CheckedJoinToken;
+use crate::commands::printing::{eprintln, println};
+use crate::commands::{self, dev, production, recover, restore, witness};
 use crate::config::{Config, print};
-use crate::directory::DataDirectory;
 use crate::exit::{Exit, Failure};
-use crate::join::CheckedJoinToken;
-use crate::printing::{eprintln, println};
-use crate::traces::Traces;
-use crate::{certs, dev, logs, production, recover, restore, tls, witness};
+use crate::machine::directory::DataDirectory;
+use crate::running::tls;
+use crate::telemetry::logs;
+use crate::telemetry::traces::Traces;
 
 /// Runs the command line. This is the only place that prints a failure.
 pub fn run(args: Args) -> Exit {
@@ -72,7 +75,7 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
             }
         }
         (Some(Command::Certs(command)), _) => {
-            let files = match certs::command::run(&command) {
+            let files = match commands::certs::run(&command) {
                 Err(certs::Error::File { source, .. }) if source.kind() == ErrorKind::BrokenPipe => {
                     return Ok(Exit::Failed);
                 }
@@ -82,7 +85,7 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
                 println!("{}", file.display());
             }
         }
-        (Some(Command::Witness(options)), _) => run_on_this_thread(witness::command::run(&options))?,
+        (Some(Command::Witness(options)), _) => run_on_this_thread(witness::run(&options))?,
         // The children die with the thread that spawned them, so stay on this thread.
         (Some(Command::Dev(options)), _) => {
             restrict_umask();

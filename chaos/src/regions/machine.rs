@@ -128,14 +128,14 @@ impl Machine {
                 run_node(config(layout, region, id), env, plant, Arc::clone(&instruments)).boxed()
             }
             Host::Witness => {
-                let env = node::witness::Env {
+                let env = node::running::witness::Env {
                     mesh: MeshId::new(MESH)?,
                     listen: network.listen(self.host, self.host.api(), Transport::H2),
                     clock: self.clock.clone(),
                     store: self.witness_file.clone(),
                     attestation: Default::default(),
                 };
-                let serving = node::witness::serve(env, std::future::pending());
+                let serving = node::running::witness::serve(env, std::future::pending());
                 serving.map(|end| format!("{end:?}")).boxed()
             }
             Host::Clients(_) | Host::Operator => {

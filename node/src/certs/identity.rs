@@ -124,7 +124,7 @@ pub fn spiffe_id(der: &[u8]) -> Result<String, String> {
 }
 
 /// Returns the SPIFFE id of a parsed certificate, as [`spiffe_id`] does.
-pub(super) fn spiffe_id_of_parsed(certificate: &X509Certificate<'_>) -> Result<String, String> {
+pub(crate) fn spiffe_id_of_parsed(certificate: &X509Certificate<'_>) -> Result<String, String> {
     let names = certificate
         .subject_alternative_name()
         .map_err(|error| format!("unreadable subject alternative names: {error}"))?

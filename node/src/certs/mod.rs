@@ -5,7 +5,6 @@
 //! whose public key is configured on the nodes. This module never uses the network or a running node.
 
 pub mod authority;
-pub mod command;
 pub mod files;
 pub mod identity;
 pub mod issue;
@@ -14,6 +13,17 @@ pub mod statement;
 pub mod token;
 
 use std::path::PathBuf;
+
+use api_input::validity;
+
+/// The remedy for an expiring certificate.
+pub(crate) const RENEW: &str = "Renew it with `meshkit-node certs renew`";
+
+/// Completes "the certificate …" with date and remedy. The text does not change over time, so repeated errors stay
+/// equal.
+pub(crate) fn describe_expired(not_after_s: u64) -> String {
+    format!("has expired (valid until {}). {RENEW}", validity::date(not_after_s))
+}
 
 /// An error while creating a certificate, key or token.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +68,3 @@ impl Error {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

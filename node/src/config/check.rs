@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Config;
+use super::address::host_and_port;
 use super::document::{Entries, Location, Problems};
 use super::sections::{
     Api, Attestation, Audit, Auth, AuthBinding, Limits, Log, Mesh, Node, Raft, Replication, Retention, Storage,
@@ -175,7 +176,7 @@ pub(super) fn retention(_: &Retention, _: &Entries<'_>, _: &mut Problems) {}
 
 pub(super) fn log(log: &Log, entries: &Entries<'_>, problems: &mut Problems) {
     if !log.filter.is_empty()
-        && let Err(error) = crate::logs::filter::Filter::parse(&log.filter)
+        && let Err(error) = super::log_filter::Filter::parse(&log.filter)
     {
         problems.add(&entries.location_of("filter"), format!("`filter`: {error}"), None);
     }
@@ -254,27 +255,4 @@ pub fn is_id(text: &str) -> bool {
         && bytes
             .iter()
             .all(|&c| is_alphanumeric(c) || matches!(c, b'.' | b'_' | b'-'))
-}
-
-/// Puts an IPv6 host in brackets. Addresses in the configuration must have a port, so the last colon always precedes it.
-pub(super) fn bracketed(address: &str) -> String {
-    match address.rsplit_once(':') {
-        Some((host, port)) if api_input::address::is_ipv6(host) => format!("[{host}]:{port}"),
-        _ => address.to_owned(),
-    }
-}
-
-/// Splits `host:port`. IPv6 hosts are in brackets.
-pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
-    let invalid = || format!("{address:?} is not `host:port`");
-    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-    let host = host
-        .strip_prefix('[')
-        .map_or(Some(host), |host| host.strip_suffix(']'))
-        .ok_or_else(invalid)?;
-    let port = port.parse::<u16>().map_err(|_| invalid())?;
-    if host.is_empty() || port == 0 || host.contains(['/', '[', ']', ' ']) {
-        return Err(invalid());
-    }
-    Ok((host, port))
 }

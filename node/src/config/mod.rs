@@ -3,9 +3,11 @@
 //! An unknown key, a missing key or a value out of range makes the whole file invalid. All errors are reported
 //! together, with line and caret. `sections/` declares the keys, and this module reads a file into them.
 
+pub mod address;
 pub mod check;
 pub mod document;
 mod file;
+pub mod log_filter;
 mod misspelt;
 pub mod parts;
 pub mod print;
@@ -132,7 +134,7 @@ impl Config {
             .flat_map(|member| [&mut member.raft, &mut member.api]);
         let advertised = self.api.advertise.iter_mut().chain(&mut self.raft.advertise);
         for address in members.chain(advertised).chain(&mut self.replication.follow.0) {
-            *address = check::bracketed(address);
+            *address = address::bracketed(address);
         }
     }
 

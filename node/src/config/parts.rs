@@ -96,16 +96,6 @@ impl Config {
         }
     }
 
-    /// Returns the low-space thresholds and the size of the ballast.
-    pub fn disk_thresholds(&self) -> crate::disk::Thresholds {
-        crate::disk::Thresholds {
-            soft_bytes: self.storage.disk_soft_bytes,
-            soft_percent: self.storage.disk_soft_percent,
-            hard_bytes: self.storage.disk_hard_bytes,
-            ballast_bytes: self.storage.ballast_bytes,
-        }
-    }
-
     /// Returns the API server's settings.
     pub fn api_server(&self) -> api_server::Config {
         let Limits {

@@ -163,10 +163,10 @@ impl Setting for SocketAddr {
 
     fn read(located: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
         let text = expect_string(located)?;
-        let address = super::check::bracketed(text.trim());
+        let address = super::address::bracketed(text.trim());
         address.parse().or_else(|_| {
             // The system turns the name of a zone into its number, without DNS.
-            if let Ok((host, port)) = super::check::host_and_port(&address)
+            if let Ok((host, port)) = super::address::host_and_port(&address)
                 && api_input::address::is_ipv6(host)
             {
                 let found = (host, port).to_socket_addrs().ok().and_then(|mut found| found.next());

@@ -1,0 +1,14 @@
+//! The subcommands of `meshkit-node`. Each has its own options, and `production` runs a node for `--config` and `join`.
+//!
+//! Only `args` and `program` import this module.
+
+pub mod certs;
+pub mod dev;
+mod epoch_floor;
+pub mod join;
+pub(crate) mod paths;
+pub(crate) mod printing;
+pub(crate) mod production;
+pub mod recover;
+pub mod restore;
+pub mod witness;

@@ -1,0 +1,208 @@
+//! `meshkit-node recover`: continues with one node after the permanent loss of quorum.
+
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use raft::Identity;
+use raft::engine::Store;
+use raft::single::{OfflineNode, RecoveryRequest};
+use statemachine::{ClusterId, MeshId, NodeId};
+
+use crate::commands::epoch_floor::{EpochFloor, print_lease_pause, wait_for_clock};
+use crate::commands::printing::println;
+use crate::commands::restore::{engine_failure, local_origin, new_timeline, open_engine, print_fenced};
+use crate::config::Config;
+use crate::exit::{Exit, Failure};
+use crate::machine::clock::wall_ms;
+use crate::machine::directory::DataDirectory;
+
+/// Timeout for probing another node's Raft port.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// `meshkit-node recover`
+#[derive(Debug, Args)]
+pub struct Options {
+    /// The configuration file of the surviving node, which must be stopped.
+    #[arg(long, value_name = "FILE", value_parser = crate::commands::paths::input_file())]
+    pub config: PathBuf,
+    /// Make this node the only member of its cluster. This is the only recovery mode.
+    #[arg(long, required = true)]
+    force_single: bool,
+    /// Confirm the recovery by repeating the cluster's name.
+    #[arg(long, value_name = "CLUSTER")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    floor: EpochFloor,
+    /// Reason, for the audit trail.
+    #[arg(long, default_value = "a majority of the nodes was lost")]
+    reason: String,
+    /// Change ticket, for the audit trail.
+    #[arg(long, default_value = "")]
+    ticket: String,
+}
+
+/// Runs the recovery, or only describes it if `--confirm` is absent.
+///
+/// # Errors
+/// Exit 2 if recovery is not allowed, 3 if the directory is in use or belongs to another node, 4 if it is damaged.
+pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
+    if let Some(confirm) = &options.confirm
+        && *confirm != config.mesh.cluster
+    {
+        return Err(usage_error(format!(
+            "--confirm says {confirm}, but the configured cluster is {}",
+            config.mesh.cluster
+        )));
+    }
+    let origin = local_origin(config, &options.reason, &options.ticket)?;
+    let own = identity(config)?;
+    let directory = DataDirectory::open_existing(config)?;
+    let [log, state] =
+        [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
+    let (log, state) = (log?, state?);
+    let node_state = OfflineNode::read(&*log, &*state, &own).map_err(engine_failure)?;
+    check_preconditions(&node_state, &own)?;
+    let epoch_floor = options.floor.choose(node_state.mesh(), node_state.has_other_clusters)?;
+    print_plan(&node_state, &own);
+    let Some(_) = &options.confirm else {
+        return Err(usage_error(format!(
+            "nothing was changed. If the other nodes are permanently lost, repeat this with --confirm {}",
+            own.cluster
+        )));
+    };
+    let request = RecoveryRequest {
+        origin,
+        timeline: new_timeline(),
+        wall_ms: wall_ms(),
+        epoch_floor,
+    };
+    let epoch = node_state.force_single(&*log, &own, request).map_err(engine_failure)?;
+    println!("Node {} is the only member of cluster {} now.", own.node, own.cluster);
+    if !node_state.has_other_clusters {
+        println!("The mesh continues in epoch {epoch}.");
+        wait_for_clock(epoch);
+        print_lease_pause(node_state.mesh());
+    }
+    println!("Start it with: meshkit-node --config {}", options.config.display());
+    println!(
+        "The other nodes are removed and will be rejected. Grow the cluster again with new nodes that have new \
+         ids and empty data directories: `mesh members invite`."
+    );
+    println!("Revocations among the lost writes must be repeated: check `mesh auth revocations`.");
+    if node_state.has_other_clusters {
+        print_fenced(&config.mesh.cluster);
+    }
+    Ok(())
+}
+
+fn usage_error(why: impl Into<String>) -> Failure {
+    Failure::new(Exit::Config, why)
+}
+
+fn identity(config: &Config) -> Result<Identity, Failure> {
+    let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
+    Ok(Identity {
+        mesh: MeshId::new(&config.mesh.id).map_err(invalid)?,
+        cluster: ClusterId::new(&config.mesh.cluster).map_err(invalid)?,
+        node: NodeId(config.node.id),
+    })
+}
+
+/// Rejects the recovery if there is nothing to recover, or if a majority of the voters is reachable.
+fn check_preconditions(node_state: &OfflineNode, own: &Identity) -> Result<(), Failure> {
+    if node_state.members.is_empty() {
+        return Err(usage_error(format!(
+            "node {} has no data of cluster {} yet: it was being rebuilt, or never joined. Recover on another node",
+            own.node, own.cluster
+        )));
+    }
+    if !node_state.members.contains_key(&own.node) {
+        return Err(usage_error(format!(
+            "node {} is not a member of cluster {}: recover on a member",
+            own.node, own.cluster
+        )));
+    }
+    if node_state.members.len() == 1 {
+        return Err(usage_error(format!(
+            "node {} is the only member of cluster {} already: start it",
+            own.node, own.cluster
+        )));
+    }
+    let others = node_state.voters.iter().filter(|voter| **voter != own.node);
+    let reachable: Vec<NodeId> = others
+        .copied()
+        .filter(|voter| is_reachable(node_state, *voter))
+        .collect();
+    if reachable.len() > node_state.voters.len() / 2 {
+        let reachable: Vec<String> = reachable.iter().map(ToString::to_string).collect();
+        return Err(usage_error(format!(
+            "nodes {} respond and are a majority: the cluster has not lost quorum. If only this node is broken, empty its \
+             directory and start it. To abandon the other nodes, stop them first",
+            reachable.join(", ")
+        )));
+    }
+    Ok(())
+}
+
+/// Returns true if the node's Raft address accepts a TCP connection.
+fn is_reachable(node_state: &OfflineNode, node: NodeId) -> bool {
+    let Some(endpoint) = node_state.members.get(&node) else {
+        return false;
+    };
+    let addresses = endpoint.raft.to_socket_addrs().into_iter().flatten();
+    addresses
+        .take(4)
+        .any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
+}
+
+fn print_plan(node_state: &OfflineNode, own: &Identity) {
+    let voters: Vec<String> = node_state.voters.iter().map(ToString::to_string).collect();
+    let others = node_state.members.keys().filter(|node| **node != own.node);
+    let others: Vec<String> = others.map(ToString::to_string).collect();
+    println!(
+        "Node {} of cluster {} of mesh {}; the voters are {}.",
+        own.node,
+        own.cluster,
+        own.mesh,
+        voters.join(", ")
+    );
+    println!(
+        "Its log ends at entry {}. Entries up to {} are known to be committed; the state on disk is at revision {}.",
+        node_state.last, node_state.committed, node_state.position.revision
+    );
+    let uncommitted = node_state.last.saturating_sub(node_state.committed);
+    if uncommitted > 0 {
+        println!(
+            "The {uncommitted} entries after that may or may not have been acknowledged. They are kept, and will be applied."
+        );
+    }
+    println!(
+        "LOST: any writes that the other nodes acknowledged after entry {}. This node never received them.",
+        node_state.last
+    );
+    if !node_state.voters.contains(&own.node) {
+        println!("WARNING: this node is not a voter, so its log never counted towards a quorum.");
+    }
+    if node_state.recovering {
+        println!(
+            "WARNING: this node was being rebuilt and had not caught up: it may lack many more writes. Use another node if possible."
+        );
+    }
+    let effect = match node_state.has_other_clusters {
+        true => "fences this cluster, because another one may know a longer history",
+        false => "begins a new timeline and epoch, so that clients notice lost writes",
+    };
+    println!(
+        "Recovering {effect}, and permanently removes these nodes: {}.",
+        others.join(", ")
+    );
+    for node in node_state.members.keys().filter(|node| **node != own.node) {
+        if is_reachable(node_state, *node) {
+            println!(
+                "WARNING: a process is listening at the address of node {node}. Stop it before starting this node."
+            );
+        }
+    }
+}

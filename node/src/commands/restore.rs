@@ -1,0 +1,387 @@
+//! `meshkit-node restore`: creates a new cluster from a backup.
+
+use std::fs::File;
+use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use raft::Endpoint;
+use raft::engine::{Engine, EngineError, Store};
+use raft::restore::{Restore, RestoreError, RestoreSummary};
+use raft_rocksdb::RocksEngine;
+use rand::RngCore as _;
+use statemachine::backup::{BackupVerifier, Contents, Damage, Decoder, Part, VerifiedBackup, VerifyError};
+use statemachine::{
+    ClusterId, Conditions, Epoch, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId,
+    record::ClusterPhase,
+};
+
+use crate::commands::epoch_floor::{EpochFloor, print_lease_pause, wait_for_clock};
+use crate::commands::printing::{eprintln, println};
+use crate::config::Config;
+use crate::exit::{Exit, Failure};
+use crate::machine::clock::wall_ms;
+use crate::machine::directory::RestoreDirectory;
+
+/// Bytes read from the file at once.
+const READ_BYTES: usize = 256 * 1024;
+
+/// `meshkit-node restore`
+#[derive(Debug, Args)]
+pub struct Options {
+    /// The node's configuration file. Its cluster name must be one that the mesh has never used.
+    #[arg(long, value_name = "FILE", value_parser = crate::commands::paths::input_file())]
+    pub config: PathBuf,
+    /// The backup file, from `mesh backup save`.
+    #[arg(long, value_name = "FILE", value_parser = crate::commands::paths::input_file())]
+    backup: PathBuf,
+    /// Confirm the restore by repeating the new cluster's name.
+    #[arg(long, value_name = "CLUSTER")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    floor: EpochFloor,
+    /// Reason, for the audit trail.
+    #[arg(long, default_value = "")]
+    reason: String,
+    /// Change ticket, for the audit trail.
+    #[arg(long, default_value = "")]
+    ticket: String,
+}
+
+/// Runs the restore, or only checks the backup if `--confirm` is absent.
+///
+/// # Errors
+/// Exit 2 if the backup does not match the configuration, 3 if the directory is not empty, 4 if the backup is damaged.
+pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
+    if let Some(confirm) = &options.confirm
+        && *confirm != config.mesh.cluster
+    {
+        return Err(usage_error(format!(
+            "--confirm says {confirm}, but the configured cluster is {}",
+            config.mesh.cluster
+        )));
+    }
+    let backup = verify_backup(&options.backup)?;
+    let origin = local_origin(config, &options.reason, &options.ticket)?;
+    check_matches_config(&backup, config)?;
+    let is_fenced = backup.state.mesh.is_replicated();
+    let floor = options.floor.choose(&backup.state.mesh, is_fenced)?;
+    print_plan(&backup.contents, config, is_fenced, floor);
+    if config.mesh.members.0.len() > 1 {
+        println!(
+            "WARNING: restore exactly one node, and start the others with empty data directories. Nodes that are \
+             restored separately get different histories and epochs."
+        );
+    }
+    // The state is rebuilt from the stores, so drop this copy to save memory.
+    let contents = backup.contents;
+    drop(backup.state);
+    if options.confirm.is_none() {
+        return Err(usage_error(format!(
+            "nothing was changed. To restore, repeat this with --confirm {}",
+            config.mesh.cluster
+        )));
+    }
+    let directory = RestoreDirectory::begin(config)?;
+    let restored = write_stores(&directory, options, config, &contents, origin, floor)?;
+    directory.finish()?;
+    let epoch = restored.state.mesh.epoch();
+    if is_fenced {
+        println!(
+            "Restored: revision {} on timeline {}, epoch {epoch}.",
+            restored.to.revision, restored.to.timeline
+        );
+    } else {
+        println!(
+            "Restored: revision {} on timeline {}, epoch {epoch}. History up to revision {} on timeline {} comes from the \
+         backup.",
+            restored.to.revision, restored.to.timeline, restored.from.revision, restored.from.timeline
+        );
+        wait_for_clock(epoch);
+        print_lease_pause(&restored.state.mesh);
+    }
+    println!(
+        "Start this node with: meshkit-node --config {}",
+        options.config.display()
+    );
+    let others = config.mesh.members.0.len() - 1;
+    if others > 0 {
+        println!(
+            "Start the {others} other node(s) of the cluster with empty data directories; they get the state from this \
+             one. Do not run restore there."
+        );
+    }
+    println!("All browser sessions have ended.");
+    println!("Revocations made after the backup are lost: check `mesh auth revocations` and repeat them.");
+    if is_fenced {
+        print_fenced(&config.mesh.cluster);
+    }
+    Ok(())
+}
+
+/// Prints the next steps for a cluster that starts fenced.
+pub(crate) fn print_fenced(cluster: &str) {
+    println!("Cluster {cluster} starts fenced and takes no writes. Check the other clusters: mesh replication status");
+    println!("If none of them is active, promote the one with the highest revision. For this one, run:");
+    println!("  mesh clusters promote {cluster} --emergency --dry-run");
+    println!("If all other clusters are lost, add --fencing manual.");
+}
+
+fn usage_error(why: impl Into<String>) -> Failure {
+    Failure::new(Exit::Config, why)
+}
+
+/// Returns the audit origin for a local command. No credential is involved, so the actor is the local user id.
+pub(crate) fn local_origin(config: &Config, reason: &str, ticket: &str) -> Result<Origin, Failure> {
+    for (flag, text, limit) in [
+        ("--reason", reason, Origin::REASON_BYTES_MAX),
+        ("--ticket", ticket, Origin::TICKET_BYTES_MAX),
+    ] {
+        if text.len() > limit || text.chars().any(char::is_control) {
+            return Err(usage_error(format!(
+                "{flag}: at most {limit} bytes, without control characters"
+            )));
+        }
+    }
+    Ok(Origin {
+        actor: format!("local:uid-{}", rustix::process::getuid().as_raw()),
+        reason: reason.to_owned(),
+        ticket: ticket.to_owned(),
+        transport: "internal".to_owned(),
+        node: NodeId(config.node.id),
+        received_wall_ms: wall_ms(),
+        ..Origin::default()
+    })
+}
+
+pub(crate) fn new_timeline() -> TimelineId {
+    let mut rng = rand::rng();
+    TimelineId(u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()))
+}
+
+pub(crate) fn open_engine(path: &Path, store: Store, config: &Config) -> Result<Arc<dyn Engine>, Failure> {
+    let opened = RocksEngine::open(path, store, &config.stores());
+    Ok(Arc::new(opened.map_err(engine_failure)?))
+}
+
+pub(crate) fn engine_failure(error: EngineError) -> Failure {
+    error.to_fatal().into()
+}
+
+/// Reads a backup part by part. Fails if any part is damaged or missing.
+fn read_backup(
+    file: &Path,
+    label: &str,
+    mut on_part: impl FnMut(Part, u64) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let unreadable = |error: std::io::Error| usage_error(format!("{}: {error}", file.display()));
+    let damaged = |damage: Damage| {
+        let (exit, problem) = classify_error(damage.is_from_another_release);
+        let why = format!(
+            "{}: the backup {problem}: {damage}. Nothing was restored",
+            file.display()
+        );
+        Failure::new(exit, why)
+    };
+    let mut source = File::open(file).map_err(unreadable)?;
+    let length = source.metadata().map_or(0, |metadata| metadata.len());
+    let mut progress = Progress::new(label, length);
+    let (mut decoder, mut bytes) = (Decoder::new(), vec![0; READ_BYTES]);
+    loop {
+        match source.read(&mut bytes) {
+            Ok(0) => break,
+            Ok(read) => decoder.push(&bytes[..read]),
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+            Err(error) => return Err(unreadable(error)),
+        }
+        while let Some(part) = decoder.next_part().map_err(damaged)? {
+            on_part(part, decoder.checked_bytes())?;
+        }
+        progress.update(decoder.checked_bytes());
+    }
+    decoder.finish().map(drop).map_err(damaged)
+}
+
+/// Returns the exit code and wording for a backup of another release, or for a damaged one.
+fn classify_error(is_of_another_release: bool) -> (Exit, &'static str) {
+    match is_of_another_release {
+        true => (Exit::Config, "cannot be restored"),
+        false => (Exit::Corrupt, "is damaged"),
+    }
+}
+
+/// Verifies every byte, the digest and the audit chain, before anything is changed.
+fn verify_backup(file: &Path) -> Result<VerifiedBackup, Failure> {
+    let error_at = |at: u64, error: &VerifyError| {
+        let (exit, problem) = classify_error(error.is_from_another_release());
+        let why = format!(
+            "{}: the backup {problem}, before byte {at}: {error}. Nothing was restored",
+            file.display()
+        );
+        Failure::new(exit, why)
+    };
+    let (mut check, mut end, mut last) = (BackupVerifier::new(), None, 0);
+    read_backup(file, "checking", |part, at| {
+        check.verify_part(&part).map_err(|error| error_at(at, &error))?;
+        last = at;
+        if let Part::End(end_marker) = part {
+            end = Some(end_marker);
+        }
+        Ok(())
+    })?;
+    let end = end.ok_or_else(|| usage_error("the backup is truncated: its end marker is missing"))?;
+    check.finish(end).map_err(|error| error_at(last, &error))
+}
+
+/// Checks that the backup matches this configuration.
+fn check_matches_config(backup: &VerifiedBackup, config: &Config) -> Result<(), Failure> {
+    let header = &backup.contents.header;
+    if header.mesh.as_str() != config.mesh.id {
+        return Err(usage_error(format!(
+            "the backup is of mesh {}, but the configuration says mesh {}",
+            header.mesh, config.mesh.id
+        )));
+    }
+    let cluster = cluster_id(config)?;
+    if backup.state.mesh.cluster(&cluster).is_some() {
+        return Err(usage_error(format!(
+            "the mesh has, or had, a cluster {cluster}: a restore creates a new cluster. Choose an unused name, set \
+             `mesh.cluster`, and issue its nodes' certificates for it"
+        )));
+    }
+    Ok(())
+}
+
+fn cluster_id(config: &Config) -> Result<ClusterId, Failure> {
+    ClusterId::new(&config.mesh.cluster).map_err(|error| usage_error(error.to_string()))
+}
+
+fn print_plan(contents: &Contents, config: &Config, is_fenced: bool, floor: Epoch) {
+    let header = &contents.header;
+    println!(
+        "The backup holds mesh {} as it was in cluster {} at revision {} (timeline {}, epoch {}): {} peers, {} \
+         operations, {} audit records from revision {} on. Its checksums, digest and audit chain are valid.",
+        header.mesh,
+        header.cluster,
+        header.position.revision,
+        header.position.timeline,
+        header.epoch,
+        contents.peers,
+        contents.operations,
+        contents.revisions,
+        contents.first_revision,
+    );
+    if is_fenced {
+        println!(
+            "Restoring makes it cluster {}, fenced: another cluster of the mesh may know a longer history.",
+            config.mesh.cluster
+        );
+        return;
+    }
+    println!(
+        "Restoring makes it cluster {} with an epoch above {}. Changes after revision {} are not included: cursors and tokens from \
+         later revisions get `diverged`. Clusters that were {} or {} become {}.",
+        config.mesh.cluster,
+        header.epoch.max(floor),
+        header.position.revision,
+        ClusterPhase::Active.as_str(),
+        ClusterPhase::Draining.as_str(),
+        ClusterPhase::Maintenance.as_str(),
+    );
+}
+
+/// Writes both stores, and closes them.
+fn write_stores(
+    directory: &RestoreDirectory,
+    options: &Options,
+    config: &Config,
+    contents: &Contents,
+    origin: Origin,
+    floor: Epoch,
+) -> Result<RestoreSummary, Failure> {
+    let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
+    let own = raft::Identity {
+        mesh: MeshId::new(&config.mesh.id).map_err(invalid)?,
+        cluster: cluster_id(config)?,
+        node: NodeId(config.node.id),
+    };
+    let [log, state] =
+        [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
+    let mut restore = Restore::begin(log?, state?, &own).map_err(engine_failure)?;
+    read_backup(&options.backup, "restoring", |part, _| match part {
+        // The file was verified above. If it has changed since, the digest check fails.
+        Part::Rows(rows) => restore.write_rows(rows).map_err(engine_failure),
+        Part::Header(_) | Part::End(_) => Ok(()),
+    })?;
+    let proposal = Proposal {
+        stamp: Stamp {
+            mesh_time_ms: contents.header.stamp.mesh_time_ms,
+            wall_ms: wall_ms(),
+        },
+        origin,
+        conditions: Conditions::default(),
+        command: RestoreMesh {
+            mesh: own.mesh,
+            cluster: own.cluster,
+            timeline: new_timeline(),
+        }
+        .into(),
+    };
+    let members: Vec<(NodeId, Endpoint)> = config
+        .mesh
+        .members
+        .0
+        .iter()
+        .map(|member| {
+            let endpoint = Endpoint {
+                raft: member.raft.clone(),
+                api: member.api.clone(),
+            };
+            (NodeId(member.id), endpoint)
+        })
+        .collect();
+    restore
+        .finish(&contents.header, &members, proposal, floor)
+        .map_err(|error| match error {
+            RestoreError::Engine(error) => engine_failure(error),
+            RestoreError::Rejected(rejection) => {
+                usage_error(format!("the backup cannot be restored: {}", rejection.detail()))
+            }
+        })
+}
+
+/// A progress line. It is shown only on a terminal.
+struct Progress<'a> {
+    action: &'a str,
+    length: u64,
+    percent: u64,
+    is_visible: bool,
+}
+
+impl<'a> Progress<'a> {
+    fn new(label: &'a str, length: u64) -> Self {
+        Self {
+            action: label,
+            length: length.max(1),
+            percent: 0,
+            is_visible: std::io::stderr().is_terminal(),
+        }
+    }
+
+    fn update(&mut self, bytes: u64) {
+        let percent = bytes.saturating_mul(100) / self.length;
+        if self.is_visible && percent > self.percent {
+            self.percent = percent;
+            drop(write!(std::io::stderr(), "\r{} {percent} %", self.action));
+        }
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        if self.is_visible && self.percent > 0 {
+            eprintln!();
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! The operating system's side of a node: data directory, disk space, stores, clocks, signals and the service manager.
+
+#[cfg(feature = "rocksdb")]
+pub(crate) mod clock;
+pub mod directory;
+pub mod disk;
+pub(crate) mod folders;
+#[cfg(feature = "rocksdb")]
+pub(crate) mod notify;
+#[cfg(feature = "rocksdb")]
+pub(crate) mod signals;
+#[cfg(feature = "rocksdb")]
+pub(crate) mod stores;

@@ -1,0 +1,91 @@
+//! Facts that only this node knows: its alarms, its certificates, and the reasons why it refuses mutations.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use api_server::ports::{Alarm, CertificateExpiry, Inspect, NodeFacts, Pause};
+use raft::Handle;
+use statemachine::cluster::AlarmKind;
+
+use crate::config::sections;
+use crate::running::latency;
+
+/// The API's port to this node's own condition.
+pub struct Facts {
+    pub handle: Handle,
+    pub stopping: AtomicBool,
+    pub alarms: Arc<dyn Fn() -> Vec<Alarm> + Send + Sync>,
+    pub certificate_expiry: Arc<dyn Fn() -> Option<CertificateExpiry> + Send + Sync>,
+    pub authorities: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    pub inspect: Option<Arc<dyn Inspect>>,
+    pub raft: sections::Raft,
+}
+
+impl Facts {
+    /// Returns the free space and the low-space threshold, if the disk is nearly full.
+    fn no_space(&self) -> Option<(String, String)> {
+        let disk = self.handle.health().disk().filter(|disk| disk.is_low)?;
+        Some((
+            format!("{} bytes free", disk.free_bytes),
+            format!("{} bytes", disk.min_free_bytes),
+        ))
+    }
+}
+
+impl NodeFacts for Facts {
+    fn version(&self) -> String {
+        crate::VERSION.to_owned()
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        let mut alarms = (self.alarms)();
+        let health = self.handle.health();
+        let new_alarm = |name: AlarmKind, detail| Alarm {
+            name: name.as_str().to_owned(),
+            detail,
+        };
+        alarms.extend(health.corruption().map(|detail| new_alarm(AlarmKind::Corrupt, detail)));
+        // Only the leader compares digests, so the result is ignored once this node no longer leads.
+        let divided = health.divergence().filter(|_| self.handle.status().is_leader());
+        alarms.extend(divided.map(|detail| new_alarm(AlarmKind::Corrupt, format!("mutations are refused: {detail}"))));
+        alarms.extend(self.no_space().map(|(measured, limit)| {
+            let detail = format!("{measured}, the threshold is {limit}");
+            new_alarm(AlarmKind::NoSpace, detail)
+        }));
+        alarms
+    }
+
+    fn serves(&self) -> Result<(), String> {
+        self.handle.corruption().map_or(Ok(()), Err)
+    }
+
+    fn nearest_certificate_expiry(&self) -> Option<CertificateExpiry> {
+        (self.certificate_expiry)()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        latency::timeout_warnings(&self.raft, self.handle.status().round_trip)
+    }
+
+    fn authorities(&self) -> Vec<String> {
+        (self.authorities)()
+    }
+
+    fn inspect(&self) -> Option<Arc<dyn Inspect>> {
+        self.inspect.clone()
+    }
+
+    fn accepts_mutations(&self) -> Result<(), Pause> {
+        if self.stopping.load(Ordering::Relaxed) {
+            return Err(Pause::Stopping);
+        }
+        // Checked first, because a full disk does not stop every mutation.
+        if let Some(detail) = self.handle.health().divergence() {
+            return Err(Pause::Divided { detail });
+        }
+        match self.no_space() {
+            Some((measured, limit)) => Err(Pause::NoSpace { measured, limit }),
+            None => Ok(()),
+        }
+    }
+}
