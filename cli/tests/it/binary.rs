@@ -7,7 +7,10 @@ use std::{
 
 use proto::v1::{Operation, Peer, operation::State, peer::Status};
 
-use crate::fake::{Fake, Reply};
+use crate::{
+    fake::{Fake, Reply},
+    terminal::on_terminal,
+};
 
 fn mesh(endpoint: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mesh"));
@@ -27,14 +30,14 @@ async fn finish(child: std::process::Child) -> Output {
         .unwrap()
 }
 
-async fn until_asked(node: &Fake, method: &str) {
+async fn until_asked(node: &Fake, method: &str, times: usize) {
     for _ in 0..500 {
-        if node.asked().iter().any(|asked| asked.method == method) {
+        if node.asked().iter().filter(|asked| asked.method == method).count() >= times {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("{method} was never asked");
+    panic!("{method} was not called {times} times");
 }
 
 #[tokio::test]
@@ -51,8 +54,8 @@ async fn interrupting_a_wait_detaches() {
         .args(["operations", "watch", "op1"])
         .spawn()
         .unwrap();
-    until_asked(&node, "GetOperation").await;
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    // The second call is the long poll.
+    until_asked(&node, "GetOperation", 2).await;
     let killed = Command::new("kill")
         .args(["-INT", &child.id().to_string()])
         .status()
@@ -93,7 +96,6 @@ async fn no_colour_and_no_progress_without_a_terminal() {
     assert!(output.stderr.is_empty() && !output.stdout.contains(&0x1b));
 }
 
-/// `script` gives the command a terminal and supplies the input.
 #[tokio::test]
 async fn prompt_at_a_terminal_accepts_only_yes() {
     for (typed, exit, drained) in [
@@ -111,24 +113,8 @@ async fn prompt_at_a_terminal_accepts_only_yes() {
             ..Peer::default()
         };
         node.says("DrainPeer", [Reply::at(&peer, 9)]);
-        let endpoint = format!("http://{}", node.serve().await);
-        let line = format!("'{}' peers drain p1", env!("CARGO_BIN_EXE_mesh"));
-        let mut child = Command::new("script")
-            .args(["--quiet", "--return", "--command", &line, "/dev/null"])
-            .env("MESH_ENDPOINTS", &endpoint)
-            .env("NO_COLOR", "1")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        let mut stdin = child.stdin.take().unwrap();
-        std::io::Write::write_all(&mut stdin, typed.as_bytes()).unwrap();
-        let output = finish(child).await;
-        drop(stdin);
-        let out = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(output.status.code(), Some(exit), "{typed:?}: {out}");
+        let (code, out) = on_terminal(&node, "peers drain p1", typed).await;
+        assert_eq!(code, exit, "{typed:?}: {out}");
         assert!(out.contains("Drain peer p1?") && out.contains("[y/N]"), "{out}");
         assert_eq!(node.asked().len(), usize::from(drained), "{typed:?}");
     }

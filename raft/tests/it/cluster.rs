@@ -12,7 +12,7 @@ use statemachine::record::Kind;
 use statemachine::{ClusterId, MeshId, NodeId, Record, RecordBackup, Revision, Stamp};
 use tokio::time::Instant;
 
-use crate::world::{World, init, peer, register, request, soon};
+use crate::world::{World, init, peer, register, request, soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_seen_by_linearizable_reads_on_every_node() {
@@ -192,8 +192,7 @@ async fn writes_and_linearizable_reads_fail_without_majority() {
         .expect_err("no majority");
     assert!(error.is_retryable(), "{error}");
     assert!(leader.read(Consistency::Local, deadline).await.is_ok());
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(!leader.status().quorum.ok);
+    until("the loss of the quorum", || !leader.status().quorum.ok).await;
 }
 
 /// Peer leases depend on this confirmation, so it must not rely on the leader's clock.

@@ -8,7 +8,7 @@ use meshkit_raft::{Handle, RefusalCode};
 use statemachine::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::{World, register};
+use crate::world::{World, register, until};
 
 /// Dials node 1 as `uri`, sends garbage, and reads until the node closes.
 async fn knock(network: &Network, uri: Option<&str>) -> Vec<u8> {
@@ -30,11 +30,6 @@ async fn knock(network: &Network, uri: Option<&str>) -> Vec<u8> {
     answer
 }
 
-async fn counted(node: &Handle, code: RefusalCode) -> u64 {
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    node.refusals().get(code)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_are_refused_by_code_and_counted() {
     let world = World::start(1, config()).await;
@@ -47,10 +42,11 @@ async fn strangers_are_refused_by_code_and_counted() {
         (Some("spiffe://m1/cluster/c2/node/2"), RefusalCode::ForeignCluster),
     ];
     for (uri, code) in cases {
-        let before = counted(node, code).await;
+        let before = node.refusals().get(code);
         let answer = knock(&world.network, uri).await;
         assert!(!answer.is_empty(), "{code} is said");
-        assert_eq!(counted(node, code).await, before + 1, "{uri:?}");
+        until("a counted refusal", || node.refusals().get(code) > before).await;
+        assert_eq!(node.refusals().get(code), before + 1, "{uri:?}");
     }
     // With a node's certificate but an undecodable hello, the connection closes without a response.
     assert!(
@@ -90,7 +86,8 @@ async fn a_node_with_anothers_certificate_is_refused() {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
     let read = three.read(meshkit_raft::Consistency::Linearizable, deadline).await;
     assert!(read.is_err());
-    assert!(counted(&world.nodes[&1], RefusalCode::WrongNode).await > 0);
+    let is_counted = || world.nodes[&1].refusals().get(RefusalCode::WrongNode) > 0;
+    until("a counted refusal", is_counted).await;
     three.shutdown(Duration::from_secs(10)).await.unwrap();
 }
 
@@ -108,11 +105,14 @@ async fn a_removed_node_is_refused_by_everyone() {
     tokio::time::timeout(Duration::from_secs(20), removed.fatal())
         .await
         .unwrap();
-    let mut refusals = 0;
-    for node in world.nodes.values().filter(|node| node.node() != gone) {
-        refusals += counted(node, RefusalCode::Removed).await;
-    }
-    assert!(refusals >= 2);
+    until("two counted refusals", || {
+        let others = world.nodes.values().filter(|node| node.node() != gone);
+        others
+            .map(|node| node.refusals().get(RefusalCode::Removed))
+            .sum::<u64>()
+            >= 2
+    })
+    .await;
 }
 
 /// Starts node 2 as a learner of the one-node cluster of `world`.
@@ -192,9 +192,10 @@ async fn expired_certificate_closes_its_connections() {
     let follower = learner(&mut world).await;
     reads(&follower).await.unwrap();
     let deadline = crate::world::soon();
-    while counted(&world.nodes[&1], RefusalCode::Expired).await == 0 {
+    while world.nodes[&1].refusals().get(RefusalCode::Expired) == 0 {
         assert!(tokio::time::Instant::now() < deadline, "an expired node is still heard");
         reads(&follower).await.ok();
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(SystemClock::default().wall_ms() / 1000 > now_s + 3, "refused too early");
     // New connections from node 2 are refused, and the leader rejects its certificate when dialling it.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use meshkit_api_quic::{Error, h3::error::Code};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::{HEADER_BYTES_MAX, Responder, Server, channel, get, listen, serve, shared, soon};
 
@@ -123,6 +123,7 @@ async fn sender_detects_cancellation_immediately() {
 
 #[tokio::test]
 async fn truncated_response_is_an_error() {
+    static HEAD_RECEIVED: Notify = Notify::const_new();
     let server = serve(|request, mut answer, _stopped| async move {
         let path = request.uri().path().to_owned();
         let length = if path == "/declared" { 5 } else { 3 };
@@ -131,8 +132,8 @@ async fn truncated_response_is_an_error() {
         answer.send_response(head.body(()).unwrap()).await.unwrap();
         answer.send_data(Bytes::from_static(b"abc")).await.unwrap();
         if path == "/dropped" {
-            // Lets the data arrive before the reset.
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            // An earlier reset would discard the head.
+            HEAD_RECEIVED.notified().await;
             return;
         }
         answer.finish().await.unwrap();
@@ -141,6 +142,7 @@ async fn truncated_response_is_an_error() {
     let whole = soon(client.send(get("/whole"))).await.unwrap();
     assert_eq!(soon(whole.collect()).await.unwrap().to_bytes(), "abc");
     let dropped = soon(client.send(get("/dropped"))).await.unwrap();
+    HEAD_RECEIVED.notify_one();
     let error = soon(dropped.collect()).await.unwrap_err();
     assert!(
         matches!(error, Error::Stream(code) if code == Code::H3_INTERNAL_ERROR.value()),

@@ -15,7 +15,7 @@ use statemachine::backup::{BackupVerifier, Contents, Decoder};
 use tokio::time::Instant;
 
 use crate::revocations::revoke_alice;
-use crate::world::{ADMIN, OBSERVE, OPERATE, World};
+use crate::world::{ADMIN, OBSERVE, OPERATE, World, until};
 
 const PATH: &str = "/meshkit/backup";
 const SOON: Duration = Duration::from_secs(20);
@@ -130,11 +130,6 @@ async fn large(world: &World) {
     }
 }
 
-async fn metrics(world: &World) -> String {
-    let answer = world.call(OBSERVE, "GET", "/metrics", None).await;
-    String::from_utf8(answer.body.to_vec()).unwrap()
-}
-
 /// Starts a backup whose client stops reading after a few bytes. Also returns its connection.
 async fn unread(world: &World, headers: &[(&str, &str)]) -> (http::Response<hyper::body::Incoming>, impl Drop) {
     struct Connection(tokio::task::JoinHandle<()>);
@@ -177,12 +172,11 @@ async fn concurrent_backups_are_limited_and_disconnect_releases_the_permit() {
         (Some("1 at once"), Some(true))
     );
     drop((response, connection));
-    let deadline = Instant::now() + SOON;
-    while world.call(ADMIN, "GET", PATH, None).await.status != 200 {
-        assert!(Instant::now() < deadline, "the backup permit was not released");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    let text = metrics(&world).await;
+    until("the backup permit was not released", || async {
+        world.call(ADMIN, "GET", PATH, None).await.status == 200
+    })
+    .await;
+    let text = world.metrics(1).await;
     for line in [
         r#"meshkit_api_backups_total{end="left"} 1"#,
         r#"meshkit_api_backups_total{end="whole"} 1"#,

@@ -6,12 +6,14 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use meshkit_api_server::{Config, Limits};
 use raft::env::Clock;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::{ADMIN, OPERATE, READ, TestResponse, World};
+use crate::world::{ADMIN, OPERATE, READ, TestResponse, World, until};
 
 async fn send(world: &World, verb: &str, path: &str, kind: &str, body: impl Into<Bytes>) -> TestResponse {
     let request = Request::builder()
@@ -235,7 +237,7 @@ async fn oversized_heads_and_silent_connections_are_closed() {
     };
     assert_eq!(world.h1(1, None, request(100)).await.status, 200);
     assert_eq!(world.h1(1, None, request(1 << 20)).await.status, 431);
-    let stream = hyper_util::rt::TokioIo::new(world.connect(1, None).await);
+    let stream = TokioIo::new(world.connect(1, None).await);
     let executor = hyper_util::rt::TokioExecutor::new();
     let (mut sender, connection) = hyper::client::conn::http2::handshake(executor, stream).await.unwrap();
     tokio::spawn(connection);
@@ -279,7 +281,7 @@ async fn requests_over_the_concurrency_limit_are_rejected() {
     .await;
     let one = world.connect(1, None).await;
     let two = world.connect(1, None).await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    // The server admits connections in the order of their arrival.
     let mut three = world.connect(1, None).await;
     let mut rest = Vec::new();
     let closed = tokio::time::timeout(Duration::from_secs(5), three.read_to_end(&mut rest))
@@ -287,10 +289,20 @@ async fn requests_over_the_concurrency_limit_are_rejected() {
         .unwrap();
     assert!(closed.is_err() || rest.is_empty());
     drop((one, two));
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    let answer = world.call(READ, "GET", "/meshkit/peers", None).await;
-    answer.refused(429, "resource_exhausted");
-    assert_eq!(answer.header("retry-after"), "1");
+    until("the connections' permits were not released", || async {
+        let stream = TokioIo::new(world.connect(1, None).await);
+        let (mut sender, connection) = http1::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        let request = world.request(READ, "GET", "/meshkit/peers", None, &[]);
+        let Ok(response) = sender.send_request(request).await else {
+            return false;
+        };
+        let answer = TestResponse::read(response).await;
+        answer.refused(429, "resource_exhausted");
+        assert_eq!(answer.header("retry-after"), "1");
+        true
+    })
+    .await;
 }
 
 #[tokio::test]

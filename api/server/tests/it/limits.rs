@@ -1,6 +1,6 @@
 //! Limits on the permits, connections and unread responses that one client can hold, and their timeouts.
 
-use std::{future::Future, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
@@ -9,29 +9,12 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meshkit_api_server::{Config, Limits};
 use serde_json::json;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    time::Instant,
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::{OBSERVE, OPERATE, READ, TestResponse, World};
+use crate::world::{OPERATE, READ, TestResponse, World, until};
 
 const CI: Option<&str> = Some("spiffe://m1/client/ci");
 const SOON: Duration = Duration::from_secs(20);
-
-async fn metrics(world: &World) -> String {
-    let answer = world.call(OBSERVE, "GET", "/metrics", None).await;
-    String::from_utf8(answer.body.to_vec()).unwrap()
-}
-
-/// Waits until a condition holds.
-async fn until<F: Future<Output = bool>>(what: &str, mut is_so: impl FnMut() -> F) {
-    let deadline = Instant::now() + SOON;
-    while !is_so().await {
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
 
 fn anonymous(verb: &str, path: &str) -> Request<Full<Bytes>> {
     let request = Request::builder().method(verb).uri(path).header("host", "api");
@@ -94,7 +77,7 @@ async fn stalled_h2_client_is_disconnected_and_its_permits_are_released() {
         200
     );
     drop(unread);
-    let text = metrics(&world).await;
+    let text = world.metrics(1).await;
     assert!(text.contains("meshkit_api_requests_in_flight 1\n"), "{text}");
     assert!(
         text.contains(r#"meshkit_api_connections_cut_total{reason="stalled"} 1"#),
@@ -123,7 +106,7 @@ async fn a_client_that_never_reads_over_h1_loses_its_connection() {
     let mut rest = Vec::new();
     let _ = tokio::time::timeout(SOON, stream.read_to_end(&mut rest)).await.unwrap();
     assert!(!rest.is_empty());
-    let text = metrics(&world).await;
+    let text = world.metrics(1).await;
     assert!(
         text.contains(r#"meshkit_api_connections_cut_total{reason="stalled"} 1"#),
         "{text}"
@@ -189,7 +172,7 @@ async fn unauthenticated_connections_are_limited_in_number_and_time() {
         TestResponse::read(one.send_request(get()).await.unwrap()).await.status,
         200
     );
-    let text = metrics(&world).await;
+    let text = world.metrics(1).await;
     assert!(
         text.contains(r#"meshkit_api_connections_cut_total{reason="address"} 1"#),
         "{text}"
@@ -328,7 +311,7 @@ async fn panic_fails_only_its_own_request() {
             .status,
         200
     );
-    let text = metrics(&world).await;
+    let text = world.metrics(1).await;
     assert!(text.contains("meshkit_api_panics_total 1\n"), "{text}");
     assert!(text.contains("meshkit_api_requests_in_flight 1\n"), "{text}");
 }

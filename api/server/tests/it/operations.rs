@@ -57,7 +57,9 @@ async fn a_long_poll_sees_the_change_on_every_node() {
     // A change wakes the poll on any node.
     let query = format!("waitVersion={version}&timeout=20s");
     let change = async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        for node in 1..=3 {
+            world.until_request_waits(node).await;
+        }
         let cancel = format!("/meshkit/operations/{name}:cancel");
         world
             .at(world.leader_number(), OPERATE, "POST", &cancel, None)

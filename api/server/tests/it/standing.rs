@@ -58,7 +58,7 @@ async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
     let path = format!("/meshkit/operations/{name}?waitVersion=99&timeout=1s");
     let (mut waiting, long) = (sender.clone(), get(&path));
     let poll = tokio::spawn(async move { TestResponse::read(waiting.send_request(long).await.unwrap()).await });
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    world.until_request_waits(1).await;
     assert!(!poll.is_finished());
     withdraw.revoke();
     // A further request is refused, or finds the connection closing.

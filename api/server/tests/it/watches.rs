@@ -828,7 +828,7 @@ async fn future_and_diverged_tokens_get_distinct_errors() {
     // A token is accepted if the node reaches its revision while waiting.
     let token = token_at(7, head + 2);
     let (mut reached, _) = tokio::join!(with_token(&world, leader, &token), async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        world.until_request_waits(leader).await;
         label(&world, "p", "1").await;
         label(&world, "p", "2").await;
     });

@@ -42,6 +42,15 @@ pub const OPERATE: &str = "mesh.operate";
 pub const OBSERVE: &str = "mesh.observe";
 pub const READ: &str = "mesh.read";
 
+/// Waits until a condition holds.
+pub async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !holds().await {
+        assert!(Instant::now() < deadline, "{what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 /// One node with its server.
 pub struct Node {
     pub handle: Handle,
@@ -432,6 +441,24 @@ impl World {
             purpose: Purpose::Api,
         };
         self.network.dialer(uri).dial(&target).await.unwrap().0
+    }
+
+    /// Scrapes a node.
+    pub async fn metrics(&self, node: u64) -> String {
+        let response = self.at(node, OBSERVE, "GET", "/metrics", None).await;
+        String::from_utf8(response.body.to_vec()).unwrap()
+    }
+
+    /// Waits until a node is handling a request other than the scrape that shows it.
+    pub async fn until_request_waits(&self, node: u64) {
+        until("no request waits", || async {
+            let metrics = self.metrics(node).await;
+            let count = metrics
+                .lines()
+                .find_map(|line| line.strip_prefix("meshkit_api_requests_in_flight "));
+            count.unwrap().parse::<u64>().unwrap() > 1
+        })
+        .await;
     }
 
     /// Sends a request over HTTP/1.1 on a connection of its own.
