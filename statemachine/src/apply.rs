@@ -3,27 +3,23 @@
 //! `apply` depends only on the entry and the state: no clock, no randomness, no IO. Nodes that apply the same entries
 //! in the same order reach the same state, however the entries were batched.
 
+pub(crate) mod entry;
 mod gate;
 mod replicate;
 
 use std::sync::Arc;
 
 use crate::{
-    Change, Checks, Conditions, Effects, Entry, Epoch, Event, FEATURE_LEVEL, Handler, Idempotency, MeshState, Origin,
-    Outcome, Position, Preview, Proposal, RecordedUnit, Rejection, ReplicationRefused, Revision, Rule, Stamp, State,
-    Unit, View, check, cluster,
-    command::Command,
-    idempotency::KeyLookup,
-    record::{Kind, Meta},
+    CHANGES_MAX, Change, Check, Checks, Command, Conditions, Effects, Entry, Epoch, Event, FEATURE_LEVEL, Handler,
+    Idempotency, MeshState, Origin, Outcome, Position, Proposal, RecordedUnit, Rejection, ReplicationRefused, Revision,
+    Rule, Stamp, State, UNIT_BYTES_MAX, Unit, View, check, cluster,
+    record::{Approvers, Meta},
     rows::{RowChange, TYPICAL_ROW_COUNT},
     seed,
     staging::{self, StagingResult},
+    state::idempotency::KeyLookup,
+    target_of,
 };
-
-/// Maximum number of records that one entry may change.
-pub const CHANGES_MAX: usize = 1000;
-/// Maximum size of one entry's unit, in bytes.
-pub const UNIT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The result of applying an entry, with the rows to store.
 #[derive(Debug)]
@@ -65,6 +61,19 @@ impl ApplyOutcome {
             _ => None,
         })
     }
+}
+
+/// The predicted result of a command, with its checks.
+#[derive(Debug)]
+pub struct Preview {
+    /// The predicted result.
+    pub outcome: ApplyOutcome,
+    /// The checks that were made, in order; only the last may have failed.
+    pub checks: Vec<Check>,
+    /// Rules that were not evaluated, because an earlier one failed or the command would change nothing.
+    pub skipped: Vec<&'static Rule>,
+    /// The approvals needed before the command takes effect.
+    pub approvers: Approvers,
 }
 
 /// Applies one entry.
@@ -116,7 +125,7 @@ pub fn preview(state: &State, proposal: &Proposal) -> Preview {
         outcome,
         checks,
         skipped,
-        approvers: staging::required_approvers(&state.mesh, proposal),
+        approvers: staging::approvers(&state.mesh, &proposal.origin, proposal.command.handler()),
     }
 }
 
@@ -415,10 +424,4 @@ fn next_meta(view: &View<'_>, before: Option<&Meta>) -> Meta {
         changed_wall_ms: view.stamp.wall_ms,
         ..before
     }
-}
-
-/// Formats an audit target from a kind and an id: `peer/p1`.
-#[must_use]
-pub fn target_of(kind: Kind, id: &str) -> String {
-    [kind.as_str(), "/", id].concat()
 }

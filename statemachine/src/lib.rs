@@ -6,63 +6,60 @@
 //! It must not contain IO, clocks, randomness, floats, unordered maps or tasks. The same entries in the same order must
 //! produce the same state on every node. It depends on neither Raft nor any wire format but its own codec.
 //!
-//! Start reading at [`command`], then [`apply`].
+//! Start reading at [`Command`], then [`apply()`]. docs/code-map.md lists the layers of the modules.
 
-pub mod audit;
-pub mod backup;
-pub mod check;
-pub mod clock;
-pub mod cluster;
-pub mod codec;
-pub mod digest;
 pub mod load;
 pub mod plan;
 pub mod presence;
-pub mod protection;
 pub mod rebalance;
-pub mod record;
-pub mod rows;
-pub mod seed;
-pub mod selector;
-pub mod staging;
 pub mod strategy;
 
 mod apply;
-mod command;
-mod entry;
-mod event;
+mod base;
 mod handlers;
-mod idempotency;
-mod ids;
-mod position;
-mod rejection;
-mod role;
+mod model;
 mod state;
-mod term;
-mod unit;
+mod transfer;
 
 pub use self::{
     apply::{
-        ApplyOutcome, ApplyOutput, CHANGES_MAX, UNIT_BYTES_MAX, apply, apply_offline, dry_run, preview, target_of,
+        ApplyOutcome, ApplyOutput, Preview, apply, apply_offline, dry_run,
+        entry::{Batch, BatchItem, Entry, Proposal, Replicated, ReplicationRefused, Request},
+        preview,
     },
-    check::{Check, Checks, Preview, Rule},
-    cluster::ClusterState,
-    command::{Command, Effects, Handler, View},
-    entry::{
-        Batch, BatchItem, Conditions, Entry, Idempotency, Origin, Proposal, Replicated, ReplicationRefused, Request,
-        Stamp,
+    base::{
+        audit, clock, codec, digest,
+        ids::{
+            ApprovalId, ClusterId, Epoch, Hash, ID_BYTES_MAX, InvalidId, MeshId, NamespaceId, NodeId, OperationId,
+            PeerId, PlanId, Revision, ServiceId, TimelineId,
+        },
+        level::FEATURE_LEVEL,
+        position::{Etag, Position, Timeline},
+        term::{Term, next_epoch},
     },
-    event::{Event, Refusal},
-    handlers::*,
-    ids::{
-        ApprovalId, ClusterId, Epoch, Hash, ID_BYTES_MAX, InvalidId, MeshId, NamespaceId, NodeId, OperationId, PeerId,
-        PlanId, Revision, ServiceId, TimelineId,
+    handlers::{
+        COPIES_BATCH_MAX, DEADLINE_MS, DRAIN_SELECTOR_BYTES_MAX, FAILOVER_DEADLINE_MS, FREEZE_MS, Handler,
+        MOVES_BATCH_MAX, OBSERVED_MAX, PLANS_KEPT, PLANS_PENDING_MAX, REFUSALS_MAX, REVOCATIONS_MAX, SESSION_MAX_MS,
+        SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX, SHAPE_BATCH_MAX, check_subject, have_leases_expired, staging,
     },
-    position::{Etag, Position, Timeline},
-    record::Record,
-    rejection::{CODES as REJECTION_CODES, Rejection, percent},
-    role::{Inactivity, Role},
-    state::{LoadError, Loader, MeshState, Mismatch, PeersByStatus, RECENT_MAX, RevisionHashes, RowScrubber, State},
-    term::{Term, next_epoch},
-    unit::{Change, Outcome, RecordedUnit, Unit},
+    model::{
+        check::{self, Check, Rule},
+        command::*,
+        effects::Effects,
+        event::{Event, ImportVerdict, Refusal},
+        inactivity::Inactivity,
+        kinds::target_of,
+        origin::{Conditions, Idempotency, Origin, Stamp},
+        record::{self, Record},
+        rejection::{CODES as REJECTION_CODES, Rejection, percent},
+        rows, selector,
+        unit::{CHANGES_MAX, Change, Outcome, RecordedUnit, UNIT_BYTES_MAX, Unit},
+    },
+    state::{
+        Checks, LoadError, Loader, MeshState, Mismatch, PLANNED_TIMELINES_MAX, PeersByStatus, RECENT_MAX,
+        RevisionHashes, Role, RowScrubber, State, View,
+        cluster::{self, ClusterState},
+        protection,
+    },
+    transfer::{backup, seed},
 };

@@ -895,7 +895,7 @@ async fn bad_input_is_refused_before_the_wire() {
 /// Every command that a rejection's hint names exists as written.
 #[test]
 fn hints_name_commands_that_exist() {
-    let table = concat!(env!("CARGO_MANIFEST_DIR"), "/../statemachine/src/rejection");
+    let table = concat!(env!("CARGO_MANIFEST_DIR"), "/../statemachine/src/model/rejection");
     let sections = std::fs::read_dir(table).unwrap();
     let words: String = sections
         .map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap())

@@ -1,25 +1,11 @@
 //! `operations.advance`: the drain controller finishes one step, or records what the drain waits for.
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_owns_nothing, require_operation, require_peer};
 use crate::{
-    Effects, Event, Handler, OperationId, Record, Rejection, View,
+    AdvanceDrain, Effects, Event, Handler, Record, Rejection, View,
     plan::drain,
     record::{Kind, OperationKind, OperationState, Peer, PeerStatus, Phase},
 };
-
-/// Finishes a step of a drain and begins the next. The last step marks the peer as drained. While the peer holds
-/// shards, the command updates the operation's detail if that has changed, and is rejected otherwise.
-///
-/// The command names the step, so a duplicate or a deposed leader's command is rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdvanceDrain {
-    /// The operation.
-    pub operation: OperationId,
-    /// The step that is finished, from 0.
-    pub step: u32,
-}
 
 impl Handler for AdvanceDrain {
     fn action(&self) -> &'static str {

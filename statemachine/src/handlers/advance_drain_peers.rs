@@ -1,27 +1,14 @@
 //! `operations.advance` for a multi-peer drain.
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     drain_peer::{prune_operations, start_drain},
     require_operation,
 };
 use crate::{
-    Effects, Event, Handler, OperationId, Record, Rejection, View,
+    AdvanceDrainPeers, Effects, Event, Handler, OperationId, Record, Rejection, View,
     plan::drain_peers,
     record::{Kind, Operation, OperationKind, OperationOptions, OperationState, Phase, SelectedState},
 };
-
-/// Records the drains that have ended, and begins as many new ones as the limits allow.
-///
-/// The command names the round, so a duplicate or a deposed leader's command is rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdvanceDrainPeers {
-    /// The operation.
-    pub operation: OperationId,
-    /// The operation's current round.
-    pub round: u32,
-}
 
 impl Handler for AdvanceDrainPeers {
     fn action(&self) -> &'static str {

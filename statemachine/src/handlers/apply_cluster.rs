@@ -1,23 +1,9 @@
 //! `clusters.apply`
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    ClusterId, Effects, Event, Handler, Record, Rejection, Rule, View, check,
-    record::{Cluster, ClusterPhase, ClusterSpec, Kind, Meta},
+    ApplyCluster, Effects, Event, Handler, Record, Rejection, Rule, View, check,
+    record::{Cluster, ClusterPhase, Kind, Meta},
 };
-
-/// Creates or replaces a cluster's descriptor. A new cluster starts as passive. Only promotion and demotion change
-/// which cluster is active.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApplyCluster {
-    /// The cluster.
-    pub id: ClusterId,
-    /// Its descriptor.
-    pub spec: ClusterSpec,
-    /// The desired state, or `None` to keep the current one.
-    pub state: Option<ClusterPhase>,
-}
 
 impl Handler for ApplyCluster {
     fn action(&self) -> &'static str {

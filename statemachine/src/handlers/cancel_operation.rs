@@ -1,22 +1,13 @@
 //! `operations.cancel`
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     regions, require_operation, shape_namespace,
     undrain_peer::{abort_multi_drain, undrain},
 };
 use crate::{
-    Effects, Handler, OperationId, Rejection, Rule, View, check,
+    CancelOperation, Effects, Handler, Rejection, Rule, View, check,
     record::{Kind, OperationKind, OperationState},
 };
-
-/// Cancels a running operation and unwinds what it did.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CancelOperation {
-    /// The operation.
-    pub id: OperationId,
-}
 
 impl Handler for CancelOperation {
     fn action(&self) -> &'static str {

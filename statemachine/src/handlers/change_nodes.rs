@@ -1,31 +1,12 @@
 //! Changes of a cluster's nodes, such as `members.add`, which may need approval.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
-use super::NodeAction;
 use crate::{
-    Effects, Handler, Rejection, View,
+    ChangeNodes, Effects, Handler, NodeAction, Rejection, View,
     record::{Approval, ApprovalState, Approvers, Kind},
 };
 
 /// Maximum combined size of subject and terms, in bytes.
 const BYTES_MAX: usize = 1024;
-
-/// Requests permission to change the nodes of a cluster, and records the change in the audit trail.
-///
-/// Members are not part of the mesh state, so the proposing node makes the change once it is permitted. If the change
-/// needs approval, the approval is a single-use permit: the requester repeats the request to use it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeNodes {
-    /// The kind of change.
-    pub action: NodeAction,
-    /// The changed object: `member/4`, `alarm/2/NOSPACE`.
-    pub subject: String,
-    /// Details for the approver: `api` is `host:7443`.
-    pub terms: BTreeMap<String, String>,
-}
 
 impl Handler for ChangeNodes {
     fn action(&self) -> &'static str {

@@ -1,32 +1,12 @@
 //! `audit.checkpoint`: the leader signs the audit chain.
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Event, Handler, Hash, NodeId, Record, Rejection, Revision, View, audit,
+    CheckpointAudit, Effects, Event, Handler, Record, Rejection, View, audit,
     record::{Certificate, Checkpoint, Kind, Meta},
 };
 
 /// Maximum size of the certificate and of the signature, in bytes.
 const SIGNED_BYTES_MAX: usize = 4096;
-
-/// Records the leader's signature over the chain at a revision. Apply checks only that the signed hash matches the
-/// chain. Readers verify the signature.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckpointAudit {
-    /// The revision whose chain hash was signed.
-    pub revision: Revision,
-    /// The chain's hash after it.
-    pub hash: Hash,
-    /// The signing node.
-    pub node: NodeId,
-    /// The signer's certificate, DER.
-    #[serde(with = "serde_bytes")]
-    pub certificate: Vec<u8>,
-    /// ECDSA P-256 with SHA-256, ASN.1, over [`crate::audit::checkpoint_message`].
-    #[serde(with = "serde_bytes")]
-    pub signature: Vec<u8>,
-}
 
 impl Handler for CheckpointAudit {
     fn action(&self) -> &'static str {

@@ -1,26 +1,12 @@
 //! `history.compact`
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Event, Handler, MeshId, Record, Rejection, Revision, Rule, View, check,
+    CompactHistory, Effects, Event, Handler, Record, Rejection, Rule, View, check,
     record::{Checkpoint, Kind, Mesh},
 };
 
 /// Maximum number of checkpoints that one command deletes. The next command deletes the rest.
 const CHECKPOINTS_PER_COMMAND_MAX: usize = 900;
-
-/// Discards history and audit records below a revision. The new floor is directly above a signed checkpoint, at or
-/// below the requested revision. The remaining history can therefore still be verified from a signature.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CompactHistory {
-    /// The mesh.
-    pub mesh: MeshId,
-    /// The oldest revision that has to be kept.
-    pub to: Revision,
-    /// The mesh time of that revision, which the proposer read from the history.
-    pub to_mesh_time_ms: u64,
-}
 
 /// A duration, formatted for checks.
 struct Ms(u64);

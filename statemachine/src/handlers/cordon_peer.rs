@@ -1,19 +1,10 @@
 //! `peers.cordon`
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_not_draining, require_peer, status_reason};
 use crate::{
-    Effects, Event, Handler, MeshState, PeerId, Record, Rejection, Rule, View, check, protection,
+    CordonPeer, Effects, Event, Handler, MeshState, Record, Rejection, Rule, View, check, protection,
     record::{Approvers, Kind, Peer, PeerStatus},
 };
-
-/// Keeps new work away from a peer. A cordoned peer stays as it is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CordonPeer {
-    /// The peer.
-    pub id: PeerId,
-}
 
 impl Handler for CordonPeer {
     fn action(&self) -> &'static str {

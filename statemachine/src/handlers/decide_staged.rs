@@ -1,35 +1,11 @@
 //! `approvals.approve`, `approvals.reject`, `approvals.end`
 
-use serde::{Deserialize, Serialize};
-
 use super::approver::{check_another_person, check_not_counted, check_scope};
 use crate::{
-    ApprovalId, Effects, Event, Handler, Record, Rejection, Rule, View, check,
+    ApprovalId, ApproveStaged, Effects, EndStaged, Event, Handler, Record, RejectStaged, Rejection, Rule, View, check,
     record::{Approval, ApprovalState, Decision, Kind, Scope},
     staging,
 };
-
-/// Approves a pending request. The last required approval executes it in the same commit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApproveStaged {
-    /// The request.
-    pub id: ApprovalId,
-    /// The approver's scope.
-    pub scope: Scope,
-}
-
-/// Rejects a pending request. If the caller is the requester, withdraws it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RejectStaged {
-    /// The request.
-    pub id: ApprovalId,
-    /// The caller's scope.
-    pub scope: Scope,
-}
-
-/// Ends pending requests that have expired, or whose records have changed since they were staged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndStaged {}
 
 /// Maximum number of requests that one command ends.
 const ENDED_PER_COMMAND_MAX: usize = 100;

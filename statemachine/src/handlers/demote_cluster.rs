@@ -1,19 +1,10 @@
 //! `clusters.demote`
 
-use serde::{Deserialize, Serialize};
-
 use super::require_cluster;
 use crate::{
-    ClusterId, Effects, Handler, Rejection, Rule, View, check,
+    DemoteCluster, Effects, Handler, Rejection, Rule, View, check,
     record::{ClusterPhase, Kind},
 };
-
-/// Makes the active cluster passive. Rejected if no other cluster could take over.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DemoteCluster {
-    /// The cluster.
-    pub id: ClusterId,
-}
 
 impl Handler for DemoteCluster {
     fn action(&self) -> &'static str {

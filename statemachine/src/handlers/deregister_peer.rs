@@ -1,19 +1,10 @@
 //! `peers.deregister`
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_not_draining, check_owns_nothing, require_peer};
 use crate::{
-    Effects, Event, Handler, MeshState, PeerId, Rejection, Rule, View, check, protection,
+    DeregisterPeer, Effects, Event, Handler, MeshState, Rejection, Rule, View, check, protection,
     record::{Approvers, Health, Kind, Peer, PeerStatus},
 };
-
-/// Removes a peer that holds nothing. Its history stays.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeregisterPeer {
-    /// The peer.
-    pub id: PeerId,
-}
 
 impl Handler for DeregisterPeer {
     fn action(&self) -> &'static str {

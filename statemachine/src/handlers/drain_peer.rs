@@ -2,38 +2,16 @@
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_operations_limit, require_peer, status_reason};
 use crate::{
-    Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Rule, View, check,
+    DrainPeer, DrainPeerWithTerms, Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Rule, View, check,
+    model::rejection::check_duration,
     plan::{drain, drain_peers},
     record::{Deadline, Kind, Meta, Operation, OperationKind, OperationOptions, OperationState, Peer, PeerStatus},
-    rejection::check_duration,
 };
 
 /// Allowed range of a drain's deadline, in ms: one second to thirty days.
 pub const DEADLINE_MS: RangeInclusive<u64> = 1_000..=2_592_000_000;
-
-/// Starts an operation that moves everything off a peer. If the peer is already draining or drained, nothing changes,
-/// and the caller follows the existing operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DrainPeer {
-    /// The peer.
-    pub id: PeerId,
-}
-
-/// Drains a peer with a deadline or by force. If the peer is already draining, the terms apply to the existing
-/// operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DrainPeerWithTerms {
-    /// The peer.
-    pub id: PeerId,
-    /// The deadline, in ms of mesh time from now.
-    pub deadline_ms: Option<u64>,
-    /// Do not wait for shards that cannot be moved.
-    pub forced: bool,
-}
 
 impl Handler for DrainPeer {
     fn action(&self) -> &'static str {

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     check_operations_limit,
     drain_peer::{check_active_left, check_deadline, operation_options, prune_operations},
 };
 use crate::{
-    Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Rule, View, check,
+    DrainPeers, Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Rule, View, check,
     plan::drain_peers::{self, MatchedPeers},
     record::{
         Kind, Meta, Operation, OperationKind, OperationOptions, OperationState, SelectedPeer, SelectedState, Selection,
@@ -19,21 +17,6 @@ use crate::{
 
 /// Maximum length of the selector, in bytes. It is stored in the operation's record.
 pub const SELECTOR_BYTES_MAX: usize = 512;
-
-/// Drains all peers that match a selector at commit time, a few at a time, as one operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DrainPeers {
-    /// The label selector.
-    pub selector: String,
-    /// Maximum number of peers that drain concurrently.
-    pub at_once: u32,
-    /// The deadline of the whole operation, in ms of mesh time from now.
-    pub deadline_ms: Option<u64>,
-    /// Do not wait for shards that cannot be moved, and ignore the minimum of active peers per cluster.
-    pub forced: bool,
-    /// If not empty, the selector must match exactly these peers, ordered by id.
-    pub expected: Vec<PeerId>,
-}
 
 impl DrainPeers {
     fn parse_and_check(&self, mesh: &MeshState) -> Result<Selector, Rejection> {

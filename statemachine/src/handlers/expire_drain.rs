@@ -1,24 +1,14 @@
 //! `operations.expire`: the drain controller ends a drain whose deadline has passed.
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     require_operation, require_peer,
     undrain_peer::{abort_multi_drain, undo_drain},
 };
 use crate::{
-    Effects, Handler, OperationId, Rejection, View,
+    Effects, ExpireDrain, Handler, Rejection, View,
     plan::drain,
     record::{Kind, OperationKind, OperationState},
 };
-
-/// Fails a drain that has missed its deadline, and restores the peer's previous status. A missed maintenance window
-/// must not leave the peer out of service. Rejected before the deadline.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExpireDrain {
-    /// The operation.
-    pub operation: OperationId,
-}
 
 impl Handler for ExpireDrain {
     fn action(&self) -> &'static str {

@@ -1,23 +1,10 @@
 //! `upgrade.finalize`
 
-use serde::{Deserialize, Serialize};
-
-use super::FEATURE_LEVEL;
 use crate::{
-    Effects, Event, Handler, MeshId, MeshState, Record, Rejection, Rule, View, check,
+    Effects, Event, FEATURE_LEVEL, FinalizeUpgrade, Handler, MeshState, Record, Rejection, Rule, View, check,
     record::{Kind, Mesh, Namespace},
     selector::{QUOTES_SINCE, Selector, requote},
 };
-
-/// Raises the feature level. The proposer has checked that every node of the cluster supports the new level.
-/// Afterwards, older releases can no longer apply the log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FinalizeUpgrade {
-    /// The mesh.
-    pub mesh: MeshId,
-    /// The level to raise to.
-    pub to: u32,
-}
 
 /// Returns the highest level that a rejection names. The rejection is hashed with the unit, so the value must depend on
 /// the current level and not on the build. Releases that run side by side then agree.

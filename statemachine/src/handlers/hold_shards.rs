@@ -1,34 +1,10 @@
 //! `shards.pause`, `shards.resume`, `shards.disable`, `shards.enable`
 
-use serde::{Deserialize, Serialize};
-
 use super::require_shard;
 use crate::{
-    Effects, Event, Handler, Record, Rejection, Rule, View, check,
-    record::{Kind, Shard, ShardId, ShardStatus},
+    Effects, Event, Handler, HoldAction, HoldShard, Record, Rejection, Rule, View, check,
+    record::{Kind, Shard, ShardStatus},
 };
-
-/// A change of a shard's status.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HoldAction {
-    /// Pins the shard to its owner, which keeps serving it.
-    Pause,
-    /// Allows the shard to move again.
-    Resume,
-    /// Takes the shard out of service and invalidates its owner's fencing token.
-    Disable,
-    /// Lets the owner serve the shard again, with a new fencing token.
-    Enable,
-}
-
-/// Pauses, resumes, disables or enables a shard. If the shard already has the requested status, nothing changes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HoldShard {
-    /// The shard.
-    pub id: ShardId,
-    /// The change to make.
-    pub hold: HoldAction,
-}
 
 impl Handler for HoldShard {
     fn action(&self) -> &'static str {

@@ -1,30 +1,9 @@
 //! The first command of a mesh.
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    ClusterId, Effects, Epoch, Event, Handler, MeshId, Record, Rejection, Revision, Timeline, TimelineId, View,
-    record::{Attributes, Cluster, ClusterPhase, ClusterSpec, Config, Fencing, Kind, Mesh, Meta, Overrides},
+    Effects, Epoch, Event, Handler, InitMesh, Record, Rejection, Revision, Timeline, View,
+    record::{Attributes, Cluster, ClusterPhase, ClusterSpec, Config, Fencing, Kind, Mesh, Meta},
 };
-
-/// Initializes a mesh: its first timeline at epoch 1, with this cluster active.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InitMesh {
-    /// The mesh.
-    pub mesh: MeshId,
-    /// The cluster that is active.
-    pub cluster: ClusterId,
-    /// The first timeline's id, drawn at random.
-    pub timeline: TimelineId,
-    /// Settings that differ from their defaults.
-    pub settings: Overrides,
-    /// The initial feature level: the proposer's [`FEATURE_LEVEL`]. It is part of the command because a newer build may
-    /// replay the entry.
-    pub feature_level: u32,
-}
-
-/// The highest feature level that this build supports. New meshes start at this level.
-pub const FEATURE_LEVEL: u32 = 4;
 
 /// The owner of the first cluster until an operator sets one.
 const FIRST_OWNER: &str = "operators";

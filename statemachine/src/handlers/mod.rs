@@ -1,5 +1,5 @@
-//! Command handlers, one file per command. A handler defines its fields and rules, and does not depend on the apply
-//! pipeline.
+//! Command handlers, one file per command or group of commands. A handler checks a command's rules and computes its
+//! effects. It does not depend on the apply pipeline.
 
 mod advance_drain;
 mod advance_drain_peers;
@@ -17,6 +17,7 @@ mod drain_peer;
 mod drain_peers;
 mod expire_drain;
 mod finalize_upgrade;
+mod handler;
 mod hold_shards;
 mod init_mesh;
 mod joining;
@@ -25,6 +26,7 @@ mod namespaces;
 mod observe_peers;
 mod patch_peer;
 mod place_copies;
+mod plan_progress;
 mod plans;
 mod promote_cluster;
 mod record_backup;
@@ -39,64 +41,32 @@ mod sessions;
 mod set_config;
 mod set_witness;
 mod shape_namespace;
+pub mod staging;
 mod uncordon_peer;
 mod undrain_peer;
 
 pub use self::{
-    advance_drain::AdvanceDrain,
-    advance_drain_peers::AdvanceDrainPeers,
-    apply_cluster::ApplyCluster,
-    cancel_operation::CancelOperation,
-    change_nodes::ChangeNodes,
-    checkpoint_audit::CheckpointAudit,
-    compact_history::CompactHistory,
-    cordon_peer::CordonPeer,
-    decide_staged::{ApproveStaged, EndStaged, RejectStaged},
-    demote_cluster::DemoteCluster,
-    deregister_peer::DeregisterPeer,
-    drain_peer::{DEADLINE_MS, DrainPeer, DrainPeerWithTerms},
-    drain_peers::{DrainPeers, SELECTOR_BYTES_MAX as DRAIN_SELECTOR_BYTES_MAX},
-    expire_drain::ExpireDrain,
-    finalize_upgrade::FinalizeUpgrade,
-    hold_shards::{HoldAction, HoldShard},
-    init_mesh::{FEATURE_LEVEL, InitMesh},
-    joining::{CreateServiceNamespace, FenceShards, ForgetPeers, JoinPeer, LeavePeer},
-    move_shards::{BeginMoves, EndMoveStep, MOVES_BATCH_MAX, MoveShard, StepEnd},
-    namespaces::{CreateNamespace, DeleteNamespace, SetNamespacePolicy},
-    observe_peers::{OBSERVED_MAX, ObservePeers},
-    patch_peer::{PatchPeer, PatchPeerSpec},
-    place_copies::{COPIES_BATCH_MAX, PlaceCopies},
-    plans::{
-        AdvancePlan, ApprovePlan, CancelPlan, CreateNamespaceWithRebalance, CreatePlan, ExpirePlans, PLANS_KEPT,
-        PLANS_PENDING_MAX, PausePlan, RejectPlan, ResumePlan, RollbackPlan, SetRebalancePolicy, SetRebalancer,
-    },
-    promote_cluster::PromoteCluster,
-    record_backup::RecordBackup,
-    record_change::{NodeAction, RecordChange},
-    record_refusals::{REFUSALS_MAX, RecordRefusals},
-    regions::{
-        AbortFailover, BeginFailover, ChangeVoters, EnrollCluster, FAILOVER_DEADLINE_MS, FREEZE_MS, FailoverCause,
-        FinishFailover, Freeze, HandOver, ImportTail, ImportVerdict, PLANNED_TIMELINES_MAX, Reclaim, RecordProgress,
-        Seize, SettleVoters,
-    },
-    register_peer::RegisterPeer,
-    reshape_namespace::{AdvanceReshape, ReshapeNamespace},
-    restore_mesh::{RecoverMesh, RestoreMesh},
-    revocations::{LiftRevocation, REVOCATIONS_MAX, RevokeCredentials, check_subject},
-    sessions::{BeginSession, EndSessions, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
-    set_config::{RollbackConfig, SetConfig},
-    set_witness::SetConfigWithWitness,
-    shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, Placement, ShapeNamespace, have_leases_expired},
-    uncordon_peer::UncordonPeer,
-    undrain_peer::UndrainPeer,
+    drain_peer::DEADLINE_MS,
+    drain_peers::SELECTOR_BYTES_MAX as DRAIN_SELECTOR_BYTES_MAX,
+    handler::Handler,
+    move_shards::MOVES_BATCH_MAX,
+    observe_peers::OBSERVED_MAX,
+    place_copies::COPIES_BATCH_MAX,
+    plans::{PLANS_KEPT, PLANS_PENDING_MAX},
+    record_refusals::REFUSALS_MAX,
+    regions::{FAILOVER_DEADLINE_MS, FREEZE_MS},
+    revocations::{REVOCATIONS_MAX, check_subject},
+    sessions::{SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
+    shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, have_leases_expired},
 };
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ClusterId, Effects, NamespaceId, OperationId, PeerId, Record, Rejection, Rule, View, check,
-    plan::{drain, peer_filter::PeerFilter, shards::has_eligible_target},
+    plan::{drain, shards::has_eligible_target},
     record::{Cluster, Health, Namespace, Operation, OperationKind, OperationState, Peer, PeerStatus, Shard, ShardId},
+    state::PeerFilter,
 };
 
 /// Returns the value, or a `NotFound` rejection.

@@ -7,72 +7,23 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use super::{check_quota, plans::with_plan_progress, require_peer, require_shard, with_drain_progress};
+use super::{check_quota, plan_progress::with_plan_progress, require_peer, require_shard, with_drain_progress};
 use crate::{
-    Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
+    BeginMoves, Effects, EndMoveStep, Event, Handler, MeshState, MoveShard, OperationId, PeerId, Record, Rejection,
+    Rule, StepEnd, View, check,
     plan::{
         move_limits::RunningMoves,
-        peer_filter::PeerFilter,
         shards::{PlacementStatus, can_assign_without_move, has_sent_heartbeat, placement_status},
     },
     protection,
     record::{
-        Approvers, FencingToken, HandOff, Health, Kind, Move, MoveCause, MoveStep, Peer, PeerStatus, Shard, ShardId,
-        ShardStatus,
+        Approvers, FencingToken, HandOff, Health, Kind, Move, MoveCause, MoveStep, Peer, PeerStatus, Shard, ShardStatus,
     },
+    state::PeerFilter,
 };
 
 /// Maximum number of shards per batch.
 pub const MOVES_BATCH_MAX: usize = 500;
-
-/// Moves a shard to another owner.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveShard {
-    /// The shard.
-    pub id: ShardId,
-    /// Its next owner.
-    pub to: PeerId,
-}
-
-/// Begins moves that a controller has planned. Moves that are no longer valid are skipped, and the controller plans
-/// again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BeginMoves {
-    /// For each move: the shard, its epoch at planning time, the target and the cause.
-    pub moves: Vec<(ShardId, u64, PeerId, MoveCause)>,
-    /// The operation that the moves belong to.
-    pub operation: Option<OperationId>,
-}
-
-/// The reason why a step of a move ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StepEnd {
-    /// The peer that the step waits for has acknowledged it.
-    Acknowledged,
-    /// The source's lease has expired, so no peer serves the shard.
-    LeaseOver,
-    /// The move is cancelled, and the shard stays with its owner.
-    Cancelled,
-    /// The step timed out, and the shard stays with its owner.
-    TimedOut,
-}
-
-/// Ends a step of a move.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndMoveStep {
-    /// The shard.
-    pub id: ShardId,
-    /// The revision at which the move began, which identifies it.
-    pub begun: Revision,
-    /// The step that ends.
-    pub step: MoveStep,
-    /// The reason why it ends.
-    pub end: StepEnd,
-    /// The reporting peer and its fencing token for the shard. `None` if a controller or an operator ends the step.
-    pub by: Option<(PeerId, FencingToken)>,
-}
 
 impl Handler for MoveShard {
     fn action(&self) -> &'static str {

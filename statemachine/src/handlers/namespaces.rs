@@ -1,43 +1,15 @@
 //! `namespaces.create`, `namespaces.set_policy`, `namespaces.delete`
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_operations_limit, check_quota, drain_peer::prune_operations, require_namespace};
 use crate::{
-    Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, ServiceId, View, check,
+    CreateNamespace, DeleteNamespace, Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule,
+    ServiceId, SetNamespacePolicy, View, check,
     rebalance::policy::check_namespace,
     record::{
-        Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Operation, OperationKind,
-        OperationOptions, OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step,
+        Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, Operation, OperationKind, OperationOptions,
+        OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step,
     },
 };
-
-/// Creates a namespace, and starts an operation that creates its shards.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateNamespace {
-    /// Unique in the mesh.
-    pub id: NamespaceId,
-    /// Its spec.
-    pub spec: NamespaceSpec,
-}
-
-/// Changes the policy for a namespace's moves. Running moves keep the policy that they began with.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetNamespacePolicy {
-    /// The namespace.
-    pub id: NamespaceId,
-    /// The new policy.
-    pub policy: NamespacePolicy,
-}
-
-/// Starts an operation that deletes a namespace and all its shards. Unless forced, every shard must be disabled.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteNamespace {
-    /// The namespace.
-    pub id: NamespaceId,
-    /// Delete even if shards are still served.
-    pub forced: bool,
-}
 
 impl Handler for CreateNamespace {
     fn action(&self) -> &'static str {

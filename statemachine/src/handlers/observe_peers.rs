@@ -1,22 +1,12 @@
 //! `peers.observe`: health transitions that the leader derives from heartbeats.
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Event, Handler, PeerId, Record, Rejection, View,
+    Effects, Event, Handler, ObservePeers, Record, Rejection, View,
     record::{Health, Kind, Peer},
 };
 
 /// Maximum number of peers per batch.
 pub const OBSERVED_MAX: usize = 500;
-
-/// Records health transitions of peers. Each names the previous health, so a deposed leader's outdated transition is
-/// skipped.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ObservePeers {
-    /// For each transition: the peer, its previous health and its new health.
-    pub seen: Vec<(PeerId, Health, Health)>,
-}
 
 impl Handler for ObservePeers {
     fn action(&self) -> &'static str {

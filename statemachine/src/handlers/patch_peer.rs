@@ -1,46 +1,10 @@
 //! `peers.patch`
 
-use serde::{Deserialize, Serialize};
-
 use super::require_peer;
 use crate::{
-    Effects, Event, Handler, PeerId, Record, Rejection, Rule, View, check,
+    Effects, Event, Handler, PatchPeer, PatchPeerSpec, PeerId, Record, Rejection, Rule, View, check,
     record::{Attributes, Kind, PeerSpec, check_attribute_key, check_attributes},
 };
-
-/// Sets and removes labels and metadata. Other keys are kept. Removing a missing key is not an error.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PatchPeer {
-    /// The peer.
-    pub id: PeerId,
-    /// Labels to set.
-    pub labels: Attributes,
-    /// Metadata to set.
-    pub metadata: Attributes,
-    /// Labels to remove.
-    pub remove_labels: Vec<String>,
-    /// Metadata to remove.
-    pub remove_metadata: Vec<String>,
-}
-
-/// Patches labels, metadata and the other fields of a peer's spec. Omitted fields keep their values.
-///
-/// No shards move. A new weight, region or zone affects placement when the peer's namespaces are next reshaped.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PatchPeerSpec {
-    /// The peer, its labels and its metadata.
-    pub attributes: PatchPeer,
-    /// The new role; may be empty.
-    pub role: Option<String>,
-    /// The new region; may be empty.
-    pub region: Option<String>,
-    /// The new zone; may be empty.
-    pub zone: Option<String>,
-    /// Replaces the peer's endpoints. An empty list keeps them.
-    pub endpoints: Vec<String>,
-    /// The new weight, which sets the peer's share of work.
-    pub weight: Option<u32>,
-}
 
 impl PatchPeer {
     /// Applies the changes of labels and metadata to `spec`.

@@ -1,24 +1,14 @@
 //! `shards.place_copies`: the controller changes the replicas of shards.
 
-use serde::{Deserialize, Serialize};
-
 use super::with_drain_progress;
 use crate::{
-    Effects, Handler, PeerId, Record, Rejection, View,
+    Effects, Handler, PeerId, PlaceCopies, Record, Rejection, View,
     plan::shards::{PlacementStatus, placement_status},
-    record::{Kind, Shard, ShardId, ShardStatus},
+    record::{Kind, Shard, ShardStatus},
 };
 
 /// Maximum number of shards per batch.
 pub const COPIES_BATCH_MAX: usize = 500;
-
-/// Sets the replicas of shards, as planned by a controller. Shards that have changed since are skipped, and the
-/// controller plans again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlaceCopies {
-    /// For each shard: its id, its version at planning time, and its new replicas (excluding the owner).
-    pub copies: Vec<(ShardId, u64, Vec<PeerId>)>,
-}
 
 impl Handler for PlaceCopies {
     fn action(&self) -> &'static str {

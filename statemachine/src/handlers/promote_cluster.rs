@@ -1,19 +1,10 @@
 //! `clusters.promote`
 
-use serde::{Deserialize, Serialize};
-
 use super::require_cluster;
 use crate::{
-    ClusterId, Effects, Handler, Rejection, Rule, View, check,
+    Effects, Handler, PromoteCluster, Rejection, Rule, View, check,
     record::{ClusterPhase, Kind},
 };
-
-/// Makes a passive cluster active. Rejected unless the cluster is known to replicate from the active one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PromoteCluster {
-    /// The cluster.
-    pub id: ClusterId,
-}
 
 impl Handler for PromoteCluster {
     fn action(&self) -> &'static str {

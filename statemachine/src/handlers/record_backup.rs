@@ -1,17 +1,6 @@
 //! `backup.save`
 
-use serde::{Deserialize, Serialize};
-
-use crate::{Effects, Event, Handler, MeshId, NodeId, Rejection, View, record::Kind};
-
-/// Records in the audit trail that a client takes a backup. Changes no records.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordBackup {
-    /// The mesh.
-    pub mesh: MeshId,
-    /// The node that serves the backup.
-    pub node: NodeId,
-}
+use crate::{Effects, Event, Handler, RecordBackup, Rejection, View, record::Kind};
 
 impl Handler for RecordBackup {
     fn action(&self) -> &'static str {

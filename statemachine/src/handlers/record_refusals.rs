@@ -1,20 +1,9 @@
 //! `audit.refusals`: requests that were refused before they became commands.
 
-use serde::{Deserialize, Serialize};
-
-use crate::{Effects, Event, Handler, Rejection, View, event::Refusal, record::Kind};
+use crate::{Effects, Event, Handler, RecordRefusals, Rejection, View, record::Kind};
 
 /// Maximum number of refusals per command.
 pub const REFUSALS_MAX: usize = 256;
-
-/// Adds a batch of refusals to the audit trail.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordRefusals {
-    /// Each refusal that is recorded.
-    pub refusals: Vec<Refusal>,
-    /// Number of further refusals that were not recorded.
-    pub suppressed: u64,
-}
 
 impl Handler for RecordRefusals {
     fn action(&self) -> &'static str {

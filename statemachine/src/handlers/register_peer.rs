@@ -1,20 +1,9 @@
 //! `peers.register`
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Event, Handler, PeerId, Record, Rejection, Rule, View, check,
-    record::{Kind, Peer, PeerSpec},
+    Effects, Event, Handler, Record, RegisterPeer, Rejection, Rule, View, check,
+    record::{Kind, Peer},
 };
-
-/// Adds a peer. Rejected if the id is taken.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RegisterPeer {
-    /// Unique in the mesh.
-    pub id: PeerId,
-    /// The peer's spec.
-    pub spec: PeerSpec,
-}
 
 impl Handler for RegisterPeer {
     fn action(&self) -> &'static str {

@@ -5,51 +5,19 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     namespaces::{begin_operation, check_idle},
     require_namespace, require_namespace_operation,
 };
 use crate::{
-    Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, View, check,
+    AdvanceReshape, Effects, Event, Handler, Record, Rejection, ReshapeNamespace, Rule, View, check,
+    model::rejection::percent,
     plan::{
         reshape::count_moves,
         shards::{PlacementStatus, placement_status},
     },
     record::{Kind, Namespace, NamespacePhase, NamespaceSpec, Operation, OperationState, Phase, ReshapeTarget},
-    rejection::percent,
 };
-
-/// Replaces a namespace's spec, and starts an operation that moves its shards to the new placement.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReshapeNamespace {
-    /// The namespace.
-    pub id: NamespaceId,
-    /// The new spec. Its policy is ignored: the current one is kept.
-    pub spec: NamespaceSpec,
-    /// The target placement: see [`crate::plan::reshape::target`].
-    pub target: ReshapeTarget,
-    /// Maximum share of shards that may move avoidably, in tenths of a percent. `None` uses the policy's limit.
-    pub moved_permille_max: Option<u32>,
-}
-
-/// Records the progress of a reshape.
-///
-/// The command names the previous progress, so a duplicate or a deposed leader's command is rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdvanceReshape {
-    /// The operation.
-    pub operation: OperationId,
-    /// The operation's current step.
-    pub step: u32,
-    /// Number of shards that were in place before.
-    pub before: u32,
-    /// Number of shards that are in place now.
-    pub done: u32,
-    /// True if the step is finished.
-    pub over: bool,
-}
 
 impl AdvanceReshape {
     fn outdated(&self) -> Rejection {

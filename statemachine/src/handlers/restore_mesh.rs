@@ -1,36 +1,11 @@
 //! `mesh.restore` and `mesh.recover`: continue a history on a new timeline, because a longer history may exist
 //! elsewhere.
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    ClusterId, Effects, Epoch, Event, Handler, MeshId, Record, Rejection, Timeline, TimelineId, View, next_epoch,
+    ClusterId, Effects, Epoch, Event, Handler, MeshId, Record, RecoverMesh, Rejection, RestoreMesh, Timeline,
+    TimelineId, View, next_epoch,
     record::{Cluster, ClusterPhase, Config, Kind, Mesh, Meta, Topology},
 };
-
-/// Begins a new timeline on the state from a backup, with a new active cluster. It is the first command after the
-/// restore, and is applied before the cluster serves requests.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreMesh {
-    /// The mesh.
-    pub mesh: MeshId,
-    /// The cluster to restore into. Its id must be new to the mesh.
-    pub cluster: ClusterId,
-    /// The new timeline's id, drawn at random.
-    pub timeline: TimelineId,
-}
-
-/// Begins a new timeline in the same cluster after a majority of its nodes was lost. Writes that they acknowledged and
-/// this node never received are lost, and clients that saw them must be able to detect that.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoverMesh {
-    /// The mesh.
-    pub mesh: MeshId,
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The new timeline's id, drawn at random.
-    pub timeline: TimelineId,
-}
 
 impl Handler for RestoreMesh {
     fn action(&self) -> &'static str {

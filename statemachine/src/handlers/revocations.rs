@@ -1,10 +1,8 @@
 //! `credentials.revoke` and `revocations.lift`
 
-use serde::{Deserialize, Serialize};
-
-use super::{EndSessions, check_quota, require_found};
+use super::{check_quota, require_found};
 use crate::{
-    Effects, Handler, Record, Rejection, Rule, View, check,
+    Effects, EndSessions, Handler, LiftRevocation, Record, Rejection, RevokeCredentials, Rule, View, check,
     record::{Kind, Meta, Revocation},
 };
 
@@ -27,15 +25,6 @@ pub fn check_subject(subject: &str) -> Result<(), Rejection> {
         return Err(Rejection::invalid("subject", why));
     }
     Ok(())
-}
-
-/// Revokes a subject's older credentials and ends all of its sessions. It never moves an existing time back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RevokeCredentials {
-    /// The subject after binding.
-    pub subject: String,
-    /// The earliest accepted issue time, in seconds since 1970. The default is the leader's next whole second.
-    pub not_before_s: Option<u64>,
 }
 
 impl Handler for RevokeCredentials {
@@ -92,13 +81,6 @@ impl Handler for RevokeCredentials {
         };
         Ok(ended.put(Record::Revocation(revocation.into())))
     }
-}
-
-/// Removes a revocation, so that the subject's unexpired tokens and certificates are accepted again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LiftRevocation {
-    /// The subject after binding.
-    pub subject: String,
 }
 
 impl Handler for LiftRevocation {

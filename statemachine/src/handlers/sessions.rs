@@ -1,11 +1,9 @@
 //! `sessions.begin`, `sessions.end` and `sessions.revoke`: browser sessions.
 
-use serde::{Deserialize, Serialize};
-
 use super::check_quota;
 use crate::{
-    Effects, Handler, Hash, Record, Rejection, Rule, View, check,
-    record::{Approvers, Kind, Meta, Session, SessionScope},
+    BeginSession, Effects, EndSessions, Handler, Hash, Record, Rejection, Rule, View, check,
+    record::{Approvers, Kind, Meta, Session},
 };
 
 /// Maximum number of sessions per subject. Beginning another ends the oldest.
@@ -18,17 +16,6 @@ pub const SESSION_MAX_MS: u64 = 24 * 3_600_000;
 const GRACE_MS: u64 = 3_600_000;
 /// Maximum number of expired sessions that one command deletes.
 const EXPIRED_PER_COMMAND_MAX: usize = 32;
-
-/// Begins a browser session for the requester.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BeginSession {
-    /// SHA-256 of the secret that only the browser has.
-    pub id: Hash,
-    /// The requester's scopes.
-    pub held: SessionScope,
-    /// Expiry in ms since 1970, by the clock of the node that received the request.
-    pub expires_ms: u64,
-}
 
 impl Handler for BeginSession {
     fn action(&self) -> &'static str {
@@ -94,15 +81,6 @@ impl Handler for BeginSession {
             .into_iter()
             .fold(effects, |effects, id| effects.delete(Kind::Session, id.to_string())))
     }
-}
-
-/// Ends one session of a subject, or all of them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndSessions {
-    /// The subject.
-    pub subject: String,
-    /// The session to end, or `None` for all of them.
-    pub id: Option<Hash>,
 }
 
 impl Handler for EndSessions {

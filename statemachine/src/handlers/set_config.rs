@@ -1,25 +1,14 @@
 //! `config.set`
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Event, Handler, MeshState, Record, Rejection, Revision, Rule, View, check, protection,
+    Effects, Event, Handler, MeshState, Record, Rejection, Revision, RollbackConfig, Rule, SetConfig, View, check,
+    protection,
     rebalance::policy,
     record::{
         Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, Kind, Meta, Overrides, Settings,
         stored_definition, weighted_scorer,
     },
 };
-
-/// Changes some settings and resets others to their defaults. Other settings are kept. It uses the stored names of
-/// settings ([`Definition::stored_name`]).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetConfig {
-    /// Settings to set.
-    pub set: Overrides,
-    /// Settings to reset to their defaults.
-    pub reset: Vec<String>,
-}
 
 impl Handler for SetConfig {
     fn action(&self) -> &'static str {
@@ -66,17 +55,6 @@ impl SetConfig {
         }
         Ok(overrides)
     }
-}
-
-/// Restores an earlier version of the settings, which the proposer read from the history.
-///
-/// The witness stays, because an earlier address may belong to a replaced witness with outdated votes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RollbackConfig {
-    /// The revision that created that version.
-    pub to: Revision,
-    /// That version's overrides.
-    pub overrides: Overrides,
 }
 
 impl Handler for RollbackConfig {

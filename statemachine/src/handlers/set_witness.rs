@@ -1,25 +1,13 @@
 //! `config.set` with the setting `replication.witness`, which is an address and not a number.
 
-use serde::{Deserialize, Serialize};
-
 use super::{
-    SetConfig,
     regions::{put_topology, topology_or_new},
     set_config,
 };
 use crate::{
-    Effects, Handler, MeshState, Rejection, Rule, View, check, protection,
+    Effects, Handler, MeshState, Rejection, Rule, SetConfigWithWitness, View, check, protection,
     record::{Approvers, Config, Kind, check_endpoint},
 };
-
-/// Sets or removes the witness, together with other settings.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetConfigWithWitness {
-    /// The other settings; may be empty.
-    pub settings: SetConfig,
-    /// The witness, as `host:port`. `None` removes it.
-    pub witness: Option<String>,
-}
 
 impl Handler for SetConfigWithWitness {
     fn action(&self) -> &'static str {

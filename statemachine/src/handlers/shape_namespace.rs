@@ -1,10 +1,8 @@
 //! `namespaces.shape`: the controller creates or deletes a namespace's shards, one batch at a time.
 
-use serde::{Deserialize, Serialize};
-
 use super::{require_namespace_operation, reshape_namespace::cancel_reshape};
 use crate::{
-    Effects, Event, Handler, MeshState, NamespaceId, OperationId, PeerId, Record, Rejection, View,
+    Effects, Event, Handler, MeshState, NamespaceId, PeerId, Record, Rejection, ShapeNamespace, View,
     plan::shards::{PlacementStatus, placement_status},
     presence::Terms,
     record::{
@@ -19,28 +17,6 @@ pub const BATCH_MAX: usize = 500;
 /// The detail of an operation that has deleted all shards and waits for leases to expire.
 const LEASE_WAIT_DETAIL: &str =
     "waits until its peers' leases are over: one that hears nothing may still serve its shards";
-
-/// The placement of one shard.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placement {
-    /// The owner, or `None` if no peer can own the shard.
-    pub owner: Option<PeerId>,
-    /// The replicas, excluding the owner.
-    pub replicas: Vec<PeerId>,
-}
-
-/// Advances a namespace operation by creating or deleting the next batch of shards.
-///
-/// The command names the operation's progress, so a duplicate or a deposed leader's command is rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShapeNamespace {
-    /// The operation.
-    pub operation: OperationId,
-    /// Number of shards processed before this batch.
-    pub done: u32,
-    /// Placements of the next shards. Empty when deleting.
-    pub placements: Vec<Placement>,
-}
 
 impl ShapeNamespace {
     /// Returns true if the next batch of a deletion can free the namespace's name.

@@ -1,19 +1,10 @@
 //! `peers.uncordon`
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_not_draining, require_peer};
 use crate::{
-    Effects, Event, Handler, PeerId, Record, Rejection, Rule, View, check,
+    Effects, Event, Handler, Record, Rejection, Rule, UncordonPeer, View, check,
     record::{Kind, Peer, PeerStatus},
 };
-
-/// Lets a cordoned peer accept new work again. An active peer is unchanged. Only `UndrainPeer` undoes a drain.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UncordonPeer {
-    /// The peer.
-    pub id: PeerId,
-}
 
 impl Handler for UncordonPeer {
     fn action(&self) -> &'static str {

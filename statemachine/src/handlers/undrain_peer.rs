@@ -1,19 +1,10 @@
 //! `peers.undrain`
 
-use serde::{Deserialize, Serialize};
-
 use super::{require_peer, status_reason};
 use crate::{
-    Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Rule, View, check,
+    Effects, Event, Handler, OperationId, Record, Rejection, Rule, UndrainPeer, View, check,
     record::{Kind, Operation, OperationKind, OperationState, Peer, PeerStatus, Phase, SelectedState, Selection, Step},
 };
-
-/// Cancels a running drain, or restores a drained peer's previous status. Any other peer is unchanged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UndrainPeer {
-    /// The peer.
-    pub id: PeerId,
-}
 
 impl Handler for UndrainPeer {
     fn action(&self) -> &'static str {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::{Exclusion, Scorer, pools::Pools, scorer::lower_median};
 use crate::{
     MeshState, PeerId,
-    plan::shards::peers_queued_for_drain,
     presence::{Condition, HeartbeatState, ReplicatedHealth, Report, Reports},
     record::{Health, Peer, PeerStatus},
 };
@@ -36,7 +35,7 @@ impl<'a> PeerInput<'a> {
         let peers = || mesh.peers_after(None).zip(&pools.of_peer);
         let heard = peers().filter(|(peer, _)| peer.health != Health::Unknown);
         let heard_pools: BTreeSet<&Option<usize>> = heard.map(|(_, pool)| pool).collect();
-        let about_to_drain = peers_queued_for_drain(mesh);
+        let about_to_drain = mesh.peers_queued_for_drain();
         let inputs = peers().map(|(peer, pool)| {
             let heard = reports.get(&peer.id);
             let condition = heard.map(|heard| heard.report.condition);

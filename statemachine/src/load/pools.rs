@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     MeshState, NamespaceId,
-    plan::peer_filter::{PeerFilter, PeerFilterKey},
     presence::ReplicatedHealth,
     record::{Health, Namespace, NamespaceSpec, Peer, StrategyKind},
+    state::{PeerFilter, PeerFilterKey},
 };
 
 /// Returns the peers that may own a namespace's shards, whatever their health, as indexes into all peers in order of id.

@@ -3,10 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{
-    shards::{
-        Layout, LayoutGoal, PlacementPeers, compute_layout, compute_layout_while, has_serving_owner,
-        peers_queued_for_drain,
-    },
+    shards::{Layout, LayoutGoal, PlacementPeers, compute_layout, compute_layout_while, has_serving_owner},
     targets::{LoadProjection, Readiness, Targets},
 };
 use crate::{
@@ -29,7 +26,7 @@ pub(super) fn sort_heaviest_first(shards: &mut [&Shard], loads: &Loads) {
 #[must_use]
 pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Layout {
     let spec = &namespace.spec;
-    let all = PlacementPeers::of(mesh, namespace).close_to_new_shards(&peers_queued_for_drain(mesh));
+    let all = PlacementPeers::of(mesh, namespace).close_to_new_shards(&mesh.peers_queued_for_drain());
     let ready = close_unready_peers(all.clone(), loads);
     let has_room = |peer: &PeerId| loads.peer(peer).is_none_or(|peer| !peer.overloaded);
     let with_room = ready.clone().accepting_only(has_room);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     drain_peers,
-    shards::{has_eligible_target, may_keep_shards, peers_queued_for_drain},
+    shards::{has_eligible_target, may_keep_shards},
 };
 use crate::{
     MeshState, NamespaceId, PeerId, Record,
@@ -172,7 +172,7 @@ impl<'a> ShardView<'a> {
             mesh,
             puts: BTreeMap::new(),
             changed_roles: BTreeMap::new(),
-            leaving: peers_queued_for_drain(mesh),
+            leaving: mesh.peers_queued_for_drain(),
             inspected_max: INSPECTED_MAX,
         }
     }

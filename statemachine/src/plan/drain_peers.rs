@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::shards::peers_queued_for_drain;
 use crate::{
     ClusterId, MeshState, PeerId,
     record::{
@@ -33,7 +32,7 @@ pub fn match_peers(mesh: &MeshState, selector: &Selector) -> MatchedPeers {
     let selected = mesh
         .peers_after(None)
         .filter(|peer| selector.matches(&peer.spec.labels));
-    let queued = peers_queued_for_drain(mesh);
+    let queued = mesh.peers_queued_for_drain();
     for peer in selected {
         match peer.status {
             PeerStatus::Active | PeerStatus::Cordoned if queued.contains(&peer.id) => choice.skipped += 1,
@@ -77,7 +76,7 @@ pub fn fewest_active_left(mesh: &MeshState, draining: &BTreeSet<&PeerId>, needed
     if losing.is_empty() {
         return None;
     }
-    let queued = peers_queued_for_drain(mesh);
+    let queued = mesh.peers_queued_for_drain();
     let mut left: BTreeMap<&ClusterId, u64> = losing.into_iter().map(|cluster| (cluster, 0)).collect();
     for peer in mesh.peers_after(None) {
         let stays = peer.status == PeerStatus::Active && !draining.contains(&peer.id) && !queued.contains(&peer.id);

@@ -4,15 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    peer_filter::PeerFilterKey,
-    shards::{PlacementPeers, peers_queued_for_drain},
-};
+use super::shards::PlacementPeers;
 use crate::{
     MeshState, PeerId,
     load::{Exclusion, Loads, preferred_region},
     presence::Condition,
     record::{NamespacePhase, ShardId, ShardStatus},
+    state::PeerFilterKey,
 };
 
 /// Returns true if a peer's latest report asks for a hand-over.
@@ -36,7 +34,7 @@ pub fn is_stuck(
     if mesh.owned_count(peer) == 0 || mesh.moving_shards().any(|shard| shard.owner.as_ref() == Some(peer)) {
         return false;
     }
-    let about_to_drain = peers_queued_for_drain(mesh);
+    let about_to_drain = mesh.peers_queued_for_drain();
     let accepts = |other: &PeerId| {
         other != peer
             && !about_to_drain.contains(other)

@@ -7,7 +7,6 @@ pub mod drain_peers;
 pub mod hand_over;
 pub mod move_backoff;
 pub mod move_limits;
-pub(crate) mod peer_filter;
 pub mod reconcile;
 pub mod reshape;
 pub mod retention;

@@ -11,10 +11,9 @@ use super::{
     hand_over::is_handing_over,
     move_backoff::MoveBackoff,
     move_limits::{MoveStart, RunningMoves},
-    peer_filter::PeerFilterKey,
     shards::{
         LayoutGoal, PlacementPeers, PlacementStatus, can_assign_without_move, compute_layout, has_serving_owner,
-        may_keep_shards, peers_queued_for_drain, placement_status,
+        may_keep_shards, placement_status,
     },
     targets::{LoadProjection, Readiness, Targets},
 };
@@ -22,6 +21,7 @@ use crate::{
     BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
     load::Loads,
     record::{Move, MoveCause, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
+    state::PeerFilterKey,
 };
 
 /// Maximum number of actions of each kind per round.
@@ -120,7 +120,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     if to_place.is_empty() {
         return round;
     }
-    let leaving = peers_queued_for_drain(mesh);
+    let leaving = mesh.peers_queued_for_drain();
     let mut projection = LoadProjection::new(mesh, loads);
     let mut previous: Option<(PeerFilterKey<'_>, Candidates)> = None;
     let mut scheduler = MoveScheduler {

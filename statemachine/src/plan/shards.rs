@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{drain_peers, peer_filter::PeerFilter};
 use crate::{
     MeshState, NamespaceId, PeerId,
     load::preferred_region,
-    record::{Health, Namespace, NamespaceSpec, Peer, PeerStatus, SelectedState, Shard, ShardStatus, StrategyKind},
+    record::{Health, Namespace, NamespaceSpec, Peer, PeerStatus, Shard, ShardStatus, StrategyKind},
+    state::PeerFilter,
     strategy::{self, Locality, Map, Member, Pinned, Rendezvous, Ring},
 };
 
@@ -100,16 +100,6 @@ impl PlacementPeers {
     pub fn index(&self, peer: &PeerId) -> Option<usize> {
         self.ids.binary_search(peer).ok()
     }
-}
-
-/// Returns the peers that are queued in a multi-peer drain. Shards placed on them now would have to move twice.
-#[must_use]
-pub fn peers_queued_for_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
-    let selections = mesh.running_operations().filter_map(drain_peers::selection);
-    let waiting = selections
-        .flat_map(|selection| &selection.peers)
-        .filter(|selected| selected.state == SelectedState::Waiting);
-    waiting.map(|selected| &selected.peer).collect()
 }
 
 /// A peer's eligibility for shards.

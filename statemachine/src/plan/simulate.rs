@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use super::{
     by_load::next_layout,
-    peer_filter::PeerFilter,
     shards::{Layout, LayoutGoal, PlacementPeers, PlacementStatus, has_sent_heartbeat, placement_status},
     targets::LoadProjection,
 };
@@ -16,6 +15,7 @@ use crate::{
         Attributes, Health, Meta, Namespace, NamespaceSpec, Peer, PeerSpec, PeerStatus, ShardStatus, StrategyKind,
         WEIGHT_DEFAULT,
     },
+    state::PeerFilter,
 };
 
 /// A hypothetical peer.

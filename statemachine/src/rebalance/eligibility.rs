@@ -5,14 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Policy, healthy_copies};
 use crate::{
     MeshState, NamespaceId, PeerId, Stamp,
-    plan::{
-        peer_filter::PeerFilter,
-        shards::{PlacementStatus, may_keep_shards, peers_queued_for_drain, placement_status},
-    },
+    plan::shards::{PlacementStatus, may_keep_shards, placement_status},
     record::{
         Guardrail, GuardrailRule, Health, MoveCause, Namespace, NamespacePhase, Peer, PlanPurpose, PlannedMove, Shard,
         ShardStatus, SkipReason, StrategyKind,
     },
+    state::PeerFilter,
 };
 
 /// The reason why a move cannot begin.
@@ -39,7 +37,7 @@ impl<'a> Eligibility<'a> {
             mesh,
             purpose,
             now,
-            about_to_drain: peers_queued_for_drain(mesh),
+            about_to_drain: mesh.peers_queued_for_drain(),
             rules: BTreeMap::new(),
         }
     }

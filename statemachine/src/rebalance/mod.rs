@@ -4,6 +4,7 @@
 //! needs neither a report nor a scorer.
 
 pub mod control;
+pub(crate) mod due;
 pub(crate) mod eligibility;
 pub(crate) mod execute;
 pub(crate) mod lifecycle;

@@ -8,7 +8,6 @@ use super::{MeshState, Row};
 use crate::{
     ApprovalId, Hash,
     record::{Approval, ApprovalState},
-    staging,
 };
 
 /// The staged requests, with an index of the pending ones.
@@ -87,7 +86,28 @@ impl MeshState {
                 let why = "nobody decided in time".to_owned();
                 return Some((approval, ApprovalState::Expired, why));
             }
-            staging::why_stale(self, approval).map(|why| (approval, ApprovalState::Stale, why))
+            self.why_stale(approval)
+                .map(|why| (approval, ApprovalState::Stale, why))
+        })
+    }
+
+    /// Describes the first record that has changed since the request was staged. Returns `None` if none has.
+    pub(crate) fn why_stale(&self, approval: &Approval) -> Option<String> {
+        // The cut tail may hold a rejection of this request.
+        if self.was_seized_after(approval.asked.revision) {
+            return Some("an emergency promotion has cut the history since".to_owned());
+        }
+        approval.reads.iter().find_map(|read| {
+            let now = self.meta(read.kind, &read.id).map(|meta| meta.etag());
+            if now == read.etag {
+                return None;
+            }
+            let name = crate::target_of(read.kind, &read.id);
+            Some(match (&read.etag, now) {
+                (_, None) => format!("{name} is gone"),
+                (None, Some(_)) => format!("{name} has come into being"),
+                (Some(_), Some(now)) => format!("{name} has changed: its ETag is {now}"),
+            })
         })
     }
 }

@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use super::MeshState;
 use crate::{
-    ClusterId, PLANNED_TIMELINES_MAX, Position, Revision, Term, Timeline, TimelineId, audit,
+    ClusterId, Position, Revision, Term, Timeline, TimelineId, audit,
+    base::term::FIRST_RESTORED_SLOT,
     record::{ClusterPhase, EnrolledCluster, Failover, FailoverStep, Fencing, Topology, Voter},
-    term::FIRST_RESTORED_SLOT,
 };
+
+/// Planned failovers are refused at this number of timelines. The remainder is reserved for emergencies.
+pub const PLANNED_TIMELINES_MAX: u64 = 2_000;
 
 impl MeshState {
     /// Returns the topology. A mesh of one cluster without a witness has none.

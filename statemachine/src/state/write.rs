@@ -4,9 +4,9 @@ use super::{MeshState, RECENT_MAX, RevisionHashes};
 use crate::{
     Change, Hash, Outcome, RecordedUnit, Rejection, Unit, audit,
     digest::row_hash,
-    idempotency::{KeyLookup, RowUpdate},
     record::Record,
     rows::{self, RowChange, Table},
+    state::idempotency::{KeyLookup, RowUpdate},
 };
 
 impl MeshState {

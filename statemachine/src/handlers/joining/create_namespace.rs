@@ -1,25 +1,9 @@
 //! `namespaces.create` with a service or an ownership policy.
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    CreateNamespace, Effects, Handler, Rejection, Rule, ServiceId, View, check,
-    rebalance::policy::check_namespace,
-    record::{Kind, Ownership, RebalancePolicy},
+    CreateServiceNamespace, Effects, Handler, Rejection, Rule, View, check, rebalance::policy::check_namespace,
+    record::Kind,
 };
-
-/// Creates a namespace with the fields of feature level 3. Its shards stay without an owner until a peer can hold them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateServiceNamespace {
-    /// The namespace.
-    pub create: CreateNamespace,
-    /// Its rules for the rebalancer.
-    pub rebalance: RebalancePolicy,
-    /// If set, only peers that joined this service hold its shards.
-    pub service: Option<ServiceId>,
-    /// Its ownership policy.
-    pub ownership: Ownership,
-}
 
 impl Handler for CreateServiceNamespace {
     fn action(&self) -> &'static str {

@@ -2,23 +2,14 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Handler, PeerId, Record, Rejection, View,
+    Effects, FenceShards, Handler, Record, Rejection, View,
     handlers::require_peer,
     record::{JoinedProcess, Kind, Peer, Shard},
 };
 
 /// Maximum number of shards per batch.
 const BATCH_MAX: usize = 200;
-
-/// Fences the next batch of shards after a takeover. The peer gets no lease until the last batch is done.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FenceShards {
-    /// The peer.
-    pub id: PeerId,
-}
 
 impl Handler for FenceShards {
     fn action(&self) -> &'static str {

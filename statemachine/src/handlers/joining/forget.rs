@@ -1,18 +1,12 @@
 //! `peers.forget`
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Event, Handler, Rejection, View,
+    Effects, Event, ForgetPeers, Handler, Rejection, View,
     record::{Kind, Peer},
 };
 
 /// Maximum number of peers per command. Even the largest records then fit into one unit.
 const BATCH_MAX: usize = 12;
-
-/// Removes joined peers that have been dead for `join.forget_after` and hold nothing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForgetPeers {}
 
 impl Handler for ForgetPeers {
     fn action(&self) -> &'static str {

@@ -3,31 +3,12 @@
 use core::net::SocketAddr;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::{fence::fence_batch, forget::forget};
 use crate::{
-    Effects, Event, Handler, Hash, PeerId, Record, Rejection, Rule, ServiceId, View, check,
+    Effects, Event, Handler, JoinPeer, Record, Rejection, Rule, ServiceId, View, check,
     handlers::check_quota,
     record::{Health, JoinedProcess, Kind, Peer, PeerSpec},
 };
-
-/// Registers a process as a peer of a service, under a new name or one that is free again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinPeer {
-    /// The peer's name.
-    pub id: PeerId,
-    /// The service.
-    pub service: ServiceId,
-    /// The process's description of itself. An existing peer keeps its role and metadata, which only operators set.
-    pub spec: PeerSpec,
-    /// SHA-256 of the process's secret. An equal hash identifies the same process.
-    pub secret_hash: Hash,
-    /// The issue time of the caller's credential, in seconds since 1970.
-    pub credential_issued_s: Option<u64>,
-    /// The `health_since_ms` of a suspect peer with this name, if the leader found that its lease has expired.
-    pub expired_since_ms: Option<u64>,
-}
 
 impl Handler for JoinPeer {
     fn action(&self) -> &'static str {

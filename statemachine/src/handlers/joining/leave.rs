@@ -2,22 +2,11 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Event, Handler, Hash, PeerId, Record, Rejection, Rule, View, check,
+    Effects, Event, Handler, LeavePeer, Record, Rejection, Rule, View, check,
     handlers::require_peer,
     record::{Health, JoinedProcess, Kind, Peer},
 };
-
-/// Records that a joined peer has stopped serving. It is dead at once, so its shards and its name are free.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeavePeer {
-    /// The peer.
-    pub id: PeerId,
-    /// SHA-256 of the caller's secret. A late request of an earlier process must not end its successor.
-    pub secret_hash: Hash,
-}
 
 impl Handler for LeavePeer {
     fn action(&self) -> &'static str {

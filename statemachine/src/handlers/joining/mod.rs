@@ -5,7 +5,3 @@ mod fence;
 mod forget;
 mod join;
 mod leave;
-
-pub use self::{
-    create_namespace::CreateServiceNamespace, fence::FenceShards, forget::ForgetPeers, join::JoinPeer, leave::LeavePeer,
-};

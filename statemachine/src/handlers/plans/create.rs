@@ -1,10 +1,9 @@
 //! `rebalance.plan`, `rebalance.rollback`
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_none_executes, require_plan};
 use crate::{
-    Effects, Event, Handler, NamespaceId, PlanId, Record, Rejection, Rule, Stamp, View, check,
+    CreatePlan, Effects, Event, Handler, NamespaceId, PlanId, Record, Rejection, RollbackPlan, Rule, Stamp, View,
+    check,
     handlers::{check_quota, require_namespace},
     rebalance::{lifecycle, policy, rollback},
     record::{
@@ -16,24 +15,6 @@ use crate::{
 pub const PLANS_KEPT: usize = 200;
 /// Maximum number of operators' plans that are pending at once.
 pub const PLANS_PENDING_MAX: u64 = 32;
-
-/// Stores a plan that the leader's planner made. In mode `auto`, a plan of the controller starts at once.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreatePlan {
-    /// Its goal. Rollbacks are made by [`RollbackPlan`].
-    pub purpose: PlanPurpose,
-    /// The namespace that it was requested for; none for the whole mesh.
-    pub namespace: Option<NamespaceId>,
-    /// Its moves.
-    pub body: PlanBody,
-}
-
-/// Makes a pending plan that undoes an ended one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RollbackPlan {
-    /// The plan to undo.
-    pub id: PlanId,
-}
 
 impl Handler for CreatePlan {
     fn action(&self) -> &'static str {

@@ -2,33 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::{check_none_executes, require_plan};
 use crate::{
-    ApprovalId, Effects, Event, Handler, PlanId, Rejection, Rule, View, check,
+    ApprovalId, ApprovePlan, Effects, Event, Handler, RejectPlan, Rejection, Rule, View, check,
     handlers::approver::{check_another_person, check_not_counted, check_scope},
     rebalance::lifecycle,
-    record::{Approvers, Kind, Plan, PlanApproval, PlanEnd, PlanVerb, Scope},
+    record::{Approvers, Kind, Plan, PlanApproval, PlanEnd, PlanVerb},
 };
-
-/// Approves a pending plan. The last approval that it needs starts it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApprovePlan {
-    /// The plan.
-    pub id: PlanId,
-    /// The approver's scope.
-    pub scope: Scope,
-}
-
-/// Rejects a pending plan.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RejectPlan {
-    /// The plan.
-    pub id: PlanId,
-    /// The caller's scope.
-    pub scope: Scope,
-}
 
 impl Handler for ApprovePlan {
     fn action(&self) -> &'static str {

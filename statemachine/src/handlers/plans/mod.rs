@@ -7,15 +7,7 @@ mod policy;
 mod set_rebalancer;
 mod steer;
 
-pub(super) use self::advance::with_plan_progress;
-pub use self::{
-    advance::{AdvancePlan, ExpirePlans},
-    create::{CreatePlan, PLANS_KEPT, PLANS_PENDING_MAX, RollbackPlan},
-    decide::{ApprovePlan, RejectPlan},
-    policy::{CreateNamespaceWithRebalance, SetRebalancePolicy},
-    set_rebalancer::SetRebalancer,
-    steer::{CancelPlan, PausePlan, ResumePlan},
-};
+pub use self::create::{PLANS_KEPT, PLANS_PENDING_MAX};
 use super::require_found;
 use crate::{
     PlanId, Rejection, View, check,

@@ -1,33 +1,12 @@
 //! `namespaces.create` and `namespaces.set_policy` with rules for the rebalancer.
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    CreateNamespace, CreateServiceNamespace, Effects, Handler, MeshState, NamespaceId, Rejection, Rule, View, check,
+    CreateNamespaceWithRebalance, CreateServiceNamespace, Effects, Handler, MeshState, Rejection, Rule,
+    SetRebalancePolicy, View, check,
     handlers::namespaces::set_policy,
     protection,
-    record::{Approvers, Kind, NamespacePolicy, Ownership, RebalancePolicy},
+    record::{Approvers, Kind, Ownership},
 };
-
-/// Makes a namespace with its own rules for the rebalancer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateNamespaceWithRebalance {
-    /// The namespace.
-    pub create: CreateNamespace,
-    /// Its rules for the rebalancer.
-    pub rebalance: RebalancePolicy,
-}
-
-/// Replaces a namespace's policy, including its rules for the rebalancer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetRebalancePolicy {
-    /// The namespace.
-    pub id: NamespaceId,
-    /// The limits of all its moves; none to keep them.
-    pub policy: Option<NamespacePolicy>,
-    /// Its rules for the rebalancer.
-    pub rebalance: RebalancePolicy,
-}
 
 impl Handler for CreateNamespaceWithRebalance {
     fn action(&self) -> &'static str {

@@ -1,24 +1,11 @@
 //! `rebalance.observe`
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Effects, Handler, Rejection, View,
+    Effects, Handler, Rejection, SetRebalancer, View,
+    model::rejection::check_range,
     rebalance::lifecycle,
     record::{Findings, Kind, Rebalancer, RebalancerState},
-    rejection::check_range,
 };
-
-/// Stores the controller's state and findings.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetRebalancer {
-    /// The version of the record that the controller read; 0 if there was none. If it has changed since, nothing happens.
-    pub version: u64,
-    /// The next state. A pending or executing plan overrides it, and only the end of a plan leads to completed or failed.
-    pub state: RebalancerState,
-    /// The findings.
-    pub findings: Findings,
-}
 
 impl Handler for SetRebalancer {
     fn action(&self) -> &'static str {

@@ -1,34 +1,11 @@
 //! `rebalance.cancel`, `rebalance.pause`, `rebalance.resume`
 
-use serde::{Deserialize, Serialize};
-
 use super::require_plan;
 use crate::{
-    Effects, Event, Handler, PlanId, Rejection, Rule, View, check,
+    CancelPlan, Effects, Event, Handler, PausePlan, PlanId, Rejection, ResumePlan, Rule, View, check,
     rebalance::{execute::with_time_counted, lifecycle},
     record::{Kind, PlanEnd, PlanState, PlanVerb, Staleness},
 };
-
-/// Ends a pending or executing plan. Moves in flight finish. From the controller, it withdraws a pending plan as stale.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CancelPlan {
-    /// The plan.
-    pub id: PlanId,
-}
-
-/// Stops an executing plan from beginning more moves.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PausePlan {
-    /// The plan.
-    pub id: PlanId,
-}
-
-/// Resumes a paused plan.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ResumePlan {
-    /// The plan.
-    pub id: PlanId,
-}
 
 impl Handler for CancelPlan {
     fn action(&self) -> &'static str {

@@ -1,10 +1,9 @@
 //! `clusters.promote`, `clusters.demote` and `clusters.failback` in a mesh with a topology.
 
-use serde::{Deserialize, Serialize};
-
-use super::{LEVEL, PLANNED_TIMELINES_MAX, active_cluster, check_unchanged, clone_topology, put_topology};
+use super::{LEVEL, active_cluster, check_unchanged, clone_topology, put_topology};
 use crate::{
-    ClusterId, Effects, Event, Handler, MeshState, OperationId, Record, Rejection, Rule, View, check,
+    BeginFailover, ClusterId, Effects, Event, FailoverCause, Handler, MeshState, OperationId, PLANNED_TIMELINES_MAX,
+    Record, Rejection, Rule, View, check,
     handlers::{check_quota, drain_peer, require_cluster},
     protection,
     record::{
@@ -15,28 +14,6 @@ use crate::{
 
 /// The time within which a planned failover must freeze the mesh, in ms of mesh time.
 pub const FAILOVER_DEADLINE_MS: u64 = 30_000;
-
-/// The request that began a planned failover.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FailoverCause {
-    /// `mesh clusters promote`
-    Promote,
-    /// `mesh clusters demote`
-    Demote,
-    /// `mesh clusters failback`
-    Failback,
-}
-
-/// Begins a planned failover as an operation. The active cluster's leader proposes the later steps.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BeginFailover {
-    /// The active cluster.
-    pub from: ClusterId,
-    /// The successor.
-    pub to: ClusterId,
-    /// The request.
-    pub cause: FailoverCause,
-}
 
 impl Handler for BeginFailover {
     fn action(&self) -> &'static str {

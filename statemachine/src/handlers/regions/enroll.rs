@@ -1,26 +1,14 @@
 //! `replication.enroll` and `replication.progress`
 
-use serde::{Deserialize, Serialize};
-
 use super::{LEVEL, active_cluster, clone_topology, put_topology, topology_or_new, topology_target};
 use crate::{
-    ClusterId, Effects, Event, Handler, Rejection, Revision, View, check,
+    ClusterId, Effects, EnrollCluster, Event, Handler, RecordProgress, Rejection, View,
+    base::term::FIRST_RESTORED_SLOT,
+    check,
     handlers::{check_quota, require_cluster},
+    model::rejection::check_range,
     record::{EnrolledCluster, HistoryHold, Kind, Topology, Voter, check_endpoint},
-    rejection::check_range,
-    term::FIRST_RESTORED_SLOT,
 };
-
-/// Adds a described cluster to the topology, or updates its endpoints. The first enrolment creates the topology.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EnrollCluster {
-    /// The cluster, which may be the active one.
-    pub id: ClusterId,
-    /// Its API endpoints, as `host:port` or `https://host:port`. An empty list keeps the known ones.
-    pub api_endpoints: Vec<String>,
-    /// The active cluster's API endpoints, in the same form.
-    pub active_endpoints: Vec<String>,
-}
 
 impl EnrollCluster {
     /// Maximum number of API endpoints per cluster.
@@ -95,17 +83,6 @@ fn assign_slot(view: &View<'_>, topology: &mut Topology) -> Result<u16, Rejectio
     check_quota(view, rule, "replicating clusters", count, Topology::CLUSTERS_MAX as u64)?;
     check_quota(view, rule, "epoch slots", slot.into(), FIRST_RESTORED_SLOT.into())?;
     Ok(slot)
-}
-
-/// Records how far a passive cluster has replicated, so that its hold survives a change of leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordProgress {
-    /// The passive cluster.
-    pub id: ClusterId,
-    /// True if it holds a copy of the mesh.
-    pub seeded: bool,
-    /// The revision from which history is held for it, starting now. `None` ends the hold.
-    pub hold: Option<Revision>,
 }
 
 impl Handler for RecordProgress {

@@ -1,23 +1,15 @@
 //! The steps of a planned failover. [`HandOver`] is its only commit point.
 
-use serde::{Deserialize, Serialize};
-
 use super::{LEVEL, begin_failover::check_successor, check_unchanged, clone_topology, put_topology, swap_roles};
 use crate::{
-    Effects, Event, Handler, Hash, OperationId, Origin, Record, Rejection, Revision, TimelineId, View,
+    AbortFailover, Effects, Event, FinishFailover, Freeze, HandOver, Handler, OperationId, Origin, Record, Rejection,
+    TimelineId, View,
     handlers::{require_cluster, require_operation, restore_mesh::fork},
     record::{Failover, FailoverStep, Kind, Operation, OperationState, Phase, Topology},
 };
 
 /// The time within which the hand-over must follow the freeze, in ms of mesh time.
 pub const FREEZE_MS: u64 = 10_000;
-
-/// Stops all writes, so that the successor can catch up.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Freeze {
-    /// The failover.
-    pub operation: OperationId,
-}
 
 impl Handler for Freeze {
     fn action(&self) -> &'static str {
@@ -49,19 +41,6 @@ impl Handler for Freeze {
         topology.failover = Some(Failover { step, ..failover });
         Ok(advance_step(running, detail).and(put_topology(view, topology)))
     }
-}
-
-/// Makes the successor active on a new, clean timeline of the same epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HandOver {
-    /// The failover.
-    pub operation: OperationId,
-    /// The revision that the successor has committed. It must be that of the freeze.
-    pub revision: Revision,
-    /// The successor's digest at that revision.
-    pub digest: Hash,
-    /// The new timeline's id, drawn at random.
-    pub timeline: TimelineId,
 }
 
 impl Handler for HandOver {
@@ -107,15 +86,6 @@ impl Handler for HandOver {
     }
 }
 
-/// Fails a failover before its commit point, and lifts the freeze.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AbortFailover {
-    /// The failover.
-    pub operation: OperationId,
-    /// The reason, for the operation's detail.
-    pub why: String,
-}
-
 impl Handler for AbortFailover {
     fn action(&self) -> &'static str {
         "failover.abort"
@@ -133,13 +103,6 @@ impl Handler for AbortFailover {
         let why = &self.why[..self.why.floor_char_boundary(Origin::REASON_BYTES_MAX)];
         roll_back(view, &self.operation, OperationState::Failed, why.to_owned())
     }
-}
-
-/// Ends a failover. The successor proposes it, so success shows that writes work again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FinishFailover {
-    /// The failover.
-    pub operation: OperationId,
 }
 
 impl Handler for FinishFailover {

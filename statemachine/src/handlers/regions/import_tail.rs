@@ -2,84 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::{LEVEL, clone_topology, put_topology};
 use crate::{
-    Change, Command, CordonPeer, DeregisterPeer, Effects, Event, Handler, Origin, Outcome, PatchPeer, PatchPeerSpec,
-    Record, RegisterPeer, Rejection, Revision, UncordonPeer, Unit, View,
-    idempotency::KeyLookup,
+    Change, Command, CordonPeer, DeregisterPeer, Effects, Event, Handler, ImportTail, ImportVerdict, Origin, Outcome,
+    PatchPeer, PatchPeerSpec, Record, RegisterPeer, Rejection, Revision, UncordonPeer, Unit, View,
+    model::rejection::check_range,
     record::{Approvers, Attributes, Kind, Peer, TailImport},
-    rejection::check_range,
+    state::idempotency::KeyLookup,
 };
 
 /// Maximum number of imports kept in the topology.
 const IMPORTS_MAX: usize = 64;
 const ID_BYTES_MAX: usize = 160;
 
-/// Imports one page of a tail. [`Event::TailImported`] reports the verdict on each unit.
-///
-/// The units are input like any other. Each is turned back into a command, which its own handler validates.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImportTail {
-    /// The tail's id.
-    pub tail: String,
-    /// The canonical bytes of units, in order. Those that [`ImportVerdict::without_state`] decides may be omitted.
-    pub units: Vec<Vec<u8>>,
-    /// True for the last page.
-    pub last: bool,
-}
-
-/// The result of importing one unit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ImportVerdict {
-    /// The write was redone.
-    Redone,
-    /// The mesh already has the write's effect.
-    AlreadyApplied,
-    /// The unit changed nothing, came from a controller, or is a join or leave.
-    NoWrite,
-    /// An earlier, interrupted import processed the unit.
-    ProcessedEarlier,
-    /// Writes of this kind are never redone automatically.
-    Unsupported,
-    /// The record has changed since the original write.
-    Conflict,
-    /// An approval rule covers the write.
-    NeedsApproval,
-    /// The write's handler rejects it now.
-    Rejected,
-}
-
 impl ImportVerdict {
     /// Returns the verdict on a unit if it does not depend on the mesh.
     #[must_use]
     pub fn without_state(unit: &Unit) -> Option<Self> {
         PeerWrite::of(unit).err()
-    }
-
-    /// Returns true if an operator has to redo the write by hand.
-    #[must_use]
-    pub const fn needs_operator(self) -> bool {
-        match self {
-            Self::Redone | Self::AlreadyApplied | Self::NoWrite | Self::ProcessedEarlier => false,
-            Self::Unsupported | Self::Conflict | Self::NeedsApproval | Self::Rejected => true,
-        }
-    }
-
-    /// Describes the verdict.
-    #[must_use]
-    pub const fn detail(self) -> &'static str {
-        match self {
-            Self::Redone => "redone",
-            Self::AlreadyApplied => "already applied",
-            Self::NoWrite => "nothing to redo",
-            Self::ProcessedEarlier => "processed by an earlier import",
-            Self::Unsupported => "redo by hand: writes of this kind are not imported",
-            Self::Conflict => "redo by hand: the record has changed since",
-            Self::NeedsApproval => "redo by hand: it needs approval",
-            Self::Rejected => "redo by hand: the mesh rejects it now",
-        }
     }
 }
 

@@ -11,14 +11,7 @@ mod voters;
 use std::fmt::Display;
 
 pub(super) use self::hand_over::cancel_failover;
-pub use self::{
-    begin_failover::{BeginFailover, FAILOVER_DEADLINE_MS, FailoverCause},
-    enroll::{EnrollCluster, RecordProgress},
-    hand_over::{AbortFailover, FREEZE_MS, FinishFailover, Freeze, HandOver},
-    import_tail::{ImportTail, ImportVerdict},
-    take_over::{Reclaim, Seize},
-    voters::{ChangeVoters, SettleVoters},
-};
+pub use self::{begin_failover::FAILOVER_DEADLINE_MS, hand_over::FREEZE_MS};
 use crate::{
     ClusterId, Effects, Record, Rejection, View,
     record::{Cluster, ClusterPhase, EnrolledCluster, HistoryHold, Kind, Topology},
@@ -29,8 +22,6 @@ const LEVEL: u32 = 3;
 
 /// Maximum number of timelines. A unit holds the list twice, and must stay below [`crate::UNIT_BYTES_MAX`].
 const TIMELINES_MAX: u64 = 3_000;
-/// Planned failovers are refused at this number of timelines. The remainder is reserved for emergencies.
-pub const PLANNED_TIMELINES_MAX: u64 = 2_000;
 
 fn topology_target() -> (Kind, String) {
     (Kind::Topology, Topology::ID.to_owned())

@@ -2,39 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     LEVEL, TIMELINES_MAX, active_cluster, check_unchanged, clone_topology, hand_over::end_failover, put_topology,
     swap_roles, topology_target, voters::check_version,
 };
 use crate::{
-    ClusterId, Effects, Epoch, Event, Handler, MeshState, Record, Rejection, Term, TimelineId, View, check,
+    ClusterId, Effects, Epoch, Event, Handler, MeshState, Reclaim, Record, Rejection, Seize, Term, TimelineId, View,
+    base::term::FIRST_RESTORED_SLOT,
+    check,
     handlers::{check_quota, require_cluster, restore_mesh::fork},
-    record::{
-        Approvers, Cluster, ClusterPhase, EnrolledCluster, Kind, OperationState, Voter, VoterConfig, VoterVersion,
-    },
-    term::FIRST_RESTORED_SLOT,
+    record::{Approvers, Cluster, ClusterPhase, EnrolledCluster, Kind, OperationState, Voter, VoterConfig},
 };
-
-/// Makes this cluster active without the consent of the active one. History that it lacks is cut off.
-///
-/// It lifts the cluster's fence, fails a running failover, and voids all sessions and approvals.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seize {
-    /// This cluster.
-    pub cluster: ClusterId,
-    /// The new epoch, from [`crate::next_epoch`] and [`MeshState::slot_of`].
-    pub epoch: Epoch,
-    /// The new timeline's id, drawn at random.
-    pub timeline: TimelineId,
-    /// The term of the candidate's history when it asked for votes.
-    pub from: Term,
-    /// The version of the voters that it asked.
-    pub voters: VoterVersion,
-    /// True if an operator, not a quorum, vouches that the old active cluster has stopped.
-    pub manual: bool,
-}
 
 impl Handler for Seize {
     fn action(&self) -> &'static str {
@@ -124,17 +102,6 @@ impl Seize {
 /// Returns true if the set has no majority without the old active cluster.
 fn has_no_spare_voter(voters: &BTreeSet<Voter>) -> bool {
     voters.len() <= 2
-}
-
-/// Moves the active cluster above the epoch of an abandoned promotion, on a clean timeline.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reclaim {
-    /// The new epoch.
-    pub epoch: Epoch,
-    /// The new timeline's id, drawn at random.
-    pub timeline: TimelineId,
-    /// The cluster's term when it asked for votes.
-    pub from: Term,
 }
 
 impl Handler for Reclaim {

@@ -1,23 +1,10 @@
 //! `replication.change_voters` and `replication.settle_voters`: the two steps of joint consensus.
 
-use std::collections::BTreeSet;
-
-use serde::{Deserialize, Serialize};
-
 use super::{LEVEL, check_unchanged, clone_topology, put_topology, topology_target};
 use crate::{
-    Effects, Event, Handler, Rejection, View,
-    record::{Kind, Topology, Voter, VoterVersion},
+    ChangeVoters, Effects, Event, Handler, Rejection, SettleVoters, View,
+    record::{Kind, Topology, VoterVersion},
 };
-
-/// Begins a change of voters. Until it is settled, leases and takeovers need a majority of both sets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeVoters {
-    /// The new voters. They must equal [`crate::MeshState::wanted_voters`].
-    pub next: BTreeSet<Voter>,
-    /// The version of the configuration to change.
-    pub version: VoterVersion,
-}
 
 impl Handler for ChangeVoters {
     fn action(&self) -> &'static str {
@@ -52,13 +39,6 @@ impl Handler for ChangeVoters {
         topology.voters.next = Some(self.next.clone());
         Ok(put_voters(view, topology))
     }
-}
-
-/// Ends a change of voters, once majorities of both sets know it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SettleVoters {
-    /// The version of the joint configuration.
-    pub version: VoterVersion,
 }
 
 impl Handler for SettleVoters {

@@ -10,10 +10,10 @@ use super::{
 use crate::{
     MeshState, PeerId,
     load::{Loads, PeerLoad, eligible_owners, preferred_region},
-    plan::peer_filter::PeerFilterKey,
     plan::shards::{PlacementStatus, placement_status},
     rebalance::{Policy, healthy_copies},
     record::{Namespace, NamespacePhase, Peer, Shard, ShardStatus},
+    state::PeerFilterKey,
 };
 
 /// The widest band of a fill, in percent. A wide `rebalance.band` must not overfill a newcomer.

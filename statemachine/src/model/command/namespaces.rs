@@ -1,0 +1,120 @@
+//! Commands that create, change and delete namespaces.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    NamespaceId, OperationId, PeerId, ServiceId,
+    model::kinds::{NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, ReshapeTarget},
+};
+
+/// Creates a namespace, and starts an operation that creates its shards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateNamespace {
+    /// Unique in the mesh.
+    pub id: NamespaceId,
+    /// Its spec.
+    pub spec: NamespaceSpec,
+}
+
+/// Makes a namespace with its own rules for the rebalancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateNamespaceWithRebalance {
+    /// The namespace.
+    pub create: CreateNamespace,
+    /// Its rules for the rebalancer.
+    pub rebalance: RebalancePolicy,
+}
+
+/// Creates a namespace with the fields of feature level 3. Its shards stay without an owner until a peer can hold them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateServiceNamespace {
+    /// The namespace.
+    pub create: CreateNamespace,
+    /// Its rules for the rebalancer.
+    pub rebalance: RebalancePolicy,
+    /// If set, only peers that joined this service hold its shards.
+    pub service: Option<ServiceId>,
+    /// Its ownership policy.
+    pub ownership: Ownership,
+}
+
+/// Changes the policy for a namespace's moves. Running moves keep the policy that they began with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetNamespacePolicy {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// The new policy.
+    pub policy: NamespacePolicy,
+}
+
+/// Replaces a namespace's policy, including its rules for the rebalancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetRebalancePolicy {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// The limits of all its moves; none to keep them.
+    pub policy: Option<NamespacePolicy>,
+    /// Its rules for the rebalancer.
+    pub rebalance: RebalancePolicy,
+}
+
+/// Starts an operation that deletes a namespace and all its shards. Unless forced, every shard must be disabled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteNamespace {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// Delete even if shards are still served.
+    pub forced: bool,
+}
+
+/// The placement of one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    /// The owner, or `None` if no peer can own the shard.
+    pub owner: Option<PeerId>,
+    /// The replicas, excluding the owner.
+    pub replicas: Vec<PeerId>,
+}
+
+/// Advances a namespace operation by creating or deleting the next batch of shards.
+///
+/// The command names the operation's progress, so a duplicate or a deposed leader's command is rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShapeNamespace {
+    /// The operation.
+    pub operation: OperationId,
+    /// Number of shards processed before this batch.
+    pub done: u32,
+    /// Placements of the next shards. Empty when deleting.
+    pub placements: Vec<Placement>,
+}
+
+/// Replaces a namespace's spec, and starts an operation that moves its shards to the new placement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReshapeNamespace {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// The new spec. Its policy is ignored: the current one is kept.
+    pub spec: NamespaceSpec,
+    /// The target placement: see [`crate::plan::reshape::target`].
+    pub target: ReshapeTarget,
+    /// Maximum share of shards that may move avoidably, in tenths of a percent. `None` uses the policy's limit.
+    pub moved_permille_max: Option<u32>,
+}
+
+/// Records the progress of a reshape.
+///
+/// The command names the previous progress, so a duplicate or a deposed leader's command is rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceReshape {
+    /// The operation.
+    pub operation: OperationId,
+    /// The operation's current step.
+    pub step: u32,
+    /// Number of shards that were in place before.
+    pub before: u32,
+    /// Number of shards that are in place now.
+    pub done: u32,
+    /// True if the step is finished.
+    pub over: bool,
+}

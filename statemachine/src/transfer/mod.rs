@@ -1,0 +1,4 @@
+//! Copies of the whole state: backup files, and the seeding of another cluster.
+
+pub mod backup;
+pub mod seed;
