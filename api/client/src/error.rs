@@ -132,7 +132,7 @@ impl Error {
         self.0.problem.retryable
     }
 
-    /// Returns the whole problem document, including the members that only some codes have.
+    /// Returns the whole problem document, including the fields that only some codes have.
     pub fn problem(&self) -> &Problem {
         &self.0.problem
     }

@@ -26,7 +26,7 @@ impl<T> Answer<T> {
     }
 }
 
-/// The metadata of a response. A member is absent if the server did not send it or sent an unreadable value.
+/// The metadata of a response. A field is absent if the server did not send it or sent an unreadable value.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Meta {
     /// `etag`: the record's ETag after this call.

@@ -10,7 +10,7 @@ pub use prost_types;
 pub use proto::v1;
 pub use secrecy::SecretString;
 
-/// The types that a member or a router needs. It leaves out `Error` and `Result`, which would shadow the application's own.
+/// The types that a peer or a router needs. It leaves out `Error` and `Result`, which would shadow the application's own.
 pub mod prelude {
     pub use crate::{
         BoxFuture, Claim, Client, Duty, Member, Peer, Route, Router, ShardKey, Token,

@@ -1,6 +1,6 @@
 //! A sharded lease service: a client leases a named resource for some seconds.
 //!
-//! The member that owns a resource's shard grants its leases. It reads and writes the store in two steps without a
+//! The peer that owns a resource's shard grants its leases. It reads and writes the store in two steps without a
 //! transaction. That is safe because a shard has one owner, and the store refuses the tokens of earlier owners.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program")]
@@ -49,7 +49,7 @@ async fn acquire(resource: &str, holder: &str, seconds: &str) -> Result<()> {
     Ok(())
 }
 
-/// A member: joins, serves until a signal arrives, and hands its shards over.
+/// A peer: joins, serves until a signal arrives, and hands its shards over.
 async fn serve(address: &str, store: &str) -> Result<()> {
     let listener = TcpListener::bind(address).await?;
     let member = Peer::join(SERVICE, listener.local_addr()?.to_string()).await?;

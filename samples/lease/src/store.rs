@@ -50,7 +50,7 @@ pub async fn run(address: &str) -> Result<()> {
     .await
 }
 
-/// A member's client of the store. It numbers its requests, so that one that timed out cannot overwrite a later one.
+/// A peer's client of the store. It numbers its requests, so that one that timed out cannot overwrite a later one.
 pub struct Client {
     address: String,
     sequence: u64,

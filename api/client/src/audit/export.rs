@@ -1,6 +1,6 @@
 //! Exports the audit trail, or a time range of it, to a file that can be verified offline.
 //!
-//! The file has JSON lines. Each is an object with one member that names its kind:
+//! The file has JSON lines. Each is an object with one field that names its kind:
 //!
 //! - `export`: once, first.
 //! - `record`: one per revision, in order and without gaps, with its canonical bytes.
@@ -24,7 +24,7 @@ const LINE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub(super) const RECORD: &str = r#"{"record":"#;
 pub(super) const CHECKPOINT: &str = r#"{"checkpoint":"#;
 
-/// The first and the last line. A later release may add members to them.
+/// The first and the last line. A later release may add fields to them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Frame {

@@ -85,7 +85,7 @@ pub(super) async fn first_live(shared: &Shared, endpoints: &[Endpoint]) -> Optio
 
 /// Succeeds if the endpoint responds and accepts a credential of the client.
 ///
-/// A node sends its routing table only to a caller that it accepts. A failover or a restore may have lost a member's
+/// A node sends its routing table only to a caller that it accepts. A failover or a restore may have lost a peer's
 /// secret, so the probe falls back to the context's credential.
 pub(super) async fn ping(shared: &Shared, endpoint: &Endpoint) -> std::result::Result<(), AttemptError> {
     let request = CanIRequest {

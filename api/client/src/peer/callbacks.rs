@@ -52,7 +52,7 @@ impl Callbacks for Inline {
     }
 }
 
-/// The callbacks of a member without a duty.
+/// The callbacks of a joined peer without a duty.
 pub(super) struct NoDuty;
 
 impl Callbacks for NoDuty {

@@ -43,7 +43,7 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The cap on a lease or heartbeat interval from the mesh: one day.
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
-/// A member's first contact with the mesh after a join.
+/// A peer's first contact with the mesh after a join.
 #[derive(Default)]
 pub(super) struct Contact {
     pub(super) has_heartbeat: bool,
@@ -64,7 +64,7 @@ impl Contact {
 }
 
 /// Runs a peer. It hands its shards over after `stop`, and stops them at once after a failure.
-/// A member passes `contact`, and its run also ends if the mesh refuses a heartbeat.
+/// A joined peer passes `contact`, and its run also ends if the mesh refuses a heartbeat.
 ///
 /// Returns true if all work on the peer's shards has ended.
 pub(super) async fn run(

@@ -29,16 +29,16 @@ section! {
         region: String = "" => within(0, 64);
         /// Delay between the steps of a drain, so that data planes can notice each step.
         drain_settle_ms: u64 = 200_u64 => within(0, 600_000);
-        /// The initial members of the cluster. Read by `init`, and by a node that has no data yet. After that, the
+        /// The initial nodes of the cluster. Read by `init`, and by a node that has no data yet. After that, the
         /// replicated membership applies.
         members: Tables<Member> = Tables::default() => within(0, 9);
     }
 }
 
 section! {
-    /// One initial member of the cluster.
+    /// One initial node of the cluster.
     pub struct Member {
-        /// The member's `node.id`.
+        /// The node's `node.id`.
         id: u64 = 1_u64 => required().within(1, INTEGER_MAX);
         /// The `host:port` at which other nodes reach its Raft listener.
         raft: String = "127.0.0.1:7501" => required().within(3, 261);

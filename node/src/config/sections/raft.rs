@@ -61,7 +61,7 @@ section! {
         snapshot_chunk_timeout_ms: u64 = 10_000_u64 => within(100, 600_000);
         /// Timeout for verifying and installing a received snapshot.
         snapshot_install_timeout_ms: u64 = 120_000_u64 => within(1_000, 3_600_000);
-        /// Interval between checkups, in which the leader compares the members' clocks and state digests.
+        /// Interval between checkups, in which the leader compares the nodes' clocks and state digests.
         checkup_interval_ms: u64 = 2_000_u64 => within(50, 600_000);
         /// A connection that is silent for this long is closed.
         idle_timeout_ms: u64 = 300_000_u64 => within(1_000, 86_400_000);

@@ -1,4 +1,4 @@
-//! Calls a member's [`Duty`] so that a call that panics or hangs delays neither heartbeats nor other shards.
+//! Calls a peer's [`Duty`] so that a call that panics or hangs delays neither heartbeats nor other shards.
 
 use std::{
     collections::HashMap,
@@ -69,13 +69,13 @@ pub(super) struct IsolatedDuty {
     duty: Arc<dyn Duty>,
     timeout: Duration,
     spawn: Spawn,
-    /// The budget of `prepare` and `abandon`. If they hang, the member keeps running.
+    /// The budget of `prepare` and `abandon`. If they hang, the peer keeps running.
     preparation: ThreadBudget,
     /// The budget of `start` and `stop`, which hung preparations must not starve.
     ownership: ThreadBudget,
     /// Resolves at the end of each shard's latest call: to true if a `start` or `stop` hangs.
     latest_calls: Arc<Mutex<HashMap<ShardKey, oneshot::Receiver<bool>>>>,
-    /// The first fault that ends the member.
+    /// The first fault that ends the peer.
     failure: watch::Sender<Option<Error>>,
 }
 
@@ -235,7 +235,7 @@ impl Callbacks for IsolatedDuty {
             let result = this
                 .call(&this.ownership, move |duty| duty.stop(&key, token, why))
                 .await;
-            // While `stop` hangs, the shard can neither move nor restart, so the member fails.
+            // While `stop` hangs, the shard can neither move nor restart, so the peer fails.
             if let Err(fault @ (Fault::Timeout(_) | Fault::NoThread(_))) = &result {
                 this.end_member("stop", &shard, fault);
             }

@@ -104,7 +104,7 @@ impl Join {
     }
 
     /// Limits each call of the [`Duty`], and a stop's wait for held claims; 30 s by default.
-    /// A late `prepare` refuses its move. A late `start`, `stop` or release ends the member.
+    /// A late `prepare` refuses its move. A late `start`, `stop` or release ends the peer.
     pub fn callback_timeout(mut self, timeout: Duration) -> Self {
         self.callback_timeout = timeout;
         self
@@ -122,7 +122,7 @@ impl Join {
         self
     }
 
-    /// Joins through `registrar`. If this future is dropped, the member's task leaves again.
+    /// Joins through `registrar`. If this future is dropped, the peer's task leaves again.
     pub(in crate::peer) async fn join_with(
         mut self,
         registrar: Arc<dyn Registrar>,

@@ -16,7 +16,7 @@ pub use join::Join;
 
 /// A process that has joined a service; see [`Peer::join`](super::Peer::join). Cheap to clone.
 ///
-/// A background task sends heartbeats, follows the member's shards, and joins again if the mesh has forgotten the member.
+/// A background task sends heartbeats, follows the peer's shards, and joins again if the mesh has forgotten the peer.
 /// Dropping the last clone begins [`Member::stop`] without waiting for it.
 #[derive(Clone)]
 #[must_use = "a member leaves its service when it is dropped"]
@@ -34,7 +34,7 @@ impl Member {
         &self.id
     }
 
-    /// Returns the shards that the member serves now, with their fencing tokens.
+    /// Returns the shards that the peer serves now, with their fencing tokens.
     pub fn shards(&self) -> BTreeMap<ShardKey, Token> {
         self.serving.tokens()
     }
@@ -65,10 +65,10 @@ impl Member {
         self.serving.clone()
     }
 
-    /// Waits until the member has ended. Cancel-safe.
+    /// Waits until the peer has ended. Cancel-safe.
     ///
     /// # Errors
-    /// The mesh's refusal to take the member back, or the failure of its [`Duty`](super::Duty). The process should then exit.
+    /// The mesh's refusal to take the peer back, or the failure of its [`Duty`](super::Duty). The process should then exit.
     pub async fn wait(&self) -> Result<()> {
         let mut outcome = self.outcome.clone();
         let outcome = outcome.wait_for(Option::is_some).await;

@@ -1,4 +1,4 @@
-//! A member's task: it joins, runs the peer, joins again after a refusal, and leaves.
+//! The task of a `Member`: it joins, runs the peer, joins again after a refusal, and leaves.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -36,9 +36,9 @@ pub(super) struct Supervisor {
     pub(super) timeout: Duration,
     pub(super) stop_within: Duration,
     pub(super) hold_timeout: Duration,
-    /// True or closed once the program wants the member to stop.
+    /// True or closed once the program wants the peer to stop.
     pub(super) stop: watch::Receiver<bool>,
-    /// The error that ends the member without a hand-over.
+    /// The error that ends the peer without a hand-over.
     pub(super) failure: watch::Sender<Option<Error>>,
     /// Sends the peer's name or the error to the caller of the join; `None` once the join has returned.
     pub(super) pending_join: Option<oneshot::Sender<Result<String>>>,
@@ -67,7 +67,7 @@ impl Supervisor {
         result
     }
 
-    /// Runs until the member stops or fails. Sets `leave` only while it is safe to free the name.
+    /// Runs until the peer stops or fails. Sets `leave` only while it is safe to free the name.
     async fn run_membership(&mut self, leave: &mut Option<BoxFuture<'static, Result<()>>>) -> Result<()> {
         let deadline = Instant::now() + self.timeout;
         let contact = watch::Sender::default();
@@ -96,7 +96,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Calls `JoinPeer` until it succeeds. Returns `None` if the member is stopped first.
+    /// Calls `JoinPeer` until it succeeds. Returns `None` if the peer is stopped first.
     ///
     /// The first join gives up at `first_deadline`. A rejoin retries through any outage, but times out if another
     /// process holds its name.
@@ -174,7 +174,7 @@ impl Supervisor {
         running.await
     }
 
-    /// Sleeps for `pause`, or returns true as soon as the member is stopped.
+    /// Sleeps for `pause`, or returns true as soon as the peer is stopped.
     async fn sleep_or_stop(&self, pause: Duration) -> bool {
         timeout(pause, wait_until(self.stop.clone(), |stop| *stop))
             .await

@@ -1,4 +1,4 @@
-//! A scripted control plane and duty, for tests of members under paused time.
+//! A scripted control plane and duty, for tests of peers under paused time.
 
 use std::sync::Arc;
 

@@ -22,7 +22,7 @@ fn numbered(number: u32, shard: v1::Shard) -> v1::Shard {
     v1::Shard { shard: number, ..shard }
 }
 
-/// Returns a member that serves this shard.
+/// Returns a `Member` that serves this shard.
 async fn serving_member(shard: v1::Shard) -> (FakeMesh, Member) {
     let mesh = FakeMesh::with([shard]);
     let member = mesh.member().await.unwrap();
