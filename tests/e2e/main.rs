@@ -19,6 +19,5 @@ mod release;
 mod services;
 mod shards;
 mod storage;
-mod support;
 mod transport;
 mod watch;

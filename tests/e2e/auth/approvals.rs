@@ -4,24 +4,25 @@
 use std::time::Duration;
 
 use api_client::{Client, Error};
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{caller, client, wait},
+        credentials::{bytes, dev_file},
+        nodes::{agreed, leader},
+        records::{finished, register},
+        wire::{Caller, Reply, Tls, Wire},
+    },
+    operator::{rotation::play_rotation, runbooks::commands_under, shell::sh},
+    presets::stable_leader_with,
+    wait_until,
+};
 use proto::v1::{
     Approval, ApproveApprovalRequest, DrainPeerRequest, GetApprovalRequest, GetConfigRequest, GetPeerRequest,
     PatchConfigRequest, approval, audit_record, peer,
 };
 use serde_json::{Value, json};
-
-use super::rotation::{bytes, play};
-use crate::{
-    docs::console_blocks::commands_under,
-    support::{
-        wire::{Caller, Reply, Tls, Wire},
-        world::{
-            SOON, agreed, audit, caller, client, dev_file, finished, leader, register, stable_leader_with,
-            verify_audit, wait,
-        },
-    },
-};
 
 /// Starts a mesh with two peers that stay active, so that other peers can be drained.
 fn start(options: Options) -> Mesh {
@@ -234,7 +235,7 @@ fn approval_cannot_be_bypassed(mesh: &Mesh) {
         .iter()
         .find(|item| item["action"] == "shards.disable");
     let ops = "meshkit-node certs client --ca ca.crt --ca-key ca.key --mesh $MESH --name ops --out ops --force";
-    play(mesh, &[ops.to_owned()]);
+    play_rotation(mesh, &[ops.to_owned()]);
     let (cert, key) = (bytes(dev_file(mesh, "ops.crt")), bytes(dev_file(mesh, "ops.key")));
     let tls = Tls::new(&std::fs::read(&mesh.info().ca).unwrap(), Some((&cert, &key)));
     let certificate = Caller::new(&mesh.node(leader(mesh)).unwrap().api, Wire::H2, tls);
@@ -300,26 +301,12 @@ fn typed(mesh: &Mesh, who: &str, commands: &[String]) -> String {
             false => format!("{command}\n"),
         })
         .collect();
-    let path = std::env::join_paths([
-        mesh.programs().path("mesh").parent().unwrap(),
-        std::path::Path::new("/usr/bin"),
-        std::path::Path::new("/bin"),
-    ])
-    .unwrap();
-    let done = std::process::Command::new("sh")
-        .args(["-euc", &script])
-        .env_clear()
-        .env("PATH", path)
-        .env("MESH_CONTEXT", mesh.context(who))
-        .stdin(std::process::Stdio::null())
-        .output()
-        .unwrap();
-    let (out, err) = (
-        String::from_utf8_lossy(&done.stdout),
-        String::from_utf8_lossy(&done.stderr),
-    );
-    assert!(done.status.success(), "{script}: {out}\n{err}");
-    out.into_owned()
+    let context = mesh.context(who);
+    let variables = [("MESH_CONTEXT", context.to_str().unwrap())];
+    sh(mesh, mesh.scratch(), &format!("set -u\n{script}"), &variables)
+        .ok()
+        .unwrap()
+        .stdout
 }
 
 /// An approval only permits a membership change. The change is made when the requester repeats the request.

@@ -1,48 +1,26 @@
 //! The audit trail outside the mesh: files on each node, self-verifying exports, and `audit tail`. Also
 //! browser sessions on the built programs.
 
-use std::{
-    collections::BTreeSet,
-    fs, io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
-use harness::{Mesh, Options, wait_for, wait_until};
-use serde_json::{Value, json};
-
-use crate::{
-    support::{
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::{audit, audit_folder, audit_lines},
+        clients::{caller, client, wait},
+        credentials::own_shards_token,
+        nodes::{agreed, follower, leader},
+        records::{register, registration},
         wire::Wire,
-        world::{SOON, agreed, audit, caller, client, follower, leader, register, registration, wait},
     },
-    watch::mesh_watch::Watching,
+    operator::watching::Watching,
+    wait_for, wait_until,
 };
-
-/// Returns the lines of a node's audit files, oldest first.
-pub fn lines(directory: &Path) -> Vec<Value> {
-    let mut files: Vec<PathBuf> = fs::read_dir(directory)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
-    files.sort();
-    let text = match files.iter().map(fs::read_to_string).collect::<io::Result<String>>() {
-        // The node rotated a file away after it was listed.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return lines(directory),
-        text => text.unwrap(),
-    };
-    // The last line may be incomplete.
-    let whole = text.rfind('\n').map_or("", |end| &text[..end]);
-    whole.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
-}
-
-pub fn files_of(mesh: &Mesh, node: u64) -> PathBuf {
-    mesh.node(node).unwrap().data.join("audit")
-}
+use serde_json::{Value, json};
 
 /// Returns the revision and hash of every record that a node has written.
 fn written(mesh: &Mesh, node: u64) -> Vec<(u64, String)> {
-    let lines = lines(&files_of(mesh, node));
+    let lines = audit_lines(&audit_folder(mesh, node));
     let records = lines.iter().filter(|line| line["kind"] == "record");
     records
         .map(|line| {
@@ -88,7 +66,7 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
     let refused = caller(&mesh, other, Wire::H2, "read").send("POST", "/meshkit/peers/f1:cordon", &json!({}));
     let id = refused.refused("scope_missing").str("requestId").to_owned();
     let noted = |node: u64| {
-        let lines = lines(&files_of(&mesh, node));
+        let lines = audit_lines(&audit_folder(&mesh, node));
         lines
             .into_iter()
             .find(|line| line["kind"] == "refusal" && line["requestId"] == id.as_str())
@@ -114,7 +92,7 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
     let different: BTreeSet<u64> = found.iter().map(|(revision, _)| *revision).collect();
     assert_eq!(different.len(), found.len(), "a record twice: {found:?}");
     assert!(
-        lines(&files_of(&mesh, other))
+        audit_lines(&audit_folder(&mesh, other))
             .iter()
             .all(|line| line["kind"] != "gap" && line["kind"] != "fork")
     );
@@ -140,7 +118,7 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
     let kept = kept.unwrap();
     assert!(kept.windows(2).all(|two| two[0].0 + 1 == two[1].0), "{kept:?}");
     // Rotation creates the next file before it removes the oldest.
-    let files = || fs::read_dir(files_of(&mesh, other)).unwrap().count();
+    let files = || fs::read_dir(audit_folder(&mesh, other)).unwrap().count();
     wait_until(SOON, "at most three files", || files() <= 3).unwrap();
     mesh.stop().unwrap();
 }
@@ -152,7 +130,7 @@ fn failed_authentication_is_in_the_file_without_the_token_and_peers_cannot_read_
         ..Options::default()
     };
     let mesh = Mesh::start(options).unwrap();
-    let token = crate::support::peers::token(&mesh, "p1");
+    let token = own_shards_token(&mesh, "p1");
     let with_token = |token: &str| caller(&mesh, 1, Wire::H2, "read").bearer(token);
     with_token(&token)
         .call("ListAuditRecords", json!({}))
@@ -163,7 +141,7 @@ fn failed_authentication_is_in_the_file_without_the_token_and_peers_cannot_read_
     let refused = with_token(&format!("{token}A")).call("ListPeers", json!({}));
     let id = refused.refused("unauthenticated").str("requestId").to_owned();
     let find = || {
-        lines(&files_of(&mesh, 1))
+        audit_lines(&audit_folder(&mesh, 1))
             .into_iter()
             .find(|line| line["requestId"] == id)
     };

@@ -1,8 +1,8 @@
 //! Tokens, certificates, approvals and the audit trail.
 
 mod approvals;
-pub mod audit_trail;
+mod audit_trail;
 mod node_identity;
 mod revocations;
-pub mod rotation;
+mod rotation;
 mod token_keys;

@@ -4,7 +4,20 @@
 use std::fs;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use harness::{Mesh, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{
+        clients::caller,
+        credentials::{bytes, dev_file},
+        metrics::counted,
+        nodes::{agreed, leader},
+        records::{registration, unique},
+        wire::{Caller, Tls, Wire, runtime},
+    },
+    operator::rotation::{play_rotation, rekey},
+    presets::stable_leader_with,
+    wait_until,
+};
 use serde::Serialize;
 use serde_json::json;
 use statemachine::{
@@ -12,15 +25,6 @@ use statemachine::{
     codec::{self, Format},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use super::rotation::{bytes, play, rekey};
-use crate::{
-    support::{
-        wire::{Caller, Tls, Wire, runtime},
-        world::{SOON, agreed, caller, dev_file, leader, registration, stable_leader_with, unique},
-    },
-    transport::http3::counted,
-};
 
 /// A certificate and its key.
 type Identity = (Vec<u8>, Vec<u8>);
@@ -137,7 +141,7 @@ fn forward(mesh: &Mesh, to: u64, (cert, key): &Identity) -> u16 {
 fn strangers_are_refused(mesh: &Mesh) {
     let issue = "meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster $CLUSTER --node 9 \
                  --host 127.0.0.1 --out node-9";
-    play(mesh, &[issue.to_owned()]);
+    play_rotation(mesh, &[issue.to_owned()]);
     let nine = (bytes(dev_file(mesh, "node-9.crt")), bytes(dev_file(mesh, "node-9.key")));
     let term = |node| counted(mesh, node, &["meshkit_raft_term"]);
     for node in mesh.ids() {
@@ -247,7 +251,7 @@ fn in_the_name_of_an_admin() -> Vec<u8> {
 /// Requests that a follower forwards act for their own caller, with each kind of credential.
 fn forwards(mesh: &Mesh, by: u64) {
     let ops = "meshkit-node certs client --ca ca.crt --ca-key ca.key --mesh $MESH --name ops --out ops --force";
-    play(mesh, &[ops.to_owned()]);
+    play_rotation(mesh, &[ops.to_owned()]);
     let (cert, key) = (bytes(dev_file(mesh, "ops.crt")), bytes(dev_file(mesh, "ops.key")));
     let with_certificate = Tls::new(&fs::read(&mesh.info().ca).unwrap(), Some((&cert, &key)));
     let callers = [

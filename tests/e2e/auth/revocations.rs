@@ -2,16 +2,19 @@
 
 use std::fs;
 
-use harness::{Mesh, Options, wait_until};
-use serde_json::json;
-
-use crate::{
-    storage::backup::typed,
-    support::{
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::tls,
+        credentials::dev_file,
+        records::{registration, unique},
         wire::{Caller, Tls, Wire},
-        world::{SOON, audit, dev_file, registration, tls, unique, verify_audit},
     },
+    operator::shell::sh_in_dev,
+    wait_until,
 };
+use serde_json::json;
 
 /// Issues a token and a certificate for `ci`. Returns a caller for each at every node; each keeps its connection.
 fn issue(mesh: &Mesh) -> Vec<Caller> {
@@ -27,7 +30,7 @@ fn issue(mesh: &Mesh) -> Vec<Caller> {
         meshkit-node certs client --ca "$CA" --ca-key "$CA_KEY" --mesh $MESH --name ci --out "$OUT"
         meshkit-node certs token --key "$JWT_KEY" --mesh $MESH --subject ci --scope mesh.operate --out "$OUT.jwt"
     "#;
-    typed(mesh, commands, &variables).ok().unwrap();
+    sh_in_dev(mesh, commands, &variables).ok().unwrap();
     let [cert, key, token] = ["crt", "key", "jwt"].map(|kind| fs::read_to_string(out.with_extension(kind)).unwrap());
     let callers = |api: String| {
         let identity = Tls::new(&fs::read(&ca).unwrap(), Some((cert.as_bytes(), key.as_bytes())));

@@ -3,200 +3,51 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
-    process::Stdio,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    path::Path,
+    sync::{Arc, Mutex},
     thread::JoinHandle,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use api_client::Client;
 use bytes::Bytes;
-use harness::{Mesh, Options, wait_until};
-use proto::v1::RegisterPeerRequest;
+use harness::{
+    Mesh, SOON,
+    api::{
+        clients::{caller, tls, wait},
+        credentials::{Identity, bytes, dev_file, short_lived},
+        load::Load,
+        metrics::{certificate_expiries, counted},
+        nodes::{agreed, follower, leader},
+        records::{peer_request, registration, unique},
+        wire::{Caller, Reply, Tls, Wire},
+    },
+    operator::{rotation::play_rotation, runbooks::steps_of},
+    presets::rotating,
+    wait_until,
+};
+use proto::v1::GetPeerRequest;
 use serde_json::json;
 
-use crate::{
-    support::{
-        wire::{Caller, Reply, Tls, Wire},
-        world::{SOON, agreed, caller, dev_file, follower, leader, registration, tls, unique, wait},
-    },
-    transport::http3::counted,
-};
-
-const RUNBOOK: &str = "../../docs/runbooks/rotate-certificates-and-keys.md";
-
-/// Returns the commands under each heading of the runbook, in order.
-pub fn runbook() -> Vec<(String, Vec<String>)> {
-    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(RUNBOOK)).unwrap();
-    let mut steps: Vec<(String, Vec<String>)> = Vec::new();
-    let mut section = String::new();
-    for line in text.lines() {
-        if let Some(heading) = line.strip_prefix("## ") {
-            section = heading.to_owned();
-        } else if let Some(heading) = line.strip_prefix("### ") {
-            steps.push((format!("{section}: {heading}"), Vec::new()));
-            continue;
-        }
-        if line.starts_with("## ") {
-            steps.push((section.clone(), Vec::new()));
-        } else if let Some(command) = line.strip_prefix("$ ") {
-            steps.last_mut().unwrap().1.push(command.to_owned());
-        }
-    }
-    steps.retain(|(_, commands)| !commands.is_empty());
-    steps
-}
-
-/// Runs commands of the runbook in the directory of the mesh.
-pub fn play(mesh: &Mesh, commands: &[String]) {
-    let pids: Vec<_> = mesh
-        .ids()
-        .iter()
-        .map(|node| mesh.node(*node).unwrap().pid.to_string())
-        .collect();
-    let programs = mesh.programs().path("mesh").parent().unwrap().to_owned();
-    let path = std::env::join_paths([programs.as_path(), Path::new("/usr/bin"), Path::new("/bin")]).unwrap();
-    for command in commands {
-        let mut shell = std::process::Command::new("sh");
-        shell
-            .args(["-e", "-c", command])
-            .env_clear()
-            .env("PATH", &path)
-            .env("MESH", &mesh.info().mesh)
-            .env("CLUSTER", &mesh.info().clusters[0].id)
-            .env("PIDS", pids.join(" "))
-            .stdin(Stdio::null())
-            .current_dir(mesh.info().ca.parent().unwrap());
-        let done = shell.output().unwrap();
-        assert!(
-            done.status.success(),
-            "`{command}`: {}",
-            String::from_utf8_lossy(&done.stderr)
-        );
-    }
-}
-
-/// Gives a node a certificate with a new key.
-pub fn rekey(mesh: &Mesh, node: u64) {
-    let issue = format!(
-        "meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster $CLUSTER --node {node} --host 127.0.0.1 \
-         --out $CLUSTER/node-{node}/node --force"
-    );
-    play(mesh, &[issue]);
-}
-
-/// Returns a node's certificate expiry samples for one use.
-pub fn ends(mesh: &Mesh, node: u64, of: &str) -> Vec<String> {
-    let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
-    let begin = format!("meshkit_certificate_expiry_seconds{{use=\"{of}\"");
-    text.lines()
-        .filter(|line| line.starts_with(&begin))
-        .map(str::to_owned)
-        .collect()
-}
+const RUNBOOK: &str = "rotate-certificates-and-keys.md";
 
 fn until_all(mesh: &Mesh, what: &str, is_so: impl Fn(u64) -> bool) {
     wait_until(SOON, what, || mesh.ids().into_iter().all(&is_so)).unwrap();
 }
 
-/// SDK clients that write and read continuously, each with a replaceable credential.
-struct Load {
-    stop: Arc<AtomicBool>,
-    callers: Vec<Arc<Working>>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-struct Working {
-    client: Mutex<Client>,
-    done: AtomicU64,
-    failed: Mutex<Vec<String>>,
-}
-
-impl Load {
-    fn start(clients: Vec<Client>) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let callers: Vec<_> = clients
-            .into_iter()
-            .map(|client| {
-                Arc::new(Working {
-                    client: Mutex::new(client),
-                    done: AtomicU64::new(0),
-                    failed: Mutex::default(),
-                })
-            })
-            .collect();
-        let threads = callers.iter().map(|caller| {
-            let (caller, stop) = (caller.clone(), stop.clone());
-            std::thread::spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    caller.work();
-                }
-            })
+/// Starts a caller for each client, which registers peers and reads them. It takes the client anew for each round.
+fn write_and_read(clients: &[Arc<Mutex<Client>>]) -> Load {
+    let mut load = Load::default();
+    for current in clients.iter().cloned() {
+        load.add(Duration::from_millis(20), move |_| {
+            let (client, id) = (current.lock().unwrap().clone(), unique("rotated"));
+            let failed = |error: api_client::Error| format!("{id}: {error}");
+            wait(client.register_peer(peer_request(&id))).map_err(failed)?;
+            wait(client.get_peer(GetPeerRequest { id: id.clone() })).map_err(failed)?;
+            Ok(())
         });
-        let threads = threads.collect();
-        Self { stop, callers, threads }
     }
-
-    /// Switches one caller to another credential, from its next request on.
-    fn switch(&self, caller: usize, client: Client) {
-        *self.callers[caller].client.lock().unwrap() = client;
-    }
-
-    /// Waits until every caller has made progress with its current credential.
-    fn goes_on(&self) {
-        let before: Vec<_> = self.callers.iter().map(|c| c.done.load(Ordering::Relaxed)).collect();
-        let moved = wait_until(SOON, "the load goes on", || {
-            self.callers
-                .iter()
-                .zip(&before)
-                .all(|(caller, before)| caller.done.load(Ordering::Relaxed) >= before + 5)
-        });
-        self.no_failures();
-        moved.unwrap();
-    }
-
-    fn no_failures(&self) {
-        for (number, caller) in self.callers.iter().enumerate() {
-            let failed = caller.failed.lock().unwrap();
-            assert!(failed.is_empty(), "caller {number}: {failed:#?}");
-        }
-    }
-
-    fn stop(self) -> u64 {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads {
-            thread.join().unwrap();
-        }
-        self.callers
-            .iter()
-            .map(|caller| caller.done.load(Ordering::Relaxed))
-            .sum()
-    }
-}
-
-impl Working {
-    /// Registers a peer and reads it.
-    fn work(&self) {
-        let client = self.client.lock().unwrap().clone();
-        let id = unique("rotated");
-        let request = RegisterPeerRequest {
-            id: id.clone(),
-            endpoints: vec!["127.0.0.1:9000".to_owned()],
-            ..RegisterPeerRequest::default()
-        };
-        let written = wait(client.register_peer(request)).map(drop);
-        let read = wait(client.get_peer(proto::v1::GetPeerRequest { id: id.clone() }));
-        for failure in [written.err(), read.map(drop).err()].into_iter().flatten() {
-            self.failed.lock().unwrap().push(format!("{id}: {failure}"));
-        }
-        self.done.fetch_add(1, Ordering::Relaxed);
-        // Paces the load, because other tests share the machine.
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    load
 }
 
 /// Returns an SDK client with a credential in context-file syntax. It trusts the mesh's current CA bundle.
@@ -249,9 +100,6 @@ fn read(at: &Caller) -> Result<(u16, String), String> {
     let reply = at.try_raw("GET", "/meshkit/peers?limit=1", "", Bytes::new())?;
     Ok((reply.status, reply.str("code").to_owned()))
 }
-
-/// A certificate and its key.
-type Identity = (Vec<u8>, Vec<u8>);
 
 fn shown(mesh: &Mesh, node: u64, wire: Wire, (cert, key): &Identity) -> Caller {
     let tls = Tls::new(&fs::read(&mesh.info().ca).unwrap(), Some((cert, key)));
@@ -311,49 +159,16 @@ fn check_ended_and_resumes(mesh: &Mesh, wire: Wire, ended: &Reply, identity: &Id
     }
 }
 
-/// Issues a client certificate from `ca` with this lifetime. `certs client` counts only in days.
-pub fn short_lived(mesh: &Mesh, ca: &str, lives: Duration) -> Identity {
-    let read = |extension: &str| fs::read_to_string(dev_file(mesh, &format!("{ca}.{extension}"))).unwrap();
-    let signing = rcgen::KeyPair::from_pem(&read("key")).unwrap();
-    let issuer = rcgen::Issuer::from_ca_cert_pem(&read("crt"), signing).unwrap();
-    let key = rcgen::KeyPair::generate().unwrap();
-    let mut params = rcgen::CertificateParams::default();
-    let uri = format!("spiffe://{}/client/brief", mesh.info().mesh);
-    params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into().unwrap())];
-    params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(Duration::from_secs(60));
-    params.not_after = epoch + now + lives;
-    let certificate = params.signed_by(&key, &issuer).unwrap();
-    (certificate.pem().into_bytes(), key.serialize_pem().into_bytes())
-}
-
-pub fn rotating() -> Options {
-    let binding = r#"[{ spiffe = "spiffe://MESH/client/*", scopes = ["mesh.operate"] }]"#;
-    Options {
-        environment: vec![
-            ("MESHKIT_TLS__RELOAD_INTERVAL_MS".to_owned(), "200".to_owned()),
-            ("MESHKIT_AUTH__BINDING".to_owned(), binding.replace("MESH", "dev")),
-        ],
-        ..Options::default()
-    }
-}
-
 /// Issues the client `ops` a certificate from the current CA.
 fn issue_ops(mesh: &Mesh) {
     let issue = "meshkit-node certs client --ca ca.crt --ca-key ca.key --mesh $MESH --name ops --out ops --force";
-    play(mesh, &[issue.to_owned()]);
-}
-
-pub fn bytes(file: PathBuf) -> Vec<u8> {
-    fs::read(file).unwrap()
+    play_rotation(mesh, &[issue.to_owned()]);
 }
 
 #[test]
 fn runbook_rotates_all_credentials_under_load() {
     let mesh = Mesh::start(rotating()).unwrap();
-    let steps = runbook();
+    let steps = steps_of(RUNBOOK);
     let mut steps = steps.iter();
     let mut step = |expected: &str| {
         let (heading, commands) = steps
@@ -363,38 +178,51 @@ fn runbook_rotates_all_credentials_under_load() {
             heading.contains(expected),
             "{RUNBOOK}: `{heading}` where `{expected}` was expected"
         );
-        play(&mesh, commands);
+        play_rotation(&mesh, commands);
     };
     issue_ops(&mesh);
     let old_ops = (bytes(dev_file(&mesh, "ops.crt")), bytes(dev_file(&mesh, "ops.key")));
-    let load = Load::start(vec![
+    let clients = [
         with_token(&mesh, &mesh.scratch().join("operate.jwt")),
         with_certificate(&mesh),
-    ]);
-    load.goes_on();
+    ]
+    .map(|client| Arc::new(Mutex::new(client)));
+    let switch = |caller: usize, client: Client| *clients[caller].lock().unwrap() = client;
+    let load = write_and_read(&clients);
+    load.goes_on("writes and reads");
 
     // Renews all node certificates, and gives the first node a new key.
-    let before: Vec<_> = mesh.ids().iter().map(|&node| ends(&mesh, node, "node")).collect();
+    let before: Vec<_> = mesh
+        .ids()
+        .iter()
+        .map(|&node| certificate_expiries(&mesh, node, "node"))
+        .collect();
     assert!(before.iter().all(|ends| ends.len() == 1), "{before:?}");
     step("Renew a node's certificate");
     until_all(&mesh, "renewed certificates", |node| {
-        ends(&mesh, node, "node") != before[usize::try_from(node).unwrap() - 1]
+        certificate_expiries(&mesh, node, "node") != before[usize::try_from(node).unwrap() - 1]
     });
-    load.goes_on();
+    load.goes_on("writes and reads");
 
     // Rotates the CA. At first, nodes and clients trust both.
     step("Trust both");
-    until_all(&mesh, "two authorities", |node| ends(&mesh, node, "ca").len() == 2);
-    load.switch(0, with_token(&mesh, &mesh.scratch().join("operate.jwt")));
-    load.switch(1, with_certificate(&mesh));
-    load.goes_on();
-    let before: Vec<_> = mesh.ids().iter().map(|&node| ends(&mesh, node, "node")).collect();
+    until_all(&mesh, "two authorities", |node| {
+        certificate_expiries(&mesh, node, "ca").len() == 2
+    });
+    switch(0, with_token(&mesh, &mesh.scratch().join("operate.jwt")));
+    switch(1, with_certificate(&mesh));
+    load.goes_on("writes and reads");
+    let before: Vec<_> = mesh
+        .ids()
+        .iter()
+        .map(|&node| certificate_expiries(&mesh, node, "node"))
+        .collect();
     step("Issue everything anew");
     until_all(&mesh, "certificates of the new authority", |node| {
-        ends(&mesh, node, "node") != before[usize::try_from(node).unwrap() - 1]
+        certificate_expiries(&mesh, node, "node") != before[usize::try_from(node).unwrap() - 1]
     });
-    load.switch(1, with_certificate(&mesh));
-    load.goes_on();
+    switch(1, with_certificate(&mesh));
+    load.goes_on("writes and reads");
     // The old client certificate is still accepted.
     let left: Vec<_> = mesh
         .ids()
@@ -407,7 +235,9 @@ fn runbook_rotates_all_credentials_under_load() {
     let watching = watch_with(&mesh, &old_ops);
     // Once its CA is dropped, it is refused on open and on new connections.
     step("Drop the old one");
-    until_all(&mesh, "one authority", |node| ends(&mesh, node, "ca").len() == 1);
+    until_all(&mesh, "one authority", |node| {
+        certificate_expiries(&mesh, node, "ca").len() == 1
+    });
     let new_ops = (bytes(dev_file(&mesh, "ops.crt")), bytes(dev_file(&mesh, "ops.key")));
     for (wire, watch) in watching {
         check_ended_and_resumes(&mesh, wire, &watch.join().unwrap(), &new_ops);
@@ -429,7 +259,7 @@ fn runbook_rotates_all_credentials_under_load() {
             "node {node} lets an old certificate in over {wire:?}: {new:?}"
         );
     }
-    load.goes_on();
+    load.goes_on("writes and reads");
     // Forwarding between nodes still works.
     let (from, id) = (follower(&mesh), unique("forwarded"));
     caller(&mesh, from, Wire::H2, "operate")
@@ -448,19 +278,18 @@ fn runbook_rotates_all_credentials_under_load() {
         caller.call("CanI", json!({ "what": "mesh.operate" })).status
     };
     until_all(&mesh, "the new key", |node| with(node, &text) == 200);
-    load.switch(0, with_token(&mesh, &new_token));
-    load.goes_on();
+    switch(0, with_token(&mesh, &new_token));
+    load.goes_on("writes and reads");
     step("Drop the old one");
     until_all(&mesh, "the old key refused", |node| with(node, &old_token) == 401);
-    load.goes_on();
+    load.goes_on("writes and reads");
     assert!(steps.next().is_none(), "{RUNBOOK} has steps that nothing plays");
-    load.no_failures();
-    let done = load.stop();
+    let done = load.end();
     assert!(done >= 70, "only {done} rounds were under way");
     // The context's token is signed with the old key.
     let reader = mesh.scratch().join("read.jwt");
     let token = "meshkit-node certs token --key jwt.key --mesh $MESH --subject reader --scope mesh.read --force --out";
-    play(&mesh, &[format!("{token} {}", reader.display())]);
+    play_rotation(&mesh, &[format!("{token} {}", reader.display())]);
     agreed(&mesh);
     mesh.stop().unwrap();
 }
@@ -470,7 +299,7 @@ fn truncated_files_are_ignored_and_expired_certificates_are_refused() {
     let mesh = Mesh::start(rotating()).unwrap();
     issue_ops(&mesh);
     let node = leader(&mesh);
-    let load = Load::start(vec![with_certificate(&mesh)]);
+    let load = write_and_read(&[Arc::new(Mutex::new(with_certificate(&mesh)))]);
 
     // This certificate expires while its connection is open.
     let identity = short_lived(&mesh, "ca", Duration::from_secs(6));
@@ -490,12 +319,12 @@ fn truncated_files_are_ignored_and_expired_certificates_are_refused() {
         lines.any(|line| line.contains(section) && line.contains("WARN"))
     };
     until_all(&mesh, "the warning", |node| told("tls", node) && told("auth", node));
-    load.goes_on();
+    load.goes_on("writes and reads");
     fs::remove_file(&ca).unwrap();
-    load.goes_on();
+    load.goes_on("writes and reads");
     fs::write(&ca, &pem).unwrap();
     fs::write(&jwt, &public).unwrap();
-    load.goes_on();
+    load.goes_on("writes and reads");
 
     for brief in &brief {
         let refused = wait_until(SOON, "credential_expired", || match read(brief) {
@@ -515,7 +344,7 @@ fn truncated_files_are_ignored_and_expired_certificates_are_refused() {
             "an expired certificate is let in over {wire:?}: {again:?}"
         );
     }
-    load.stop();
+    load.end();
     agreed(&mesh);
     mesh.stop().unwrap();
 }

@@ -2,14 +2,20 @@
 
 use std::{fs, path::Path};
 
-use base64::{Engine, prelude::BASE64_STANDARD, prelude::BASE64_URL_SAFE_NO_PAD};
-use harness::{Mesh, Options, Programs, wait_for, wait_until};
-use serde_json::{Value, json};
-
-use crate::support::{
-    wire::{Caller, Wire},
-    world::{SOON, audit, caller, tls},
+use base64::{
+    Engine,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
+use harness::{
+    Mesh, Options, Programs, SOON,
+    api::{
+        audit::audit,
+        clients::{caller, tls},
+        wire::{Caller, Wire},
+    },
+    wait_for, wait_until,
+};
+use serde_json::{Value, json};
 
 /// Generates a key, and returns it as a JWK with this id.
 fn key(directory: &Path, id: &str) -> Value {

@@ -2,14 +2,14 @@
 
 use std::{ffi::OsStr, fs, os::unix::fs::PermissionsExt as _, sync::Arc};
 
-use harness::{Mesh, Options, Output};
+use harness::{
+    Mesh, Options, Output,
+    api::{credentials::dev_file, wire::runtime},
+    on_one_mesh,
+    presets::rotating,
+};
 use rcgen::{CertificateParams, Issuer, KeyPair, SanType, date_time_ymd};
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::{
-    auth::rotation::rotating,
-    support::{shared::on_one_mesh, wire::runtime, world::dev_file},
-};
 
 on_one_mesh! {
     || Options { nodes: 1, ..rotating() };

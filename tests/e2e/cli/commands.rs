@@ -10,18 +10,21 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, Options, Output, Running, wait_until};
+use harness::{
+    Mesh, Options, Output, Running, SOON,
+    api::{
+        clients::{caller, client, wait},
+        credentials::foreign_ca,
+        nodes::{admin, agreed, leader},
+        records::{finished, register, unique},
+        wire::Wire,
+    },
+    on_one_mesh,
+    presets::{stable_leader_with_drains, start_with_slow_drains},
+    wait_until,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::{
-    shards::drain_steps::start_with_slow_drains,
-    support::{
-        shared::on_one_mesh,
-        wire::Wire,
-        world::{SOON, admin, caller, client, finished, leader, register, stable_leader_with_drains, unique, wait},
-    },
-};
 
 on_one_mesh! {
     || {
@@ -865,7 +868,7 @@ fn exit_3_cannot_connect(mesh: &Mesh) {
         .ok()
         .unwrap();
     // The server's certificate is not from the trusted CA.
-    let (foreign, _) = crate::transport::bad_input::foreign_ca(mesh);
+    let (foreign, _) = foreign_ca(mesh);
     fails(
         run(mesh, &["status", "--ca", foreign.to_str().unwrap()], &[]),
         3,
@@ -1016,6 +1019,6 @@ fn without_a_quorum_only_local_reads_succeed() {
         mesh.wait_ready(node, SOON).unwrap();
     }
     mesh.mesh(["peers", "list"]).ok().unwrap();
-    crate::support::world::agreed(&mesh);
+    agreed(&mesh);
     mesh.stop().unwrap();
 }

@@ -2,14 +2,12 @@
 
 use std::fs;
 
-use harness::{Mesh, Options};
-use serde_json::json;
-
-use crate::support::{
-    shared::on_one_mesh,
-    wire::Wire,
-    world::{caller, register},
+use harness::{
+    Mesh, Options,
+    api::{clients::caller, records::register, wire::Wire},
+    on_one_mesh,
 };
+use serde_json::json;
 
 on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };

@@ -8,18 +8,13 @@ use std::{
     process::{Command, Stdio},
 };
 
-use harness::{Mesh, Options, Programs, wait_for};
+use harness::{
+    Mesh, Programs, SOON,
+    api::{nodes::admin, records::register},
+    presets::mesh_of_one,
+    wait_for,
+};
 use serde_json::json;
-
-use crate::support::world::{SOON, admin, register};
-
-fn mesh_of_one() -> Mesh {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    Mesh::start(options).unwrap()
-}
 
 /// Runs `mesh` as admin with `input` as standard input. Returns exit code, standard output and standard error.
 fn piped(mesh: &Mesh, line: &str, input: &[u8]) -> (i32, Vec<u8>, String) {

@@ -11,18 +11,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use harness::{Mesh, Options, wait_for, wait_until};
-use serde_json::{Value, json};
-
-use super::grow_and_shrink::{JOINED, Load};
-use crate::{
-    docs::console_blocks::commands_of,
-    support::{
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{client, tls},
+        credentials::{dev_file, token_with_claims},
+        load::Load,
+        nodes::{agreed, follower, leader},
+        records::{register, unique},
         wire::{Caller, Reply, Wire},
-        world::{SOON, agreed, audit, client, dev_file, follower, leader, register, tls, unique, verify_audit},
     },
-    transport::bad_input::token,
+    operator::{members::JOINED, runbooks::commands_of},
+    wait_for, wait_until,
 };
+use serde_json::{Value, json};
 
 const HOUR_S: i64 = 3_600;
 const YEAR_S: i64 = 365 * 86_400;
@@ -105,7 +108,7 @@ impl World {
         let at = at(&mesh, leader(&mesh), TIMELESS).with("idempotency-key", &key);
         let reply = at.call("PatchPeer", body.clone()).ok();
         assert_eq!(reply.header("mesh-replayed"), "", "{reply:?}");
-        let load = Load::by(client(&mesh, TIMELESS));
+        let load = Load::by([client(&mesh, TIMELESS)]);
         load.goes_on("writes before");
         let from = reply.revision();
         let world = Self {
@@ -249,7 +252,7 @@ impl World {
 
 /// Creates a token that is valid at every offset in these tests, and a context for it.
 fn timeless(mesh: &Mesh) {
-    let token = token(mesh, &dev_file(mesh, "jwt.key"), |claims| {
+    let token = token_with_claims(mesh, &dev_file(mesh, "jwt.key"), |claims| {
         claims["nbf"] = 0.into();
         claims["exp"] = 4_000_000_000_u64.into();
     });

@@ -3,14 +3,19 @@
 
 use std::{sync::Barrier, thread};
 
-use harness::Mesh;
-use serde_json::json;
-
-use crate::support::{
-    shared::on_one_mesh,
-    wire::Wire,
-    world::{admin, agreed, audit, caller, register, stable_leader, unique, verify_audit},
+use harness::{
+    Mesh,
+    api::{
+        audit::{audit, verify_audit},
+        clients::caller,
+        nodes::{admin, agreed},
+        records::{register, unique},
+        wire::Wire,
+    },
+    on_one_mesh,
+    presets::stable_leader,
 };
+use serde_json::json;
 
 on_one_mesh! {
     stable_leader;

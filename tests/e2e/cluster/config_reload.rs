@@ -3,18 +3,20 @@
 use std::{fs, path::Path};
 
 use bytes::Bytes;
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        clients::tls,
+        wire::{Caller, Wire, runtime},
+    },
+    wait_until,
+};
 use http::Request;
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::support::{
-    wire::{Caller, Wire, runtime},
-    world::{SOON, tls},
-};
 
 /// A connection that is opened once. The test fails if it is lost.
 enum OpenConnection {

@@ -11,83 +11,42 @@ use std::{
 };
 
 use bytes::Bytes;
-use harness::{Mesh, Options, Programs, wait_until};
+use harness::{
+    Mesh, Options, Programs, SOON,
+    api::{
+        audit::registered,
+        clients::{address, caller, forwarding_caller, tls},
+        load::Load,
+        metrics::{counted, forwarded_requests},
+        nodes::{follower, leader},
+        records::{registration, unique},
+        wire::{Caller, Reply, Wire, runtime},
+    },
+    operator::restarts::{start_again, stop_before_leader_responds},
+    presets::pausable_leader,
+    wait_until,
+};
 use http::Request;
 use http_body_util::Full;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use proto::v1::audit_record::Outcome;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::grow_and_shrink::Load;
-use crate::{
-    support::{
-        wire::{Caller, Reply, Wire, runtime},
-        world::{SOON, audit, caller, follower, leader, registration, tls, unique},
-    },
-    transport::http3::{address, counted},
-};
+use super::StopOnDrop;
 
 /// Concurrent changes per wire.
 const CHANGES: usize = 8;
 
-/// A caller of a node that forwards changes to the leader.
-pub fn carried(mesh: &Mesh, node: u64, wire: Wire) -> Caller {
-    caller(mesh, node, wire, "admin").with("mesh-route", "forward")
-}
-
-/// Returns how many requests a node has begun to forward to the leader.
-pub fn begun(mesh: &Mesh, node: u64) -> u64 {
-    counted(mesh, node, &["meshkit_api_forwarded_total"])
-}
-
-/// Returns how often each peer was registered, by the audit trail.
-pub fn registered(mesh: &Mesh) -> BTreeMap<String, usize> {
-    let mut found = BTreeMap::new();
-    for record in audit(mesh) {
-        if record.action == "peers.register" && record.outcome() == Outcome::Applied {
-            let id = record.target.strip_prefix("peer/").unwrap().to_owned();
-            *found.entry(id).or_default() += 1;
-        }
-    }
-    found
-}
-
-/// Options under which the leader can be paused for some seconds without an election. A new leader would apply or
-/// discard the changes that the test holds up.
-pub fn patient() -> Options {
-    let timeouts = [("MIN", "1500"), ("MAX", "2000")];
-    let set = |(end, ms): (&str, &str)| (format!("MESHKIT_RAFT__ELECTION_TIMEOUT_{end}_MS"), ms.to_owned());
-    Options {
-        environment: timeouts.map(set).into(),
-        ..Options::default()
-    }
-}
-
-/// Stops a node while the leader is paused, then resumes the leader.
-pub fn stop_before_leader_responds(mesh: &mut Mesh, led: u64, via: u64) {
-    mesh.signal(via, Signal::TERM).unwrap();
-    let to = address(mesh, via);
-    wait_until(SOON, "the port to be closed", || TcpStream::connect(to).is_err()).unwrap();
-    mesh.signal(led, Signal::CONT).unwrap();
-}
-
-pub fn start_again(mesh: &mut Mesh, node: u64) {
-    mesh.wait_for_exit(node, SOON).unwrap();
-    mesh.restart(node).unwrap();
-    mesh.wait_ready(node, SOON).unwrap();
-}
-
 #[test]
 fn stopping_follower_completes_the_changes_that_it_forwards() {
-    let mut mesh = Mesh::start(patient()).unwrap();
+    let mut mesh = Mesh::start(pausable_leader()).unwrap();
     let mut all = Vec::new();
     for wire in Wire::ALL {
         let (led, via) = (leader(&mesh), follower(&mesh));
-        let at = carried(&mesh, via, wire);
+        let at = forwarding_caller(&mesh, via, wire);
         at.call("RegisterPeer", registration(&unique("first"))).ok();
-        let before = begun(&mesh, via);
+        let before = forwarded_requests(&mesh, via);
         mesh.signal(led, Signal::STOP).unwrap();
         let changes: Vec<_> = (0..CHANGES)
             .map(|_| {
@@ -96,7 +55,7 @@ fn stopping_follower_completes_the_changes_that_it_forwards() {
                 thread::spawn(move || at.try_call("RegisterPeer", registration(&id)))
             })
             .collect();
-        let carries = || begun(&mesh, via) >= before + CHANGES as u64;
+        let carries = || forwarded_requests(&mesh, via) >= before + CHANGES as u64;
         wait_until(SOON, "the changes to be forwarded", carries).unwrap();
         stop_before_leader_responds(&mut mesh, led, via);
         for change in changes {
@@ -115,27 +74,27 @@ fn stopping_follower_completes_the_changes_that_it_forwards() {
 
 #[test]
 fn a_change_that_a_stopping_follower_cannot_finish_is_retryable_only_with_a_key() {
-    let mut options = patient();
+    let mut options = pausable_leader();
     let ends = ("MESHKIT_NODE__SHUTDOWN_TIMEOUT_MS".to_owned(), "3000".to_owned());
     options.environment.push(ends);
     let mut mesh = Mesh::start(options).unwrap();
     let (led, via) = (leader(&mesh), follower(&mesh));
-    carried(&mesh, via, Wire::H2)
+    forwarding_caller(&mesh, via, Wire::H2)
         .call("RegisterPeer", registration(&unique("first")))
         .ok();
-    let before = begun(&mesh, via);
+    let before = forwarded_requests(&mesh, via);
     mesh.signal(led, Signal::STOP).unwrap();
     let changes: Vec<_> = Wire::ALL
         .into_iter()
         .flat_map(|wire| [(wire, false), (wire, true)])
         .map(|(wire, keyed)| {
-            let (at, id) = (carried(&mesh, via, wire), unique("open"));
+            let (at, id) = (forwarding_caller(&mesh, via, wire), unique("open"));
             let at = if keyed { at.with("idempotency-key", &id) } else { at };
             let sent = thread::spawn(move || at.try_call("RegisterPeer", registration(&id)));
             (wire, keyed, sent)
         })
         .collect();
-    let carries = || begun(&mesh, via) >= before + changes.len() as u64;
+    let carries = || forwarded_requests(&mesh, via) >= before + changes.len() as u64;
     wait_until(SOON, "the changes to be forwarded", carries).unwrap();
     mesh.signal(via, Signal::TERM).unwrap();
     for (wire, keyed, sent) in changes {
@@ -224,15 +183,6 @@ fn known(answer: Result<Reply, String>) -> Known {
     }
 }
 
-/// Stops the load when it is dropped. Without it, a panic would wait forever for the threads.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Registers peers at each node in turn, except the one that is `away`, until `over` is set.
 fn register_until(
     over: &AtomicBool,
@@ -276,7 +226,7 @@ fn rolling_restart_under_load_fails_no_request_and_applies_nothing_twice() {
     let (over, away) = (AtomicBool::new(false), AtomicU64::new(0));
     let at_all = |wire: Wire, is_kept: bool| {
         let at = |node| {
-            let at = carried(&mesh, node, wire);
+            let at = forwarding_caller(&mesh, node, wire);
             (node, if is_kept { at.kept() } else { at })
         };
         (wire, mesh.ids().into_iter().map(at).collect::<BTreeMap<u64, Caller>>())
@@ -335,7 +285,7 @@ fn leadership_transfers_fail_no_request() {
     thread::scope(|scope| {
         let (over, served, mesh) = (StopOnDrop(&over), &served, &mesh);
         let client = |node, wire| {
-            let (until, forwarding) = (over.0, carried(mesh, node, wire).kept());
+            let (until, forwarding) = (over.0, forwarding_caller(mesh, node, wire).kept());
             let redirecting = caller(mesh, node, wire, "admin").kept();
             scope.spawn(move || {
                 while !until.load(Ordering::Relaxed) {
@@ -356,7 +306,7 @@ fn leadership_transfers_fail_no_request() {
         let clients: Vec<_> = wires.map(|(node, wire)| client(node, wire)).collect();
         for to in mesh.ids().into_iter().cycle().take(12) {
             let before = served.load(Ordering::Relaxed);
-            carried(mesh, to, Wire::H2)
+            forwarding_caller(mesh, to, Wire::H2)
                 .call("TransferLeadership", json!({ "to": to }))
                 .ok();
             let goes_on = || served.load(Ordering::Relaxed) > before + clients.len() as u64;
@@ -370,7 +320,7 @@ fn leadership_transfers_fail_no_request() {
 
 #[test]
 fn stopping_leader_responds_to_its_own_changes() {
-    let mut mesh = Mesh::start(patient()).unwrap();
+    let mut mesh = Mesh::start(pausable_leader()).unwrap();
     let led = leader(&mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != led).collect();
     // One is the request for the metrics.

@@ -1,118 +1,26 @@
 //! Grows and shrinks a cluster, and replaces every node, under write load and by the runbooks.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Stdio,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread::{self, JoinHandle},
-    time::Duration,
-};
+use std::{fs, path::Path};
 
-use harness::{Mesh, Options, wait_until};
-use proto::v1::RegisterPeerRequest;
-
-use crate::{
-    docs::console_blocks::commands_of,
-    support::{
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::verify_audit,
+        clients::client,
+        credentials::dev_folder,
+        load::Load,
+        nodes::{admin, agreed, leader, status_of},
         purging::write_until_purged,
-        world::{SOON, admin, agreed, client, leader, register, short_logs, status_of, unique, verify_audit, wait},
+        records::{register, unique},
     },
+    operator::{
+        members::{caught_up, invite, promote, shrink},
+        runbooks::commands_of,
+        shell::sh_in_dev,
+    },
+    presets::short_logs,
+    wait_until,
 };
-
-/// Time limit for a node to start and catch up on a busy machine.
-pub const JOINED: Duration = Duration::from_secs(60);
-
-/// A client that writes continuously. Every write must be acknowledged.
-pub struct Load {
-    stop: Arc<AtomicBool>,
-    written: Arc<AtomicU64>,
-    writer: JoinHandle<Result<(), String>>,
-}
-
-impl Load {
-    /// Starts writing with an SDK client that knows all current nodes.
-    pub fn start(mesh: &Mesh) -> Self {
-        Self::by(client(mesh, "operate"))
-    }
-
-    /// Starts writing with the given SDK client.
-    pub fn by(sdk: api_client::Client) -> Self {
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (ends, counts) = (stop.clone(), written.clone());
-        let writer = thread::spawn(move || {
-            while !ends.load(Ordering::Relaxed) {
-                let registration = RegisterPeerRequest {
-                    id: unique("load"),
-                    endpoints: vec!["127.0.0.1:9000".to_owned()],
-                    ..Default::default()
-                };
-                let id = registration.id.clone();
-                wait(sdk.register_peer(registration)).map_err(|error| format!("{id}: {error:?}"))?;
-                counts.fetch_add(1, Ordering::Relaxed);
-                thread::sleep(Duration::from_millis(5));
-            }
-            Ok(())
-        });
-        Self { stop, written, writer }
-    }
-
-    /// Waits until some more writes were acknowledged.
-    pub fn goes_on(&self, what: &str) {
-        let before = self.written.load(Ordering::Relaxed);
-        let more = wait_until(SOON, what, || {
-            self.written.load(Ordering::Relaxed) > before + 5 || self.writer.is_finished()
-        });
-        more.unwrap();
-        assert!(!self.writer.is_finished(), "{what}: a write failed");
-    }
-
-    /// Stops writing, and returns the number of writes. All must have been acknowledged.
-    pub fn end(self) -> u64 {
-        self.stop.store(true, Ordering::Relaxed);
-        self.writer.join().unwrap().unwrap();
-        self.written.load(Ordering::Relaxed)
-    }
-}
-
-/// Invites a node with the CLI, and returns the path of the join token.
-pub fn invite(mesh: &Mesh, node: u64) -> PathBuf {
-    let file = mesh.scratch().join(unique("token"));
-    let (number, out) = (node.to_string(), file.to_str().unwrap().to_owned());
-    let ran = mesh.mesh(["members", "invite", &number, "--out", &out, "--reason", "a test"]);
-    ran.ok().unwrap();
-    file
-}
-
-/// Waits until a joining node reports that it has caught up.
-pub fn caught_up(mesh: &mut Mesh, node: u64) {
-    let mut ended = false;
-    let waited = wait_until(JOINED, "the new node to catch up", || {
-        ended = !mesh.is_running(node).unwrap();
-        ended || mesh.join_output(node).contains("has caught up")
-    });
-    assert!(
-        waited.is_ok() && !ended,
-        "node {node}: {}\n{}",
-        mesh.join_output(node),
-        mesh.logs()
-    );
-}
-
-/// Promotes a learner to voter. Retries while it lags.
-pub fn promote(mesh: &Mesh, node: u64) {
-    let mut said = String::new();
-    let promoted = wait_until(SOON, "the promotion", || {
-        let ran = mesh.mesh(["members", "promote", &node.to_string()]);
-        said = format!("{}{}", ran.stdout, ran.stderr);
-        assert!(ran.success() || said.contains("learner_lagging"), "{said}");
-        ran.success()
-    });
-    promoted.unwrap_or_else(|error| panic!("{error}: {said}"));
-}
 
 /// Invites, joins, promotes.
 fn grow(mesh: &mut Mesh, node: u64) {
@@ -120,15 +28,6 @@ fn grow(mesh: &mut Mesh, node: u64) {
     mesh.join(node, &token).unwrap();
     caught_up(mesh, node);
     promote(mesh, node);
-}
-
-/// Removes a node from the cluster and from `mesh`. The node must exit by itself with code 6.
-pub fn shrink(mesh: &mut Mesh, node: u64) {
-    mesh.mesh(["members", "remove", &node.to_string(), "--yes", "--reason", "a test"])
-        .ok()
-        .unwrap();
-    let ended = mesh.wait_for_exit(node, SOON).unwrap();
-    assert!(ended.is_none_or(|status| status.code() == Some(6)), "{ended:?}");
 }
 
 /// Waits until the status reports `count` voters.
@@ -229,7 +128,8 @@ fn a_node_far_behind_is_built_by_snapshot() {
 
 /// Runs a runbook's commands in order. The harness starts the nodes, which the runbook does on other machines.
 fn play(mesh: &mut Mesh, runbook: &str) {
-    let place = mesh.info().ca.parent().unwrap().to_owned();
+    let place = dev_folder(mesh);
+    let host = [("HOST", "127.0.0.1")];
     for command in commands_of(runbook) {
         if let Some(arguments) = command.strip_prefix("meshkit-node join ") {
             join(mesh, &place, arguments);
@@ -241,34 +141,14 @@ fn play(mesh: &mut Mesh, runbook: &str) {
             continue;
         }
         // Without a terminal, a command that needs confirmation is refused. Repeats it with `--yes`.
-        let first = shell(mesh, &place, &command);
-        let done = if first.1.contains("--yes") && !command.contains("--yes") {
-            shell(mesh, &place, &format!("{command} --yes"))
+        let first = sh_in_dev(mesh, &command, &host);
+        let done = if first.stderr.contains("--yes") && !command.contains("--yes") {
+            sh_in_dev(mesh, &format!("{command} --yes"), &host)
         } else {
             first
         };
-        assert!(done.0, "{runbook}: `{command}`: {}", done.1);
+        assert!(done.success(), "{runbook}: {done:?}");
     }
-}
-
-fn shell(mesh: &Mesh, place: &Path, command: &str) -> (bool, String) {
-    let programs = mesh.programs().path("mesh").parent().unwrap().to_owned();
-    let path = std::env::join_paths([programs.as_path(), Path::new("/usr/bin"), Path::new("/bin")]).unwrap();
-    let done = std::process::Command::new("sh")
-        .args(["-e", "-c", command])
-        .env_clear()
-        .env("PATH", &path)
-        .env("MESH", &mesh.info().mesh)
-        .env("CLUSTER", &mesh.info().clusters[0].id)
-        .env("HOST", "127.0.0.1")
-        .env("NO_COLOR", "1")
-        .env("MESH_CONTEXT", mesh.context("admin"))
-        .stdin(Stdio::null())
-        .current_dir(place)
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr);
-    (done.status.success(), said)
 }
 
 /// Joins the prepared node that `--config node-4.toml --token-file token-4` names, with the certificate from the

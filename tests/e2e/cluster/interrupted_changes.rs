@@ -16,17 +16,21 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, Options, Running, wait_until};
-use rustix::process::Signal;
-
-use super::grow_and_shrink::{caught_up, invite, promote};
-use crate::{
-    storage::{
-        backup::{Restored, typed},
-        full_disks::on_a_small_disk,
+use harness::{
+    Mesh, Options, Running, SOON,
+    api::{
+        nodes::{agreed, follower, leader},
+        records::{register, unique},
     },
-    support::world::{SOON, agreed, follower, leader, register, unique},
+    disks::on_a_small_disk,
+    operator::{
+        members::{caught_up, invite, promote},
+        restore::Restored,
+        shell::sh_in_dev,
+    },
+    wait_until,
 };
+use rustix::process::Signal;
 
 /// Writes enough records for a backup of several chunks.
 fn records(mesh: &Mesh, count: usize) {
@@ -380,7 +384,7 @@ fn a_full_disk_stops_a_backup_and_a_restore_and_both_can_be_repeated() {
     let directory = Restored::directory(&mesh, "restored", 1);
     let own = "for n in 1; do meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster restored --node $n \
          --host 127.0.0.1 --out restored/node-$n/node; done";
-    typed(&mesh, own, &[]).ok().unwrap();
+    sh_in_dev(&mesh, own, &[]).ok().unwrap();
     let data = directory.join("data");
     fs::create_dir(&data).unwrap();
     for size in ["4k", "256k"] {
@@ -391,13 +395,13 @@ fn a_full_disk_stops_a_backup_and_a_restore_and_both_can_be_repeated() {
             directory.join("node.toml").display(),
             file.display()
         );
-        let full = typed(&mesh, &restore, &[]);
+        let full = sh_in_dev(&mesh, &restore, &[]);
         assert!(
             full.code == Some(5) && full.stderr.contains("No space left"),
             "{size}: {full:?}"
         );
         let start = format!("meshkit-node --config {}", directory.join("node.toml").display());
-        let half = typed(&mesh, &start, &[]);
+        let half = sh_in_dev(&mesh, &start, &[]);
         assert_eq!(half.code, Some(if size == "4k" { 5 } else { 3 }), "{size}: {half:?}");
     }
     mount(&data, "512m", "remount,");
@@ -406,7 +410,7 @@ fn a_full_disk_stops_a_backup_and_a_restore_and_both_can_be_repeated() {
         directory.join("node.toml").display(),
         file.display()
     );
-    typed(&mesh, &restore, &[]).ok().unwrap();
+    sh_in_dev(&mesh, &restore, &[]).ok().unwrap();
     restored.start(&mesh, 1);
     restored.wait_ready(&mesh);
     mesh.stop().unwrap();

@@ -16,10 +16,16 @@ use api_client::{
     CallOptions, Client, Method,
     methods::{PatchPeer, RegisterPeer},
 };
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{client, wait},
+        nodes::{agreed, leader},
+    },
+    wait_until,
+};
 use proto::v1::{GetPeerRequest, PatchPeerRequest, Peer, RegisterPeerRequest};
-
-use crate::support::world::{SOON, agreed, audit, client, leader, verify_audit, wait};
 
 const WRITERS: usize = 4;
 /// Labels that a writer sets on one peer before it moves to the next. A peer may have 64.

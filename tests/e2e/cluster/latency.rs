@@ -5,12 +5,16 @@ mod relays;
 
 use std::time::{Duration, Instant};
 
-use harness::{Mesh, Network, Options, wait_until};
-
-use crate::support::{
-    views::lists,
-    wire::Wire,
-    world::{SOON, caller, client, leader, register, status_of, unique},
+use harness::{
+    Mesh, Network, Options, SOON,
+    api::{
+        clients::client,
+        history::lists,
+        metrics::metrics_of,
+        nodes::{leader, status_of},
+        records::{register, unique},
+    },
+    wait_until,
 };
 
 /// Latency from a node to the bridge. A round trip between two nodes takes four times as long.
@@ -22,7 +26,7 @@ const USED_FOR: Duration = Duration::from_secs(6);
 
 /// Returns the longest round trip in a node's metrics.
 fn round_trip(mesh: &Mesh, node: u64) -> Duration {
-    let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
+    let text = metrics_of(mesh, node);
     let times = text.lines().filter_map(|line| {
         line.strip_prefix("meshkit_raft_member_round_trip_seconds{")?
             .split_once("} ")

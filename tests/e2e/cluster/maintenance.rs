@@ -10,14 +10,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use harness::{Mesh, Options, Output, wait_until};
+use harness::{
+    Mesh, Options, Output, SOON,
+    api::{
+        clients::{caller, client},
+        nodes::{admin, agreed, follower, leader, status_of},
+        records::{register, unique},
+        wire::Wire,
+    },
+    presets::mesh_of_one,
+    root, wait_until,
+};
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use serde_json::{Value, json};
-
-use crate::support::{
-    wire::Wire,
-    world::{SOON, admin, agreed, caller, follower, leader, register, status_of, unique},
-};
 
 // --- The log ---
 
@@ -447,18 +452,10 @@ fn renew(mesh: &mut Mesh, node: u64, age: u32, days: u32) {
     mesh.signal(node, rustix::process::Signal::HUP).unwrap();
 }
 
-fn mesh_of_one() -> Mesh {
-    Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap()
-}
-
 #[test]
 fn short_lived_certificate_warns_only_in_the_last_quarter_of_its_life() {
     let mut mesh = mesh_of_one();
-    let client = crate::support::world::client(&mesh, "read");
+    let client = client(&mesh, "read");
     for (age, days, is_due) in [(0, 1, false), (4, 3, false), (9, 2, true)] {
         renew(&mut mesh, 1, age, days);
         let mut status = None;
@@ -521,7 +518,7 @@ fn every_node_warns_of_expiring_certificates() {
     let (leads, other) = (leader(&mesh), follower(&mesh));
     renew(&mut mesh, leads, 345, 20);
     renew(&mut mesh, other, 362, 3);
-    let client = crate::support::world::client(&mesh, "read");
+    let client = client(&mesh, "read");
     for (node, what) in [(leads, "days: plan to renew it"), (other, "days: renew it now")] {
         wait_until(SOON, what, || {
             status_of(&mesh, &client, node)
@@ -618,7 +615,7 @@ fn node_notifies_systemd_of_readiness_watchdog_and_stop() {
 }
 
 fn unit_of(program: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../deploy/systemd/meshkit-{program}.service"));
+    let path = root().join(format!("deploy/systemd/meshkit-{program}.service"));
     fs::read_to_string(path).unwrap()
 }
 

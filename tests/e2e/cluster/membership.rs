@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::audit,
+        clients::{caller, client},
+        credentials::{dev_file, foreign_ca, issued},
+        nodes::{admin, agreed, follower, leader, status_of},
+        records::{register, unique},
+        wire::{Tls, Wire, runtime},
+    },
+    wait_until,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use statemachine::codec::{self, Format};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::{
-    support::{
-        wire::{Tls, Wire, runtime},
-        world::{SOON, admin, agreed, audit, caller, client, dev_file, follower, leader, register, status_of, unique},
-    },
-    transport::bad_input::{foreign_ca, issued},
-};
 
 /// The first messages of the node-to-node protocol, copied from `raft/`. The order of the variants determines the
 /// encoding.

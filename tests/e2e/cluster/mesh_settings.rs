@@ -1,13 +1,16 @@
 //! Settings over REST, gRPC and the command line: typed, ranged, with history and rollback.
 
-use harness::{Mesh, Options};
-use serde_json::{Value, json};
-
-use crate::support::{
-    shared::on_one_mesh,
-    wire::{Caller, Reply, Wire},
-    world::{caller, dry_then_wet, leader, registration, unique},
+use harness::{
+    Mesh, Options,
+    api::{
+        clients::caller,
+        nodes::leader,
+        records::{dry_then_wet, registration, unique},
+        wire::{Caller, Reply, Wire},
+    },
+    on_one_mesh,
 };
+use serde_json::{Value, json};
 
 on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };

@@ -7,15 +7,18 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, Node, Options, wait_until};
+use harness::{
+    Mesh, Node, Options, SOON,
+    api::{
+        credentials::foreign_ca,
+        nodes::{admin, agreed, follower, leader},
+        records::{register, unique},
+    },
+    operator::members::{caught_up, invite, promote},
+    wait_until,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use super::grow_and_shrink::{caught_up, invite, promote};
-use crate::{
-    support::world::{SOON, admin, agreed, follower, leader, register, unique},
-    transport::bad_input::foreign_ca,
-};
 
 /// Runs `join` for a prepared node, and returns its exit code and output.
 fn joins(mesh: &Mesh, node: &Node, token: &Path) -> (Option<i32>, String) {

@@ -13,19 +13,24 @@ use std::{
 };
 
 use api_client::{CallOptions, Client, Method, methods};
-use harness::{Mesh, Output, wait_for, wait_until};
+use harness::{
+    Mesh, Output, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{client, wait},
+        history::{History, RecordSet, lists},
+        nodes::agreed,
+        records::{finished, register, unique},
+        watchers::{EventLog, Form, Watcher, reached},
+    },
+    operator::{restarts::Killer, watching::Watching},
+    presets::drains_take,
+    wait_for, wait_until,
+};
 use proto::v1::{self, AuditRecord, audit_record, operation, peer, watch_audit_message};
 use serde_json::Value;
 
-use crate::{
-    shards::drain_workflow::Killer,
-    support::{
-        views::{History, RecordSet, lists},
-        watchers::{EventLog, Form, Watcher, reached},
-        world::{SOON, agreed, audit, client, drains_take, finished, register, unique, verify_audit, wait},
-    },
-    watch::mesh_watch::Watching,
-};
+use super::StopOnDrop;
 
 /// Duration of a drain step: long enough to observe it and kill the leader.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -427,15 +432,6 @@ fn watchers_see_every_operation_once_while_leaders_die() {
     agreed(&mesh);
     verify_audit(&mesh);
     mesh.stop().unwrap();
-}
-
-/// Stops the writer when it is dropped.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// Asserts that each step after the first was persisted once. The killed leader persisted the steps up to `version`,

@@ -3,11 +3,15 @@
 
 use std::fs;
 
-use harness::{Mesh, Network, Options, wait_for, wait_until};
-
-use crate::support::{
-    wire::Wire,
-    world::{SOON, caller, client, leader, register, status_of, unique},
+use harness::{
+    Mesh, Network, Options, SOON,
+    api::{
+        clients::{caller, client},
+        nodes::{leader, status_of},
+        records::{register, unique},
+        wire::Wire,
+    },
+    wait_for, wait_until,
 };
 
 /// Waits until one of these nodes reports that it is the leader.

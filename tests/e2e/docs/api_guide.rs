@@ -3,95 +3,18 @@
 //!
 //! `./check` runs `scripts/clients.sh`, which installs the clients.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-    time::Duration,
+use std::{fs, path::Path};
+
+use harness::{
+    Mesh, Options,
+    api::metrics::metrics_of,
+    presets::stable_leader,
+    root,
+    third_party::{client_command, clients, ended_well},
 };
 
-use harness::{Mesh, Options};
-
-use crate::support::{
-    wire::Wire,
-    world::{caller, stable_leader},
-};
-
-/// Time limit for all examples of one page.
-const PAGE: Duration = Duration::from_secs(240);
 /// Commands that install or build what the test already has.
 const LEFT_OUT: [&str; 3] = ["python3 -m venv", "env/bin/pip", "cargo "];
-
-pub fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).unwrap().to_owned()
-}
-
-/// Returns the folder of a set of clients. Returns `None` if `./check` could not install them and listed the reason.
-///
-/// # Panics
-/// The clients are missing, and no reason is set.
-pub fn clients(set: &str) -> Option<PathBuf> {
-    if let Ok(why) = std::env::var("MESHKIT_CLIENTS_MISSING") {
-        eprintln!("left out: {why}");
-        return None;
-    }
-    let home = || PathBuf::from(std::env::var_os("HOME").expect("a home directory")).join(".cache/meshkit");
-    let cache = std::env::var_os("MESHKIT_CACHE").map_or_else(home, PathBuf::from);
-    let folder = cache.join("clients").join(set);
-    let list = match set {
-        "typescript" => format!("scripts/clients/{set}/package-lock.json"),
-        _ => format!("scripts/clients/{set}.txt"),
-    };
-    let wanted = fs::read_to_string(root().join(&list)).unwrap();
-    let installed = fs::read_to_string(folder.join("installed.txt")).unwrap_or_default();
-    assert!(
-        installed == wanted,
-        "{} does not match {list}: run scripts/clients.sh",
-        folder.display()
-    );
-    Some(folder)
-}
-
-/// Returns a command for a client program, with a time limit, the scratch directory, and a minimal environment.
-pub fn client(mesh: &Mesh, set: &Path, program: &Path) -> Command {
-    client_within(mesh, set, program, PAGE)
-}
-
-/// Like [`client`], with the time limit `within`.
-pub fn client_within(mesh: &Mesh, set: &Path, program: &Path, within: Duration) -> Command {
-    let tokens = mesh.info().tokens.by_name();
-    let programs = ["/usr/bin", "/bin", "/usr/local/bin"].map(PathBuf::from);
-    let path = std::env::join_paths([set.join("bin")].iter().chain(&programs)).unwrap();
-    let mut command = Command::new("timeout");
-    command
-        .arg("--kill-after=5")
-        .arg(within.as_secs().to_string())
-        .arg(program)
-        .env_clear()
-        .env("PATH", path)
-        .env("HOME", mesh.scratch())
-        .env("PYTHONPATH", "stubs")
-        .env("MESH", &mesh.node(1).unwrap().api)
-        .env("CA", &mesh.info().ca)
-        .env("MESH_CONTEXT", mesh.context("admin"))
-        .env("TOKEN", tokens["admin"])
-        .env("TOKEN2", tokens["admin2"])
-        .current_dir(mesh.scratch())
-        .stdin(Stdio::null());
-    command
-}
-
-/// Runs a command that must succeed, and returns its standard output.
-pub fn ended_well(mut command: Command, what: &str) -> String {
-    let done = command.output().unwrap();
-    let (out, err) = (
-        String::from_utf8_lossy(&done.stdout).into_owned(),
-        String::from_utf8_lossy(&done.stderr),
-    );
-    assert!(done.status.success(), "{what} ended with {}\n{out}\n{err}", done.status);
-    out
-}
 
 /// Returns the language and content of each code block of a page.
 fn blocks(page: &str) -> Vec<(String, String)> {
@@ -157,7 +80,7 @@ fn type_page(mesh: &Mesh, clients: &Path, page: &str) {
     }
     let file = mesh.scratch().join(format!("{page}.sh"));
     fs::write(&file, script).unwrap();
-    let mut shell = client(mesh, clients, Path::new("bash"));
+    let mut shell = client_command(mesh, clients, Path::new("bash"));
     shell.arg(&file);
     let mut printed = ended_well(shell, page);
     for (at, (command, said)) in typed.iter().enumerate() {
@@ -175,7 +98,7 @@ fn type_page(mesh: &Mesh, clients: &Path, page: &str) {
 
 /// Returns the number of requests that a node counted with all these words in their labels.
 pub fn counted(mesh: &Mesh, node: u64, words: &[&str]) -> u64 {
-    let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
+    let text = metrics_of(mesh, node);
     let samples = text
         .lines()
         .filter(|line| line.starts_with("meshkit_api_requests_total{") && words.iter().all(|word| line.contains(word)));
@@ -197,7 +120,7 @@ fn curl_examples_match_the_guide() {
         ) >= 2
     );
     // HTTP/1.1 works too.
-    let mut older = client(&mesh, &clients, Path::new("curl"));
+    let mut older = client_command(&mesh, &clients, Path::new("curl"));
     older.args(["-sS", "--http1.1", "--cacert"]).arg(&mesh.info().ca);
     older.args([
         "-H",
@@ -226,7 +149,7 @@ fn python_examples_match_the_guide() {
         assert_eq!(language, "text", "the page does not say what this prints:\n{program}");
         let file = mesh.scratch().join(format!("example{at}.py"));
         fs::write(&file, program).unwrap();
-        let mut python = client(&mesh, &clients, &clients.join("bin/python"));
+        let mut python = client_command(&mesh, &clients, &clients.join("bin/python"));
         python.arg(&file);
         assert_eq!(&ended_well(python, program), said, "{program}");
         run += 1;
@@ -269,7 +192,7 @@ fn rust_example_matches_the_guide() {
         "{} is not there: cargo test builds it",
         example.display()
     );
-    let printed = ended_well(client(&mesh, mesh.scratch(), &example), "the example");
+    let printed = ended_well(client_command(&mesh, mesh.scratch(), &example), "the example");
     assert_eq!(&printed, of("text"));
     mesh.stop().unwrap();
 }
@@ -289,7 +212,7 @@ fn shard_examples_match_the_guide() {
         .collect();
     let file = stubs.join("stubs.sh");
     fs::write(&file, made.join("\n")).unwrap();
-    let mut shell = client(&mesh, &clients, Path::new("bash"));
+    let mut shell = client_command(&mesh, &clients, Path::new("bash"));
     shell.arg("-e").arg(&file);
     ended_well(shell, "the stubs");
     let blocks = blocks("shards.md");
@@ -305,7 +228,7 @@ fn shard_examples_match_the_guide() {
     let (program, said) = said_after("python");
     let file = stubs.join("shards.py");
     fs::write(&file, program).unwrap();
-    let mut python = client(&mesh, &clients, &clients.join("bin/python"));
+    let mut python = client_command(&mesh, &clients, &clients.join("bin/python"));
     python.arg(&file);
     assert_eq!(&ended_well(python, "the Python example"), said);
     let (program, said) = said_after("rust");
@@ -321,7 +244,7 @@ fn shard_examples_match_the_guide() {
         example.display()
     );
     assert_eq!(
-        &ended_well(client(&mesh, mesh.scratch(), &example), "the Rust example"),
+        &ended_well(client_command(&mesh, mesh.scratch(), &example), "the Rust example"),
         said
     );
     mesh.stop().unwrap();

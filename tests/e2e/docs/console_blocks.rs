@@ -4,35 +4,19 @@
 //! mesh has the peers that the documents name. Commands that build or check the tree are left to `./check`. Any other
 //! line that cannot be run fails the test.
 
-use std::{
-    ffi::OsStr,
-    fs,
-    path::{Path, PathBuf},
-    process::Stdio,
-};
+use std::{ffi::OsStr, fs, path::PathBuf};
 
-use harness::{Mesh, Output};
-use serde_json::Value;
-
-use crate::support::{
-    wire::Wire,
-    world::{caller, register, stable_leader_with},
+use harness::{
+    Mesh,
+    api::{clients::caller, nodes::follower, records::register, wire::Wire},
+    operator::{runbooks::commands, shell::shell},
+    presets::stable_leader_with,
+    root,
 };
 
 /// Commands that build or test the tree, and so cannot run inside a test.
 const LEFT_TO_CHECK: [&str; 5] = ["./demo", "./check", "scripts/setup.sh", "cargo ", "export "];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .ancestors()
-        .nth(2)
-        .unwrap()
-        .to_owned()
-}
-
-/// Runbooks that change the mesh permanently or need several people. Each has its own test: see [`crate::auth::approvals`],
-/// [`crate::auth::rotation`], [`crate::shards::rebalance`], [`crate::regions`], [`crate::storage::backup`], [`crate::cluster::grow_and_shrink`],
-/// [`crate::release::upgrade`], [`crate::storage::bit_flips`] and [`crate::storage::full_disks`].
+/// Runbooks that change the mesh permanently or need several people. Each has its own test in the folder of its subject.
 const PLAYED_ELSEWHERE: [&str; 17] = [
     "add-a-region.md",
     "approve-a-change.md",
@@ -52,7 +36,6 @@ const PLAYED_ELSEWHERE: [&str; 17] = [
     "split-histories.md",
     "upgrade-a-cluster.md",
 ];
-
 /// Runbooks that need an existing namespace.
 const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "move-shards.md", "stuck-move.md"];
 
@@ -66,55 +49,10 @@ fn documents() -> Vec<PathBuf> {
     found
 }
 
-/// Returns the commands of a runbook, in order.
-pub fn commands_of(runbook: &str) -> Vec<String> {
-    commands(&fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap())
-}
-
-/// Returns the commands under one heading of a runbook, in order. Panics if there are none.
-pub fn commands_under(runbook: &str, heading: &str) -> Vec<String> {
-    let text = fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap();
-    let begin = format!("## {heading}\n");
-    let mut sections = text.split_inclusive('\n').skip_while(|line| **line != begin).skip(1);
-    let section: String = sections.by_ref().take_while(|line| !line.starts_with("## ")).collect();
-    let found = commands(&section);
-    assert!(!found.is_empty(), "{runbook} has nothing to type under `{heading}`");
-    found
-}
-
-/// Returns the commands in a document's console blocks, without prompts. A trailing `\` continues a line.
-fn commands(text: &str) -> Vec<String> {
-    let mut commands = Vec::new();
-    let mut inside = false;
-    let mut open: Option<String> = None;
-    for line in text.lines() {
-        if line.trim_start().starts_with("```") {
-            inside = !inside && line.trim() == "```console";
-            continue;
-        }
-        let begun = open.take();
-        let so_far = match (begun, line.trim_start().strip_prefix("$ ")) {
-            (Some(begun), _) => format!("{begun} {}", line.trim()),
-            (None, Some(command)) if inside => command.to_owned(),
-            (None, _) => continue,
-        };
-        match so_far.strip_suffix('\\') {
-            Some(begun) => open = Some(begun.trim_end().to_owned()),
-            None => commands.push(without_comment(&so_far)),
-        }
-    }
-    commands
-}
-
 /// Removes the README's quick start, which `./check packages` runs from the package files.
 fn without_quick_start(text: &str) -> String {
     let sections = text.split_inclusive("\n## ");
     sections.filter(|part| !part.starts_with("Quick start\n")).collect()
-}
-
-/// Removes a comment. The documents start one with two spaces and `#`.
-fn without_comment(command: &str) -> String {
-    command.split("  #").next().unwrap_or_default().trim().to_owned()
 }
 
 #[test]
@@ -197,61 +135,6 @@ fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
     true
 }
 
-/// Runs a line in a shell. `https://HOSTn:7401` stands for node n. A stand-in for `jq` checks that the named fields
-/// exist.
-pub fn shell(mesh: &Mesh, command: &str) -> Output {
-    let mut script = String::from("set -e\n");
-    script.push_str("node() { case $1 in\n");
-    for node in mesh.ids() {
-        script.push_str(&format!("{node}) echo {} ;;\n", mesh.node(node).unwrap().api));
-    }
-    script.push_str("esac; }\n");
-    // A failed command prints no JSON, so a pipe cannot hide the failure.
-    script.push_str("jq() { cat; }\n");
-    let mut line = command.replace("https://HOST$n:7401", "$(node $n)");
-    for node in mesh.ids() {
-        line = line.replace(&format!("https://HOST{node}:7401"), &mesh.node(node).unwrap().api);
-    }
-    script.push_str(&line);
-    let path = std::env::join_paths([
-        mesh.programs().path("mesh").parent().unwrap(),
-        Path::new("/usr/bin"),
-        Path::new("/bin"),
-    ])
-    .unwrap();
-    let file = mesh.scratch().join("typed.sh");
-    fs::write(&file, &script).unwrap();
-    let mut shell = std::process::Command::new("sh");
-    shell
-        .arg(&file)
-        .env_clear()
-        .env("PATH", path)
-        .env("NO_COLOR", "1")
-        .env("MESH_CONTEXT", mesh.context("admin"));
-    shell.stdin(Stdio::null()).current_dir(mesh.scratch());
-    let done = shell.output().unwrap();
-    let output = Output {
-        command: command.to_owned(),
-        stdout: String::from_utf8_lossy(&done.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&done.stderr).into_owned(),
-        code: done.status.code(),
-    };
-    if let Some((_, asked)) = command.split_once("jq ") {
-        let first = serde_json::Deserializer::from_str(&output.stdout)
-            .into_iter::<Value>()
-            .next();
-        let json = first.unwrap().unwrap();
-        let asked = asked.split(['\'', '"']).nth(1).unwrap_or_default();
-        for member in asked.split(',').map(|member| member.trim().trim_start_matches('.')) {
-            assert!(
-                json.get(member).is_some(),
-                "`{command}`: there is no {member} in {json}"
-            );
-        }
-    }
-    output
-}
-
 /// Sends the request of a `curl` line, without curl.
 fn curl(mesh: &Mesh, document: &str, command: &str) {
     let words = words(command);
@@ -266,7 +149,7 @@ fn curl(mesh: &Mesh, document: &str, command: &str) {
         .find(|word| word.starts_with("https://"))
         .unwrap_or_else(|| panic!("{document}: {command}"));
     let path = url.splitn(4, '/').nth(3).map(|path| format!("/{path}")).unwrap();
-    let follower = crate::support::world::follower(mesh);
+    let follower = follower(mesh);
     let mut at = caller(mesh, follower, Wire::H2, "admin");
     for (at_word, word) in words.iter().enumerate().filter(|(_, word)| *word == "-H") {
         let (name, text) = words[at_word + 1]

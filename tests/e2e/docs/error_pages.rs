@@ -1,5 +1,6 @@
 //! Every error code has a page that says what happened and what to do.
 
+use harness::root;
 use proto::codes::Code;
 
 /// Returns every error code: the general ones, and the state machine's rejection codes.
@@ -25,7 +26,7 @@ pub fn without_page(codes: &[String], pages: &[String]) -> Vec<String> {
 
 #[test]
 fn every_error_code_has_its_page() {
-    let pages = std::fs::read_dir(super::api_guide::root().join("docs/errors")).unwrap();
+    let pages = std::fs::read_dir(root().join("docs/errors")).unwrap();
     let pages: Vec<String> = pages
         .map(|page| page.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())
         .collect();

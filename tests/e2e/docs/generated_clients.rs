@@ -6,16 +6,16 @@ use std::{
     process::Command,
 };
 
-use harness::Mesh;
+use harness::{
+    Mesh,
+    api::{clients::caller, nodes::follower, wire::Wire},
+    presets::stable_leader,
+    root,
+    third_party::{client_command, clients, ended_well},
+};
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
 use serde_json::json;
-
-use super::api_guide::{client, clients, ended_well, root};
-use crate::support::{
-    wire::Wire,
-    world::{caller, follower, stable_leader},
-};
 
 /// Output of the five calls, in both languages.
 const OUTPUT: &str = "\
@@ -41,7 +41,7 @@ fn start() -> Mesh {
 /// Runs a command line in the scratch directory, with a follower's address in `MESH`.
 fn run(mesh: &Mesh, set: &Path, line: &str) -> String {
     let (program, arguments) = line.split_once(' ').unwrap();
-    let mut command = client(mesh, set, Path::new(program));
+    let mut command = client_command(mesh, set, Path::new(program));
     command
         .args(arguments.split(' '))
         .env("MESH", &mesh.node(follower(mesh)).unwrap().api)

@@ -1,24 +1,11 @@
 //! Evaluates the Grafana dashboards' queries with `promtool`. `./check` lists these as left out if it is missing.
 
-use std::{fs, io::ErrorKind, process::Command};
+use std::fs;
 
+use harness::root;
 use serde_json::{Value, json};
 
-use super::api_guide::root;
-
-/// Runs `promtool` on a file with this content. JSON will do, because it is valid YAML.
-pub fn promtool(arguments: [&str; 2], content: &str) {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), content).unwrap();
-    match Command::new("promtool").args(arguments).arg(file.path()).output() {
-        Err(error) if error.kind() == ErrorKind::NotFound => eprintln!("left out: promtool is not installed"),
-        output => {
-            let output = output.unwrap();
-            let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{text}");
-        }
-    }
-}
+use super::promtool::promtool;
 
 /// Returns each query's panel title and expression, with all clusters and nodes of the mesh `prod` selected.
 fn queries() -> Vec<(String, String)> {

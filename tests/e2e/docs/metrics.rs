@@ -7,12 +7,15 @@ use std::{
     process::{Command, Stdio},
 };
 
-use harness::{Mesh, Options, wait_for};
-
-use super::api_guide::root;
-use crate::support::{
-    wire::Wire,
-    world::{SOON, caller, leader, register, unique},
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        clients::caller,
+        nodes::leader,
+        records::{register, unique},
+        wire::Wire,
+    },
+    root, wait_for,
 };
 
 /// Each documented metric's type and labels, and true if it is exported from the start.

@@ -1,11 +1,12 @@
 //! The documentation and the published contract agree with the programs.
 
-pub mod api_guide;
+mod api_guide;
 mod approval_rules;
-pub mod console_blocks;
+mod console_blocks;
 mod error_pages;
 mod generated_clients;
 mod grafana;
 mod metrics;
 mod openapi;
 mod prometheus;
+mod promtool;

@@ -3,14 +3,19 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use harness::Mesh;
-use serde_json::json;
-
-use super::api_guide::{client, client_within, clients, root};
-use crate::support::{
-    wire::Wire,
-    world::{admin, caller, register, stable_leader},
+use harness::{
+    Mesh,
+    api::{
+        clients::caller,
+        nodes::{admin, agreed},
+        records::register,
+        wire::Wire,
+    },
+    presets::stable_leader,
+    root,
+    third_party::{client_command, client_within, clients},
 };
+use serde_json::json;
 
 /// Random requests per operation, in addition to those that cover each schema keyword. `MESHKIT_CONTRACT_EXAMPLES`
 /// overrides it, as `scripts/soak.sh` does.
@@ -42,7 +47,7 @@ fn a_node_keeps_to_the_published_contract() {
     .unwrap();
 
     let python = clients.join("bin/python");
-    let mut validator = client(&mesh, &clients, &python);
+    let mut validator = client_command(&mesh, &clients, &python);
     validator.args(["-m", "openapi_spec_validator"]).arg(&document);
     ends_well(validator, "the OpenAPI validator");
 
@@ -82,7 +87,7 @@ fn a_node_keeps_to_the_published_contract() {
     let made: u32 = said.and_then(|(made, _)| made.parse().ok()).unwrap_or_default();
     assert!(made > 1_000, "it made up {made} requests only:\n{told}");
     // The nodes must still have the same state.
-    crate::support::world::agreed(&mesh);
+    agreed(&mesh);
     mesh.stop().unwrap();
 }
 

@@ -6,10 +6,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use harness::{Mesh, Options, Running, free_addresses, wait_until};
+use harness::{Mesh, Options, Running, SOON, free_addresses, root, wait_until};
 
-use super::{api_guide::root, grafana::promtool};
-use crate::support::world::SOON;
+use super::promtool::promtool;
 
 /// Returns the page's first code block in this language.
 fn printed(language: &str) -> String {

@@ -2,11 +2,10 @@
 
 use std::{thread, time::Duration};
 
-use harness::{Network, Output, RegionOptions, Regions, Site, wait_for, wait_until};
+use harness::{Network, Output, RegionOptions, Regions, SOON, Site, api::clients::wait, wait_for, wait_until};
 use proto::v1::{GetHandOverRequest, PromoteClusterRequest};
 
 use super::operator::{attempt, run, when_ready};
-use crate::support::world::{SOON, wait};
 
 const WATCH: &str = "mesh replication watch";
 /// The time for which one region runs while the other is paused.

@@ -1,13 +1,17 @@
 //! Cluster descriptors over REST, gRPC and the CLI: scopes, confirmations and refusals.
 
-use harness::{Mesh, Options};
-use serde_json::{Value, json};
-
-use crate::support::{
-    shared::on_one_mesh,
-    wire::{Caller, Reply, Wire},
-    world::{audit, caller, dry_then_wet, leader, unique},
+use harness::{
+    Mesh, Options,
+    api::{
+        audit::audit,
+        clients::caller,
+        nodes::leader,
+        records::{dry_then_wet, unique},
+        wire::{Caller, Reply, Wire},
+    },
+    on_one_mesh,
 };
+use serde_json::{Value, json};
 
 on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };

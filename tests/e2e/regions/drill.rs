@@ -2,14 +2,13 @@
 
 use std::fs;
 
-use harness::{RegionOptions, Regions, Site, wait_until};
+use harness::{RegionOptions, Regions, SOON, Site, operator::shell::shell, wait_until};
 
 use super::{
     fleet::Fleet,
     operator::{attempt, cut_peers, peers, play, run},
     writer::Writer,
 };
-use crate::{docs::console_blocks::shell, support::world::SOON};
 
 #[test]
 fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {

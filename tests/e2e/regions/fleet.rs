@@ -11,15 +11,14 @@ use api_client::{
     peer::{ClientWire, Duty, ShardKey, Why},
     shards::Token,
 };
-use harness::{Regions, wait_until};
+use harness::{
+    Regions, SOON,
+    api::{clients::client, credentials::own_shards_token, wire::runtime},
+    wait_until,
+};
 use tokio::task::JoinSet;
 
 use super::operator::run;
-use crate::support::{
-    peers::token,
-    wire::runtime,
-    world::{SOON, client},
-};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -48,7 +47,7 @@ impl Fleet {
                 0,
                 &format!("peers register {id} --endpoint 127.0.0.1:1 --label tier=edge"),
             );
-            let token = token(regions.region(0), id).into();
+            let token = own_shards_token(regions.region(0), id).into();
             let client = client(regions.region(0), "read").with_token(&token).unwrap();
             let wire = Arc::new(ClientWire::new(client));
             let peer = Peer::over(wire, id, log.clone());

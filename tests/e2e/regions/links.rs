@@ -1,22 +1,25 @@
 //! The link between regions: transports, identities, attestation, the witness's process, and the sample configurations.
 
-use std::ffi::OsStr;
-use std::fs;
-use std::net::{TcpListener, UdpSocket};
-use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::{
+    ffi::OsStr,
+    fs,
+    net::{TcpListener, UdpSocket},
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
-use harness::{Mesh, Options, RegionOptions, Regions, Site, wait_until};
-use rustix::process::Signal;
-
-use crate::{
-    docs::console_blocks::shell,
-    support::{
+use harness::{
+    Mesh, Options, RegionOptions, Regions, SOON, Site,
+    api::{
+        clients::tls,
+        records::unique,
         wire::{Caller, Tls, Wire},
-        world::{SOON, tls, unique},
     },
+    operator::shell::shell,
+    root, wait_until,
 };
+use rustix::process::Signal;
 
 /// Starts one-node regions that notice changed files quickly. A witness comes with lease fencing.
 fn start(regions: usize, witness: bool) -> Regions {
@@ -352,7 +355,7 @@ fn witness_refuses_a_locked_directory_damaged_state_and_an_unknown_key() {
 
 #[test]
 fn sample_configurations_pass_with_the_commands_of_their_readme() {
-    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/regions");
+    let samples = root().join("deploy/regions");
     let readme = fs::read_to_string(samples.join("README.md")).unwrap();
     let mesh = Mesh::start(Options {
         nodes: 1,

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use harness::{Output, Regions, wait_for};
-use serde_json::Value;
-
-use crate::{
-    docs::console_blocks::{commands_under, shell},
-    support::world::SOON,
+use harness::{
+    Output, Regions, SOON,
+    operator::{runbooks::commands_under, shell::shell},
+    wait_for,
 };
+use serde_json::Value;
 
 /// Refusals of a failover if a node or the witness stalls for a second or two during its checks.
 const NOT_READY: [&str; 3] = ["cluster_not_ready", "cluster_lagging", "no_takeover_quorum"];

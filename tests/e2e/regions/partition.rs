@@ -2,16 +2,16 @@
 
 use std::time::Instant;
 
-use harness::{Network, RegionOptions, Regions, Site, wait_until};
+use harness::{
+    Network, RegionOptions, Regions, SOON, Site,
+    api::{clients::caller, records::registration, wire::Wire},
+    wait_until,
+};
 use serde_json::json;
 
 use super::{
     operator::{attempt, cut_peers, peers, run, when_ready},
     writer::Writer,
-};
-use crate::support::{
-    wire::Wire,
-    world::{SOON, caller, registration},
 };
 
 #[test]

@@ -2,10 +2,9 @@
 
 use std::{fs, path::Path};
 
-use harness::{RegionOptions, Regions, wait_until};
+use harness::{RegionOptions, Regions, SOON, wait_until};
 
 use super::operator::peers;
-use crate::support::world::SOON;
 
 #[test]
 fn refounded_region_applies_no_write_of_a_client_that_is_configured_with_both_regions() {

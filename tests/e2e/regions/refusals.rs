@@ -1,15 +1,13 @@
 //! Requests that a mesh of two regions must refuse, and the names in its status.
 
-use harness::{RegionOptions, Regions, Site, wait_until};
+use harness::{
+    RegionOptions, Regions, SOON, Site,
+    api::{clients::caller, records::registration, wire::Wire},
+    operator::alarms::until_unhealthy,
+    wait_until,
+};
 
 use super::operator::{attempt, run, when_ready};
-use crate::{
-    storage::full_disks::until_unhealthy,
-    support::{
-        wire::Wire,
-        world::{SOON, caller, registration},
-    },
-};
 
 #[test]
 fn passive_names_the_active_cluster_and_bad_promotions_get_typed_refusals() {

@@ -1,9 +1,8 @@
 //! A mesh that the released program created gets a second region.
 
-use harness::{Mesh, Options, Programs, Regions, wait_until};
+use harness::{Mesh, Options, Programs, Regions, SOON, wait_until};
 
 use super::operator::run;
-use crate::support::world::SOON;
 
 #[test]
 fn released_mesh_upgrades_and_fails_over_with_all_it_held() {

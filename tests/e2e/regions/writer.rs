@@ -6,14 +6,13 @@ use std::{
 };
 
 use api_client::Client;
-use harness::wait_until;
+use harness::{
+    SOON,
+    api::{records::unique, wire::runtime},
+    wait_until,
+};
 use proto::v1::RegisterPeerRequest;
 use tokio::task::JoinSet;
-
-use crate::support::{
-    wire::runtime,
-    world::{SOON, unique},
-};
 
 const WRITES_MAX: usize = 5_000;
 const PACE: Duration = Duration::from_millis(100);

@@ -1,12 +1,18 @@
 //! The contract of each release, as its own programs wrote it. `scripts/fixtures.py` made the files in
 //! `tests/released/<version>`, and they never change.
 
+mod checksums;
 mod contract;
 mod stored_files;
 mod upgrade;
 
-use std::{collections::BTreeSet, fs, io::Read as _, path::PathBuf, process::Command};
+use std::{
+    fs,
+    io::Read as _,
+    path::{Path, PathBuf},
+};
 
+use harness::{Output, Programs, root};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -50,10 +56,7 @@ pub(crate) use for_each_release;
 impl Release {
     /// Returns the path of a file of the release.
     pub fn path(self, name: &str) -> PathBuf {
-        PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-            .join("../released")
-            .join(self.version)
-            .join(name)
+        root().join("tests/released").join(self.version).join(name)
     }
 
     /// Returns the content of the compressed file `<name>.gz`.
@@ -109,27 +112,37 @@ pub fn includes(found: &Value, wanted: &Value) -> bool {
 
 /// Returns the current text of a file, by its path from the repository's root.
 fn today(name: &str) -> String {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
+    let path = root().join(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-for_each_release!(released_files_are_unchanged_and_complete);
+/// The id of the mesh that wrote the files.
+pub const RELEASED_MESH_ID: &str = "shop";
 
-fn released_files_are_unchanged_and_complete(release: Release) {
-    let folder = release.path("");
-    let sums = fs::read_to_string(folder.join("SHA256SUMS")).unwrap();
-    let listed: BTreeSet<&str> = sums.lines().map(|line| line.split_once("  ").unwrap().1).collect();
-    let files = fs::read_dir(&folder).unwrap();
-    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-    let found: BTreeSet<String> = names.filter(|name| name != "SHA256SUMS").collect();
-    assert!(
-        found.iter().map(String::as_str).eq(listed.iter().copied()),
-        "{found:?}, not {listed:?}"
-    );
-    let check = Command::new("sha256sum")
-        .args(["--check", "--strict", "--quiet", "SHA256SUMS"])
-        .current_dir(&folder)
-        .output()
-        .unwrap();
-    assert!(check.status.success(), "{}", String::from_utf8_lossy(&check.stdout));
+/// Returns a token that is signed with the released key.
+pub fn signed(folder: &Path, subject: &str, scope: &str) -> String {
+    let (key, out) = (folder.join("jwt.key"), folder.join(format!("{subject}.signed")));
+    let paths = [&key, &out].map(|path| path.to_str().unwrap().to_owned());
+    let line = [
+        "certs",
+        "token",
+        "--key",
+        &paths[0],
+        "--out",
+        &paths[1],
+        "--mesh",
+        RELEASED_MESH_ID,
+    ];
+    let line = line.into_iter().chain(["--subject", subject, "--scope", scope]);
+    Programs::find().unwrap().node(line).ok().unwrap();
+    fs::read_to_string(out).unwrap().trim().to_owned()
+}
+
+/// Asserts that today's `mesh` shows the items that the release's showed. `lists` has them by command.
+pub fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
+    for (line, wanted) in lists.as_object().unwrap() {
+        let found = run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
+        assert!(wanted[0].is_object(), "{line}: {wanted}");
+        assert!(includes(&found["items"], wanted), "{line}: {found}\nnot {wanted}");
+    }
 }

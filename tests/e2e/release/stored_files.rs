@@ -11,7 +11,16 @@ use std::{
 };
 
 use api_client::shards::{Options, ShardMap};
-use harness::{Cluster, DevFile, Mesh, Node, Output, Programs, Tokens, free_addresses, wait_until};
+use harness::{
+    Cluster, DevFile, Mesh, Node, Programs, SOON, Tokens,
+    api::{
+        audit::verify_audit,
+        clients::{caller, client},
+        nodes::agreed,
+        wire::{Caller, Wire},
+    },
+    free_addresses, wait_until,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 use statemachine::{
@@ -21,13 +30,8 @@ use statemachine::{
     rows::Table,
 };
 
-use super::{FIRST, LATEST, Release, for_each_release, includes};
-use crate::support::{
-    wire::{Caller, Wire},
-    world::{SOON, agreed, caller, client, verify_audit},
-};
+use super::{FIRST, LATEST, RELEASED_MESH_ID, Release, for_each_release, includes, lists_are_kept, signed};
 
-const MESH: &str = "shop";
 const CLUSTER: &str = "main";
 
 for_each_release!(
@@ -37,16 +41,6 @@ for_each_release!(
     an_export_of_the_trail_is_verified,
     configuration_files_are_read,
 );
-
-/// Returns a token that is signed with the released key.
-fn signed(folder: &Path, subject: &str, scope: &str) -> String {
-    let (key, out) = (folder.join("jwt.key"), folder.join(format!("{subject}.signed")));
-    let paths = [&key, &out].map(|path| path.to_str().unwrap().to_owned());
-    let line = ["certs", "token", "--key", &paths[0], "--out", &paths[1], "--mesh", MESH];
-    let line = line.into_iter().chain(["--subject", subject, "--scope", scope]);
-    Programs::find().unwrap().node(line).ok().unwrap();
-    fs::read_to_string(out).unwrap().trim().to_owned()
-}
 
 /// Opens the released one-node mesh with the data of `state`, on free ports. Does not start the node.
 fn released(release: Release, state: &str) -> Mesh {
@@ -69,7 +63,7 @@ fn released(release: Release, state: &str) -> Mesh {
     };
     let token = |subject, scope| signed(folder.path(), subject, scope);
     let info = DevFile {
-        mesh: MESH.to_owned(),
+        mesh: RELEASED_MESH_ID.to_owned(),
         ca: at("ca.crt"),
         context: at("context.toml"),
         tokens: Tokens {
@@ -289,15 +283,6 @@ fn a_stopped_nodes_directory_is_opened(release: Release) {
     mesh.stop().unwrap();
 }
 
-/// Asserts that today's `mesh` shows the items that the release's showed. `lists` has them by command.
-fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
-    for (line, wanted) in lists.as_object().unwrap() {
-        let found = run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
-        assert!(wanted[0].is_object(), "{line}: {wanted}");
-        assert!(includes(&found["items"], wanted), "{line}: {found}\nnot {wanted}");
-    }
-}
-
 /// The node has them only in its log. They are compared before and after the upgrade is finalized.
 #[test]
 fn plans_policies_joined_peers_and_revocations_are_kept() {
@@ -327,7 +312,7 @@ fn restored(release: Release, program: &str, backup: &[u8]) -> Mesh {
     .unwrap();
     let home = mesh.scratch().to_str().unwrap();
     let certificate = format!(
-        "certs node --ca {home}/ca.crt --ca-key {home}/ca.key --mesh {MESH} --cluster rescue --node 1 --host 127.0.0.1 --out \
+        "certs node --ca {home}/ca.crt --ca-key {home}/ca.key --mesh {RELEASED_MESH_ID} --cluster rescue --node 1 --host 127.0.0.1 --out \
          {home}/node-1/node --force"
     );
     let restore = format!("restore --config {home}/node-1/node.toml --backup {home}/mesh.backup --confirm rescue");
@@ -420,7 +405,7 @@ fn settings_of_another_release_are_kept_shown_and_reset() {
 fn made(feature_level: u32, settings: Overrides) -> Vec<u8> {
     let main = ClusterId::new(CLUSTER).unwrap();
     let init = sm::InitMesh {
-        mesh: sm::MeshId::new(MESH).unwrap(),
+        mesh: sm::MeshId::new(RELEASED_MESH_ID).unwrap(),
         cluster: main.clone(),
         timeline: sm::TimelineId(7),
         settings,
@@ -513,7 +498,7 @@ fn configuration_files_are_read(release: Release) {
         .map(|(key, file)| (key.as_str(), file.as_os_str()))
         .collect();
     environment.extend([
-        ("MESHKIT_MESH__ID", MESH.as_ref()),
+        ("MESHKIT_MESH__ID", RELEASED_MESH_ID.as_ref()),
         ("MESHKIT_MESH__CLUSTER", CLUSTER.as_ref()),
         ("MESHKIT_API__ADVERTISE", "127.0.0.1:7401".as_ref()),
         ("MESHKIT_RAFT__ADVERTISE", "127.0.0.1:7501".as_ref()),

@@ -2,41 +2,36 @@
 //! together under load, with equal digests. Each `mesh` drives the other version's nodes. A downgrade works until `mesh
 //! upgrade finalize`, and is refused afterwards.
 
-use std::{
-    ffi::OsStr,
-    fs,
-    path::{Path, PathBuf},
-    process::Stdio,
-    sync::{
-        Arc, Mutex, RwLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread::JoinHandle,
-    time::Duration,
-};
+use std::{ffi::OsStr, fs, path::Path, time::Duration};
 
 use api_client::Client;
-use harness::{Mesh, Options, Output, Programs, wait_until};
-use proto::v1::{GetPeerRequest, PatchPeerRequest, RegisterPeerRequest};
+use harness::{
+    Mesh, Options, Output, Programs, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{builder, caller, wait},
+        load::Load,
+        nodes::{admin, agreed, follower, leader},
+        purging::{log_index, write_until_purged},
+        records::{peer_request, register, registration, unique},
+        wire::Wire,
+    },
+    operator::{
+        members::{caught_up, invite, promote, shrink},
+        rotation::rekey,
+        runbooks::steps_of,
+        shell::sh,
+    },
+    presets::short_logs,
+    wait_until,
+};
+use proto::v1::{GetPeerRequest, PatchPeerRequest};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{LATEST, includes};
-use crate::{
-    auth::rotation::rekey,
-    cluster::grow_and_shrink::{caught_up, invite, promote, shrink},
-    support::{
-        purging::{log_index, write_until_purged},
-        wire::Wire,
-        world::{
-            SOON, admin, agreed, builder, caller, follower, leader, register, registration, short_logs, unique,
-            verify_audit, wait,
-        },
-    },
-};
 
-const RUNBOOK: &str = "../../docs/runbooks/upgrade-a-cluster.md";
-
+const RUNBOOK: &str = "upgrade-a-cluster.md";
 /// The version of the latest release, and the highest feature level that it supports.
 const OLD: &str = LATEST.version;
 const OLD_LEVEL: u32 = LATEST.level;
@@ -49,24 +44,9 @@ const NEW_LEVEL: u32 = statemachine::FEATURE_LEVEL;
 const TODAY: &str = "meshkit-node";
 const MESH: &str = "mesh";
 
-/// Returns the commands under each heading of the runbook, in order.
-fn runbook() -> Vec<(String, Vec<String>)> {
-    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(RUNBOOK)).unwrap();
-    let mut steps: Vec<(String, Vec<String>)> = Vec::new();
-    for line in text.lines() {
-        if let Some(heading) = line.strip_prefix("## ") {
-            steps.push((heading.to_owned(), Vec::new()));
-        } else if let Some(command) = line.strip_prefix("$ ") {
-            steps.last_mut().unwrap().1.push(command.to_owned());
-        }
-    }
-    steps.retain(|(_, commands)| !commands.is_empty());
-    steps
-}
-
 /// Returns the commands of one step.
 fn step(heading: &str) -> Vec<String> {
-    let steps = runbook();
+    let steps = steps_of(RUNBOOK);
     let headings = ["Before you begin", "One node after the other", "Finalize"];
     let found: Vec<_> = steps.iter().map(|(heading, _)| heading.as_str()).collect();
     assert_eq!(found, headings, "{RUNBOOK} has steps that nothing plays, or lacks some");
@@ -76,25 +56,8 @@ fn step(heading: &str) -> Vec<String> {
 
 /// Runs a command of the runbook as admin, with `node` for `$n`.
 fn typed(mesh: &Mesh, node: u64, command: &str) -> Output {
-    let programs = mesh.programs().path("mesh").parent().unwrap().to_owned();
-    let path = std::env::join_paths([programs.as_path(), Path::new("/usr/bin"), Path::new("/bin")]).unwrap();
     let line = command.replace("https://HOST$n:7401", &mesh.node(node).unwrap().api);
-    let done = std::process::Command::new("timeout")
-        .args(["60", "sh", "-e", "-c", &line])
-        .env_clear()
-        .env("PATH", &path)
-        .env("NO_COLOR", "1")
-        .env("MESH_CONTEXT", mesh.context("admin"))
-        .stdin(Stdio::null())
-        .current_dir(mesh.scratch())
-        .output()
-        .unwrap();
-    Output {
-        command: line,
-        stdout: String::from_utf8_lossy(&done.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&done.stderr).into_owned(),
-        code: done.status.code(),
-    }
+    sh(mesh, mesh.scratch(), &line, &[])
 }
 
 /// Stops a node gracefully and starts it with another program, like `systemctl restart` after a package upgrade.
@@ -232,182 +195,66 @@ fn same(mesh: &Mesh, load: &Load) {
     load.paused(|| agreed(mesh));
 }
 
-/// Callers that continuously write and read back: SDK clients, and one that runs the released `mesh`. No request may
-/// fail.
-struct Load {
-    stop: Arc<AtomicBool>,
-    gate: Arc<RwLock<()>>,
-    callers: Vec<Arc<Working>>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-/// Sends a caller's requests.
-enum Sender {
-    Sdk(Client),
-    ReleasedMesh { programs: Programs, context: PathBuf },
-}
-
-impl Sender {
-    /// Returns the pause between two rounds. Running a program costs more than an SDK call.
-    fn pause(&self) -> Duration {
-        match self {
-            Self::Sdk(_) => Duration::from_millis(20),
-            Self::ReleasedMesh { .. } => Duration::from_millis(100),
-        }
-    }
-}
-
-struct Working {
-    means: Sender,
-    /// A peer that only this caller changes.
-    own: String,
-    done: AtomicU64,
-    failed: Mutex<Vec<String>>,
-}
-
-impl Load {
-    fn start(mesh: &Mesh, callers: usize) -> Self {
-        let (stop, gate) = (Arc::new(AtomicBool::new(false)), Arc::new(RwLock::new(())));
-        let callers: Vec<_> = (0..callers)
-            .map(|number| {
-                let own = unique("loaded");
-                register(mesh, &own);
-                let means = match number {
-                    0 => Sender::ReleasedMesh {
-                        programs: mesh.programs().clone(),
-                        context: mesh.context("operate"),
-                    },
-                    _ => Sender::Sdk(builder(mesh, "operate").timeout(SOON).build().unwrap()),
-                };
-                Arc::new(Working {
-                    means,
-                    own,
-                    done: AtomicU64::new(0),
-                    failed: Mutex::default(),
-                })
-            })
-            .collect();
-        let threads = callers.iter().map(|caller| {
-            let (caller, stop, gate) = (caller.clone(), stop.clone(), gate.clone());
-            std::thread::spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    let open = gate.read().unwrap();
-                    caller.work();
-                    drop(open);
-                    // Paces the load, because other tests share the machine.
-                    std::thread::sleep(caller.means.pause());
-                }
-            })
+/// Starts four callers: one that runs the released `mesh`, and three SDK clients.
+///
+/// Each writes a label of its own peer and reads it back. The read must return the last acknowledged value.
+fn start_load(mesh: &Mesh) -> Load {
+    let own_peer = || register(mesh, &unique("loaded")).id;
+    let mut load = Load::default();
+    let (own, programs, context) = (own_peer(), mesh.programs().clone(), mesh.context("operate"));
+    // Running a program costs more than an SDK call, so this caller pauses longer.
+    load.add(Duration::from_millis(100), move |round| {
+        round_by_released_mesh(&own, &programs, &context, round)
+    });
+    for _ in 0..3 {
+        let (own, sdk) = (own_peer(), builder(mesh, "operate").timeout(SOON).build().unwrap());
+        load.add(Duration::from_millis(20), move |round| {
+            wait(round_by_sdk(&own, &sdk, round))
         });
-        let threads = threads.collect();
-        Self {
-            stop,
-            gate,
-            callers,
-            threads,
-        }
     }
+    load
+}
 
-    /// Runs `look` while no request is in flight.
-    fn paused<T>(&self, look: impl FnOnce() -> T) -> T {
-        let _closed = self.gate.write().unwrap();
-        look()
-    }
+#[track_caller]
+fn goes_on(load: &Load, rounds: u64) {
+    load.completes(rounds, 4 * SOON, "writes and reads");
+}
 
-    /// Waits until every caller has completed `rounds` more rounds without a failure.
-    fn goes_on(&self, rounds: u64) {
-        let before: Vec<_> = self.callers.iter().map(|c| c.done.load(Ordering::Relaxed)).collect();
-        let moved = wait_until(4 * SOON, "the load goes on", || {
-            let mut each = self.callers.iter().zip(&before);
-            each.all(|(caller, before)| caller.done.load(Ordering::Relaxed) >= before + rounds)
-        });
-        self.no_failures();
-        moved.unwrap();
-    }
-
-    fn no_failures(&self) {
-        for (number, caller) in self.callers.iter().enumerate() {
-            let failed = caller.failed.lock().unwrap();
-            assert!(failed.is_empty(), "caller {number}: {failed:#?}");
-        }
-    }
-
-    /// Stops the load, and returns the number of rounds.
-    fn stop(mut self) -> u64 {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            thread.join().unwrap();
-        }
-        self.no_failures();
-        self.callers
-            .iter()
-            .map(|caller| caller.done.load(Ordering::Relaxed))
-            .sum()
+fn round_by_released_mesh(own: &str, programs: &Programs, context: &Path, round: u64) -> Result<(), String> {
+    let run = |line: String| {
+        let environment = [
+            ("MESH_CONTEXT", context.as_os_str()),
+            ("MESH_TIMEOUT", OsStr::new("30s")),
+        ];
+        let output = programs.run(Programs::RELEASED_MESH, line.split(' '), &environment, Path::new("."));
+        output.ok().map_err(|error| error.to_string())
+    };
+    run(format!("peers label {own} round={round}"))?;
+    let read = run(format!("peers get {own} -o json"))?;
+    let read = read.json().map_err(|error| error.to_string())?;
+    match read["labels"]["round"].as_str() {
+        Some(found) if found == round.to_string() => Ok(()),
+        found => Err(format!("read {found:?} after {round} was acknowledged")),
     }
 }
 
-impl Drop for Load {
-    fn drop(&mut self) {
-        // The callers must not outlive a failed test.
-        self.stop.store(true, Ordering::Relaxed);
+async fn round_by_sdk(own: &str, client: &Client, round: u64) -> Result<(), String> {
+    let said = |error: api_client::Error| error.to_string();
+    if round.is_multiple_of(10) {
+        let request = peer_request(&unique("meanwhile"));
+        client.register_peer(request).await.map_err(said)?;
     }
-}
-
-impl Working {
-    /// Writes a label and reads it back. No other caller writes to this peer, so the read must return the last
-    /// acknowledged value.
-    fn work(&self) {
-        let round = self.done.load(Ordering::Relaxed) + 1;
-        let done = match &self.means {
-            Sender::Sdk(client) => wait(self.round(client, round)),
-            Sender::ReleasedMesh { programs, context } => self.typed(programs, context, round),
-        };
-        if let Err(failure) = done {
-            self.failed.lock().unwrap().push(format!("round {round}: {failure}"));
-        }
-        self.done.store(round, Ordering::Relaxed);
-    }
-
-    fn typed(&self, programs: &Programs, context: &Path, round: u64) -> Result<(), String> {
-        let run = |line: String| {
-            let environment = [
-                ("MESH_CONTEXT", context.as_os_str()),
-                ("MESH_TIMEOUT", OsStr::new("30s")),
-            ];
-            let output = programs.run(Programs::RELEASED_MESH, line.split(' '), &environment, Path::new("."));
-            output.ok().map_err(|error| error.to_string())
-        };
-        run(format!("peers label {} round={round}", self.own))?;
-        let read = run(format!("peers get {} -o json", self.own))?;
-        let read = read.json().map_err(|error| error.to_string())?;
-        match read["labels"]["round"].as_str() {
-            Some(found) if found == round.to_string() => Ok(()),
-            found => Err(format!("read {found:?} after {round} was acknowledged")),
-        }
-    }
-
-    async fn round(&self, client: &Client, round: u64) -> Result<(), String> {
-        let said = |error: api_client::Error| error.to_string();
-        if round.is_multiple_of(10) {
-            let request = RegisterPeerRequest {
-                id: unique("meanwhile"),
-                endpoints: vec!["127.0.0.1:9000".to_owned()],
-                ..RegisterPeerRequest::default()
-            };
-            client.register_peer(request).await.map_err(said)?;
-        }
-        let request = PatchPeerRequest {
-            id: self.own.clone(),
-            labels: [("round".to_owned(), round.to_string())].into(),
-            ..PatchPeerRequest::default()
-        };
-        client.patch_peer(request).await.map_err(said)?;
-        let id = self.own.clone();
-        let read = client.get_peer(GetPeerRequest { id }).await.map_err(said)?.message;
-        match read.labels.get("round") {
-            Some(found) if *found == round.to_string() => Ok(()),
-            found => Err(format!("read {found:?} after {round} was acknowledged")),
-        }
+    let request = PatchPeerRequest {
+        id: own.to_owned(),
+        labels: [("round".to_owned(), round.to_string())].into(),
+        ..PatchPeerRequest::default()
+    };
+    client.patch_peer(request).await.map_err(said)?;
+    let id = own.to_owned();
+    let read = client.get_peer(GetPeerRequest { id }).await.map_err(said)?.message;
+    match read.labels.get("round") {
+        Some(found) if *found == round.to_string() => Ok(()),
+        found => Err(format!("read {found:?} after {round} was acknowledged")),
     }
 }
 
@@ -442,8 +289,8 @@ fn rolling_upgrade_works_under_load_and_finalizing_prevents_downgrade() {
     }
     run(&mesh, [OLD; 3]);
     works_as_released(&mesh);
-    let load = Load::start(&mesh, 4);
-    load.goes_on(10);
+    let load = start_load(&mesh);
+    goes_on(&load, 10);
     joins_and_leaves(&mut mesh, &load, 4, TODAY);
 
     rolled(&mut mesh, &load);
@@ -453,7 +300,7 @@ fn rolling_upgrade_works_under_load_and_finalizing_prevents_downgrade() {
     the_released_program_stays_out(&mut mesh, &load, away);
 
     same(&mesh, &load);
-    let rounds = load.stop();
+    let rounds = load.end();
     assert!(rounds >= 150, "only {rounds} rounds were under way");
     everyday(&mesh, MESH);
     verify_audit(&mesh);
@@ -467,7 +314,7 @@ fn joins_and_leaves(mesh: &mut Mesh, load: &Load, node: u64, program: &str) {
     mesh.join_as(node, &token, program).unwrap();
     caught_up(mesh, node);
     promote(mesh, node);
-    load.goes_on(5);
+    goes_on(load, 5);
     same(mesh, load);
     shrink(mesh, node);
     mesh.remove_node(node).unwrap();
@@ -492,7 +339,7 @@ fn rolled(mesh: &mut Mesh, load: &Load) {
         }
         versions[usize::try_from(node).unwrap() - 1] = NEW;
         run(mesh, versions);
-        load.goes_on(5);
+        goes_on(load, 5);
         same(mesh, load);
         // Tests with one upgraded node and with all. Two upgraded nodes are not a new combination.
         if versions.iter().filter(|version| **version == NEW).count() != 2 {
@@ -527,7 +374,7 @@ fn downgrade_and_upgrade_again(mesh: &mut Mesh, load: &Load) {
     run(mesh, versions);
     let detail = finalize_refused(mesh, "upgrade_incomplete", &[]);
     assert!(detail.contains(&format!("node {back} runs {OLD}")), "{detail}");
-    load.goes_on(5);
+    goes_on(load, 5);
     same(mesh, load);
     joins_and_leaves(mesh, load, 5, Programs::RELEASED_NODE);
     let transfer = || admin(mesh).call("TransferLeadership", json!({ "to": back }));
@@ -535,13 +382,13 @@ fn downgrade_and_upgrade_again(mesh: &mut Mesh, load: &Load) {
         transfer().is_ok() && leader(mesh) == back
     })
     .unwrap();
-    load.goes_on(5);
+    goes_on(load, 5);
     same(mesh, load);
     works_as_released(mesh);
     finalize_refused(mesh, "upgrade_incomplete", &[]);
     replaced(mesh, back, TODAY);
     run(mesh, [NEW; 3]);
-    load.goes_on(5);
+    goes_on(load, 5);
     same(mesh, load);
 }
 
@@ -553,7 +400,7 @@ fn all_rolled_back_and_upgraded_again(mesh: &mut Mesh, load: &Load) {
         order.sort_by_key(|node| *node != first);
         for node in order {
             replaced(mesh, node, program);
-            load.goes_on(3);
+            goes_on(load, 3);
         }
         run(mesh, [version; 3]);
         same(mesh, load);
@@ -580,7 +427,7 @@ fn finalized_without_one(mesh: &mut Mesh, load: &Load) -> u64 {
     // Finalizing again changes nothing.
     let again = mesh.mesh(["upgrade", "finalize", "--yes", "-o", "json"]).ok().unwrap();
     assert_eq!(again.json().unwrap()["featureLevel"], NEW_LEVEL);
-    load.goes_on(5);
+    goes_on(load, 5);
     away
 }
 
@@ -588,7 +435,7 @@ fn finalized_without_one(mesh: &mut Mesh, load: &Load) -> u64 {
 fn the_released_program_stays_out(mesh: &mut Mesh, load: &Load, away: u64) {
     // This node's data has the old level. The raise arrives in the log.
     refuses_to_run(mesh, away, &format!("raised to feature level {NEW_LEVEL}"));
-    load.goes_on(5);
+    goes_on(load, 5);
     mesh.restart(away).unwrap();
     mesh.wait_ready(away, SOON).unwrap();
     same(mesh, load);
@@ -597,10 +444,10 @@ fn the_released_program_stays_out(mesh: &mut Mesh, load: &Load, away: u64) {
     let other = mesh.ids().into_iter().find(|node| *node != away).unwrap();
     stopped(mesh, other);
     refuses_to_run(mesh, other, &format!("the mesh is at feature level {NEW_LEVEL}"));
-    load.goes_on(5);
+    goes_on(load, 5);
     mesh.restart(other).unwrap();
     mesh.wait_ready(other, SOON).unwrap();
-    load.goes_on(5);
+    goes_on(load, 5);
     same(mesh, load);
     assert_eq!(upgrade(mesh)["featureLevel"], NEW_LEVEL);
 }

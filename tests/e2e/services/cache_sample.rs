@@ -2,9 +2,10 @@
 
 use std::process::{Command, Stdio};
 
-use harness::{Programs, free_base_port};
-
-use crate::docs::api_guide::{clients, ended_well, root};
+use harness::{
+    Programs, free_base_port, root,
+    third_party::{clients, ended_well},
+};
 
 #[test]
 fn cache_serves_through_scale_out_rolling_restart_killed_process_and_killed_region() {

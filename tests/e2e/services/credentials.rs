@@ -6,15 +6,16 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, Options, Running, wait_until};
+use harness::{
+    Mesh, Options, Running, SOON,
+    api::{clients::wait, credentials::short_lived, metrics::certificate_expiries, records::unique},
+    operator::{rotation::play_rotation, runbooks::steps_of},
+    wait_until,
+};
 
 use super::{
     PYTHON, RUST, Services, client_of, create_namespace, create_with_token, file, issue_token, run, shell,
     shorten_leases, write_context,
-};
-use crate::{
-    auth::rotation::{ends, play, runbook, short_lived},
-    support::world::{SOON, unique, wait},
 };
 
 const BY_CERTIFICATE: [&str; 2] = ["python-cert", "rust-cert"];
@@ -111,23 +112,32 @@ fn members_routers_and_watches_outlive_the_runbooks_ca_rotation() {
     let (watcher, caller) = (Watcher::start(&mesh, &ops), client_of(&ops));
     wait(caller.list_peers(Default::default())).unwrap();
 
-    let steps = runbook();
+    let steps = steps_of("rotate-certificates-and-keys.md");
     let step = |mesh: &Mesh, heading: &str| {
         let is_step = |title: &str| title.contains("certificate authority") && title.ends_with(heading);
         let (_, commands) = steps.iter().find(|(title, _)| is_step(title)).unwrap();
         let for_one_node = commands.iter().map(|command| command.replace("in 1 2 3", "in 1"));
-        play(mesh, &for_one_node.collect::<Vec<_>>());
+        play_rotation(mesh, &for_one_node.collect::<Vec<_>>());
     };
     step(&mesh, "Trust both");
-    wait_until(SOON, "two authorities", || ends(&mesh, 1, "ca").len() == 2).unwrap();
-    let before = ends(&mesh, 1, "node");
+    wait_until(SOON, "two authorities", || {
+        certificate_expiries(&mesh, 1, "ca").len() == 2
+    })
+    .unwrap();
+    let before = certificate_expiries(&mesh, 1, "node");
     step(&mesh, "Issue everything anew");
     for name in BY_CERTIFICATE {
         issue_certificate(&mesh, "new-ca", "service", name);
     }
-    wait_until(SOON, "the node's new certificate", || ends(&mesh, 1, "node") != before).unwrap();
+    wait_until(SOON, "the node's new certificate", || {
+        certificate_expiries(&mesh, 1, "node") != before
+    })
+    .unwrap();
     step(&mesh, "Drop the old one");
-    wait_until(SOON, "one authority", || ends(&mesh, 1, "ca").len() == 1).unwrap();
+    wait_until(SOON, "one authority", || {
+        certificate_expiries(&mesh, 1, "ca").len() == 1
+    })
+    .unwrap();
 
     // The node has cut the connections with old certificates.
     wait(caller.list_peers(Default::default())).unwrap();

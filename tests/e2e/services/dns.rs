@@ -3,11 +3,19 @@
 use std::fs;
 
 use api_client::{CallOptions, Consistency, methods::GetPeer};
-use harness::{DnsMode, Mesh, Network, Options, RegionOptions, Regions, wait_until};
+use harness::{
+    DnsMode, Mesh, Network, Options, RegionOptions, Regions, SOON,
+    api::{
+        clients::{client, only, wait},
+        nodes::follower,
+        records::registration,
+    },
+    presets::stable_leader,
+    wait_until,
+};
 use proto::v1::{GetPeerRequest, RegisterPeerRequest};
 
 use super::{PYTHON, RUST, Services, create_with_token, python_error, run, shell, shorten_leases};
-use crate::support::world::{SOON, client, follower, only, registration, stable_leader, wait};
 
 fn enter(test: &str, nodes: u64) -> Option<Network> {
     Network::enter(&format!("services::dns::{test}"), nodes).unwrap()

@@ -13,15 +13,20 @@ use api_client::{
     Client,
     shards::{Options as MapOptions, ShardMap},
 };
-use harness::{Mesh, Options, Programs, Running, wait_until};
+use harness::{
+    Mesh, Options, Programs, Running, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{client, wait},
+        credentials::peer_token,
+        nodes::admin,
+        records::finished,
+    },
+    wait_until,
+};
 use proto::v1::{self, presence::Condition};
 use rustix::process::Signal;
 use serde_json::json;
-
-use crate::{
-    shards::moves::peer_token,
-    support::world::{SOON, admin, client, finished, verify_audit, wait},
-};
 
 const NAMESPACE: &str = "orders";
 /// The deadline for filling a peer on a busy machine.

@@ -9,10 +9,8 @@ use std::{
     thread::JoinHandle,
 };
 
-use harness::{Mesh, Options, Running, wait_for};
+use harness::{Mesh, Options, Running, SOON, wait_for};
 use rustix::process::Signal;
-
-use crate::support::world::SOON;
 
 struct Sample {
     mesh: Mesh,

@@ -1,9 +1,8 @@
 //! Members whose join the mesh has lost, and with it their secret.
 
-use harness::{Mesh, Options, RegionOptions, Regions, wait_until};
+use harness::{Mesh, Options, RegionOptions, Regions, SOON, wait_until};
 
 use super::{PYTHON, RUST, Services, create_with_token, run, shell, shorten_leases};
-use crate::support::world::SOON;
 
 fn create_services(mesh: &Mesh) {
     shorten_leases(mesh);

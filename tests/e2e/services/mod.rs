@@ -22,12 +22,8 @@ use api_client::{
     context::{Environment, Flags},
     peer::Member,
 };
-use harness::{Mesh, Running, wait_until};
-
-use crate::{
-    auth::rotation::play,
-    docs::api_guide::{clients, root},
-    support::world::{SOON, wait},
+use harness::{
+    Mesh, Running, SOON, api::clients::wait, operator::rotation::play_rotation, root, third_party::clients, wait_until,
 };
 
 /// The names of the services. Each has one member, so that every member owns a shard.
@@ -39,7 +35,7 @@ fn run(mesh: &Mesh, line: &str) -> String {
 }
 
 fn shell(mesh: &Mesh, command: &str) {
-    play(mesh, &[command.to_owned()]);
+    play_rotation(mesh, &[command.to_owned()]);
 }
 
 fn shorten_leases(mesh: &Mesh) {

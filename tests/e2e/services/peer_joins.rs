@@ -14,19 +14,23 @@ use api_client::{
     peer::{Duty, Join, Member, ShardKey, Why},
     shards::Token,
 };
-use harness::{Mesh, Options, wait_for, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{builder, client, wait},
+        credentials::{dev_file, token_with_claims},
+    },
+    disks::{fill, low_disk_limits, on_a_small_disk},
+    operator::{
+        alarms::{until_alarms, until_unhealthy},
+        shell::sh_in_dev,
+    },
+    wait_for, wait_until,
+};
 use proto::v1::{self, audit_record::Outcome};
 use tokio::runtime::Runtime;
 use tonic::codegen::BoxFuture;
-
-use crate::{
-    storage::{
-        backup::typed,
-        full_disks::{self, on_a_small_disk, until_alarms, until_unhealthy},
-    },
-    support::world::{SOON, audit, builder, client, dev_file, verify_audit, wait},
-    transport::bad_input::token,
-};
 
 const SHARDS: usize = 8;
 const SHORT_LEASES: &str = "config set presence.lease=3s presence.suspect_after=2s presence.drift=200ms --yes";
@@ -70,7 +74,7 @@ fn certificate_client(mesh: &Mesh) -> Client {
     let variables = [("CA", &mesh.info().ca), ("KEY", &key), ("OUT", &out)];
     let variables = variables.map(|(name, path)| (name, path.to_str().unwrap()));
     let command = r#"meshkit-node certs client --ca "$CA" --ca-key "$KEY" --mesh $MESH --service orders --out "$OUT""#;
-    typed(mesh, command, &variables).ok().unwrap();
+    sh_in_dev(mesh, command, &variables).ok().unwrap();
     let flags = Flags {
         cert: Some(out.with_extension("crt")),
         key: Some(out.with_extension("key")),
@@ -218,7 +222,7 @@ fn bad_joins_and_faulty_duties_get_clear_errors() {
         (86_400, "unauthenticated", "not valid before"),
         (-86_400, "credential_expired", "expired on"),
     ] {
-        let token = token(&mesh, &dev_file(&mesh, "jwt.key"), |claims| {
+        let token = token_with_claims(&mesh, &dev_file(&mesh, "jwt.key"), |claims| {
             (claims["sub"], claims["scope"]) = ("spiffe://dev/service/orders".into(), "mesh.join".into());
             for time in ["iat", "nbf", "exp"] {
                 claims[time] = (claims[time].as_i64().unwrap() + offset_s).into();
@@ -325,14 +329,14 @@ fn shards_of_a_dead_member_move_to_a_new_one_while_the_disk_is_full() {
     }
     let mesh = Mesh::start(Options {
         nodes: 1,
-        ..full_disks::options(&[])
+        ..low_disk_limits(&[])
     })
     .unwrap();
     run(&mesh, SHORT_LEASES);
     create(&mesh, "orders --service orders");
     let first = Pod::start(join(&mesh, 1));
     wait_for_shards(&first.member, SHARDS);
-    full_disks::fill(mesh.scratch(), "FILLER", 32 << 20);
+    fill(mesh.scratch(), "FILLER", 32 << 20);
     until_alarms(&mesh, &[("NOSPACE", 1)]);
     drop(first);
     let second = Pod::start(join(&mesh, 2));

@@ -6,16 +6,17 @@ use api_client::{
     Client, Context, Router,
     context::{Environment, Flags},
 };
-use harness::{Mesh, Network, Options, Programs, wait_until};
-use proto::v1::LocateShardRequest;
-
-use crate::{
-    shards::moves::create,
-    support::{
+use harness::{
+    Mesh, Network, Options, Programs, SOON,
+    api::{
+        clients::{client, wait},
+        nodes::{agreed, follower, leader},
+        records::{create_active_namespace, register},
         watchers::{Form, Watcher},
-        world::{SOON, agreed, client, follower, leader, register, wait},
     },
+    wait_until,
 };
+use proto::v1::LocateShardRequest;
 
 const KEY: &str = "customer-17";
 
@@ -30,7 +31,7 @@ fn start(program: &str) -> (Mesh, String) {
     )
     .unwrap();
     register(&mesh, "p1");
-    let namespace = create(&mesh, 16);
+    let namespace = create_active_namespace(&mesh, 16);
     (mesh, namespace)
 }
 
@@ -106,7 +107,7 @@ fn router_on_a_partitioned_follower_moves_to_another_node_or_only_believes() {
     };
     let mesh = Mesh::start_in_network(network, Options::default()).unwrap();
     register(&mesh, "p1");
-    let namespace = create(&mesh, 1);
+    let namespace = create_active_namespace(&mesh, 1);
     register(&mesh, "p2");
     let (cut_off, other) = (follower(&mesh), leader(&mesh));
     let confined = router_at(&mesh, &[cut_off], &namespace);

@@ -3,16 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use harness::{Mesh, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{
+        clients::caller,
+        heartbeats::Alive,
+        nodes::{admin, follower, leader},
+        records::unique,
+        wire::{Caller, Reply, Wire, method},
+    },
+    on_one_mesh,
+    presets::stable_leader,
+    wait_until,
+};
 use proto::methods::Scope;
 use serde_json::{Value, json};
-
-use crate::support::{
-    peers::Alive,
-    shared::on_one_mesh,
-    wire::{Caller, Reply, Wire, method},
-    world::{SOON, admin, caller, follower, leader, stable_leader, unique},
-};
 
 /// Both forms of the API over HTTP/2 and HTTP/3.
 const WIRES: [Wire; 4] = [Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3];

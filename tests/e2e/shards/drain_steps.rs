@@ -2,33 +2,27 @@
 
 use std::time::Duration;
 
-use harness::{Mesh, Options, wait_for};
+use harness::{
+    Mesh, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{caller, client, wait},
+        nodes::{admin, agreed, leader},
+        records::{finished, register, unique},
+        wire::Wire,
+    },
+    on_one_mesh,
+    presets::{drains_take, stable_leader_with_drains, start_with_slow_drains},
+    wait_for,
+};
 use proto::v1::{AuditRecord, Operation, audit_record, operation, peer};
 use serde_json::json;
-
-use crate::support::{
-    shared::on_one_mesh,
-    wire::Wire,
-    world::{
-        SOON, admin, agreed, audit, caller, client, drains_take, finished, leader, register, stable_leader_with_drains,
-        unique, verify_audit, wait,
-    },
-};
 
 on_one_mesh! {
     || stable_leader_with_drains(Duration::from_millis(1_000));
     the_cli_drains_through_any_node,
     an_undrained_peer_is_as_it_was_before,
     draining_twice_follows_the_same_operation,
-}
-
-/// Starts one node whose drains stay on their first step for longer than a test runs, unless they are forced.
-pub fn start_with_slow_drains() -> Mesh {
-    let options = Options {
-        nodes: 1,
-        ..drains_take(Duration::from_secs(300))
-    };
-    Mesh::start(options).unwrap()
 }
 
 /// `mesh peers drain --wait` through each node, leader or not.

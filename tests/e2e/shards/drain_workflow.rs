@@ -4,10 +4,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     process::Stdio,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
-use harness::{Mesh, wait_for};
+use harness::{
+    Mesh, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{caller, client, wait},
+        nodes::{admin, agreed, leader},
+        records::{finished, unique},
+        wire::Wire,
+    },
+    on_one_mesh,
+    operator::restarts::Killer,
+    presets::{drains_take, stable_leader_with_drains, start_with_slow_drains},
+    wait_for,
+};
 use proto::v1::{
     AuditRecord, DrainPeersRequest, GetPeerRequest, Operation, Peer, RegisterPeerRequest, audit_record,
     operation::{self, item},
@@ -15,16 +28,6 @@ use proto::v1::{
     preview::check::Verdict,
 };
 use serde_json::{Value, json};
-
-use super::drain_steps::start_with_slow_drains;
-use crate::support::{
-    shared::on_one_mesh,
-    wire::Wire,
-    world::{
-        SOON, admin, agreed, audit, caller, client, drains_take, finished, leader, stable_leader_with_drains, unique,
-        verify_audit, wait,
-    },
-};
 
 on_one_mesh! {
     || stable_leader_with_drains(Duration::from_millis(1_500));
@@ -390,43 +393,6 @@ fn several_drains_outlive_their_leader_at_each_step() {
     agreed(&mesh);
     verify_audit(&mesh);
     mesh.stop().unwrap();
-}
-
-/// Kills the leaders of a mesh in turn. Each is restarted before the next is killed.
-pub struct Killer {
-    pub kills: usize,
-    /// The time of the last kill.
-    pub killed_at: SystemTime,
-    last: Option<u64>,
-}
-
-impl Default for Killer {
-    fn default() -> Self {
-        Self {
-            kills: 0,
-            killed_at: SystemTime::UNIX_EPOCH,
-            last: None,
-        }
-    }
-}
-
-impl Killer {
-    pub fn kill_leader(&mut self, mesh: &mut Mesh) {
-        self.all_are_back(mesh);
-        let node = leader(mesh);
-        mesh.kill(node).unwrap();
-        self.killed_at = SystemTime::now();
-        mesh.restart(node).unwrap();
-        self.last = Some(node);
-        self.kills += 1;
-    }
-
-    /// Waits until the last killed node is ready again.
-    pub fn all_are_back(&mut self, mesh: &mut Mesh) {
-        if let Some(node) = self.last.take() {
-            mesh.wait_ready(node, SOON).unwrap();
-        }
-    }
 }
 
 /// Returns the most peers that were draining at once, by the trail. Asserts that each drain started and ended once.

@@ -13,15 +13,20 @@ use api_client::{
     Client,
     shards::{Options as MapOptions, ShardMap, Token},
 };
-use harness::{DevFile, Mesh, Options, Programs, Running, free_base_port, wait_for, wait_until};
+use harness::{
+    DevFile, Mesh, Options, Programs, Running, SOON,
+    api::{
+        clients::{client, wait},
+        metrics::metrics_of,
+        nodes::leader,
+    },
+    free_base_port,
+    presets::drains_take,
+    wait_for, wait_until,
+};
 use proto::v1::{self, ListShardsRequest, MoveShardRequest};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{
-    wire::Wire,
-    world::{SOON, caller, client, drains_take, leader, wait},
-};
 
 /// Time limit for a fleet of a few hundred peers to serve, on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(120);
@@ -435,7 +440,7 @@ fn recreated_namespace_has_no_shard_with_two_servers() {
 
 /// Returns the number of heartbeats that a node has handled with this lease result.
 fn heartbeats(mesh: &Mesh, node: u64, lease: &str) -> u64 {
-    let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
+    let text = metrics_of(mesh, node);
     let line = format!("meshkit_api_heartbeats_total{{lease=\"{lease}\"}} ");
     let count = text.lines().find_map(|found| found.strip_prefix(&line));
     count.map_or(0, |count| count.parse().unwrap())

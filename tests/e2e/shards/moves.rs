@@ -14,68 +14,34 @@ use std::{
 };
 
 use api_client::Client;
-use harness::{Mesh, Options, wait_for};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{caller, client, tls, wait},
+        credentials::{as_peer, peer_token},
+        nodes::{agreed, follower},
+        records::{create_active_namespace, finished, register, unique},
+        wire::{Caller, Wire},
+    },
+    operator::restarts::Killer,
+    presets::drains_take,
+    wait_for,
+};
 use proto::v1::{
-    AcknowledgeMoveRequest, CreateNamespaceRequest, DeleteNamespaceRequest, DrainPeerRequest, GetNamespaceRequest,
-    GetPeerRequest, GetShardRequest, HeartbeatRequest, HeartbeatResponse, ListPresenceRequest, ListPresenceResponse,
-    ListShardsRequest, MoveShardRequest, Shard, UndrainPeerRequest, namespace, operation,
+    AcknowledgeMoveRequest, DeleteNamespaceRequest, DrainPeerRequest, GetNamespaceRequest, GetPeerRequest,
+    GetShardRequest, HeartbeatRequest, HeartbeatResponse, ListPresenceRequest, ListPresenceResponse, ListShardsRequest,
+    MoveShardRequest, Shard, UndrainPeerRequest, operation,
     peer::Health,
     shard::{Status, r#move::Step},
 };
 use serde_json::{Value, json};
 
-use super::drain_workflow::Killer;
-use crate::support::{
-    wire::{Caller, Wire},
-    world::{
-        SOON, agreed, caller, client, dev_file, drains_take, finished, follower, register, tls, unique, verify_audit,
-        wait,
-    },
-};
-
 /// Longer than any granted lease plus the silence timeout and drift.
 const DEATH: Duration = Duration::from_secs(60);
 
-/// Issues a peer's token with `certs token --peer`.
-pub fn peer_token(mesh: &Mesh, peer: &str) -> String {
-    let out = mesh.scratch().join(format!("{peer}.jwt"));
-    let key = dev_file(mesh, "jwt.key");
-    let words = ["certs", "token", "--mesh", "dev", "--peer", peer, "--force", "--key"];
-    let words = words
-        .iter()
-        .map(Into::into)
-        .chain([key.into_os_string(), "--out".into(), out.clone().into()]);
-    let made: Vec<std::ffi::OsString> = words.collect();
-    mesh.programs().node(made).ok().unwrap();
-    std::fs::read_to_string(out).unwrap()
-}
-
-/// Returns an SDK client with a peer's token.
-pub fn as_peer(mesh: &Mesh, peer: &str) -> Client {
-    client(mesh, "read").with_token(&peer_token(mesh, peer).into()).unwrap()
-}
-
 fn code<T: std::fmt::Debug>(answer: Result<T, api_client::Error>) -> String {
     answer.unwrap_err().code().to_owned()
-}
-
-/// Creates a namespace, waits until all its shards exist, and returns its id.
-pub fn create(mesh: &Mesh, shards: u32) -> String {
-    let id = unique("acts");
-    let sdk = client(mesh, "admin");
-    let request = CreateNamespaceRequest {
-        id: id.clone(),
-        shards,
-        ..CreateNamespaceRequest::default()
-    };
-    wait(sdk.create_namespace(request)).unwrap();
-    let request = GetNamespaceRequest { id: id.clone() };
-    wait_for(SOON, "all of the namespace's shards", || {
-        let answer = wait(sdk.get_namespace(request.clone())).ok()?.message;
-        (answer.phase() == namespace::Phase::Active).then_some(())
-    })
-    .unwrap();
-    id
 }
 
 fn shards(sdk: &Client, namespace: &str) -> Result<(u64, Vec<Shard>), api_client::Error> {
@@ -337,7 +303,7 @@ struct Fleet {
 
 impl Fleet {
     fn start(mesh: &Mesh, ids: &[String], shards: u32) -> Self {
-        let namespace = create(mesh, shards);
+        let namespace = create_active_namespace(mesh, shards);
         let served = Arc::new(Served::default());
         let peers = ids
             .iter()
@@ -389,7 +355,7 @@ fn move_to(mesh: &Mesh, shard: &Shard, to: &str) {
 
 /// Peers that never send heartbeats gain and lose shards at once. Their namespace is deleted without waiting.
 fn peers_without_heartbeats_get_shards(mesh: &Mesh, peers: &[String]) {
-    let namespace = create(mesh, 30);
+    let namespace = create_active_namespace(mesh, 30);
     for peer in peers {
         let owned = owned_by(mesh, &namespace, peer);
         assert!((9..=11).contains(&owned), "{peer} owns {owned} of 30");

@@ -4,17 +4,23 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use api_client::Client;
-use harness::{Mesh, wait_for};
+use harness::{
+    Mesh, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{client, wait},
+        history::History,
+        nodes::agreed,
+        records::{finished, unique},
+        watchers::{Form, Watcher},
+    },
+    operator::restarts::Killer,
+    presets::drains_take,
+    wait_for,
+};
 use proto::v1::{
     CreateNamespaceRequest, DiffShardsRequest, DrainPeersRequest, ListShardsRequest, Namespace, Operation,
     RegisterPeerRequest, Shard, ShardLoad, SimulateShardsRequest, namespace, operation, shard,
-};
-
-use super::drain_workflow::Killer;
-use crate::support::{
-    views::History,
-    watchers::{Form, Watcher},
-    world::{SOON, agreed, client, drains_take, finished, unique, verify_audit, wait},
 };
 
 const ZONES: usize = 3;

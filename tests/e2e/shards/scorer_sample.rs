@@ -5,15 +5,20 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, wait_for, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{
+        clients::{caller, wait},
+        credentials::as_peer,
+        nodes::{admin, follower},
+        records::{create_active_namespace, register},
+        wire::{Caller, Wire},
+    },
+    presets::stable_leader,
+    wait_for, wait_until,
+};
 use proto::v1::HeartbeatRequest;
 use serde_json::{Value, json};
-
-use super::moves::{as_peer, create};
-use crate::support::{
-    wire::{Caller, Wire},
-    world::{SOON, admin, caller, follower, register, stable_leader, wait},
-};
 
 /// Peers, and the GiB of memory that each uses. All report the same load.
 const PEERS: [(&str, u64); 4] = [("full", 12), ("lean-1", 2), ("lean-2", 2), ("lean-3", 2)];
@@ -68,7 +73,7 @@ fn third_party_scorer_changes_the_plan_once_it_has_a_weight() {
         column(&at.get("/meshkit/peers").json["items"], "health") == ["ALIVE"; 4]
     })
     .unwrap();
-    let namespace = create(&mesh, 64);
+    let namespace = create_active_namespace(&mesh, 64);
     let at_follower = caller(&mesh, follower(&mesh), Wire::H2, "admin");
     let drain_fills_full_peer = || {
         let simulation = at_follower

@@ -2,29 +2,25 @@
 
 mod epochs;
 
-use std::{
-    fs,
-    net::TcpListener,
-    path::{Path, PathBuf},
-    process::Stdio,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread::JoinHandle,
-};
+use std::{fs, net::TcpListener, path::Path, process::Stdio};
 
-use harness::{Mesh, Options, Output, Running, free_addresses, wait_for, wait_until};
-use proto::v1::RegisterPeerRequest;
+use harness::{
+    Mesh, Options, Output, Running, SOON,
+    api::{
+        audit::audit,
+        clients::{caller, client},
+        credentials::dev_folder,
+        load::Load,
+        metrics::metrics_of,
+        nodes::{agreed, follower, leader, status_of},
+        records::{register, registration, unique},
+        wire::{Caller, Wire},
+    },
+    operator::{restore::Restored, runbooks::commands_under, shell::sh_in_dev},
+    wait_for, wait_until,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::support::{
-    wire::{Caller, Wire},
-    world::{
-        SOON, agreed, audit, caller, client, follower, leader, register, registration, status_of, tls, unique, wait,
-    },
-};
 
 /// Signs checkpoints often, so that a backup contains some.
 fn options() -> Options {
@@ -35,102 +31,9 @@ fn options() -> Options {
     }
 }
 
-/// Returns the console commands under one heading of a runbook.
-fn commands(runbook: &str, heading: &str) -> Vec<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../docs/runbooks")
-        .join(runbook);
-    let text = fs::read_to_string(path).unwrap();
-    let (mut here, mut console, mut found) = (false, false, Vec::new());
-    for line in text.lines() {
-        if let Some(title) = line.strip_prefix("## ") {
-            here = title == heading;
-        } else if line.starts_with("```") {
-            console = line == "```console";
-        } else if let Some(command) = line.strip_prefix("$ ").filter(|_| here && console) {
-            found.push(command.split("  #").next().unwrap().trim().to_owned());
-        }
-    }
-    assert!(!found.is_empty(), "{runbook} has no commands under {heading}");
-    found
-}
-
-/// Runs a shell command in the directory of `dev`.
-pub fn typed(mesh: &Mesh, command: &str, variables: &[(&str, &str)]) -> Output {
-    let programs = mesh.programs().path("mesh").parent().unwrap().to_owned();
-    let path = std::env::join_paths([programs.as_path(), Path::new("/usr/bin"), Path::new("/bin")]).unwrap();
-    let mut shell = std::process::Command::new("sh");
-    shell
-        .args(["-e", "-c", command])
-        .env_clear()
-        .env("PATH", path)
-        .env("NO_COLOR", "1")
-        .env("MESH", &mesh.info().mesh)
-        .env("CLUSTER", &mesh.info().clusters[0].id)
-        .env("MESH_CONTEXT", mesh.context("admin"))
-        .envs(variables.iter().copied())
-        .stdin(Stdio::null())
-        .current_dir(dev(mesh));
-    let done = shell.output().unwrap();
-    Output {
-        command: command.to_owned(),
-        stdout: String::from_utf8_lossy(&done.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&done.stderr).into_owned(),
-        code: done.status.code(),
-    }
-}
-
 fn play(mesh: &Mesh, runbook: &str, heading: &str, variables: &[(&str, &str)]) {
-    for command in commands(runbook, heading) {
-        typed(mesh, &command, variables).ok().unwrap();
-    }
-}
-
-fn dev(mesh: &Mesh) -> PathBuf {
-    mesh.info().ca.parent().unwrap().to_owned()
-}
-
-/// Registers peers continuously until it is dropped.
-struct Load {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<Mutex<Vec<String>>>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-impl Load {
-    fn start(mesh: &Mesh, writers: usize) -> Self {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
-        let threads = (0..writers).map(|_| {
-            let (client, stop, acknowledged) = (client(mesh, "admin"), stop.clone(), acknowledged.clone());
-            std::thread::spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    let request = RegisterPeerRequest {
-                        id: unique("load"),
-                        endpoints: vec!["127.0.0.1:9000".to_owned()],
-                        ..RegisterPeerRequest::default()
-                    };
-                    let id = request.id.clone();
-                    wait(client.register_peer(request)).unwrap();
-                    acknowledged.lock().unwrap().push(id);
-                }
-            })
-        });
-        Self {
-            threads: threads.collect(),
-            stop,
-            acknowledged,
-        }
-    }
-
-    fn count(&self) -> u64 {
-        self.acknowledged.lock().unwrap().len() as u64
-    }
-
-    fn end(self) {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads {
-            thread.join().unwrap();
-        }
+    for command in commands_under(runbook, heading) {
+        sh_in_dev(mesh, &command, variables).ok().unwrap();
     }
 }
 
@@ -142,7 +45,7 @@ fn verified(mesh: &Mesh, file: &Path) -> Value {
 #[test]
 fn backup_under_load_verifies_and_damage_is_located() {
     let mesh = Mesh::start(options()).unwrap();
-    let load = Load::start(&mesh, 4);
+    let load = Load::by([(); 4].map(|()| client(&mesh, "admin")));
     wait_until(SOON, "some writes", || load.count() > 100).unwrap();
     let first = mesh.scratch().join("first.backup");
     let signed = || {
@@ -188,7 +91,7 @@ fn backup_under_load_verifies_and_damage_is_located() {
     let taken: Vec<_> = trail.iter().filter(|record| record.action == "backup.save").collect();
     assert!(taken.len() >= 3, "{taken:?}");
     assert!(taken.iter().all(|record| record.actor == "dev-admin"), "{taken:?}");
-    let text = caller(&mesh, 1, Wire::H2, "observe").get("/metrics").ok().text;
+    let text = metrics_of(&mesh, 1);
     assert!(text.contains(r#"meshkit_api_backups_total{end="whole"}"#), "{text}");
     mesh.stop().unwrap();
 }
@@ -299,114 +202,6 @@ fn interrupted(mesh: &Mesh) {
     assert!(!part.exists() && !file.exists());
 }
 
-/// The target cluster of a restore. Its configuration is next to that of `dev`, with its own ports.
-pub struct Restored {
-    name: &'static str,
-    api: Vec<String>,
-    nodes: Vec<Running>,
-}
-
-impl Restored {
-    pub fn prepare(mesh: &Mesh, name: &'static str, nodes: usize) -> Self {
-        let address: Vec<_> = (0..nodes).flat_map(|_| free_addresses().unwrap()).collect();
-        let (api, raft) = address.split_at(nodes);
-        let members: String = (0..nodes)
-            .map(|at| {
-                format!(
-                    "[[mesh.members]]\nid = {}\nraft = {:?}\napi = {:?}\n\n",
-                    at + 1,
-                    raft[at],
-                    api[at]
-                )
-            })
-            .collect();
-        for at in 0..nodes {
-            let directory = Self::directory(mesh, name, at + 1);
-            fs::create_dir_all(&directory).unwrap();
-            let text = format!(
-                "[node]\nid = {id}\ndata_dir = {data:?}\n\n[mesh]\nid = {mesh:?}\ncluster = {name:?}\n\n{members}\
-                 [api]\nlisten = {api:?}\n\n[raft]\nlisten = {raft:?}\n\n[storage]\nballast_bytes = 4194304\n\n\
-                 [retention]\naudit_checkpoint_interval_ms = 500\n\n\
-                 [tls]\nca_file = {ca:?}\ncert_file = \"node.crt\"\nkey_file = \"node.key\"\n\n\
-                 [auth]\nkey_files = [{keys:?}]\n",
-                id = at + 1,
-                data = directory.join("data"),
-                mesh = mesh.info().mesh,
-                api = api[at],
-                raft = raft[at],
-                ca = mesh.info().ca,
-                keys = mesh.info().ca.with_file_name("jwt.pub"),
-            );
-            fs::write(directory.join("node.toml"), text).unwrap();
-        }
-        let endpoints: Vec<_> = api.iter().map(|api| format!("\"https://{api}\"")).collect();
-        let context = format!(
-            "endpoints = [{}]\nca = {:?}\ntoken_file = {:?}\n",
-            endpoints.join(", "),
-            mesh.info().ca,
-            mesh.scratch().join("admin.jwt")
-        );
-        fs::write(dev(mesh).join(name).join("context.toml"), context).unwrap();
-        Self {
-            name,
-            api: api.to_vec(),
-            nodes: Vec::new(),
-        }
-    }
-
-    pub fn directory(mesh: &Mesh, name: &str, node: usize) -> PathBuf {
-        dev(mesh).join(name).join(format!("node-{node}"))
-    }
-
-    fn context(&self, mesh: &Mesh) -> String {
-        dev(mesh).join(self.name).join("context.toml").display().to_string()
-    }
-
-    /// Starts a node. Dropping `self` kills it.
-    pub fn start(&mut self, mesh: &Mesh, node: usize) {
-        let directory = Self::directory(mesh, self.name, node);
-        let log = fs::File::options()
-            .append(true)
-            .create(true)
-            .open(directory.join("node.log"))
-            .unwrap();
-        let mut command = mesh.programs().command("meshkit-node");
-        command
-            .arg("--config")
-            .arg(directory.join("node.toml"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        self.nodes.push(Running::start(command).unwrap());
-    }
-
-    fn mesh(&self, mesh: &Mesh, arguments: &str) -> Output {
-        let context = self.context(mesh);
-        typed(mesh, &format!("mesh {arguments}"), &[("MESH_CONTEXT", &context)])
-    }
-
-    fn caller(&self, mesh: &Mesh, node: usize) -> Caller {
-        let api = format!("https://{}", self.api[node - 1]);
-        Caller::new(&api, Wire::H2, tls(mesh)).bearer(&mesh.info().tokens.admin)
-    }
-
-    /// Waits until each node reports a quorum and all members.
-    pub fn wait_ready(&self, mesh: &Mesh) {
-        let all = self.api.len();
-        wait_until(SOON, "the restored cluster", || {
-            (1..=all).all(|node| {
-                let reply = self.caller(mesh, node).try_raw("GET", "/meshkit/status", "", "");
-                let answering = |reply: &crate::support::wire::Reply| {
-                    let members = reply.json["nodes"].as_array().map_or(0, Vec::len);
-                    reply.is_ok() && reply.json["quorum"] == json!(true) && members == all
-                };
-                reply.is_ok_and(|reply| answering(&reply))
-            })
-        })
-        .unwrap();
-    }
-}
-
 /// Returns the listed peers, including versions, ETags and times.
 fn peers(output: Output) -> Value {
     output.ok().unwrap().json().unwrap()["items"].clone()
@@ -452,16 +247,16 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
 
     let mut restored = Restored::prepare(&mesh, "restored", 3);
     let variables = [("NEW", restored.name)];
-    let steps = commands(RUNBOOK, "Restore");
+    let steps = commands_under(RUNBOOK, "Restore");
     let (restore, before) = steps.split_last().unwrap();
     assert!(restore.contains("meshkit-node restore"), "{restore}");
     for command in before {
-        typed(&mesh, command, &variables).ok().unwrap();
+        sh_in_dev(&mesh, command, &variables).ok().unwrap();
     }
     unfit_backups_are_refused(&mesh, &restored);
-    let done = typed(&mesh, restore, &variables).ok().unwrap();
+    let done = sh_in_dev(&mesh, restore, &variables).ok().unwrap();
     assert!(done.stdout.contains("mesh auth revocations"), "{done:?}");
-    let again = typed(&mesh, restore, &variables).expect_code(3).unwrap();
+    let again = sh_in_dev(&mesh, restore, &variables).expect_code(3).unwrap();
     assert!(
         again.stderr.contains("holds the data of node 1 of cluster restored"),
         "{again:?}"
@@ -492,7 +287,7 @@ fn take(mesh: &Mesh) -> Source {
     let cursor_before = cursor(&caller(mesh, 1, Wire::H2, "read"));
     play(mesh, RUNBOOK, "Take one", &[]);
     play(mesh, RUNBOOK, "Check it", &[]);
-    let file = dev(mesh).join("mesh.backup");
+    let file = dev_folder(mesh).join("mesh.backup");
     // The signed checkpoint after a backup takes a revision too. Retries until backup and status have the same
     // revision.
     let found = wait_for(SOON, "a backup of what the nodes say they are", || {
@@ -544,7 +339,7 @@ fn unfit_backups_are_refused(mesh: &Mesh, restored: &Restored) {
     let first = Restored::directory(mesh, restored.name, 1);
     let restore = |config: &str, backup: &str, more: &str| {
         let command = format!("meshkit-node restore --config {config} --backup {backup} {more}");
-        typed(mesh, &command, &[])
+        sh_in_dev(mesh, &command, &[])
     };
     let config = first.join("node.toml").display().to_string();
     let refused = |output: Output, code: i32, why: &str| {
@@ -563,12 +358,12 @@ fn unfit_backups_are_refused(mesh: &Mesh, restored: &Restored) {
     let second = format!("{}/node-2/node.toml", restored.name);
     let plan = restore(&second, "mesh.backup", "");
     assert!(plan.stdout.contains("restore exactly one node"), "{plan:?}");
-    let good = fs::read(dev(mesh).join("mesh.backup")).unwrap();
+    let good = fs::read(dev_folder(mesh).join("mesh.backup")).unwrap();
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
-    fs::write(dev(mesh).join("flipped.backup"), &flipped).unwrap();
+    fs::write(dev_folder(mesh).join("flipped.backup"), &flipped).unwrap();
     refused(restore(&config, "flipped.backup", confirm), 4, "at byte ");
-    fs::write(dev(mesh).join("cut.backup"), &good[..good.len() / 2]).unwrap();
+    fs::write(dev_folder(mesh).join("cut.backup"), &good[..good.len() / 2]).unwrap();
     refused(restore(&config, "cut.backup", confirm), 4, "is truncated");
 
     let text = fs::read_to_string(&config).unwrap();
@@ -720,11 +515,11 @@ fn one_node_recovers_from_a_lost_quorum_and_the_cluster_grows_again() {
     let variables = [("LEFT", number.as_str())];
     let recover = |mesh: &Mesh, more: &str| {
         let command = format!("meshkit-node recover --force-single --config $CLUSTER/node-$LEFT/node.toml {more}");
-        typed(mesh, &command, &variables)
+        sh_in_dev(mesh, &command, &variables)
     };
     let there = recover(&mesh, "--confirm $CLUSTER").expect_code(2).unwrap();
     assert!(there.stderr.contains("are a majority"), "{there:?}");
-    let runs = typed(
+    let runs = sh_in_dev(
         &mesh,
         &format!(
             "meshkit-node recover --force-single --config $CLUSTER/node-{}/node.toml",
@@ -756,7 +551,7 @@ fn one_node_recovers_from_a_lost_quorum_and_the_cluster_grows_again() {
             .stderr
             .contains("--confirm says")
     );
-    let empty = typed(
+    let empty = sh_in_dev(
         &mesh,
         &format!(
             "meshkit-node recover --force-single --config $CLUSTER/node-{}/node.toml",
@@ -861,20 +656,20 @@ fn grow(mesh: &mut Mesh, number: &str) {
     let id: u64 = number.parse().unwrap();
     mesh.new_node(id).unwrap();
     let variables = [("NODE", number)];
-    let steps = commands(LOST, "Grow again");
+    let steps = commands_under(LOST, "Grow again");
     let (invite, rest) = steps.split_first().unwrap();
-    typed(mesh, invite, &variables).ok().unwrap();
-    let token = dev(mesh).join(format!("join-{number}.token"));
+    sh_in_dev(mesh, invite, &variables).ok().unwrap();
+    let token = dev_folder(mesh).join(format!("join-{number}.token"));
     mesh.join(id, &token).unwrap();
     let (promote, list) = rest.split_first().unwrap();
     let mut said = String::new();
     wait_until(SOON, "a node that has caught up", || {
-        let output = typed(mesh, promote, &variables);
+        let output = sh_in_dev(mesh, promote, &variables);
         said = format!("{output:?}");
         output.success()
     })
     .unwrap_or_else(|error| panic!("{error}: {said}"));
     for command in list {
-        typed(mesh, command, &variables).ok().unwrap();
+        sh_in_dev(mesh, command, &variables).ok().unwrap();
     }
 }

@@ -11,17 +11,24 @@ use std::{
 };
 
 use api_client::{Client, methods::GetPeer};
-use harness::{Mesh, wait_for, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{caller, client, only, wait},
+        nodes::{agreed, follower},
+        records::{register, unique},
+        wire::Wire,
+    },
+    disks::low_disk_limits,
+    operator::alarms::{alarms, until_alarms},
+    wait_for, wait_until,
+};
 use proto::v1::{GetPeerRequest, PatchPeerRequest};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::full_disks::{alarms, options, until_alarms};
-use crate::support::{
-    host::play,
-    wire::Wire,
-    world::{SOON, agreed, caller, client, follower, only, register, unique, verify_audit, wait},
-};
+use super::host::play;
 
 const RUNBOOK: &str = "corrupt-node.md";
 
@@ -30,7 +37,7 @@ const NO_FLUSHES: (&str, u64) = ("STORAGE__STATE_FLUSH_INTERVAL_MS", 3_600_000);
 
 #[test]
 fn scrub_finds_a_flip_on_disk_although_the_data_is_cached() {
-    let mut mesh = Mesh::start(options(&[("STORAGE__SCRUB_INTERVAL_MS", 500), NO_FLUSHES])).unwrap();
+    let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__SCRUB_INTERVAL_MS", 500), NO_FLUSHES])).unwrap();
     write(&mesh, "p1");
     let victim = follower(&mesh);
     // A restart flushes the state to disk, then reads and caches it.
@@ -56,7 +63,7 @@ fn scrub_finds_a_flip_on_disk_although_the_data_is_cached() {
 
 #[test]
 fn flip_found_by_a_compaction_stops_the_node() {
-    let mut mesh = Mesh::start(options(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 500)])).unwrap();
+    let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 500)])).unwrap();
     let victim = follower(&mesh);
     let data = mesh.node(victim).unwrap().data.clone();
     // Flips each new file until there are enough for a compaction. A flip in an already compacted file can stay
@@ -90,7 +97,7 @@ fn flip_found_by_a_compaction_stops_the_node() {
 
 #[test]
 fn a_flip_in_memory_is_found_by_the_scrub() {
-    let mut mesh = Mesh::start(options(&[("STORAGE__SCRUB_INTERVAL_MS", 500)])).unwrap();
+    let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__SCRUB_INTERVAL_MS", 500)])).unwrap();
     let victim = follower(&mesh);
     let marked = "label-found-nowhere-else-01";
     label(&mesh, "p1", marked);
@@ -111,7 +118,7 @@ fn a_flip_in_memory_is_found_by_the_scrub() {
 #[test]
 fn a_flip_in_memory_is_found_by_the_leaders_checkup() {
     // The scrub runs only once an hour.
-    let mut mesh = Mesh::start(options(&[])).unwrap();
+    let mut mesh = Mesh::start(low_disk_limits(&[])).unwrap();
     let victim = follower(&mesh);
     let marked = "label-found-nowhere-else-02";
     label(&mesh, "p1", marked);

@@ -4,13 +4,19 @@
 
 use std::time::Duration;
 
-use harness::{Mesh, wait_for};
-use serde_json::{Value, json};
-
-use crate::support::{
-    wire::{Caller, Wire},
-    world::{SOON, agreed, caller, client, follower, leader, register, stable_leader, unique, verify_audit, wait},
+use harness::{
+    Mesh, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{caller, client, wait},
+        nodes::{agreed, follower, leader},
+        records::{register, unique},
+        wire::{Caller, Wire},
+    },
+    presets::stable_leader,
+    wait_for,
 };
+use serde_json::{Value, json};
 
 /// The minimum retention of idempotency keys. Younger history cannot be compacted.
 const NEEDED: Duration = Duration::from_secs(60);
@@ -257,7 +263,7 @@ fn retention_compacts_automatically(mesh: &Mesh, floor_before: u64) {
         (status.oldest_revision > floor_before).then_some(status)
     });
     moved.unwrap();
-    let trail = crate::support::world::audit(mesh);
+    let trail = audit(mesh);
     let by_itself = trail
         .iter()
         .find(|record| record.action == "history.compact" && record.actor == "system:retention");

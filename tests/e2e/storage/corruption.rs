@@ -18,11 +18,20 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, Node, Options, Output};
+use harness::{
+    Mesh, Node, Options, Output, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{client, wait},
+        credentials::dev_file,
+        nodes::agreed,
+        records::register,
+    },
+};
 use proto::v1::PatchPeerRequest;
 use rustix::process::Signal;
 
-use crate::support::world::{SOON, agreed, client, dev_file, register, verify_audit, wait};
+use super::data::copy;
 
 /// A kind of damage to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -297,19 +306,6 @@ fn write(mesh: &Mesh, id: &str) {
 fn stop(mesh: &mut Mesh) {
     mesh.signal(VICTIM, Signal::TERM).unwrap();
     mesh.wait_for_exit(VICTIM, SOON).unwrap();
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), &target).unwrap();
-        }
-    }
 }
 
 fn restore(kept: &Path, data: &Path) {

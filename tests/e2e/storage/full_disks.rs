@@ -2,154 +2,32 @@
 //! [`super::bit_flips`].
 
 use std::{
-    ffi::OsStr,
     fs,
     hash::{BuildHasher, RandomState},
     os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
 
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{client, wait},
+        metrics::{has_metric, metrics_of},
+        nodes::{admin, agreed, follower, leader, status_of},
+        records::{register, registration, unique},
+    },
+    disks::{HARD, MIB, SOFT, fill, low_disk_limits, on_a_small_disk},
+    operator::alarms::{alarms, until_alarms, until_unhealthy},
+    wait_until,
+};
 use proto::v1::{PatchPeerRequest, TransferLeadershipRequest};
 use rustix::process::Signal;
-use serde_json::Value;
 
-use super::wiped_node::write_some_mib;
-use crate::support::{
-    host::play,
-    wire::Wire,
-    world::{
-        SOON, admin, agreed, caller, client, follower, leader, register, registration, status_of, unique, verify_audit,
-        wait,
-    },
-};
+use super::{data::write_some_mib, host::play};
 
 const RUNBOOK: &str = "disk-full.md";
-
-const MIB: u64 = 1 << 20;
-/// A soft limit that suits a disk of a few hundred MiB.
-const SOFT: u64 = 64 * MIB;
-const HARD: u64 = 16 * MIB;
-
-/// Returns the name and node of each alarm.
-pub fn alarms(mesh: &Mesh) -> Vec<(String, u64)> {
-    let output = mesh.mesh(["alarms", "list", "-o", "json"]);
-    let shown: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
-    let items = shown["items"].as_array().cloned().unwrap_or_default();
-    let alarm = |item: Value| {
-        let node = item["node"].as_u64().or_else(|| item["node"].as_str()?.parse().ok());
-        (item["name"].as_str().unwrap().to_owned(), node.unwrap())
-    };
-    items.into_iter().map(alarm).collect()
-}
-
-/// Waits until exactly these alarms are raised.
-pub fn until_alarms(mesh: &Mesh, expected: &[(&str, u64)]) {
-    let expected: Vec<_> = expected
-        .iter()
-        .map(|(name, node)| ((*name).to_owned(), *node))
-        .collect();
-    let mut last = Vec::new();
-    let so = wait_until(SOON, "alarms", || {
-        last = alarms(mesh);
-        last == expected
-    });
-    assert!(so.is_ok(), "{last:?}, not {expected:?}");
-}
-
-/// Waits until `mesh status` fails with exactly these critical findings, and the leader exports them. Returns the status.
-pub fn until_unhealthy(mesh: &Mesh, expected: &[&str]) -> Value {
-    let mut status = Value::Null;
-    let found = wait_until(SOON, "an unhealthy mesh", || {
-        let output = mesh.mesh(["status", "-o", "json"]);
-        status = serde_json::from_str(&output.stdout).unwrap_or_default();
-        let findings = status["findings"].as_array().into_iter().flatten();
-        let critical = findings.filter(|found| found["severity"] == "critical");
-        output.code == Some(1) && critical.map(|found| &found["name"]).eq(expected)
-    });
-    assert!(found.is_ok() && status["health"] == "unhealthy", "{status}");
-    for name in expected {
-        let line = format!("meshkit_finding{{name=\"{name}\",severity=\"critical\"}} 1");
-        assert!(metric(mesh, status["answeredBy"].as_u64().unwrap(), &line), "{line}");
-    }
-    status
-}
-
-fn metric(mesh: &Mesh, node: u64, line: &str) -> bool {
-    let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
-    text.lines().any(|found| found == line)
-}
-
-/// Returns options with low disk limits and short check intervals.
-pub fn options(more: &[(&str, u64)]) -> Options {
-    let marks = [
-        ("STORAGE__DISK_SOFT_BYTES", SOFT),
-        ("STORAGE__DISK_SOFT_PERCENT", 0),
-        ("STORAGE__DISK_HARD_BYTES", HARD),
-        ("STORAGE__DISK_CHECK_INTERVAL_MS", 100),
-        ("RAFT__CHECKUP_INTERVAL_MS", 300),
-    ];
-    let all = marks.iter().chain(more);
-    Options {
-        environment: all
-            .map(|(name, value)| (format!("MESHKIT_{name}"), value.to_string()))
-            .collect(),
-        ..Options::default()
-    }
-}
-
-/// Reruns a test alone in a mount namespace, with a small tmpfs for its temporary files. Returns true in the inner run.
-pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
-    const INSIDE: &str = "MESHKIT_TEST_SMALL_DISK";
-    if std::env::var_os(INSIDE).is_some() {
-        return true;
-    }
-    let mount = tempfile::tempdir().unwrap();
-    let at = mount.path();
-    let script = "mount -t tmpfs -o \"size=$1\" tmpfs \"$2\" || exit 99; shift 2; exec \"$@\"";
-    let run = |command: &[&OsStr]| {
-        let mut unshare = Command::new("unshare");
-        unshare.args(["-m", "--propagation", "private", "sh", "-c", script, "sh"]);
-        unshare.arg(bytes.to_string()).arg(at).args(command);
-        unshare.env(INSIDE, at).env("TMPDIR", at).output()
-    };
-    let possible = run(&[OsStr::new("true")]);
-    if !possible.as_ref().is_ok_and(|done| done.status.success()) {
-        eprintln!("SKIPPED {test}: no file system can be mounted here, which takes root: {possible:?}");
-        return false;
-    }
-    let this = std::env::current_exe().unwrap();
-    let done = run(&[
-        this.as_os_str(),
-        OsStr::new("--exact"),
-        OsStr::new(test),
-        OsStr::new("--nocapture"),
-    ])
-    .unwrap();
-    let said = format!(
-        "{}{}",
-        String::from_utf8_lossy(&done.stdout),
-        String::from_utf8_lossy(&done.stderr)
-    );
-    assert!(done.status.success() && said.contains("1 passed"), "{said}");
-    false
-}
-
-/// Fills a disk until only `leave` bytes are free.
-pub fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
-    let file = directory.join(name);
-    // A node may write between the measurement and the allocation.
-    let filled = wait_until(SOON, "the disk to be filled", || {
-        let found = rustix::fs::statvfs(directory).unwrap();
-        let length = (found.f_bavail * found.f_frsize - leave).to_string();
-        let status = Command::new("fallocate").args(["-l", &length]).arg(&file).status();
-        status.unwrap().success()
-    });
-    filled.unwrap();
-    file
-}
 
 /// Puts a node's data on a small disk of its own.
 fn move_to_small_disk(mesh: &mut Mesh, node: u64, bytes: u64) {
@@ -197,7 +75,7 @@ fn one_full_disk_does_not_stop_the_mesh() {
     if !on_a_small_disk("storage::full_disks::one_full_disk_does_not_stop_the_mesh", 4096 * MIB) {
         return;
     }
-    let mut mesh = Mesh::start(options(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 300)])).unwrap();
+    let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 300)])).unwrap();
     register(&mesh, "p1");
     let full = leads_on_small_disk(&mut mesh);
     let data = mesh.node(full).unwrap().data.clone();
@@ -209,7 +87,7 @@ fn one_full_disk_does_not_stop_the_mesh() {
     until_alarms(&mesh, &[("NOSPACE", full)]);
     wait_until(SOON, "another to lead", || leader(&mesh) != full).unwrap();
     let alarm = format!("meshkit_alarm{{name=\"NOSPACE\",node=\"{full}\"}} 1");
-    wait_until(SOON, "the alarm metric", || metric(&mesh, full, &alarm)).unwrap();
+    wait_until(SOON, "the alarm metric", || has_metric(&mesh, full, &alarm)).unwrap();
     let seen = play(&mut mesh, full, RUNBOOK, "See", &[0]);
     assert!(seen[0].stdout.contains("bytes are free"), "{seen:?}");
     assert!(seen.iter().all(|shown| shown.stdout.contains("NOSPACE")), "{seen:?}");
@@ -263,7 +141,7 @@ fn full_leader_hands_over_only_once_another_node_can_lead() {
     if !on_a_small_disk(name, 4096 * MIB) {
         return;
     }
-    let mut mesh = Mesh::start(options(&[
+    let mut mesh = Mesh::start(low_disk_limits(&[
         ("RAFT__SNAPSHOT_ENTRIES", 100),
         ("RAFT__LOG_ENTRIES_KEPT", 0),
         ("RAFT__LOG_PURGE_ENTRIES_MIN", 1),
@@ -311,7 +189,7 @@ fn three_full_disks_stop_mutations_and_not_reads_until_there_is_space() {
     ) {
         return;
     }
-    let mesh = Mesh::start(options(&[])).unwrap();
+    let mesh = Mesh::start(low_disk_limits(&[])).unwrap();
     register(&mesh, "p1");
     let filler = fill(mesh.scratch(), "FILLER", SOFT / 2);
     until_alarms(&mesh, &[("NOSPACE", 1), ("NOSPACE", 2), ("NOSPACE", 3)]);
@@ -344,7 +222,7 @@ fn history_that_fills_the_disk_is_forecast_and_compaction_returns_its_space() {
     if !on_a_small_disk(name, 256 * MIB) {
         return;
     }
-    let small = options(&[
+    let small = low_disk_limits(&[
         ("STORAGE__DISK_SOFT_BYTES", 24 * MIB),
         ("STORAGE__DISK_HARD_BYTES", 4 * MIB),
         ("STORAGE__BALLAST_BYTES", MIB),
@@ -397,10 +275,10 @@ fn write_large_history(mesh: &Mesh) {
 
 #[test]
 fn the_leader_shows_clocks_and_every_node_its_disk() {
-    let mesh = Mesh::start(options(&[])).unwrap();
+    let mesh = Mesh::start(low_disk_limits(&[])).unwrap();
     let lead = leader(&mesh);
     let offsets = |node| {
-        let text = caller(&mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
+        let text = metrics_of(&mesh, node);
         let value = |line: &str| line.split_once("} ").map(|(_, value)| value.parse::<f64>().unwrap());
         let lines = text
             .lines()
@@ -415,12 +293,12 @@ fn the_leader_shows_clocks_and_every_node_its_disk() {
         offsets(lead)
     );
     for node in mesh.ids() {
-        let text = caller(&mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
+        let text = metrics_of(&mesh, node);
         let free = text
             .lines()
             .find_map(|line| line.strip_prefix("meshkit_disk_free_bytes "));
         assert!(free.is_some_and(|free| free.parse::<u64>().unwrap() > SOFT), "{text}");
-        assert!(metric(&mesh, node, &format!("meshkit_disk_mark_bytes {SOFT}")));
+        assert!(has_metric(&mesh, node, &format!("meshkit_disk_mark_bytes {SOFT}")));
     }
     let none = mesh.mesh(["alarms", "disarm", "1", "CLOCK"]).expect_code(1).unwrap();
     assert!(none.stderr.contains("not_found"), "{none:?}");

@@ -1,10 +1,12 @@
 //! Data directories, backups and disk faults.
 
-pub mod backup;
+mod backup;
 mod bit_flips;
 mod compaction;
 mod corruption;
-pub mod full_disks;
+mod data;
+mod full_disks;
+mod host;
 mod old_copies;
 mod torn_log;
 mod wiped_node;

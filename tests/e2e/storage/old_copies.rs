@@ -1,24 +1,19 @@
 //! A node that starts from an old copy of its data directory neither votes nor serves. A wiped node is rebuilt.
 
-use std::{fs, path::Path};
+use std::fs;
 
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        clients::client,
+        nodes::{agreed, follower, leader, status_of},
+        records::{register, unique},
+    },
+    wait_until,
+};
 use rustix::process::Signal;
 
-use crate::support::world::{SOON, agreed, follower, leader, register, unique};
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
+use super::data::copy;
 
 fn end(mesh: &mut Mesh, node: u64) {
     mesh.signal(node, Signal::TERM).unwrap();
@@ -48,13 +43,11 @@ fn is_refused(mesh: &mut Mesh, node: u64) {
 
 /// Waits until the other nodes are at one revision, and returns it.
 fn agreed_by_the_others(mesh: &Mesh, without: u64) -> u64 {
-    let client = crate::support::world::client(mesh, "read");
+    let client = client(mesh, "read");
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != without).collect();
     let mut seen = Vec::new();
     wait_until(SOON, "the others at one revision", || {
-        let status = |node: &u64| {
-            crate::support::world::status_of(mesh, &client, *node).map(|status| (status.revision, status.digest))
-        };
+        let status = |node: &u64| status_of(mesh, &client, *node).map(|status| (status.revision, status.digest));
         seen = others.iter().map(status).collect();
         seen.iter().all(|one| one.is_some() && *one == seen[0])
     })

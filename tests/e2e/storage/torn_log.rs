@@ -6,10 +6,16 @@
 
 use std::{fs, path::PathBuf};
 
-use harness::{Mesh, Options};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{client, wait},
+        nodes::agreed,
+        records::register,
+    },
+};
 use proto::v1::PatchPeerRequest;
-
-use crate::support::world::{SOON, agreed, client, register, verify_audit, wait};
 
 const BLOCK: usize = 32 * 1024;
 const PAGE: usize = 4096;

@@ -10,14 +10,22 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, Options, wait_for, wait_until};
-use proto::v1::{ListPeersRequest, PatchPeerRequest};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::verify_audit,
+        clients::{client, wait},
+        nodes::{agreed, follower, leader},
+        purging::write_until_purged,
+        records::{register, unique},
+    },
+    presets::short_logs,
+    wait_for, wait_until,
+};
+use proto::v1::ListPeersRequest;
 use rustix::process::Signal;
 
-use crate::support::{
-    purging::write_until_purged,
-    world::{SOON, agreed, client, follower, leader, register, short_logs, unique, verify_audit, wait},
-};
+use super::data::write_some_mib;
 
 /// The log message of a node that starts to receive a snapshot.
 const BY_SNAPSHOT: &str = "a snapshot begins";
@@ -130,22 +138,6 @@ fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
     );
     votes_again(&mut mesh, wiped);
     mesh.stop().unwrap();
-}
-
-/// Writes enough data for a snapshot to take several seconds at 1 MiB/s.
-pub fn write_some_mib(mesh: &Mesh) {
-    let id = unique("large");
-    register(mesh, &id);
-    let sdk = client(mesh, "operate");
-    for n in 0..300 {
-        let metadata = (0..40).map(|k| (format!("k{k}"), format!("{n}-").repeat(50)));
-        wait(sdk.patch_peer(PatchPeerRequest {
-            id: id.clone(),
-            metadata: metadata.collect(),
-            ..Default::default()
-        }))
-        .unwrap();
-    }
 }
 
 /// Kills, wipes and restarts a node under write load, and waits until it has caught up. Returns its log since the wipe.

@@ -5,23 +5,27 @@
 use std::{
     io::Write,
     net::TcpStream,
-    path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
-use harness::Mesh;
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use harness::{
+    Mesh,
+    api::{
+        audit::audit,
+        clients::{caller, tls},
+        credentials::{dev_file, foreign_ca, issued, token_with_claims},
+        nodes::leader,
+        records::{registration, unique},
+        wire::{Caller, Tls, Wire},
+    },
+    on_one_mesh,
+    presets::stable_leader,
+};
 use proto::v1::audit_record::Outcome;
 use serde_json::{Value, json};
-
-use crate::support::{
-    shared::on_one_mesh,
-    wire::{Caller, Tls, Wire},
-    world::{audit, caller, dev_file, leader, registration, stable_leader, tls, unique},
-};
 
 on_one_mesh! {
     stable_leader;
@@ -306,21 +310,6 @@ fn idempotency_keys_expire(mesh: &Mesh) {
     nothing_changed(mesh);
 }
 
-/// Returns a token with modified claims, signed with `key`.
-pub fn token(mesh: &Mesh, key: &Path, change: impl FnOnce(&mut Value)) -> String {
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap()
-        .as_secs();
-    let mut claims = json!({
-        "iss": "meshkit", "aud": mesh.info().mesh, "sub": "mallory", "scope": "mesh.admin",
-        "iat": now, "nbf": now, "exp": now + 600,
-    });
-    change(&mut claims);
-    let key = EncodingKey::from_ec_pem(&std::fs::read(key).unwrap()).unwrap();
-    jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key).unwrap()
-}
-
 fn invalid_tokens_are_refused(mesh: &Mesh) {
     let id = made(mesh);
     let ours = dev_file(mesh, "jwt.key");
@@ -333,7 +322,7 @@ fn invalid_tokens_are_refused(mesh: &Mesh) {
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap()
         .as_secs();
-    let good = token(mesh, &ours, |_| {});
+    let good = token_with_claims(mesh, &ours, |_| {});
     let parts: Vec<&str> = good.split('.').collect();
     let unsigned = format!("eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.{}.", parts[1]);
     let mut flipped = good.clone().into_bytes();
@@ -342,39 +331,39 @@ fn invalid_tokens_are_refused(mesh: &Mesh) {
     let cases = [
         (
             "expired",
-            token(mesh, &ours, |claims| claims["exp"] = (now - 60).into()),
+            token_with_claims(mesh, &ours, |claims| claims["exp"] = (now - 60).into()),
             "credential_expired",
         ),
         (
             "forged",
-            token(mesh, &foreign.with_extension("key"), |_| {}),
+            token_with_claims(mesh, &foreign.with_extension("key"), |_| {}),
             "unauthenticated",
         ),
         ("altered", String::from_utf8(flipped).unwrap(), "unauthenticated"),
         ("unsigned", unsigned, "unauthenticated"),
         (
             "other audience",
-            token(mesh, &ours, |claims| claims["aud"] = "other-mesh".into()),
+            token_with_claims(mesh, &ours, |claims| claims["aud"] = "other-mesh".into()),
             "unauthenticated",
         ),
         (
             "other issuer",
-            token(mesh, &ours, |claims| claims["iss"] = "other-issuer".into()),
+            token_with_claims(mesh, &ours, |claims| claims["iss"] = "other-issuer".into()),
             "unauthenticated",
         ),
         (
             "not valid yet",
-            token(mesh, &ours, |claims| claims["nbf"] = (now + 600).into()),
+            token_with_claims(mesh, &ours, |claims| claims["nbf"] = (now + 600).into()),
             "unauthenticated",
         ),
         (
             "a node's name",
-            token(mesh, &ours, |claims| claims["sub"] = "system:drain".into()),
+            token_with_claims(mesh, &ours, |claims| claims["sub"] = "system:drain".into()),
             "unauthenticated",
         ),
         (
             "without an end",
-            token(mesh, &ours, |claims| {
+            token_with_claims(mesh, &ours, |claims| {
                 drop(claims.as_object_mut().unwrap().remove("exp"))
             }),
             "unauthenticated",
@@ -383,7 +372,7 @@ fn invalid_tokens_are_refused(mesh: &Mesh) {
         ("too long", "x".repeat(20_000), "unauthenticated"),
         (
             "without a scope",
-            token(mesh, &ours, |claims| claims["scope"] = "email".into()),
+            token_with_claims(mesh, &ours, |claims| claims["scope"] = "email".into()),
             "scope_missing",
         ),
     ];
@@ -430,35 +419,6 @@ fn invalid_tokens_are_refused(mesh: &Mesh) {
             .refused("unauthenticated");
     }
     nothing_changed(mesh);
-}
-
-/// Issues a certificate offline, and returns it with its key.
-pub fn issued(mesh: &Mesh, what: &[&str]) -> (Vec<u8>, Vec<u8>) {
-    let out = mesh.scratch().join(unique("issued"));
-    let mut arguments: Vec<String> = ["certs"].iter().chain(what).map(|word| (*word).to_owned()).collect();
-    arguments.extend(["--out".to_owned(), out.to_str().unwrap().to_owned()]);
-    mesh.programs().node(arguments).ok().unwrap();
-    (
-        std::fs::read(out.with_extension("crt")).unwrap(),
-        std::fs::read(out.with_extension("key")).unwrap(),
-    )
-}
-
-/// Creates another CA with the same name, and returns its paths.
-pub fn foreign_ca(mesh: &Mesh) -> (PathBuf, PathBuf) {
-    let out = mesh.scratch().join(unique("foreign-ca"));
-    mesh.programs()
-        .node([
-            "certs",
-            "ca",
-            "--mesh",
-            &mesh.info().mesh,
-            "--out",
-            out.to_str().unwrap(),
-        ])
-        .ok()
-        .unwrap();
-    (out.with_extension("crt"), out.with_extension("key"))
 }
 
 fn invalid_certificates_are_refused(mesh: &Mesh) {

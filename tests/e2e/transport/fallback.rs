@@ -8,20 +8,30 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api_client::{CallOptions, Downgrade, Transport, context::Environment, context::Flags, methods::GetStatus};
+use api_client::{
+    CallOptions, Downgrade, Transport,
+    context::{Environment, Flags},
+    methods::GetStatus,
+};
 use api_quic::quinn;
-use harness::{Mesh, Options, Output, Programs, wait_until};
+use harness::{
+    Mesh, Options, Output, Programs, SOON,
+    api::{
+        audit::audit,
+        clients::{address, builder, only, tls, wait},
+        metrics::counted,
+        nodes::{follower, leader},
+        records::{register, unique},
+        wire::runtime,
+    },
+    on_one_mesh,
+    operator::watching::Watching,
+    presets::stable_leader,
+    wait_until,
+};
 use proto::v1::{GetPeerRequest, GetStatusRequest, RegisterPeerRequest, audit_record::Outcome};
 
-use super::http3::{UdpOnly, address, counted};
-use crate::{
-    support::{
-        shared::on_one_mesh,
-        wire::runtime,
-        world::{SOON, audit, builder, follower, leader, only, register, stable_leader, tls, unique, wait},
-    },
-    watch::mesh_watch::Watching,
-};
+use super::udp_relay::UdpOnly;
 
 /// Just under the 4 s that an attempt waits for a response that never comes.
 const AT_ONCE: Duration = Duration::from_millis(3_800);

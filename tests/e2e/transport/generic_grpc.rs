@@ -10,7 +10,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        clients::{caller, tls},
+        records::{register, unique},
+        wire::{Caller, RawResponse, Wire, runtime},
+    },
+    wait_until,
+};
 use http::{Request, StatusCode};
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -20,11 +28,6 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_res
 use tonic_reflection::pb::v1::{
     ServerReflectionRequest, ServerReflectionResponse, server_reflection_request::MessageRequest,
     server_reflection_response::MessageResponse,
-};
-
-use crate::support::{
-    wire::{Caller, RawResponse, Wire, runtime},
-    world::{SOON, caller, register, tls, unique},
 };
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";

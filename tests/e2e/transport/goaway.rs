@@ -4,19 +4,26 @@
 use std::fs;
 
 use api_quic::quinn;
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::registered,
+        clients::{address, forwarding_caller, tls},
+        credentials::dev_file,
+        metrics::{certificate_expiries, connections_cut, counted, forwarded_requests},
+        nodes::{follower, leader},
+        records::{registration, unique},
+        wire::{Tls, Wire, runtime},
+    },
+    operator::{
+        restarts::{start_again, stop_before_leader_responds},
+        rotation::play_rotation,
+    },
+    presets::{pausable_leader, rotating},
+    wait_until,
+};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
-
-use super::http3::{address, counted, cut};
-use crate::{
-    auth::rotation::{ends, play, rotating},
-    cluster::graceful_stop::{begun, carried, patient, registered, start_again, stop_before_leader_responds},
-    support::{
-        wire::{Tls, Wire, runtime},
-        world::{SOON, dev_file, follower, leader, registration, tls, unique},
-    },
-};
 
 /// A header block without compression (RFC 9204 §4.5.6), as the HEADERS frame of a request.
 fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
@@ -139,12 +146,12 @@ impl Post {
 
 #[test]
 fn goaway_of_a_stopping_follower_does_not_name_a_change_that_it_forwards() {
-    let mut mesh = Mesh::start(patient()).unwrap();
+    let mut mesh = Mesh::start(pausable_leader()).unwrap();
     let (led, via) = (leader(&mesh), follower(&mesh));
-    carried(&mesh, via, Wire::H3)
+    forwarding_caller(&mesh, via, Wire::H3)
         .call("RegisterPeer", registration(&unique("first")))
         .ok();
-    let before = begun(&mesh, via);
+    let before = forwarded_requests(&mesh, via);
     let token = format!("Bearer {}", mesh.info().tokens.by_name()["admin"]);
     let forwarded = [("authorization", token.as_str()), ("mesh-route", "forward")];
     mesh.signal(led, Signal::STOP).unwrap();
@@ -153,7 +160,10 @@ fn goaway_of_a_stopping_follower_does_not_name_a_change_that_it_forwards() {
         post.finish().await;
         post
     });
-    wait_until(SOON, "the change to be forwarded", || begun(&mesh, via) > before).unwrap();
+    wait_until(SOON, "the change to be forwarded", || {
+        forwarded_requests(&mesh, via) > before
+    })
+    .unwrap();
     stop_before_leader_responds(&mut mesh, led, via);
     post.check(&mesh);
     start_again(&mut mesh, via);
@@ -164,12 +174,12 @@ fn goaway_of_a_stopping_follower_does_not_name_a_change_that_it_forwards() {
 fn goaway_after_a_rotation_does_not_name_a_change_that_is_being_served() {
     let mesh = Mesh::start(Options { nodes: 1, ..rotating() }).unwrap();
     let authorities = |wanted: usize| {
-        let all = || ends(&mesh, 1, "ca").len() == wanted;
+        let all = || certificate_expiries(&mesh, 1, "ca").len() == wanted;
         wait_until(SOON, "the bundle to be read", all).unwrap();
     };
     let run = |commands: &[&str]| {
         let commands: Vec<String> = commands.iter().map(|command| (*command).to_owned()).collect();
-        play(&mesh, &commands);
+        play_rotation(&mesh, &commands);
     };
     run(&[
         "meshkit-node certs ca --mesh $MESH --out leaving",
@@ -186,7 +196,10 @@ fn goaway_after_a_rotation_does_not_name_a_change_that_is_being_served() {
     let mut post = runtime().block_on(Post::begin(&mesh, 1, &shown, &[]));
     wait_until(SOON, "the change to be taken", under_way).unwrap();
     run(&["mv staying.crt ca.crt"]);
-    wait_until(SOON, "the connection to be closed", || cut(&mesh, 1, "withdrawn") > 0).unwrap();
+    wait_until(SOON, "the connection to be closed", || {
+        connections_cut(&mesh, 1, "withdrawn") > 0
+    })
+    .unwrap();
     runtime().block_on(post.finish());
     post.check(&mesh);
     mesh.stop().unwrap();

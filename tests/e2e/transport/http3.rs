@@ -2,9 +2,7 @@
 //! clear refusal, and does not affect other clients.
 
 use std::{
-    collections::HashMap,
     fs,
-    net::{SocketAddr, TcpStream},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -14,18 +12,27 @@ use std::{
 
 use api_quic::{Body, Client, Error, config::Transport, h3::error::Code, quinn};
 use bytes::Bytes;
-use harness::{Mesh, Options, free_addresses, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::audit,
+        clients::{address, caller, tls},
+        metrics::{connections_cut, counted},
+        nodes::{follower, leader, resident},
+        records::{registration, unique},
+        wire::{Caller, Wire, runtime},
+    },
+    on_one_mesh,
+    presets::stable_leader,
+    wait_until,
+};
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use rustix::process::Signal;
 use serde_json::json;
-use tokio::{net::UdpSocket, task::JoinHandle};
+use tokio::task::JoinHandle;
 
-use crate::support::{
-    shared::on_one_mesh,
-    wire::{Caller, Wire, runtime},
-    world::{SOON, audit, caller, follower, leader, registration, stable_leader, tls, unique},
-};
+use super::udp_relay::UdpOnly;
 
 /// Limits that are low enough for a test to exceed.
 const HANDSHAKES: usize = 8;
@@ -66,23 +73,6 @@ fn tight_limits() -> Options {
     options
 }
 
-/// Returns the address of a node's API.
-pub fn address(mesh: &Mesh, node: u64) -> SocketAddr {
-    let api = &mesh.node(node).unwrap().api;
-    api.strip_prefix("https://").unwrap().parse().unwrap()
-}
-
-/// Returns the sum of a node's metric samples whose name and labels contain all these words.
-pub fn counted(mesh: &Mesh, node: u64, words: &[&str]) -> u64 {
-    let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
-    let samples = text
-        .lines()
-        .filter(|line| !line.starts_with('#') && words.iter().all(|word| line.contains(word)));
-    samples
-        .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
-        .sum()
-}
-
 fn counted_h3(mesh: &Mesh, node: u64, action: &str, api: &str) -> u64 {
     let action = format!("action=\"{action}\"");
     let api = format!("api=\"{api}\"");
@@ -90,14 +80,6 @@ fn counted_h3(mesh: &Mesh, node: u64, action: &str, api: &str) -> u64 {
         mesh,
         node,
         &["meshkit_api_requests_total{", &action, &api, "transport=\"h3\""],
-    )
-}
-
-pub fn cut(mesh: &Mesh, node: u64, reason: &str) -> u64 {
-    counted(
-        mesh,
-        node,
-        &["meshkit_api_connections_cut_total{", &format!("reason=\"{reason}\"")],
     )
 }
 
@@ -130,63 +112,6 @@ fn others_are_served(mesh: &Mesh, node: u64) {
             took < Duration::from_secs(5),
             "served after {took:?} only, over {wire:?}"
         );
-    }
-}
-
-/// A relay to a node that passes UDP, but not TCP.
-pub struct UdpOnly {
-    pub address: SocketAddr,
-    /// If set, the relay drops the node's datagrams.
-    deaf: Arc<AtomicBool>,
-    passing: JoinHandle<()>,
-}
-
-impl UdpOnly {
-    pub fn to(node: SocketAddr) -> Self {
-        let deaf = Arc::new(AtomicBool::new(false));
-        let (address, passing) = runtime().block_on(async {
-            // An ephemeral UDP port could have the number of another test's TCP listener.
-            let [reserved, _] = free_addresses().unwrap();
-            let front = Arc::new(UdpSocket::bind(reserved).await.unwrap());
-            let address = front.local_addr().unwrap();
-            (address, tokio::spawn(pass(front, node, deaf.clone())))
-        });
-        assert!(TcpStream::connect(address).is_err(), "TCP goes there too");
-        Self { address, deaf, passing }
-    }
-}
-
-impl Drop for UdpOnly {
-    fn drop(&mut self) {
-        self.passing.abort();
-    }
-}
-
-async fn pass(front: Arc<UdpSocket>, node: SocketAddr, deaf: Arc<AtomicBool>) {
-    let mut ways: HashMap<SocketAddr, (Arc<UdpSocket>, tokio_util::task::AbortOnDropHandle<()>)> = HashMap::new();
-    let mut buffer = vec![0; 65_536];
-    while let Ok((length, client)) = front.recv_from(&mut buffer).await {
-        let known = ways.get(&client).map(|(back, _)| Arc::clone(back));
-        let back = if let Some(back) = known {
-            back
-        } else {
-            let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-            back.connect(node).await.unwrap();
-            let answers = tokio::spawn(pass_back(back.clone(), front.clone(), client, deaf.clone()));
-            let answers = tokio_util::task::AbortOnDropHandle::new(answers);
-            ways.insert(client, (Arc::clone(&back), answers));
-            back
-        };
-        let _ = back.send(&buffer[..length]).await;
-    }
-}
-
-async fn pass_back(back: Arc<UdpSocket>, front: Arc<UdpSocket>, client: SocketAddr, deaf: Arc<AtomicBool>) {
-    let mut buffer = vec![0; 65_536];
-    while let Ok(length) = back.recv(&mut buffer).await {
-        if !deaf.load(Ordering::Relaxed) {
-            let _ = front.send_to(&buffer[..length], client).await;
-        }
     }
 }
 
@@ -401,14 +326,6 @@ fn abandoned_requests_are_cancelled_at_once(mesh: &Mesh) {
     });
 }
 
-/// Returns the resident memory of a node's process, in bytes.
-pub fn resident(mesh: &Mesh, node: u64) -> u64 {
-    let pid = mesh.node(node).unwrap().pid;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
-}
-
 fn garbage_on_the_port_costs_little(mesh: &Mesh) {
     let node = follower(mesh);
     let to = address(mesh, node);
@@ -501,7 +418,7 @@ fn streams_are_bounded(mesh: &Mesh) {
 
 fn too_many_incomplete_requests_close_the_connection(mesh: &Mesh) {
     let node = follower(mesh);
-    let before = cut(mesh, node, "faults");
+    let before = connections_cut(mesh, node, "faults");
     let closed = runtime().block_on(async {
         let quic = tls(mesh).connect_quic(address(mesh, node)).await.unwrap();
         let spoil = async {
@@ -522,8 +439,8 @@ fn too_many_incomplete_requests_close_the_connection(mesh: &Mesh) {
         panic!("{closed}")
     };
     assert_eq!(why.error_code.into_inner(), Code::H3_EXCESSIVE_LOAD.value());
-    wait_until(SOON, "the metric", || cut(mesh, node, "faults") > before).unwrap();
-    assert_eq!(cut(mesh, node, "faults"), before + 1);
+    wait_until(SOON, "the metric", || connections_cut(mesh, node, "faults") > before).unwrap();
+    assert_eq!(connections_cut(mesh, node, "faults"), before + 1);
     others_are_served(mesh, node);
 }
 
@@ -589,7 +506,7 @@ fn requests_that_were_cut_off_do_nothing(mesh: &Mesh) {
 
 fn client_that_does_not_read_is_disconnected(mesh: &Mesh) {
     let node = follower(mesh);
-    let before = cut(mesh, node, "stalled");
+    let before = connections_cut(mesh, node, "stalled");
     runtime().block_on(async {
         let to = address(mesh, node);
         // The window fits little more than the response's headers.
@@ -609,14 +526,14 @@ fn client_that_does_not_read_is_disconnected(mesh: &Mesh) {
         // The partial response is not mistaken for a complete one.
         assert!(answer.collect().await.is_err());
     });
-    wait_until(SOON, "the metric", || cut(mesh, node, "stalled") > before).unwrap();
-    assert_eq!(cut(mesh, node, "stalled"), before + 1);
+    wait_until(SOON, "the metric", || connections_cut(mesh, node, "stalled") > before).unwrap();
+    assert_eq!(connections_cut(mesh, node, "stalled"), before + 1);
     others_are_served(mesh, node);
 }
 
 fn idle_anonymous_client_is_disconnected(mesh: &Mesh) {
     let node = follower(mesh);
-    let before = cut(mesh, node, "idle");
+    let before = connections_cut(mesh, node, "idle");
     runtime().block_on(async {
         let start = Instant::now();
         let silent = connected(mesh, node).await;
@@ -637,7 +554,7 @@ fn idle_anonymous_client_is_disconnected(mesh: &Mesh) {
             .unwrap();
         assert_eq!(answer.status(), 200);
     });
-    wait_until(SOON, "the metric", || cut(mesh, node, "idle") > before).unwrap();
+    wait_until(SOON, "the metric", || connections_cut(mesh, node, "idle") > before).unwrap();
 }
 
 #[test]

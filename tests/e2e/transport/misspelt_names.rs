@@ -3,14 +3,16 @@
 
 use std::ffi::OsStr;
 
-use harness::{Mesh, Options};
-use serde_json::json;
-
-use crate::support::{
-    shared::on_one_mesh,
-    wire::Wire,
-    world::{caller, registration, unique},
+use harness::{
+    Mesh, Options,
+    api::{
+        clients::caller,
+        records::{registration, unique},
+        wire::Wire,
+    },
+    on_one_mesh,
 };
+use serde_json::json;
 
 on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };

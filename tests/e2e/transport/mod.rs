@@ -1,12 +1,13 @@
 //! The API over every protocol, with valid, invalid and excessive input.
 
-pub mod bad_input;
+mod bad_input;
 mod fallback;
 mod generic_grpc;
 mod goaway;
-pub mod http3;
+mod http3;
 mod misspelt_names;
 mod rebinding;
 mod tcp_floods;
 mod traces;
+mod udp_relay;
 mod verbs;

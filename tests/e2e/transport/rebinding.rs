@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use harness::{Mesh, Options};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        clients::{address, tls},
+        wire::runtime,
+    },
+};
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use tokio::net::UdpSocket;
-
-use super::http3::address;
-use crate::support::{
-    wire::runtime,
-    world::{SOON, tls},
-};
 
 /// Relays one client's datagrams from a new port of `host`, until `work` is done. Datagrams to earlier ports are lost.
 async fn through_nat<T>(inside: &UdpSocket, host: &str, node: SocketAddr, work: impl Future<Output = T>) -> T {

@@ -10,7 +10,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use harness::{Mesh, Options};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        clients::{address, caller, tls},
+        nodes::{follower, resident},
+        wire::{Wire, runtime},
+    },
+    on_one_mesh,
+    presets::stable_leader,
+};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -18,13 +27,6 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::client::TlsStream;
-
-use super::http3::{address, resident};
-use crate::support::{
-    shared::on_one_mesh,
-    wire::{Wire, runtime},
-    world::{SOON, caller, follower, stable_leader, tls},
-};
 
 /// Limits that are low enough for a test to exceed.
 const STREAMS: u32 = 16;

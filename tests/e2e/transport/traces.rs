@@ -11,7 +11,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use harness::{Mesh, wait_for};
+use harness::{
+    Mesh, SOON,
+    api::{
+        clients::caller,
+        nodes::{follower, leader},
+        records::{registration, unique},
+        wire::{Wire, runtime},
+    },
+    presets::stable_leader,
+    wait_for,
+};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::{
@@ -21,11 +31,6 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::{net::TcpListener, task::JoinHandle};
-
-use crate::support::{
-    wire::{Wire, runtime},
-    world::{SOON, caller, follower, leader, registration, stable_leader, unique},
-};
 
 /// The fields of `opentelemetry.proto.collector.trace.v1.ExportTraceServiceRequest` that the test reads.
 #[derive(Clone, PartialEq, Message)]

@@ -1,5 +1,13 @@
 //! Every RPC in every form: REST over HTTP/1.1 and HTTP/2, gRPC, at the leader and at followers.
 
+mod driver;
+mod environment;
+mod join;
+mod plans;
+mod replication;
+mod rows;
+mod shards;
+
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -9,30 +17,21 @@ use std::{
 };
 
 use api_client::CallOptions;
-use harness::Mesh;
+use harness::{
+    Mesh, SOON,
+    api::{
+        audit::{audit, verify_audit},
+        clients::{builder, caller, only, tls, wait},
+        nodes::{admin, agreed, follower, leader},
+        records::{register, registration, timeless, unique},
+        wire::{Caller, Reply, Wire, encoded, method},
+    },
+    on_one_mesh,
+    presets::{stable_leader_with_drains, start_with_slow_drains},
+};
 use http::header;
 use proto::v1::{CordonPeerRequest, PatchPeerRequest};
 use serde_json::{Value, json};
-
-use crate::{
-    shards::drain_steps::start_with_slow_drains,
-    support::{
-        shared::on_one_mesh,
-        wire::{Caller, Reply, Wire, encoded, method},
-        world::{
-            SOON, admin, agreed, audit, builder, caller, follower, leader, only, register, registration,
-            stable_leader_with_drains, timeless, tls, unique, verify_audit, wait,
-        },
-    },
-};
-
-mod driver;
-mod environment;
-mod join;
-mod plans;
-mod replication;
-mod rows;
-mod shards;
 
 /// Runs every verb over REST and gRPC, on HTTP/2 and HTTP/3. The cases are success, each
 /// missing scope, stale ETag, replayed key, failed precondition and dry run. Checks the audit record of each. HTTP/3

@@ -12,10 +12,15 @@ use std::{
     time::Instant,
 };
 
-use harness::{Mesh, Options};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        nodes::{admin, follower},
+        records::registration,
+    },
+    root,
+};
 use serde_json::{Value, json};
-
-use crate::support::world::{SOON, admin, follower, registration};
 
 /// The browser page and the events that it reports.
 struct Page {
@@ -28,7 +33,7 @@ struct Page {
 
 impl Page {
     fn open(mesh: &Mesh, node: u64, path: &str) -> Self {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/clients/browser.py");
+        let script = root().join("scripts/clients/browser.py");
         let token = mesh.scratch().join("browser.jwt");
         std::fs::write(&token, &mesh.info().tokens.operate).unwrap();
         let mut browser = Command::new("python3")

@@ -1,6 +1,6 @@
 //! Watches see every change once and in order.
 
 mod browser;
-pub mod mesh_watch;
+mod mesh_watch;
 mod partition;
 mod streams;

@@ -4,20 +4,22 @@
 
 use std::{fs, thread, time::Duration};
 
-use harness::{Mesh, Network, Options, wait_for, wait_until};
+use harness::{
+    Mesh, Network, Options, SOON,
+    api::{
+        audit::{audit_folder, audit_lines, verify_audit},
+        clients::{client, wait},
+        history::{History, lists},
+        load::Load,
+        nodes::{admin, agreed, follower, status_of},
+        purging::{log_index, write_until_purged},
+        records::{register, unique},
+        watchers::{Form, Watcher},
+    },
+    wait_for, wait_until,
+};
 use proto::v1;
 use serde_json::{Value, json};
-
-use crate::{
-    auth::audit_trail::{files_of, lines},
-    cluster::grow_and_shrink::Load,
-    support::{
-        purging::{log_index, write_until_purged},
-        views::{History, lists},
-        watchers::{Form, Watcher},
-        world::{SOON, admin, agreed, client, follower, register, status_of, unique, verify_audit, wait},
-    },
-};
 
 /// The log message of a node that starts to receive a snapshot.
 const BY_SNAPSHOT: &str = "a snapshot begins";
@@ -318,7 +320,7 @@ fn audit_files_record_the_gap(mesh: &Mesh, node: u64, stood: u64, floor: u64) {
         last.map_or(0, |line| number(line, "revision"))
     };
     let lines = wait_for(SOON, "the files to hold the trail", || {
-        Some(lines(&files_of(mesh, node))).filter(|lines| written(lines) >= head)
+        Some(audit_lines(&audit_folder(mesh, node))).filter(|lines| written(lines) >= head)
     });
     let lines = lines.unwrap();
     let gaps: Vec<usize> = (0..lines.len()).filter(|at| lines[*at]["kind"] == "gap").collect();
@@ -342,7 +344,7 @@ fn audit_files_record_the_gap(mesh: &Mesh, node: u64, stood: u64, floor: u64) {
     assert_eq!(kept, (floor..=kept[kept.len() - 1]).collect::<Vec<_>>());
     // The other nodes have no gap.
     for other in mesh.ids().into_iter().filter(|other| *other != node) {
-        let lines = crate::auth::audit_trail::lines(&files_of(mesh, other));
+        let lines = audit_lines(&audit_folder(mesh, other));
         assert!(lines.iter().all(|line| line["kind"] != "gap"), "node {other} has a gap");
     }
 }

@@ -3,18 +3,20 @@
 
 use std::time::Duration;
 
-use harness::{Mesh, Options, wait_until};
-use rustix::process::Signal;
-
-use crate::{
-    cluster::grow_and_shrink::Load,
-    support::{
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        history::History,
+        load::Load,
+        nodes::{follower, leader},
         purging::write_until_purged,
-        views::History,
+        records::{register, unique},
         watchers::{Form, Watcher},
-        world::{SOON, drains_take, follower, leader, register, unique},
     },
+    presets::drains_take,
+    wait_until,
 };
+use rustix::process::Signal;
 
 /// Drains, cancels and configures, so that revisions change several records of several kinds.
 fn operate(mesh: &Mesh, rounds: usize) {

@@ -14,9 +14,24 @@
 //! mesh.restart(1).unwrap();
 //! ```
 //!
-//! This crate holds no expectations and no API client. The client is `api-client`.
+//! The items at the root return their errors, and benchmarks use them too. The public modules hold the steps that tests
+//! of several subjects share. Those panic if a step fails.
 
 #![allow(clippy::print_stderr, reason = "a failed test prints the logs")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a failed step fails its test by panicking"
+)]
+
+#[allow(missing_docs, reason = "many fields only repeat those of the API")]
+pub mod api;
+pub mod disks;
+#[allow(missing_docs, reason = "only tests use these fields and methods")]
+pub mod operator;
+pub mod presets;
+pub mod shared;
+pub mod third_party;
 
 mod dev_file;
 mod error;
@@ -38,7 +53,7 @@ pub use network::{DnsMode, NameServer, Network, Wires};
 pub use output::Output;
 pub use ports::{free_addresses, free_base_port};
 pub use process::Running;
-pub use programs::Programs;
+pub use programs::{Programs, root};
 pub use regions::{RegionOptions, Regions, Site, Witness};
 pub use usage::Usage;
-pub use wait::{wait_for, wait_until};
+pub use wait::{SOON, wait_for, wait_until};

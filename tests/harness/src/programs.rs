@@ -114,6 +114,12 @@ impl Programs {
     }
 }
 
+/// Returns the root of the repository.
+pub fn root() -> PathBuf {
+    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+    here.ancestors().nth(2).unwrap().to_owned()
+}
+
 fn profile_directory() -> Result<PathBuf, Error> {
     let test =
         std::env::current_exe().map_err(|error| Error::new(format!("cannot locate the test executable: {error}")))?;

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use crate::Error;
 
+/// A timeout that covers an election on a slow machine.
+pub const SOON: Duration = Duration::from_secs(30);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Polls until `condition` returns true.

@@ -2,19 +2,22 @@
 
 use std::thread::{self, JoinHandle};
 
-use harness::{Mesh, Options, wait_for, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        audit::registered,
+        clients::{caller, client, forwarding_caller},
+        metrics::counted,
+        nodes::{agreed, leader, status_of},
+        purging::log_index,
+        records::registration,
+        wire::{Caller, Reply, Wire},
+    },
+    wait_for, wait_until,
+};
 use serde_json::{Value, json};
 
 use super::relays::Relays;
-use crate::{
-    cluster::graceful_stop::{carried, registered},
-    support::{
-        purging::log_index,
-        wire::{Caller, Reply, Wire},
-        world::{SOON, agreed, caller, client, leader, registration, status_of},
-    },
-    transport::http3::counted,
-};
 
 /// Starts a mesh behind relays. Returns its leader and followers. No delayed append times out during a test.
 fn start() -> (Mesh, Relays, u64, [u64; 2]) {
@@ -100,7 +103,11 @@ fn requests_that_wait_for_a_deposed_leader_are_served_by_its_successor() {
         relays.delay(node, old);
     }
     let before = log_index(&mesh, old, "last");
-    let write = in_background(carried(&mesh, old, Wire::H2), "RegisterPeer", registration("discarded"));
+    let write = in_background(
+        forwarding_caller(&mesh, old, Wire::H2),
+        "RegisterPeer",
+        registration("discarded"),
+    );
     let read = in_background(caller(&mesh, followers[0], Wire::H2, "admin"), "ListPeers", json!({}));
     wait_until(SOON, "the old leader to append the write", || {
         log_index(&mesh, old, "last") > before

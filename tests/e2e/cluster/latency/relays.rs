@@ -9,9 +9,7 @@ use std::{
     thread,
 };
 
-use harness::{Mesh, free_addresses};
-
-use crate::support::world::SOON;
+use harness::{Mesh, SOON, free_addresses};
 
 /// The relays of one mesh.
 #[derive(Clone, Default)]

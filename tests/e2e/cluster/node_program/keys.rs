@@ -1,11 +1,10 @@
 //! Keys as the `openssl` program writes them, and certificates outside their period of validity.
 
-use std::fs;
-use std::process::Command;
+use std::{fs, process::Command};
 
 use harness::free_addresses;
 
-use super::{Lone, assert_mentions};
+use super::lone::{Lone, PATIENCE, assert_mentions};
 
 const ISSUE_NODE: &str =
     "certs node --ca ca.crt --ca-key ca.key --mesh m --cluster c --node 1 --host 127.0.0.1 --out node --force";
@@ -83,7 +82,7 @@ fn openssl_keys_work_for_authority_node_and_tokens() {
         mesh("peers list");
     }
     let is_signed = || mesh("audit checkpoints -o json").stdout.contains("signature");
-    harness::wait_until(super::PATIENCE, "a signed checkpoint", is_signed).unwrap();
+    harness::wait_until(PATIENCE, "a signed checkpoint", is_signed).unwrap();
     mesh("audit verify");
 }
 

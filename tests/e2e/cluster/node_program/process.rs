@@ -1,12 +1,11 @@
 //! Closed output, SIGHUP, and a start after a failed one.
 
-use std::net::TcpListener;
-use std::path::Path;
+use std::{net::TcpListener, path::Path};
 
 use harness::{Running, free_base_port, wait_until};
 use rustix::process::Signal;
 
-use super::{Lone, PATIENCE, assert_mentions};
+use super::lone::{Lone, PATIENCE, assert_mentions};
 
 /// Starts a command line whose standard output and standard error are a pipe without a reader.
 fn start_unread(lone: &Lone, line: &str) -> Running {

@@ -1,11 +1,10 @@
 //! Files and paths as editors and shells write them.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use harness::{Mesh, Options};
 
-use super::{Lone, assert_mentions};
+use super::lone::{Lone, assert_mentions};
 
 /// Ways to save a text: with a byte-order mark, with blanks and CRLF, and as UTF-16 of both byte orders.
 const ENCODINGS: [fn(&str) -> Vec<u8>; 4] = [

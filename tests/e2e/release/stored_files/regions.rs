@@ -4,11 +4,10 @@
 
 use std::{fs, net::TcpListener, path::Path};
 
-use harness::{Output, Programs, Running, wait_until};
+use harness::{Output, Programs, Running, SOON, wait_until};
 use serde_json::Value;
 
-use super::{lists_are_kept, signed};
-use crate::{release::LATEST, support::world::SOON};
+use crate::release::{LATEST, lists_are_kept, signed};
 
 /// The processes have fixed addresses. A run of this test holds this one, so that two runs on a machine take turns.
 const TURN: &str = "127.77.0.9:17401";

@@ -11,7 +11,17 @@ use api_client::{
     peer::{ClientWire, Duty, Serving, ShardKey, Why, Wire},
     shards::{Heard, Known, Token},
 };
-use harness::{Mesh, Options, wait_for, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{
+        clients::{client, wait},
+        credentials::as_peer,
+        nodes::{admin, agreed},
+        records::register,
+        wire::runtime,
+    },
+    wait_for, wait_until,
+};
 use proto::v1::{
     AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, JoinPeerRequest, WatchShardsRequest,
     shard::r#move::Step,
@@ -20,12 +30,6 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
-
-use super::as_peer;
-use crate::support::{
-    wire::runtime,
-    world::{SOON, admin, agreed, client, register, wait},
-};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 

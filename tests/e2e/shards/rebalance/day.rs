@@ -1,13 +1,14 @@
 //! An operator's day. After each step every shard has the owner and the epoch that the plan showed beforehand.
 
-use harness::{Mesh, Options, wait_for};
+use harness::{
+    Mesh, Options, SOON,
+    api::{audit::verify_audit, nodes::agreed},
+    operator::restarts::Killer,
+    wait_for,
+};
 use serde_json::Value;
 
 use super::service::{Owners, Service, after, owners, run};
-use crate::{
-    shards::drain_workflow::Killer,
-    support::world::{SOON, agreed, verify_audit},
-};
 
 #[test]
 fn operators_day_ends_in_the_state_that_was_shown() {

@@ -2,13 +2,16 @@
 
 use std::fs;
 
-use harness::{Mesh, Options};
+use harness::{
+    Mesh, Options,
+    operator::{
+        runbooks::{commands_of, commands_under},
+        shell::shell,
+    },
+    root,
+};
 
 use super::service::{Service, owners, run};
-use crate::docs::{
-    api_guide::root,
-    console_blocks::{commands_of, commands_under, shell},
-};
 
 #[test]
 fn runbook_relieves_a_hot_peer_and_undoes_it() {

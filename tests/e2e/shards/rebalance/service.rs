@@ -11,7 +11,16 @@ use api_client::{
     peer::{ClientWire, Duty, ShardKey, Why, Wire},
     shards::{Heard, Known, Token},
 };
-use harness::{Mesh, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{
+        clients::{client, wait},
+        credentials::as_peer,
+        records::register,
+        wire::runtime,
+    },
+    wait_until,
+};
 use proto::v1::{
     AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, HotShard, ListPresenceRequest, ListShardsRequest,
     WatchShardsRequest, peer::Health,
@@ -20,14 +29,6 @@ use serde_json::Value;
 use tokio::{
     sync::{Semaphore, mpsc},
     task::JoinSet,
-};
-
-use crate::{
-    shards::moves::as_peer,
-    support::{
-        wire::runtime,
-        world::{SOON, client, register, wait},
-    },
 };
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

@@ -1,13 +1,13 @@
 //! Every verb of a plan over REST and gRPC, on each HTTP version, with each scope.
 
-use harness::{Mesh, Options, wait_until};
+use harness::{
+    Mesh, Options, SOON,
+    api::{clients::caller, wire::Wire},
+    wait_until,
+};
 use serde_json::{Value, json};
 
 use super::service::{Service, after, owners, run};
-use crate::support::{
-    wire::Wire,
-    world::{SOON, caller},
-};
 
 #[test]
 fn plan_verbs_work_on_every_transport_and_need_their_scope() {

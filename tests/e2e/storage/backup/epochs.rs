@@ -3,10 +3,16 @@
 use std::{fs, net::TcpListener};
 
 use api_client::{Peer, Router, shards::Token};
-use harness::{Mesh, Options, Output, Programs, wait_for};
-
-use super::typed;
-use crate::support::world::{SOON, agreed, client, register, unique, wait};
+use harness::{
+    Mesh, Options, Output, Programs, SOON,
+    api::{
+        clients::{client, wait},
+        nodes::agreed,
+        records::{register, unique},
+    },
+    operator::shell::sh_in_dev,
+    wait_for,
+};
 
 const NODE: &str = "meshkit-node";
 const KEY: &str = "customer-17";
@@ -23,7 +29,7 @@ fn start(program: &str, nodes: u16) -> Mesh {
 fn shell(mesh: &Mesh, program: &str, command: &str) -> Output {
     let (node, program) = (mesh.node(1).unwrap(), mesh.programs().path(program));
     let variables = [("NODE", &program), ("CONFIG", &node.config), ("DATA", &node.data)];
-    typed(
+    sh_in_dev(
         mesh,
         command,
         &variables.map(|(name, path)| (name, path.to_str().unwrap())),

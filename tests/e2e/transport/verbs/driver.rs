@@ -6,6 +6,10 @@ use std::{
     thread,
 };
 
+use harness::api::{
+    records::{timeless, unique},
+    wire::{Wire, method},
+};
 use proto::{
     codes::Code,
     methods::{self, Method, ResponseForm, Scope},
@@ -14,10 +18,6 @@ use proto::{
 use super::{
     environment::{Ask, CallResult, PEOPLE, Trail, WIRES, World},
     rows::{self, Case, Noted, Row, Rule, Trails},
-};
-use crate::support::{
-    wire::{Wire, method},
-    world::{timeless, unique},
 };
 
 /// Number of refusals per principal that a node audits individually at a time. Further ones are only counted.

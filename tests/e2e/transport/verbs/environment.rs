@@ -6,7 +6,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use harness::{Mesh, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{
+        audit::audit,
+        clients::{address, caller, client, tls, wait},
+        metrics::metrics_of,
+        nodes::leader,
+        records::{register, unique},
+        wire::{Caller, Reply, Tls, Wire, encoded, method},
+    },
+    wait_until,
+};
 use prost::Message as _;
 use proto::{methods::ResponseForm, v1::AuditRecord};
 use serde_json::{Value, json};
@@ -15,13 +26,7 @@ use super::{
     plans::PlanFixture,
     shards::{Prepared, TARGET},
 };
-use crate::{
-    support::{
-        wire::{Caller, Reply, Tls, Wire, encoded, method},
-        world::{SOON, audit, caller, leader, register, tls, unique, wait},
-    },
-    transport::http3::{UdpOnly, address},
-};
+use crate::transport::udp_relay::UdpOnly;
 
 /// Both forms of the API over both versions of HTTP.
 pub const WIRES: [Wire; 4] = [Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3];
@@ -296,7 +301,7 @@ impl<'a> World<'a> {
     pub fn everything_was_counted(&self) {
         let mut counted: BTreeMap<Counted, u64> = BTreeMap::new();
         for node in self.mesh.ids() {
-            let text = caller(self.mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
+            let text = metrics_of(self.mesh, node);
             for (key, sent) in lock(&self.sent).iter() {
                 let (action, api, transport) = key;
                 let words = [
@@ -333,7 +338,7 @@ fn told(record: &AuditRecord) -> (String, String, String, String, String, String
 /// Returns the count of each refusal in the trail.
 fn recorded_refusals(mesh: &Mesh) -> BTreeMap<Refused, u64> {
     let mut seen: BTreeMap<Refused, u64> = BTreeMap::new();
-    let client = crate::support::world::client(mesh, "observe");
+    let client = client(mesh, "observe");
     let mut cursor = String::new();
     loop {
         let request = proto::v1::ListAuditRecordsRequest {

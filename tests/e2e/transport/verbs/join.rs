@@ -1,12 +1,12 @@
 //! Rows for joining and leaving.
 
+use harness::api::records::unique;
 use serde_json::json;
 
 use super::{
     environment::{Ask, World},
     rows::{OUTDATED, Row, Rule, command, outdated},
 };
-use crate::support::world::unique;
 
 const SERVICE: &str = "verbs-service";
 /// The name under which every `LeavePeer` case joins.

@@ -3,17 +3,17 @@
 //! Each of two namespaces has all its shards on one of its two peers. The peers of `stalls` send heartbeats and never
 //! acknowledge, so its plans stay executing. Those of `settles` send none, so its plan completes at once.
 
-use harness::{Mesh, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{heartbeats::Alive, nodes::admin},
+    wait_until,
+};
 use serde_json::json;
 
 use super::{
     environment::{Ask, World},
     rows::{Case, Row, command, outdated, read},
     shards::{make, rejected},
-};
-use crate::support::{
-    peers::Alive,
-    world::{SOON, admin},
 };
 
 /// The peers and the completed plan that the rows need.

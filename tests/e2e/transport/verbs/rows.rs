@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
-use harness::wait_until;
+use harness::{
+    SOON,
+    api::{
+        records::{registration, unique},
+        wire::Wire,
+    },
+    wait_until,
+};
 use serde_json::json;
 
 use super::{
     environment::{Ask, World},
     join, plans, replication, shards,
 };
-use crate::support::world::{SOON, registration, unique};
 
 /// The handling of one case by a verb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -596,7 +602,7 @@ fn session(world: &World<'_>, target: &str) -> Ask {
         .ok();
     let cookie = begun.header("set-cookie").split(';').next().unwrap().to_owned();
     let knows = || {
-        let at = world.at(world.leader, crate::support::wire::Wire::H2);
+        let at = world.at(world.leader, Wire::H2);
         let at = at.with("cookie", &cookie).with("sec-fetch-site", "same-origin");
         at.get("/meshkit/session").is_ok()
     };

@@ -5,17 +5,16 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use harness::{Mesh, wait_until};
+use harness::{
+    Mesh, SOON,
+    api::{heartbeats::Alive, nodes::admin, records::unique, wire::Caller},
+    wait_until,
+};
 use serde_json::{Value, json};
 
 use super::{
     environment::{Ask, World},
     rows::{Noted, OUTDATED, Row, Rule, command, outdated, read},
-};
-use crate::support::{
-    peers::Alive,
-    wire::Caller,
-    world::{SOON, admin, unique},
 };
 
 /// Enough for each call to use its own shard.

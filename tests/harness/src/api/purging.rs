@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use harness::{Mesh, wait_until};
-
-use crate::{cluster::grow_and_shrink::Load, transport::http3::counted};
+use super::{load::Load, metrics::counted};
+use crate::{Mesh, wait_until};
 
 /// Time limit for writes to purge the logs.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);

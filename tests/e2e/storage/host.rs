@@ -1,13 +1,11 @@
 //! Runs runbooks that are meant for a node's machine. Replaces the installed paths and the service manager with the
 //! test's own.
 
-use std::{path::Path, process::Stdio};
-
-use harness::{Mesh, Output};
+use harness::{
+    Mesh, Output, SOON,
+    operator::{runbooks::commands_under, shell::sh},
+};
 use rustix::process::Signal;
-
-use super::world::SOON;
-use crate::docs::console_blocks::commands_under;
 
 /// A node's data directory in the runbooks.
 const DATA: &str = "/var/lib/meshkit/data";
@@ -59,24 +57,11 @@ fn service(mesh: &mut Mesh, node: u64, verb: &str) {
 fn typed(mesh: &Mesh, node: u64, command: &str) -> Output {
     let data = mesh.node(node).unwrap().data.clone();
     let line = command.replace(DATA, "$DATA").replace(HOME, "$HOME");
-    let programs = mesh.programs().path("mesh").parent().unwrap().to_owned();
-    let path = std::env::join_paths([programs.as_path(), Path::new("/usr/bin"), Path::new("/bin")]).unwrap();
-    let done = std::process::Command::new("sh")
-        .args(["-e", "-c", &line])
-        .env_clear()
-        .env("PATH", &path)
-        .env("DATA", &data)
-        .env("HOME", data.parent().unwrap())
-        .env("NO_COLOR", "1")
-        .env("MESH_CONTEXT", mesh.context("admin"))
-        .stdin(Stdio::null())
-        .current_dir(mesh.scratch())
-        .output()
-        .unwrap();
-    Output {
-        command: command.to_owned(),
-        stdout: String::from_utf8_lossy(&done.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&done.stderr).into_owned(),
-        code: done.status.code(),
-    }
+    let variables = [("DATA", data.as_path()), ("HOME", data.parent().unwrap())];
+    sh(
+        mesh,
+        mesh.scratch(),
+        &line,
+        &variables.map(|(name, path)| (name, path.to_str().unwrap())),
+    )
 }

@@ -1,4 +1,4 @@
-//! Credentials for peers, and background heartbeats that keep peers alive during a test.
+//! Background heartbeats that keep peers alive during a test.
 
 use std::{
     collections::BTreeMap,
@@ -10,30 +10,18 @@ use std::{
     time::Duration,
 };
 
-use harness::{Mesh, Programs, wait_until};
 use serde_json::json;
 
 use super::{
+    clients::tls,
+    credentials::own_shards_token,
+    nodes::admin,
     wire::{Caller, Tls, Wire},
-    world::{SOON, admin, dev_file, tls},
 };
+use crate::{Mesh, SOON, wait_until};
 
 /// Often enough for a busy machine: a peer is suspected after five seconds.
 const EVERY: Duration = Duration::from_millis(700);
-
-/// Returns a token with only `mesh.peer`, signed with the development mesh's key.
-pub fn token(mesh: &Mesh, peer: &str) -> String {
-    let key = dev_file(mesh, "jwt.key");
-    let out = dev_file(mesh, &format!("peer-{peer}.jwt"));
-    let (key, out_text) = (key.to_str().unwrap(), out.to_str().unwrap());
-    let id = &mesh.info().mesh;
-    let arguments = [
-        "certs", "token", "--key", key, "--mesh", id, "--peer", peer, "--out", out_text, "--force",
-    ];
-    let arguments = arguments.into_iter().chain(["--own-shards-only"]);
-    Programs::find().unwrap().node(arguments).ok().unwrap();
-    std::fs::read_to_string(out).unwrap().trim().to_owned()
-}
 
 /// Peers that send heartbeats, until this is dropped.
 pub struct Alive {
@@ -45,7 +33,10 @@ pub struct Alive {
 impl Alive {
     /// Starts heartbeats for registered peers, and waits until the mesh reports all of them alive.
     pub fn begin(mesh: &Mesh, ids: &[&str]) -> Self {
-        let tokens: BTreeMap<String, String> = ids.iter().map(|id| ((*id).to_owned(), token(mesh, id))).collect();
+        let tokens: BTreeMap<String, String> = ids
+            .iter()
+            .map(|id| ((*id).to_owned(), own_shards_token(mesh, id)))
+            .collect();
         let nodes = mesh
             .ids()
             .into_iter()

@@ -10,7 +10,6 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use harness::{Mesh, wait_until};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Body;
@@ -21,10 +20,11 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    views::{History, Record, RecordSet, Unit, WatchEvent},
+    clients::tls,
+    history::{History, Record, RecordSet, Unit, WatchEvent},
     wire::{Tls, runtime},
-    world::{SOON, tls},
 };
+use crate::{Mesh, SOON, wait_until};
 
 /// Time limit for a change to reach a watcher.
 const TOLD_WITHIN: Duration = Duration::from_secs(60);

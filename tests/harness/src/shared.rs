@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use harness::{Mesh, Options};
+use crate::{Mesh, Options};
 
 /// A mesh that is started by the first test that needs it and stopped after the last.
 pub struct Shared {
@@ -76,10 +76,11 @@ impl Shared {
 }
 
 /// Makes one `#[test]` of each named function, all on one mesh.
+#[macro_export]
 macro_rules! on_one_mesh {
     ($options:expr; $($(#[$attribute:meta])* $name:ident,)+) => {
-        static MESH: $crate::support::shared::Shared =
-            $crate::support::shared::Shared::new([$(stringify!($name)),+].len(), $options);
+        static MESH: $crate::shared::Shared =
+            $crate::shared::Shared::new([$(stringify!($name)),+].len(), $options);
 
         /// The tests, on one mesh.
         mod on_one_mesh {
@@ -93,5 +94,3 @@ macro_rules! on_one_mesh {
         }
     };
 }
-
-pub(crate) use on_one_mesh;

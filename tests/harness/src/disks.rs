@@ -1,0 +1,85 @@
+//! Small disks that a test can fill.
+
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use crate::{Options, SOON, wait_until};
+
+/// One mebibyte.
+pub const MIB: u64 = 1 << 20;
+/// A soft limit that suits a disk of a few hundred MiB.
+pub const SOFT: u64 = 64 * MIB;
+/// The hard limit that goes with [`SOFT`].
+pub const HARD: u64 = 16 * MIB;
+
+/// Returns options with low disk limits and short check intervals.
+pub fn low_disk_limits(more: &[(&str, u64)]) -> Options {
+    let marks = [
+        ("STORAGE__DISK_SOFT_BYTES", SOFT),
+        ("STORAGE__DISK_SOFT_PERCENT", 0),
+        ("STORAGE__DISK_HARD_BYTES", HARD),
+        ("STORAGE__DISK_CHECK_INTERVAL_MS", 100),
+        ("RAFT__CHECKUP_INTERVAL_MS", 300),
+    ];
+    let all = marks.iter().chain(more);
+    Options {
+        environment: all
+            .map(|(name, value)| (format!("MESHKIT_{name}"), value.to_string()))
+            .collect(),
+        ..Options::default()
+    }
+}
+
+/// Reruns a test alone in a mount namespace, with a small tmpfs for its temporary files. Returns true in the inner run.
+pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
+    const INSIDE: &str = "MESHKIT_TEST_SMALL_DISK";
+    if std::env::var_os(INSIDE).is_some() {
+        return true;
+    }
+    let mount = tempfile::tempdir().unwrap();
+    let at = mount.path();
+    let script = "mount -t tmpfs -o \"size=$1\" tmpfs \"$2\" || exit 99; shift 2; exec \"$@\"";
+    let run = |command: &[&OsStr]| {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["-m", "--propagation", "private", "sh", "-c", script, "sh"]);
+        unshare.arg(bytes.to_string()).arg(at).args(command);
+        unshare.env(INSIDE, at).env("TMPDIR", at).output()
+    };
+    let possible = run(&[OsStr::new("true")]);
+    if !possible.as_ref().is_ok_and(|done| done.status.success()) {
+        eprintln!("SKIPPED {test}: no file system can be mounted here, which takes root: {possible:?}");
+        return false;
+    }
+    let this = std::env::current_exe().unwrap();
+    let done = run(&[
+        this.as_os_str(),
+        OsStr::new("--exact"),
+        OsStr::new(test),
+        OsStr::new("--nocapture"),
+    ])
+    .unwrap();
+    let said = format!(
+        "{}{}",
+        String::from_utf8_lossy(&done.stdout),
+        String::from_utf8_lossy(&done.stderr)
+    );
+    assert!(done.status.success() && said.contains("1 passed"), "{said}");
+    false
+}
+
+/// Fills a disk until only `leave` bytes are free.
+pub fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
+    let file = directory.join(name);
+    // A node may write between the measurement and the allocation.
+    let filled = wait_until(SOON, "the disk to be filled", || {
+        let found = rustix::fs::statvfs(directory).unwrap();
+        let length = (found.f_bavail * found.f_frsize - leave).to_string();
+        let status = Command::new("fallocate").args(["-l", &length]).arg(&file).status();
+        status.unwrap().success()
+    });
+    filled.unwrap();
+    file
+}
