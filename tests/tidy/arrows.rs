@@ -29,10 +29,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tests/e2e", &["tests/harness"]),
     ("tests/tidy", &[]),
     ("cli", &["api/client"]),
-    (
-        "chaos",
-        &["node", "raft", "statemachine", "api/client", "tests/harness"],
-    ),
+    ("fleet", &["node", "api/client"]),
+    ("chaos", &["fleet", "raft", "statemachine", "tests/harness"]),
     // Any crate may use it, but only in tests.
     ("chaos/fuzz", &[]),
     ("jepsen-style-tests", &["api/client", "tests/harness"]),

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api_client::methods;
+use fleet::{load::Traffic, peer::SimulatedPeer};
 use proto::v1;
 use statemachine::{FEATURE_LEVEL, record::Health};
 
@@ -12,10 +13,7 @@ use super::{
     workload::{NAMESPACE, PROBE_PEER, SHARDS, peer_in, writer_in},
     world::{PHASE_TIMEOUT, World},
 };
-use crate::{
-    fleet::{load::Traffic, peer::SimulatedPeer},
-    network::peer_uri,
-};
+use crate::network::peer_uri;
 
 /// The time between two checks of the shards that peers serve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -12,15 +12,13 @@ use std::{
 };
 
 use api_client::{CallOptions, Client, Endpoint, Meta, methods, peer::ShardKey};
+use fleet::{ownership::OwnershipChecker, peer::SimulatedPeer};
 use parking_lot::Mutex;
 use proto::v1;
 use tokio::time::sleep;
 
 use super::layout::Region;
-use crate::{
-    clock,
-    fleet::{ownership::OwnershipChecker, peer::SimulatedPeer},
-};
+use crate::clock;
 
 pub(super) const NAMESPACE: &str = "demo";
 pub(super) const SHARDS: u32 = 6;

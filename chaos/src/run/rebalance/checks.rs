@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use fleet::ownership::Observations;
 use statemachine::{
     PeerId, PlanId,
     record::{MoveFailure, MoveState, Plan, PlanState, PlannedMove, Record, Shard, ShardId, SkipReason},
 };
 
 use super::Step;
-use crate::{fleet::ownership::Observations, invariants::Findings};
+use crate::invariants::Findings;
 
 /// A running plan has to make its next step within this time after a fault.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Simulates a fleet of data-plane peers: see [`meshkit_chaos::fleet`].
+//! Simulates a fleet of data-plane peers: see [`meshkit_fleet`].
 
 use std::{
     io::{self, Write as _},
@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Parser as _;
-use meshkit_chaos::fleet::{options::Options, play, report::Report, setup::Failure};
+use meshkit_fleet::{options::Options, play, report::Report, setup::Failure};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
