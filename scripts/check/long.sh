@@ -21,6 +21,9 @@ choose_seed() {
     echo "repeat: MESHKIT_LONG_SEED=$seed MESHKIT_LONG_SIZE=$size ./check $step"
 }
 
+# The simulation's planted bugs, and its other fixed seeds.
+step_plants() { cargo_test --test simulation long::; }
+
 # The property tests, with other cases.
 step_properties() {
     choose_seed
@@ -51,7 +54,7 @@ step_registers() {
 # Sends generated requests to the REST API.
 step_contract() {
     choose_seed
-    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$((size * 3)) cargo_test --test e2e contract::
+    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$((size * 3)) cargo_test --test e2e docs::openapi::
 }
 
 # Updates the manifests' pods under Kubernetes' real controllers.

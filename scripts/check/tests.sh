@@ -15,7 +15,7 @@ step_compile() {
 step_tidy() { cargo_test --test tidy; }
 step_test() { cargo_test --lib --bins --test it; }
 step_doctests() { cargo_test --doc; }
-step_simulation() { cargo_test --test simulation; }
+step_simulation() { cargo_test --test simulation -- --skip long::; }
 
 # Tests that start programs mostly wait, so they run on more threads than there are cores.
 step_e2e() { cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((4 * $(nproc)))}"; }

@@ -1,7 +1,7 @@
 //! Simulation tests. Each simulation runs in its own process.
 
 mod fitness;
-mod plants;
+mod long;
 mod rebalance;
 mod regions;
 mod replay;
