@@ -32,6 +32,7 @@ pub mod node;
 pub mod orders;
 pub mod plant;
 pub mod port;
+pub mod random;
 pub mod regions;
 pub mod report;
 pub mod restored;

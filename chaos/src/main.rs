@@ -159,7 +159,7 @@ fn start_log(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
 fn run_seed(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
     start_log(log)?;
     let result = run::run(options)?;
-    report::write(&mut io::stdout().lock(), &result, trace)?;
+    result.write(&mut io::stdout().lock(), trace)?;
     Ok(exit_code(result.passed(), &result.coverage.gaps))
 }
 

@@ -39,7 +39,7 @@ use crate::{
     orders::{self, Orders},
     plant::Plant,
     port,
-    schedule::rng,
+    random::rng,
     signer::SimKeys,
     topology::Topology,
     workload::CLIENTS,

@@ -18,8 +18,8 @@ use tokio::{
 };
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::workload::VALUE;
-
+/// The label that holds a register's value.
+pub const VALUE: &str = "value";
 /// Maximum size of a frame.
 const FRAME_BYTES_MAX: usize = 1 << 20;
 

@@ -4,6 +4,7 @@ mod changes;
 mod faults;
 pub mod rebalance;
 mod rebuild;
+mod report;
 mod world;
 
 use std::{error::Error, sync::atomic::Ordering, time::Duration};

@@ -2,10 +2,10 @@
 
 use std::{fmt, time::Duration};
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
+use rand::{Rng, rngs::StdRng, seq::SliceRandom};
 use statemachine::NodeId;
 
-use crate::{invariants::write_timeout, topology::Topology};
+use crate::{invariants::write_timeout, random::rng, topology::Topology};
 
 /// The node that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,12 +215,6 @@ pub struct Schedule {
     pub faults: Vec<Fault>,
     /// The quiet period after the last fault.
     pub quiet_period: Duration,
-}
-
-/// Returns a separate random stream for one purpose, so that purposes do not affect each other.
-#[must_use]
-pub fn rng(seed: u64, purpose: u64) -> StdRng {
-    StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ purpose)
 }
 
 impl Schedule {

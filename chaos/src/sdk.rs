@@ -17,9 +17,8 @@ use crate::{
     clock::SimClock,
     history::{Call, Outcome},
     network::{API_PORT, CLUSTER, host, node_of},
-    port::PeerSnapshot,
+    port::{PeerSnapshot, VALUE},
     session::CallResult,
-    workload::VALUE,
 };
 
 /// Timeout for a command, over all its attempts.

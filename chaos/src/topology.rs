@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use rand::{Rng, rngs::StdRng};
 use statemachine::NodeId;
 
-use crate::schedule::rng;
+use crate::random::rng;
 
 /// The longest latency between near nodes, each way, in ms.
 const NEAR_MS: RangeInclusive<u64> = 2..=20;

@@ -25,7 +25,8 @@ use crate::{
     clock,
     history::{Call, History, Outcome},
     network::CLUSTER,
-    schedule::rng,
+    port::VALUE,
+    random::rng,
     sdk,
     session::Session,
     topology::Topology,
@@ -35,8 +36,6 @@ use crate::{
 pub const CLIENTS: u64 = 4;
 /// The peers that all clients write and read.
 pub const REGISTERS: [&str; 5] = ["r0", "r1", "r2", "r3", "r4"];
-/// The label that holds a register's value.
-pub const VALUE: &str = "value";
 /// Maximum number of peers that one client owns at a time.
 const OWN_MAX: usize = 4;
 

@@ -13,10 +13,9 @@ use crate::{
     evidence::{Evidence, Node, RebuildResult},
     history::{Call, LeaderChange, NodeStop, Operation, Outcome, Publication},
     majority::Interval,
-    port::PeerSnapshot,
+    port::{PeerSnapshot, VALUE},
     restored::{BackupSummary, RestoreResult},
     single::RecoveryResult,
-    workload::VALUE,
 };
 
 struct HistoryBuilder {

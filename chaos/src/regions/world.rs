@@ -17,7 +17,7 @@ use super::{
     process::{DriftingClock, Pause, Process},
     workload::Workload,
 };
-use crate::{clock, history::History, schedule::rng, sdk};
+use crate::{clock, history::History, random::rng, sdk};
 
 /// The simulated time of one step. Data that is sent in a step arrives in the next at the earliest.
 const TICK: Duration = Duration::from_millis(5);

@@ -14,7 +14,7 @@ use meshkit_chaos::{
     history::{Call, History, Outcome},
     network::{Links, host},
     node::Machine,
-    schedule::rng,
+    random::rng,
     sdk::Session,
     topology::Topology,
 };

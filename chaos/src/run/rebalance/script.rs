@@ -29,7 +29,7 @@ use crate::{
     invariants::Findings,
     network::{API_PORT, peer_id, peer_port},
     node::Machine,
-    schedule::rng,
+    random::rng,
     sdk,
 };
 
