@@ -29,18 +29,9 @@ fn dependencies_point_one_way() {
 }
 
 #[test]
-fn raft_has_no_import_circle() {
-    none(&circles::complaints(&Tree::load().sources(), "raft/src"));
-}
-
-#[test]
-fn api_server_has_no_import_circle() {
-    none(&circles::complaints(&Tree::load().sources(), "api/server/src"));
-}
-
-#[test]
-fn replication_has_no_import_circle() {
-    none(&circles::complaints(&Tree::load().sources(), "replication/src"));
+fn no_crate_has_an_import_circle() {
+    let tree = Tree::load();
+    none(&circles::complaints(&tree.sources(), &tree.manifests()));
 }
 
 #[test]
