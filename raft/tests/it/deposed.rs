@@ -7,13 +7,14 @@ use futures::future::join3;
 use meshkit_raft::testing::{Network, config, endpoint};
 use meshkit_raft::{Config, Consistency, Error, Handle, Member, ReadMode, Threads};
 use statemachine::NodeId;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::world::{World, init, register, soon, until};
 
 /// Starts three nodes whose delayed appends do not time out. Returns the leader and the followers' ids.
 async fn start(reads: ReadMode) -> (World, Handle, Vec<u64>) {
     let mut config = Config { reads, ..config() };
+    config.threads = Threads::Inline;
     config.net.request_timeout = Duration::from_secs(60);
     let world = World::start_on(Network::with_wires(), 3, config).await;
     world.agree().await;
@@ -23,7 +24,7 @@ async fn start(reads: ReadMode) -> (World, Handle, Vec<u64>) {
 }
 
 /// Peers' leases and the mesh lease depend on this confirmation.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn late_acknowledgements_confirm_neither_leadership_nor_a_lease() {
     let (world, leader, followers) = start(ReadMode::Lease).await;
     let (old, before) = (leader.node().0, leader.status().last_log_index);
@@ -32,10 +33,14 @@ async fn late_acknowledgements_confirm_neither_leadership_nor_a_lease() {
     let write = tokio::spawn(async move { writer.propose(register(1), soon()).await });
     let has_entry = |node| world.nodes[node].status().last_log_index > before;
     until("the followers to have the entry", || followers.iter().all(has_entry)).await;
+    // Heartbeats reach the followers too, and their acknowledgements are held as well.
+    sleep(config().heartbeat_interval * 4).await;
     followers.iter().for_each(|node| world.network.block(old, *node));
     // The followers could now elect a leader. Its messages would depose the old one, which has to notice by itself.
     world.network.partition(followers[0], followers[1]);
-    until("the lease to end", || !leader.status().quorum.ok).await;
+    // A held acknowledgement rightly grants a lease from its message's send time, so that lease must end too.
+    sleep(config().election_timeout_max + Duration::from_millis(1)).await;
+    assert!(!leader.status().quorum.ok);
 
     let deadline = Instant::now() + Duration::from_secs(2);
     let deliver = async {
@@ -52,7 +57,7 @@ async fn late_acknowledgements_confirm_neither_leadership_nor_a_lease() {
     assert!(leader.status().is_leader());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn write_that_a_new_leader_discarded_is_reported_as_not_applied() {
     let (world, leader, followers) = start(ReadMode::ReadIndex).await;
     let old = leader.node().0;
