@@ -17,7 +17,7 @@ use harness::{
 /// Commands that build or test the tree, and so cannot run inside a test.
 const LEFT_TO_CHECK: [&str; 5] = ["./demo", "./check", "scripts/setup.sh", "cargo ", "export "];
 /// Runbooks that change the mesh permanently or need several people. Each has its own test in the folder of its subject.
-const PLAYED_ELSEWHERE: [&str; 17] = [
+const PLAYED_ELSEWHERE: [&str; 16] = [
     "add-a-region.md",
     "approve-a-change.md",
     "back-up-and-restore.md",
@@ -34,7 +34,6 @@ const PLAYED_ELSEWHERE: [&str; 17] = [
     "replace-a-node.md",
     "rotate-certificates-and-keys.md",
     "split-histories.md",
-    "upgrade-a-cluster.md",
 ];
 /// Runbooks that need an existing namespace.
 const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "move-shards.md", "stuck-move.md"];

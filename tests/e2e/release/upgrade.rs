@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 
 use super::{LATEST, includes};
 
-const RUNBOOK: &str = "upgrade-a-cluster.md";
+const RUNBOOK: &str = "../upgrade.md";
 /// The version of the latest release, and the highest feature level that it supports.
 const OLD: &str = LATEST.version;
 const OLD_LEVEL: u32 = LATEST.level;
