@@ -4,8 +4,8 @@
 #
 #   scripts/namespaces.sh      exits with 1 and the reason if they cannot be created; leaves nothing behind
 #
-# ./check runs it before the tests. If it fails, ./check puts the reason in MESHKIT_NAMESPACES_MISSING, and skips and
-# lists the tests that need namespaces. Without that variable, these tests fail.
+# ./check runs it before the tests. If it fails, ./check adds `namespaces` to MESHKIT_MISSING, and reports the tests
+# that need them as skipped.
 set -euo pipefail
 
 missing() {
