@@ -102,8 +102,8 @@ pub enum Command {
     Version(version::Args),
 }
 
-/// Runs one command.
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Failure> {
+/// Runs one command. `tree` builds the whole command tree, which completions describe.
+pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Command) -> Result<(), Failure> {
     match command {
         Command::Peers(verb) => peers::run(app, verb).await,
         Command::Presence(verb) => presence::run(app, verb).await,
@@ -127,7 +127,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Failure> {
         Command::Debug(verb) => debug::run(app, verb).await,
         Command::Support(verb) => support::run(app, verb).await,
         Command::Context(verb) => context::run(app, &verb),
-        Command::Completions(args) => completions::run(app, &args),
+        Command::Completions(args) => completions::run(app, &args, tree()),
         Command::Version(args) => version::run(app, &args),
     }
 }

@@ -31,6 +31,7 @@ mod destination;
 mod document;
 mod failure;
 mod filters;
+mod hand_over;
 mod history_loss;
 mod labels;
 mod listing;
@@ -58,6 +59,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 
 pub use args::Cli;
 pub use failure::Failure;
+use output::errors;
 pub use streams::Streams;
 
 /// Number of yields to the connection tasks before exit: one to close, one to send the close, and some spare.
@@ -72,7 +74,7 @@ pub fn main() -> u8 {
         Ok(runtime) => runtime,
         Err(error) => {
             let mut streams = Streams::from_process();
-            return failure::report(&mut streams, &Failure::from(error), false);
+            return errors::report(&mut streams, &Failure::from(error), false);
         }
     };
     let exit = runtime.block_on(async {
@@ -91,7 +93,7 @@ pub fn main() -> u8 {
 
 /// Runs `mesh` with these arguments (the program's name first), environment and streams. Returns the exit code.
 pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &mut Streams) -> u8 {
-    let json = failure::wants_json(&arguments, &environment);
+    let json = errors::wants_json(&arguments, &environment);
     let mut name = String::new();
     let parsed = command().try_get_matches_from(arguments).and_then(|matches| {
         name = command_name(&matches);
@@ -99,20 +101,20 @@ pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &m
     });
     let cli = match parsed {
         Ok(cli) => cli,
-        Err(error) => return failure::report_usage(streams, &error, json),
+        Err(error) => return errors::report_usage(streams, &error, json),
     };
     // If an argument `-` was given, standard input is no longer the terminal and cannot answer a prompt.
     streams.can_prompt &= std::io::stdin().is_terminal();
     let collector = match environment.read(traces::ENDPOINT) {
         Ok(collector) => collector,
-        Err(error) => return failure::report(streams, &Failure::Problem(error), json),
+        Err(error) => return errors::report(streams, &Failure::Problem(error), json),
     };
     let trace = match collector.map(|at| traces::Trace::begin(at, name)) {
         None => None,
         Some(Ok(trace)) => Some(trace),
         Some(Err(why)) => {
             let error = api_client::Error::invalid(why, "name a collector, such as http://127.0.0.1:4317");
-            return failure::report(streams, &Failure::Problem(error), json);
+            return errors::report(streams, &Failure::Problem(error), json);
         }
     };
     let traceparent = trace.as_ref().map(traces::Trace::traceparent);
@@ -129,7 +131,7 @@ pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &m
 async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, traceparent: Option<String>) -> u8 {
     let format = match args::format(&cli.global, &environment) {
         Ok(format) => format,
-        Err(error) => return failure::report(streams, &Failure::Problem(error), false),
+        Err(error) => return errors::report(streams, &Failure::Problem(error), false),
     };
     let json = format.value.is_json();
     let consistency = cli.global.consistency;
@@ -144,7 +146,7 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
         // kills the process.
         biased;
         _ = tokio::signal::ctrl_c() => Err(Failure::interrupted(&detach)),
-        result = commands::run(&mut app, cli.command) => result,
+        result = commands::run(&mut app, cli.command, command) => result,
         () = reader_gone => Err(Failure::Output(std::io::ErrorKind::BrokenPipe.into())),
     };
     let result = match result {
@@ -180,7 +182,7 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
                 // The terminal has echoed `^C`, so start a new line.
                 streams.eprint("");
             }
-            failure::report(streams, &failure, json)
+            errors::report(streams, &failure, json)
         }
     }
 }

@@ -10,11 +10,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{
-        Format, Show,
-        diff::{self, Difference},
-        enum_label, peers, sanitize,
-    },
+    output::{Format, Show, diff, enum_label, peers, record::MutableRecord, sanitize},
     preview,
 };
 
@@ -70,30 +66,6 @@ impl fmt::Display for ResultVerb<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Self::Changed(words) | Self::Removed(words)) = self;
         f.write_str(words)
-    }
-}
-
-/// A record that commands change.
-pub trait MutableRecord: Show + Sized {
-    /// Returns the record's status as one word, such as "active". Empty if it has none.
-    fn standing(&self) -> String;
-    fn version(&self) -> u64;
-    fn changed_revision(&self) -> u64;
-    /// Returns the differences between two states of the record.
-    fn differences(before: Option<&Self>, after: Option<&Self>) -> Result<Vec<Difference>, Failure> {
-        diff::between(before, after)
-    }
-}
-
-impl MutableRecord for Peer {
-    fn standing(&self) -> String {
-        enum_label(self.status().as_str_name())
-    }
-    fn version(&self) -> u64 {
-        self.version
-    }
-    fn changed_revision(&self) -> u64 {
-        self.changed_revision
     }
 }
 

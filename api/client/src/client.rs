@@ -15,6 +15,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
     Answer, Consistency, Context, Downgrade, Endpoint, Entropy, Error, Meta, Method, Result, Transport,
+    context::DEFAULT_TIMEOUT,
     credentials::{Credentials, Header, bearer},
     error::Attempt,
     methods::{self, ErasedRequest, Rpc, TypedRequest},
@@ -105,7 +106,7 @@ impl Client {
     /// The maximum time for which a mutation is retried. It is below the 60 s for which a node remembers a ULID key.
     pub const MUTATION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
     /// The default timeout of a call.
-    pub const TIMEOUT: Duration = Duration::from_secs(10);
+    pub const TIMEOUT: Duration = DEFAULT_TIMEOUT;
     /// The server's maximum wait for one long poll.
     pub const LONG_POLL_MAX: Duration = Duration::from_secs(60);
 
@@ -274,6 +275,8 @@ impl Client {
         self.call::<methods::GetOperation>(request, options).await
     }
 }
+
+methods::typed_calls!(Client);
 
 impl Shared {
     /// Returns `unavailable` for a call that reached no endpoint.

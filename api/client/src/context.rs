@@ -16,11 +16,14 @@ use std::{
 use proto::names;
 use secrecy::{ExposeSecret as _, SecretString};
 
-use crate::{Client, Endpoint, Error, Result, duration};
+use crate::{Endpoint, Error, Result, duration};
 
 mod file;
 mod paths;
 mod resolve;
+
+/// The timeout of a call, unless the context or the caller sets one.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum size of a context's files. PEM bundles and tokens stay far below it.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -364,5 +367,5 @@ fn parse_timeout(text: &str, origin: &Origin) -> Result<Duration> {
 }
 
 fn default_timeout() -> Sourced<Duration> {
-    Sourced::default(Client::TIMEOUT)
+    Sourced::default(DEFAULT_TIMEOUT)
 }

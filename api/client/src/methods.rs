@@ -1,9 +1,7 @@
-//! The RPCs of the contract, as types: one marker per method, and one typed call on [`Client`] for each.
+//! The RPCs of the contract, as types: one marker per method, and one typed call on [`Client`](crate::Client) for each.
 
 use bytes::Bytes;
 use proto::{codec::Wire, v1};
-
-use crate::{Answer, CallOptions, Client, Result};
 
 /// One RPC of the contract.
 pub trait Method: 'static {
@@ -122,14 +120,20 @@ macro_rules! methods {
             methods!(@impl $kind $request);
         )*
 
-        impl Client {
-            $(
-                $(#[$doc])*
-                pub async fn $call(&self, request: v1::$request) -> Result<Answer<v1::$response>> {
-                    self.call::<$marker>(request, CallOptions::default()).await
+        /// Gives the client one typed call per method. The client invokes it, so that this module does not import it.
+        macro_rules! typed_calls {
+            ($client:ty) => {
+                impl $client {
+                    $(
+                        $(#[$doc])*
+                        pub async fn $call(&self, request: proto::v1::$request) -> Result<Answer<proto::v1::$response>> {
+                            self.call::<$crate::methods::$marker>(request, CallOptions::default()).await
+                        }
+                    )*
                 }
-            )*
+            };
         }
+        pub(crate) use typed_calls;
 
         #[cfg(test)]
         pub(crate) const ALL: &[(&str, bool)] = &[$(($marker::PATH, $marker::MUTATION)),*];
@@ -196,7 +200,7 @@ methods! {
     record undrain_peer = UndrainPeer("PeerService", "UndrainPeer"): UndrainPeerRequest -> Peer;
     /// Lists operations, newest first, all pages at one revision.
     read list_operations = ListOperations("OperationService", "ListOperations"): ListOperationsRequest -> ListOperationsResponse;
-    /// Returns one operation. For a long poll, use [`Client::wait_operation`].
+    /// Returns one operation. For a long poll, use [`Client::wait_operation`](crate::Client::wait_operation).
     read get_operation = GetOperation("OperationService", "GetOperation"): GetOperationRequest -> Operation;
     /// Cancels a running operation and undoes its changes.
     record cancel_operation = CancelOperation("OperationService", "CancelOperation"): CancelOperationRequest -> Operation;
@@ -258,11 +262,14 @@ methods! {
     record import_tail = ImportTail("ReplicationService", "ImportTail"): ImportTailRequest -> ImportTailResponse;
     /// Replaces the state of a cluster that is not active with a new copy of the active one's.
     record reseed = Reseed("ReplicationService", "Reseed"): ReseedRequest -> ReplicationStatus, in cluster_to_reseed;
-    /// Lists a cluster's own trail, oldest first. Choose the cluster with [`Client::in_cluster`].
+    /// Lists a cluster's own trail, oldest first.
+    /// Choose the cluster with [`Client::in_cluster`](crate::Client::in_cluster).
     read list_cluster_trail = ListClusterTrail("ReplicationService", "ListClusterTrail"): ListClusterTrailRequest -> ListClusterTrailResponse;
-    /// Returns the hand-over that a cluster has committed. Choose the cluster with [`Client::in_cluster`].
+    /// Returns the hand-over that a cluster has committed.
+    /// Choose the cluster with [`Client::in_cluster`](crate::Client::in_cluster).
     read get_hand_over = GetHandOver("ReplicationService", "GetHandOver"): GetHandOverRequest -> HandOver;
-    /// Applies a hand-over on the cluster that takes over. Choose the cluster with [`Client::in_cluster`].
+    /// Applies a hand-over on the cluster that takes over.
+    /// Choose the cluster with [`Client::in_cluster`](crate::Client::in_cluster).
     record deliver_hand_over = DeliverHandOver("ReplicationService", "DeliverHandOver"): DeliverHandOverRequest -> ReplicationStatus;
     /// Lists namespaces in order of id, all pages at one revision.
     read list_namespaces = ListNamespaces("NamespaceService", "ListNamespaces"): ListNamespacesRequest -> ListNamespacesResponse;
@@ -370,7 +377,7 @@ fn cluster_to_reseed(request: &v1::ReseedRequest) -> Option<&str> {
     Some(&request.id)
 }
 
-/// Streams a backup of the whole mesh: see [`Client::save_backup`].
+/// Streams a backup of the whole mesh: see [`Client::save_backup`](crate::Client::save_backup).
 #[derive(Debug, Clone, Copy)]
 pub struct SaveBackup;
 

@@ -1,7 +1,6 @@
 //! Adapts a quinn connection to the `h3` traits.
 
 use std::{
-    collections::HashMap,
     future::Future,
     pin::Pin,
     sync::Arc,
@@ -17,67 +16,12 @@ use h3::{
     error::Code,
     quic::{self, ConnectionErrorIncoming, StreamErrorIncoming, StreamId},
 };
-use parking_lot::Mutex;
 
 use crate::{
     error::{connection_lost, stream_lost, varint},
     frames::{FrameBudget, Frames},
-    stream::{BidiStream, RecvStream, SendStream},
+    stream::{BidiStream, RecvStream, SendStream, Side, Stops},
 };
-
-/// The local end of a connection. Determines the error codes sent for dropped streams.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
-    /// Sends requests.
-    Client,
-    /// Sends responses.
-    Server,
-}
-
-impl Side {
-    /// Returns the code for resetting an unfinished send stream.
-    pub(crate) const fn reset_code(self) -> Code {
-        match self {
-            Self::Client => Code::H3_REQUEST_CANCELLED,
-            Self::Server => Code::H3_INTERNAL_ERROR,
-        }
-    }
-
-    /// Returns the code for stopping a partly read stream. A response may be complete without the request's body (RFC
-    /// 9114 §4.1).
-    pub(crate) const fn stop_code(self) -> Code {
-        match self {
-            Self::Client => Code::H3_REQUEST_CANCELLED,
-            Self::Server => Code::H3_NO_ERROR,
-        }
-    }
-}
-
-/// Resolves when the peer stops a stream, has received all of it, or disconnects.
-pub type Stopped = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// Cancellation signals of the streams that the peer opened. A handler uses them to detect that its response is no
-/// longer wanted.
-#[derive(Clone)]
-pub struct Stops(Arc<StopsInner>);
-
-#[derive(Default)]
-pub(crate) struct StopsInner(Mutex<HashMap<StreamId, Stopped>>);
-
-impl Stops {
-    /// Takes a stream's cancellation signal. Returns it only once per stream.
-    #[must_use]
-    pub fn take(&self, stream: StreamId) -> Option<Stopped> {
-        self.0.0.lock().remove(&stream)
-    }
-}
-
-impl StopsInner {
-    pub(crate) fn forget(&self, stream: StreamId) {
-        let stopped = self.0.lock().remove(&stream);
-        drop(stopped);
-    }
-}
 
 type Pair = (quinn::SendStream, quinn::RecvStream);
 type Opening<T> = Pin<Box<dyn Future<Output = Result<T, quinn::ConnectionError>> + Send + Sync>>;

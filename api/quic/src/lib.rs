@@ -25,12 +25,12 @@ mod stream;
 
 pub use body::Body;
 pub use client::Client;
-pub use connection::{Connection, Opener, Side, Stopped, Stops};
+pub use connection::{Connection, Opener};
 pub use dial::{ClientConnection, CloseReason, DialError, Dialled, dial};
 pub use error::Error;
 pub use resolver::{LookupError, Resolver};
 pub use server::Requests;
-pub use stream::{BidiStream, RecvStream, SendStream};
+pub use stream::{BidiStream, RecvStream, SendStream, Side, Stopped, Stops};
 
 pub use h3;
 pub use quinn;

@@ -5,7 +5,6 @@ mod demote;
 mod failback;
 mod failover;
 mod get;
-pub(super) mod hand_over;
 mod list;
 mod promote;
 

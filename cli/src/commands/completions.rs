@@ -11,8 +11,8 @@ pub struct Args {
     shell: Shell,
 }
 
-pub fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
+pub fn run(app: &mut App<'_>, args: &Args, mut tree: clap::Command) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut crate::command(), "mesh", &mut script);
+    clap_complete::generate(args.shell, &mut tree, "mesh", &mut script);
     Ok(app.print(&String::from_utf8_lossy(&script))?)
 }

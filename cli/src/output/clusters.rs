@@ -3,11 +3,12 @@
 use proto::v1::{Cluster, cluster};
 
 use super::{
-    DisplayOptions, Show, enum_label, format_pairs, join_quoted, style,
+    DisplayOptions, Show, enum_label, format_pairs, join_quoted,
+    record::MutableRecord,
+    style,
     table::Text,
     time::{relative, rfc3339},
 };
-use crate::mutation::MutableRecord;
 
 fn state(state: cluster::State) -> Text {
     let text = Text::from(enum_label(state.as_str_name()));

@@ -7,11 +7,13 @@ use proto::v1::{Config, ConfigVersion, Setting, setting::Source};
 use super::{
     DisplayOptions, Show,
     diff::Difference,
-    enum_label, sanitize, style,
+    enum_label,
+    record::MutableRecord,
+    sanitize, style,
     table::Text,
     time::{relative, rfc3339},
 };
-use crate::{failure::Failure, mutation::MutableRecord};
+use crate::failure::Failure;
 
 /// The unit of a setting whose value is its text.
 const ADDRESS: &str = "address";

@@ -8,12 +8,21 @@ use super::{
     DisplayOptions, format_count, style,
     table::{self, Text},
 };
-use crate::{peers::PeerSummary, weights::Weights};
+use crate::weights::Weights;
 
 /// Width of the longest bar, in columns.
 const BAR_WIDTH: u64 = 32;
 /// With more peers than this, only those with the most and the fewest shards are shown.
 const PEERS_MAX: usize = 40;
+
+/// The weights of all peers, and the set of silent peers.
+#[derive(Debug, Default)]
+pub struct PeerSummary {
+    /// The peers' weights. They are equal if unknown.
+    pub weights: Weights,
+    /// The ids of the silent peers, or `None` if unknown.
+    pub silent: Option<BTreeSet<String>>,
+}
 /// Number of peers shown at each end.
 const PEERS_PER_END: usize = 15;
 

@@ -5,11 +5,12 @@ use std::time::Duration;
 use proto::v1::{Namespace, namespace};
 
 use super::{
-    DisplayOptions, Show, enum_label, percent, style,
+    DisplayOptions, Show, enum_label, percent,
+    record::MutableRecord,
+    style,
     table::Text,
     time::{relative, rfc3339},
 };
-use crate::mutation::MutableRecord;
 
 /// The phase as tables show it.
 pub fn phase(phase: namespace::Phase) -> Text {

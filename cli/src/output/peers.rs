@@ -3,7 +3,9 @@
 use proto::v1::{Peer, peer};
 
 use super::{
-    DisplayOptions, Show, enum_label, format_pairs, style,
+    DisplayOptions, Show, enum_label, format_pairs,
+    record::MutableRecord,
+    style,
     table::Text,
     time::{relative, rfc3339},
 };
@@ -28,6 +30,18 @@ pub fn health(health: peer::Health) -> Text {
         peer::Health::Suspect => text.styled(style::YELLOW),
         peer::Health::Dead => text.styled(style::RED),
         peer::Health::Unknown | peer::Health::Unspecified => text,
+    }
+}
+
+impl MutableRecord for Peer {
+    fn standing(&self) -> String {
+        enum_label(self.status().as_str_name())
+    }
+    fn version(&self) -> u64 {
+        self.version
+    }
+    fn changed_revision(&self) -> u64 {
+        self.changed_revision
     }
 }
 

@@ -3,11 +3,12 @@
 use proto::v1::{FencingToken, Shard, ShardChange, list_shard_history_response::Entry, shard};
 
 use super::{
-    DisplayOptions, Show, enum_label, style,
+    DisplayOptions, Show, enum_label,
+    record::MutableRecord,
+    style,
     table::Text,
     time::{relative, rfc3339},
 };
-use crate::mutation::MutableRecord;
 
 /// `orders/12`
 pub fn id(shard: &Shard) -> String {

@@ -1,6 +1,9 @@
 //! `NamespaceService`
 
-use proto::v1::{self, namespace_service_server::NamespaceService};
+use proto::{
+    codes::Code,
+    v1::{self, namespace_service_server::NamespaceService},
+};
 use statemachine::{
     CreateNamespace, CreateNamespaceWithRebalance, CreateServiceNamespace, DeleteNamespace, NamespaceId, Rejection,
     ReshapeNamespace, SetNamespacePolicy, SetRebalancePolicy,
@@ -10,13 +13,7 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, ServiceRequest, duration_ms,
-    join::service_id,
-    rebalance::REBALANCER_LEVEL,
-    settings::choice_index,
-    shards::{check_ceiling, deadline_error},
-};
+use super::{Api, ServiceRequest, duration_ms, join::service_id, rebalance::REBALANCER_LEVEL, settings::choice_index};
 use crate::{
     Error,
     call::Call,
@@ -305,4 +302,24 @@ pub(super) fn require_namespace<'a>(
         id: id.to_string(),
     };
     mesh.namespace(id).ok_or_else(|| missing().into())
+}
+
+/// Validates a request's `moved_permille_max`.
+pub(super) fn check_ceiling(moved_permille_max: Option<u32>) -> Result<(), Error> {
+    match moved_permille_max {
+        Some(1_001..) => Err(Error::invalid(
+            "movedPermilleMax",
+            "must be 0 to 1000, in tenths of a percent",
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Returns the error for a computation that missed its deadline.
+pub(super) fn deadline_error() -> Error {
+    Error::new(
+        Code::DeadlineExceeded,
+        "cannot compute the placement before the deadline",
+    )
+    .hint("name one namespace, or use a longer timeout: the time grows with shards, peers and replicas")
 }

@@ -7,7 +7,6 @@ mod pages;
 mod simulate;
 
 pub(super) use pages::PageCache;
-pub(super) use simulate::{check_ceiling, deadline_error};
 
 use http::HeaderMap;
 use proto::v1::{self, shard_service_server::ShardService};

@@ -5,12 +5,11 @@ use std::time::Duration;
 use api_client::{Answer, CallOptions, Client, Method, Mutation, context::Origin};
 use proto::v1::{Cluster, GetClusterRequest, GetReplicationRequest, Operation, Preview, preview::check::Verdict};
 
-use super::hand_over;
 use crate::{
     app::App,
     commands::replication::advice,
     failure::Failure,
-    listing,
+    hand_over, listing,
     mutation::{self, MutationArgs, ResultVerb},
     output::{Show as _, enum_label, replication::failover::render_checks, sanitize, shell_quote},
     wait::{self, WaitArgs},

@@ -3,11 +3,8 @@
 use api_client::methods::PromoteCluster;
 use proto::v1::{GetStatusRequest, PromoteClusterRequest, cluster::Fencing};
 
-use super::{
-    failover::{self, FailoverArgs, FailoverKind},
-    hand_over,
-};
-use crate::{app::App, failure::Failure};
+use super::failover::{self, FailoverArgs, FailoverKind};
+use crate::{app::App, failure::Failure, hand_over};
 
 /// Arguments of `mesh clusters promote`.
 #[derive(Debug, clap::Args)]

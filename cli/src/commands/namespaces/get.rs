@@ -7,8 +7,7 @@ use crate::{
     failure::Failure,
     listing,
     output::{Format, distribution, format_count, sanitize, shell_quote},
-    peers::PeerSummary,
-    values,
+    peers, values,
 };
 
 /// Arguments of `mesh namespaces get`.
@@ -40,7 +39,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Err(error) if error.code() == "scope_missing" => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    let peers = PeerSummary::fetch(&client).await;
+    let peers = peers::summary(&client).await;
     let mut text = distribution::render_current(&loads, &peers.weights, app.display_options());
     let namespace = &response.message;
     // A namespace that is being created or deleted does not have all of its shards.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api_client::{CallOptions, Client, Consistency, methods::ListClusters};
 use proto::v1::{GetReplicationRequest, ListClustersRequest, ReplicationStatus};
 
-use crate::commands::clusters::hand_over;
+use crate::hand_over;
 
 /// The time for which an active cluster is searched.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);

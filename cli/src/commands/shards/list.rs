@@ -10,8 +10,7 @@ use crate::{
     filters,
     listing::{self, Coverage},
     output::{Format, distribution},
-    peers::PeerSummary,
-    values,
+    peers, values,
     watching::{self, ListWatch},
 };
 
@@ -165,6 +164,6 @@ where
         page.items.iter().for_each(|shard| counted.add(shard));
     })
     .await?;
-    let peers = PeerSummary::fetch(client).await;
+    let peers = peers::summary(client).await;
     Ok(app.print(&counted.render(&peers, app.display_options()))?)
 }

@@ -10,8 +10,7 @@ use crate::{
     failure::Failure,
     listing,
     output::{Format, json, moves},
-    peers::PeerSummary,
-    values,
+    peers, values,
 };
 
 /// The change to simulate. Without flags, it shows what balancing would move.
@@ -112,7 +111,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Format::Yaml => app.print(&json::yaml(&response)?)?,
         Format::Jsonl | Format::Name => listing::write(app, &response.changes)?,
         Format::Table | Format::Wide => {
-            let weights = PeerSummary::fetch(&client).await.weights.with_overrides(&nodes);
+            let weights = peers::summary(&client).await.weights.with_overrides(&nodes);
             app.print(&moves::render_simulation(&response, &weights, display))?;
         }
     }

@@ -28,7 +28,7 @@ use crate::{
     read::history::ReadCancellation,
     services::{
         Api, ServiceRequest, duration_ms,
-        namespaces::{require_namespace, strategy},
+        namespaces::{check_ceiling, deadline_error, require_namespace, strategy},
     },
     wire::convert,
 };
@@ -92,17 +92,6 @@ impl SimulationRequest {
     }
 }
 
-/// Validates a request's `moved_permille_max`.
-pub(in crate::services) fn check_ceiling(moved_permille_max: Option<u32>) -> Result<(), Error> {
-    match moved_permille_max {
-        Some(1_001..) => Err(Error::invalid(
-            "movedPermilleMax",
-            "must be 0 to 1000, in tenths of a percent",
-        )),
-        Some(_) | None => Ok(()),
-    }
-}
-
 /// Result of a scenario, summed over its namespaces.
 #[derive(Default)]
 struct ScenarioResult {
@@ -129,15 +118,6 @@ struct ScenarioResult {
 struct SimulationPermit {
     _share: QuotaPermit<String>,
     _permit: OwnedSemaphorePermit,
-}
-
-/// Returns the error for a computation that missed its deadline.
-pub(in crate::services) fn deadline_error() -> Error {
-    Error::new(
-        Code::DeadlineExceeded,
-        "cannot compute the placement before the deadline",
-    )
-    .hint("name one namespace, or use a longer timeout: the time grows with shards, peers and replicas")
 }
 
 impl Api {

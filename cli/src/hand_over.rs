@@ -14,7 +14,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delivers the hand-over of the running failover, if `is_target` accepts it. Returns that failover if it was
 /// delivered.
-pub(super) async fn relay(
+pub async fn relay(
     client: &Client,
     args: &MutationArgs,
     is_target: impl Fn(&Failover) -> bool,
@@ -40,10 +40,7 @@ pub(super) async fn relay(
 }
 
 /// Returns a failover's hand-over and the successor's status, if both clusters respond and the successor lacks it.
-pub(in crate::commands) async fn fetch(
-    client: &Client,
-    failover: &Failover,
-) -> api_client::Result<Option<(HandOver, ReplicationStatus)>> {
+pub async fn fetch(client: &Client, failover: &Failover) -> api_client::Result<Option<(HandOver, ReplicationStatus)>> {
     let (source, successor) = (client.in_cluster(&failover.from), client.in_cluster(&failover.to));
     let both = async {
         let hand_over = source.get_hand_over(GetHandOverRequest {}).await?.message;
@@ -57,6 +54,6 @@ pub(in crate::commands) async fn fetch(
 }
 
 /// Returns the note for a hand-over that was delivered.
-pub(super) fn delivery_note(failover: &Failover) -> String {
+pub fn delivery_note(failover: &Failover) -> String {
     format!("carried the hand-over from {} to {}", failover.from, failover.to)
 }
