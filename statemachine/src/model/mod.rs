@@ -8,6 +8,7 @@ pub(crate) mod effects;
 pub(crate) mod event;
 pub(crate) mod inactivity;
 pub(crate) mod kinds;
+mod labels;
 pub(crate) mod origin;
 pub mod record;
 pub(crate) mod rejection;

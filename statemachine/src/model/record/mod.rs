@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::approval::Approval;
 use self::stored::Stored;
 pub(crate) use self::validate::check_endpoint;
-pub use self::{
-    approval::Approval,
-    validate::{check_attribute_key, check_attributes},
+pub use super::{
+    kinds::*,
+    labels::{check_attribute_key, check_attributes},
 };
-pub use super::kinds::*;
 use crate::codec::{self, Format};
 
 /// One record of any kind.

@@ -5,7 +5,10 @@ mod quoted;
 
 use std::borrow::Cow;
 
-use crate::{Rejection, model::kinds::Attributes};
+use crate::{
+    Rejection,
+    model::{kinds::Attributes, labels::check_attribute_key},
+};
 
 use quoted::Quoted;
 pub use statemachine_rules::selector::quote;
@@ -121,7 +124,7 @@ fn parse_term(text: &str, quoted: &Quoted<'_>) -> Result<Term, String> {
     };
     let key = |key: &str| -> Result<String, String> {
         let key = key.trim();
-        crate::record::check_attribute_key("selector", key).map_err(|_| format!("`{}` has no valid key", shown()))?;
+        check_attribute_key("selector", key).map_err(|_| format!("`{}` has no valid key", shown()))?;
         Ok(key.to_owned())
     };
     let value = |value: &str| -> Result<Vec<String>, String> {
