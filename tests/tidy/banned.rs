@@ -46,8 +46,8 @@ const UNSIMULATED: &[&str] = &[
     "tokio::net",
 ];
 
-/// The only module that may name bincode, as a file or as a folder.
-const CODEC: [&str; 2] = ["statemachine/src/codec.rs", "statemachine/src/codec/"];
+/// The only folder that may name bincode.
+const CODEC: &str = "statemachine/src/base/codec/";
 
 fn found(file: &File, name: &str) -> Vec<String> {
     let mut code = code(without_tests(&file.text));
@@ -97,9 +97,7 @@ pub fn outside_raft(sources: &[File]) -> Vec<String> {
 }
 
 pub fn second_bincode(sources: &[File]) -> Vec<String> {
-    let others = sources
-        .iter()
-        .filter(|file| !CODEC.iter().any(|codec| file.path.starts_with(codec)));
+    let others = sources.iter().filter(|file| !file.path.starts_with(CODEC));
     let lines = others.flat_map(|file| found(file, "bincode"));
     lines
         .map(|line| format!("{line} belongs to the codec module alone"))
@@ -144,5 +142,5 @@ fn planted_names_outside_their_folder_are_found() {
         second_bincode(&[File::new("raft/src/log.rs", "bincode::encode()")]).len(),
         1
     );
-    assert!(second_bincode(&[File::new("statemachine/src/codec.rs", "bincode::encode()")]).is_empty());
+    assert!(second_bincode(&[File::new("statemachine/src/base/codec/mod.rs", "bincode::encode()")]).is_empty());
 }

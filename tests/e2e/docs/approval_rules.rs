@@ -25,7 +25,7 @@ fn no_severe_action_lacks_an_approval_rule() {
     assert_eq!(
         undecided(&actions),
         Vec::<&String>::new(),
-        "see statemachine/src/protection.rs"
+        "see statemachine/src/state/protection.rs"
     );
 }
 
