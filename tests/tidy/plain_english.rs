@@ -44,10 +44,17 @@ enum Rule {
     VagueType,
     Opening,
     Long,
+    Member,
 }
 
 impl Rule {
-    const ALL: [Self; 4] = [Self::VagueActor, Self::VagueType, Self::Opening, Self::Long];
+    const ALL: [Self; 5] = [
+        Self::VagueActor,
+        Self::VagueType,
+        Self::Opening,
+        Self::Long,
+        Self::Member,
+    ];
 
     fn name(self) -> &'static str {
         match self {
@@ -55,6 +62,7 @@ impl Rule {
             Self::VagueType => "vague-type",
             Self::Opening => "opening",
             Self::Long => "long",
+            Self::Member => "member",
         }
     }
 
@@ -64,6 +72,7 @@ impl Rule {
             Self::VagueType => "name the type with a specific noun".to_owned(),
             Self::Opening => "start with what the thing is or does, such as \"Returns ...\"".to_owned(),
             Self::Long => format!("split it into sentences of at most {SENTENCE_WORDS_MAX} words"),
+            Self::Member => "write node, peer or field, or put a name into a code span".to_owned(),
         }
     }
 }
@@ -172,6 +181,9 @@ fn findings(file: &File) -> Vec<Finding> {
         for sentence in long_sentences(&paragraph) {
             add(number, Rule::Long, sentence);
         }
+        if extension(&file.path) == "md" && says_member(&paragraph) {
+            add(number, Rule::Member, excerpt(paragraph.split_whitespace()));
+        }
     }
     found
 }
@@ -275,9 +287,21 @@ fn paragraphs(extension: &str, lines: &[&str]) -> Vec<(usize, String)> {
     found
 }
 
+/// Returns true if prose uses *member*, which means a node in the CLI and a peer in the SDKs (docs/glossary.md).
+fn says_member(paragraph: &str) -> bool {
+    let text = without_names(paragraph).to_lowercase();
+    text.split(|c| !is_word_char(c))
+        .any(|word| matches!(word, "member" | "members"))
+}
+
+/// Replaces each code span with one word, and removes link targets.
+fn without_names(paragraph: &str) -> String {
+    replace_spans(&replace_spans(paragraph, "`", '`', "X"), "](", ')', "]")
+}
+
 /// Returns the start of each sentence that is too long. A code span is one word. Numbers and link targets are none.
 fn long_sentences(paragraph: &str) -> Vec<String> {
-    let text = replace_spans(&replace_spans(paragraph, "`", '`', "X"), "](", ')', "]");
+    let text = without_names(paragraph);
     let tokens: Vec<_> = text.split_whitespace().collect();
     let is_word = |token: &str| token.contains(|c: char| c.is_ascii_alphabetic());
     tokens
@@ -400,6 +424,20 @@ fn long_sentences_are_found_across_lines() {
         format!("let text = \"{first} {second}\";"),
     ] {
         assert_eq!(check_planted("a.rs", &text), [], "{text}");
+    }
+}
+
+#[test]
+fn member_is_found_in_the_prose_of_pages_but_not_in_names() {
+    for text in ["Members vote.", "## A member's key", "| a | each member |"] {
+        assert_eq!(check_planted("a.md", text), [(1, Rule::Member)], "{text}");
+    }
+    for text in [
+        "`mesh members` changes the membership.",
+        "[Keys](members.md)",
+        "```sh\nmesh members\n```",
+    ] {
+        assert_eq!(check_planted("a.md", text), [], "{text}");
     }
 }
 
