@@ -63,14 +63,15 @@ impl Tree {
         })
     }
 
-    /// Returns the files whose path from the root is `wanted`. Of the hidden folders, only `.cargo` is searched.
+    /// Returns the files whose path from the root is `wanted`.
     pub fn matching(&self, wanted: impl Fn(&str) -> bool) -> Vec<File> {
         let files = self.files(|path| wanted(&path.strip_prefix(&self.root).unwrap().to_string_lossy()));
         assert!(files.len() > 100, "only {} files were found", files.len());
         files
     }
 
-    fn files(&self, wanted: impl Fn(&Path) -> bool) -> Vec<File> {
+    /// Returns the path from the root of every file, in order. Of the hidden folders, only `.cargo` is searched.
+    pub fn paths(&self) -> Vec<String> {
         let mut found = Vec::new();
         let mut folders = vec![self.root.clone()];
         while let Some(folder) = folders.pop() {
@@ -83,14 +84,21 @@ impl Tree {
                     if name != "target" && !is_hidden && !is_installed {
                         folders.push(path);
                     }
-                } else if wanted(&path) {
-                    let text = std::fs::read_to_string(&path).unwrap();
-                    let path = path.strip_prefix(&self.root).unwrap().to_string_lossy().into_owned();
-                    found.push(File { path, text });
+                } else {
+                    found.push(path.strip_prefix(&self.root).unwrap().to_string_lossy().into_owned());
                 }
             }
         }
-        found.sort_by(|a, b| a.path.cmp(&b.path));
+        found.sort();
         found
+    }
+
+    fn files(&self, wanted: impl Fn(&Path) -> bool) -> Vec<File> {
+        let paths = self.paths().into_iter().filter(|path| wanted(&self.root.join(path)));
+        let read = |path: String| File {
+            text: std::fs::read_to_string(self.root.join(&path)).unwrap(),
+            path,
+        };
+        paths.map(read).collect()
     }
 }
