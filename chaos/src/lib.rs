@@ -15,7 +15,7 @@
 //! Start reading at [`run`], then [`invariants`]. [`run::rebalance`] is a second scenario, for the rebalancer.
 //! [`regions`] simulates several clusters and their failovers.
 //!
-//! [`fleet`] (`meshkit-fleet`) simulates only data-plane peers, against a real running mesh.
+//! The simulated data-plane peers come from the crate [`fleet`].
 //!
 //! This crate must not contain tests of real processes (see `jepsen-style-tests`), or faults that need a real operating
 //! system.
@@ -23,7 +23,6 @@
 pub mod clock;
 pub mod coverage;
 pub mod evidence;
-pub mod fleet;
 pub mod history;
 pub mod invariants;
 pub mod majority;

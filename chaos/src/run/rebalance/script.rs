@@ -10,6 +10,11 @@ use std::{
 };
 
 use api_client::{Client, peer::ShardKey};
+use fleet::{
+    load::Traffic,
+    ownership::{Observations, OwnershipChecker},
+    peer::SimulatedPeer,
+};
 use node::LoadPattern;
 use parking_lot::Mutex;
 use proto::v1;
@@ -20,11 +25,6 @@ use statemachine::{
 
 use super::{IDLE_MAX, Options, Plant};
 use crate::{
-    fleet::{
-        load::Traffic,
-        ownership::{Observations, OwnershipChecker},
-        peer::SimulatedPeer,
-    },
     history::Record,
     invariants::Findings,
     network::{API_PORT, peer_id, peer_port},

@@ -1,3 +1,0 @@
-//! The simulated peers.
-
-pub use ::fleet::{load, ownership, peer};
