@@ -1,8 +1,8 @@
 //! Runs the commands in the documentation.
 //!
-//! Runs every ```` ```console ```` block of README.md, docs/runbooks/ and docs/adding-a-command.md, line by line. The
-//! mesh has the peers that the documents name. Commands that build or check the tree are left to `./check`. Any other
-//! line that cannot be run fails the test.
+//! Runs every ```` ```console ```` block of docs/runbooks/ and docs/adding-a-command.md, line by line. The
+//! mesh has the peers that the documents name. A line that cannot be run fails the test.
+//! `./check readme` runs the README.
 
 use std::{ffi::OsStr, fs, path::PathBuf};
 
@@ -14,8 +14,6 @@ use harness::{
     root,
 };
 
-/// Commands that build or test the tree, and so cannot run inside a test.
-const LEFT_TO_CHECK: [&str; 5] = ["./demo", "./check", "scripts/setup.sh", "cargo ", "export "];
 /// Runbooks that change the mesh permanently or need several people. Each has its own test in the folder of its subject.
 const PLAYED_ELSEWHERE: [&str; 16] = [
     "add-a-region.md",
@@ -39,19 +37,13 @@ const PLAYED_ELSEWHERE: [&str; 16] = [
 const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "move-shards.md", "stuck-move.md"];
 
 fn documents() -> Vec<PathBuf> {
-    let mut found = vec![root().join("README.md"), root().join("docs/adding-a-command.md")];
+    let mut found = vec![root().join("docs/adding-a-command.md")];
     let runbooks = fs::read_dir(root().join("docs/runbooks")).unwrap();
     found.extend(runbooks.map(|entry| entry.unwrap().path()).filter(|path| {
         path.extension() == Some(OsStr::new("md")) && !PLAYED_ELSEWHERE.iter().any(|name| path.ends_with(name))
     }));
     found.sort();
     found
-}
-
-/// Removes the README's quick start, which `./check packages` runs from the package files.
-fn without_quick_start(text: &str) -> String {
-    let sections = text.split_inclusive("\n## ");
-    sections.filter(|part| !part.starts_with("Quick start\n")).collect()
 }
 
 #[test]
@@ -76,9 +68,10 @@ fn every_command_in_the_documents_works() {
                 .ok()
                 .unwrap();
         }
-        for command in commands(&without_quick_start(&fs::read_to_string(&document).unwrap())) {
+        for command in commands(&fs::read_to_string(&document).unwrap()) {
             let name = document.strip_prefix(root()).unwrap().display().to_string();
-            run += usize::from(runs(&mesh, &name, &command));
+            run_command(&mesh, &name, &command);
+            run += 1;
         }
         if of_shards {
             // Restores the peers' state: other documents drain them, and no process here hands shards over.
@@ -94,14 +87,10 @@ fn every_command_in_the_documents_works() {
     mesh.stop().unwrap();
 }
 
-/// Runs a command of a document. Returns false if the command is skipped.
-fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
-    if LEFT_TO_CHECK.iter().any(|left| command.starts_with(left)) {
-        return false;
-    }
+fn run_command(mesh: &Mesh, document: &str, command: &str) {
     if command.starts_with("curl ") {
         curl(mesh, document, command);
-        return true;
+        return;
     }
     assert!(command.contains("mesh "), "{document}: `{command}` is run by no test");
     assert!(
@@ -115,7 +104,7 @@ fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
         shell(mesh, &format!("{command} --yes"))
             .ok()
             .unwrap_or_else(|error| panic!("{document}: {error}"));
-        return true;
+        return;
     }
     // These exit codes are results for scripts: two revisions differ, or a change would be refused.
     let is_answer = match output.code {
@@ -131,7 +120,6 @@ fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
         !output.stdout.trim().is_empty(),
         "{document}: `{command}` shows nothing"
     );
-    true
 }
 
 /// Sends the request of a `curl` line, without curl.
