@@ -343,6 +343,7 @@ fn mount(at: &Path, size: &str, more: &str) {
 }
 
 #[test]
+#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
 fn a_full_disk_stops_a_backup_and_a_restore_and_both_can_be_repeated() {
     const NAME: &str =
         "cluster::interrupted_changes::a_full_disk_stops_a_backup_and_a_restore_and_both_can_be_repeated";

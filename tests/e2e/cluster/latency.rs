@@ -36,12 +36,10 @@ fn round_trip(mesh: &Mesh, node: u64) -> Duration {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
+#[cfg_attr(all(missing = "vde", not(missing = "namespaces")), ignore = "needs vde")]
 fn distant_voters_serve_with_default_settings() {
     let name = "cluster::latency::distant_voters_serve_with_default_settings";
-    if let Some(why) = Network::latency_skip_reason() {
-        eprintln!("left out: {why}");
-        return;
-    }
     let Some(network) = Network::enter(name, 3).unwrap() else {
         return;
     };

@@ -19,7 +19,9 @@ use harness::{
         wire::Wire,
     },
     presets::mesh_of_one,
-    root, wait_until,
+    root,
+    third_party::output_of,
+    wait_until,
 };
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use serde_json::{Value, json};
@@ -659,28 +661,21 @@ fn unit_file_prevents_restart_after_permanent_failures() {
 }
 
 #[test]
+#[cfg_attr(missing = "systemd", ignore = "needs systemd")]
 fn systemd_understands_the_unit_file() {
     let directory = tempfile::tempdir().unwrap();
     let program = harness::Programs::find().unwrap().path("meshkit-node");
     let verify = |name: &str, text: &str| {
         let file = directory.path().join(name);
         fs::write(&file, text).unwrap();
-        Command::new("systemd-analyze")
-            .args(["verify", "--man=no"])
-            .arg(file)
-            .output()
+        let mut command = Command::new("systemd-analyze");
+        output_of(command.args(["verify", "--man=no"]).arg(file), "install systemd")
     };
     let unit = unit().replace("/usr/bin/meshkit-node", program.to_str().unwrap());
-    let told = match verify("meshkit-node.service", &unit) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            println!("skipped: systemd-analyze is not installed here, so the unit file is not checked");
-            return;
-        }
-        told => told.unwrap(),
-    };
+    let told = verify("meshkit-node.service", &unit);
     let said = |output: &std::process::Output| String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(told.status.success() && said(&told).is_empty(), "{}", said(&told));
     // `systemd-analyze` does report an unknown key.
-    let told = verify("wrong.service", &unit.replace("WatchdogSec", "WatchdgSec")).unwrap();
+    let told = verify("wrong.service", &unit.replace("WatchdogSec", "WatchdgSec"));
     assert!(said(&told).contains("WatchdgSec"), "{}", said(&told));
 }

@@ -28,6 +28,7 @@ fn led_by_one_of(mesh: &Mesh, nodes: &[u64]) -> u64 {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn connected_majority_elects_a_leader_while_the_old_one_reaches_only_one_of_it() {
     let name =
         "cluster::partial_connectivity::connected_majority_elects_a_leader_while_the_old_one_reaches_only_one_of_it";

@@ -108,8 +108,9 @@ pub fn counted(mesh: &Mesh, node: u64, words: &[&str]) -> u64 {
 }
 
 #[test]
+#[cfg_attr(missing = "api", ignore = "needs api")]
 fn curl_examples_match_the_guide() {
-    let Some(clients) = clients("api") else { return };
+    let clients = clients("api");
     let mesh = Mesh::start(stable_leader()).unwrap();
     type_page(&mesh, &clients, "rest.md");
     assert!(
@@ -137,8 +138,9 @@ fn curl_examples_match_the_guide() {
 }
 
 #[test]
+#[cfg_attr(missing = "api", ignore = "needs api")]
 fn python_examples_match_the_guide() {
-    let Some(clients) = clients("api") else { return };
+    let clients = clients("api");
     let mesh = Mesh::start(stable_leader()).unwrap();
     std::os::unix::fs::symlink(root().join("proto"), mesh.scratch().join("proto")).unwrap();
     type_page(&mesh, &clients, "python.md");
@@ -199,8 +201,9 @@ fn rust_example_matches_the_guide() {
 
 /// The page on shards: runs curl, then Python and Rust on the namespace that curl created.
 #[test]
+#[cfg_attr(missing = "api", ignore = "needs api")]
 fn shard_examples_match_the_guide() {
-    let Some(clients) = clients("api") else { return };
+    let clients = clients("api");
     let mesh = Mesh::start(stable_leader()).unwrap();
     let stubs = mesh.scratch();
     std::os::unix::fs::symlink(root().join("proto"), stubs.join("proto")).unwrap();
@@ -251,8 +254,9 @@ fn shard_examples_match_the_guide() {
 }
 
 #[test]
+#[cfg_attr(missing = "api", ignore = "needs api")]
 fn rebalancer_examples_print_what_the_guide_shows() {
-    let Some(clients) = clients("api") else { return };
+    let clients = clients("api");
     let mesh = Mesh::start(stable_leader()).unwrap();
     type_page(&mesh, &clients, "rebalancer.md");
     mesh.mesh(["audit", "export", "trail.jsonl"]).ok().unwrap();

@@ -59,8 +59,9 @@ fn check_calls(mesh: Mesh, set: &Path, line: &str) {
 }
 
 #[test]
+#[cfg_attr(missing = "python", ignore = "needs python")]
 fn python_client_reads_and_writes_through_a_follower() {
-    let Some(set) = clients("python") else { return };
+    let set = clients("python");
     let mesh = start();
     fs::copy(source("generated_client.py"), mesh.scratch().join("client.py")).unwrap();
     // The default hooks only format the generated code.
@@ -72,8 +73,9 @@ fn python_client_reads_and_writes_through_a_follower() {
 }
 
 #[test]
+#[cfg_attr(missing = "typescript", ignore = "needs typescript")]
 fn typescript_client_type_checks_and_writes_through_a_follower() {
-    let Some(set) = clients("typescript") else { return };
+    let set = clients("typescript");
     let mesh = start();
     for name in ["client.ts", "package.json"] {
         fs::copy(source("typescript").join(name), mesh.scratch().join(name)).unwrap();
@@ -87,8 +89,9 @@ fn typescript_client_type_checks_and_writes_through_a_follower() {
 }
 
 #[test]
+#[cfg_attr(missing = "api", ignore = "needs api")]
 fn every_message_is_read_as_googles_json_format_writes_it() {
-    let Some(set) = clients("api") else { return };
+    let set = clients("api");
     let descriptors = tempfile::NamedTempFile::new().unwrap();
     fs::write(&descriptors, proto::pool().encode_to_vec()).unwrap();
     let mut python = Command::new(set.join("bin/python"));

@@ -1,4 +1,4 @@
-//! Evaluates the Grafana dashboards' queries with `promtool`. `./check` lists these as left out if it is missing.
+//! Evaluates the Grafana dashboards' queries with `promtool`.
 
 use std::fs;
 
@@ -30,6 +30,7 @@ fn queries() -> Vec<(String, String)> {
 }
 
 #[test]
+#[cfg_attr(missing = "promtool", ignore = "needs promtool")]
 fn every_dashboard_query_parses() {
     let rules: Vec<Value> = queries()
         .iter()
@@ -87,6 +88,7 @@ fn diverged_mesh() -> Vec<Value> {
 }
 
 #[test]
+#[cfg_attr(missing = "promtool", ignore = "needs promtool")]
 fn panels_count_replicated_metrics_once_and_ignore_stale_nodes() {
     let expected: [(&str, &[(&str, u32)]); 8] = [
         (

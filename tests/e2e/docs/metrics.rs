@@ -3,8 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    io::Write as _,
-    process::{Command, Stdio},
+    process::Command,
 };
 
 use harness::{
@@ -15,8 +14,12 @@ use harness::{
         records::{register, unique},
         wire::Wire,
     },
-    root, wait_for,
+    root,
+    third_party::output_of,
+    wait_for,
 };
+
+use super::promtool::remedy;
 
 /// Each documented metric's type and labels, and true if it is exported from the start.
 type Documented = BTreeMap<String, (String, BTreeSet<String>, bool)>;
@@ -52,14 +55,21 @@ fn scrape(mesh: &Mesh) -> String {
     seen.unwrap()
 }
 
-#[test]
-fn exported_metrics_match_the_documentation() {
+/// Returns the metrics of a leader that has served a write and refused a read.
+fn exported() -> String {
     let mesh = Mesh::start(Options::default()).unwrap();
     register(&mesh, &unique("counted"));
     caller(&mesh, leader(&mesh), Wire::H1, "read")
         .get("/meshkit/peers/absent")
         .refused("not_found");
     let text = scrape(&mesh);
+    mesh.stop().unwrap();
+    text
+}
+
+#[test]
+fn exported_metrics_match_the_documentation() {
+    let text = exported();
     let said = documented();
     let mut shown = BTreeSet::new();
     for line in text.lines() {
@@ -98,8 +108,6 @@ fn exported_metrics_match_the_documentation() {
     for (name, (.., always)) in &said {
         assert!(!always || shown.contains(name), "{name} is documented and not shown");
     }
-    check_with_promtool(&text);
-    mesh.stop().unwrap();
 }
 
 /// Every documented metric occurs in the source, including those that are exported only after an event.
@@ -127,24 +135,16 @@ fn read_all(folder: &std::path::Path, into: &mut String) {
     }
 }
 
-/// Runs `promtool check metrics`. `./check` lists this as left out if the tool is not installed.
-fn check_with_promtool(text: &str) {
-    let tool = Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn();
-    let mut tool = match tool {
-        Ok(tool) => tool,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            eprintln!("left out: promtool is not installed");
-            return;
-        }
-        Err(error) => panic!("{error}"),
-    };
-    tool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-    let said = tool.wait_with_output().unwrap();
+#[test]
+#[cfg_attr(missing = "promtool", ignore = "needs promtool")]
+fn promtool_accepts_the_exported_metrics() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(file.path(), exported()).unwrap();
+    let mut command = Command::new("promtool");
+    let said = output_of(
+        command.args(["check", "metrics"]).stdin(file.reopen().unwrap()),
+        &remedy("promtool"),
+    );
     let told = String::from_utf8_lossy(&said.stderr).into_owned() + &String::from_utf8_lossy(&said.stdout);
     assert!(said.status.success() && told.trim().is_empty(), "promtool: {told}");
 }

@@ -33,8 +33,9 @@ const UNSETTLING: [&str; 2] = ["TransferLeadership", "RemoveMember"];
 const LEFT_OUT: &str = "positive_data_acceptance";
 
 #[test]
+#[cfg_attr(missing = "contract", ignore = "needs contract")]
 fn a_node_keeps_to_the_published_contract() {
-    let Some(clients) = clients("contract") else { return };
+    let clients = clients("contract");
     let mesh = Mesh::start(stable_leader()).unwrap();
     register(&mesh, "contract");
     let namespace = json!({ "id": "contract", "shards": 4 });

@@ -6,9 +6,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use harness::{Mesh, Options, Running, SOON, free_addresses, root, wait_until};
+use harness::{Mesh, Options, Running, SOON, free_addresses, root, third_party::output_of, wait_until};
 
-use super::promtool::promtool;
+use super::promtool::{promtool, remedy};
 
 /// Returns the page's first code block in this language.
 fn printed(language: &str) -> String {
@@ -44,18 +44,10 @@ fn install(mesh: &Mesh, etc: &Path) -> String {
     config
 }
 
-fn is_missing(program: &str) -> bool {
-    let missing = Command::new(program).arg("--version").output().is_err();
-    if missing {
-        eprintln!("left out: {program} is not installed");
-    }
-    missing
-}
-
 fn curl(arguments: &[&str]) -> Result<String, String> {
     let mut curl = Command::new("curl");
     curl.args(["-sS", "--fail", "--noproxy", "*", "--max-time", "10"]);
-    let output = curl.args(arguments).output().unwrap();
+    let output = output_of(curl.args(arguments), "install curl");
     if output.status.success() {
         Ok(String::from_utf8(output.stdout).unwrap())
     } else {
@@ -76,22 +68,30 @@ fn scrape(config: &str, address: &str) -> Result<String, String> {
     curl(&["--cacert", setting("ca_file: ").unwrap(), "-H", &header, &url])
 }
 
-/// Waits until a Prometheus server has scraped all three nodes. Does nothing if the server is not installed.
-fn scrape_with_prometheus(config: &str, etc: &Path) {
-    if is_missing("prometheus") {
-        return;
-    }
+#[test]
+#[cfg_attr(missing = "promtool", ignore = "needs promtool")]
+fn promtool_accepts_the_printed_scrape_configuration() {
+    let mesh = Mesh::start(Options::default()).unwrap();
+    promtool(["check", "config"], &install(&mesh, &mesh.scratch().join("prometheus")));
+}
+
+#[test]
+#[cfg_attr(missing = "prometheus", ignore = "needs prometheus")]
+fn prometheus_scrapes_every_node_with_the_printed_configuration() {
+    let mesh = Mesh::start(Options::default()).unwrap();
+    let etc = mesh.scratch().join("prometheus");
+    let config = install(&mesh, &etc);
     fs::write(etc.join("prometheus.yml"), config.replace("15s", "1s")).unwrap();
     let [address, _] = free_addresses().unwrap();
     let mut command = Command::new("prometheus");
-    command.current_dir(etc).stdin(Stdio::null());
+    command.current_dir(&etc).stdin(Stdio::null());
     command.args([
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=data",
         "--log.level=warn",
     ]);
     command.args(["--web.listen-address", &address]);
-    let _server = Running::start(command).unwrap();
+    let _server = Running::start(command).unwrap_or_else(|error| panic!("{error}; {}", remedy("prometheus")));
     let url = format!("http://{address}/api/v1/query");
     let query = r#"query=count(meshkit_raft_voters{job="prod", node_cluster="us-east"})"#;
     wait_until(SOON, "Prometheus to scrape three nodes", || {
@@ -102,18 +102,12 @@ fn scrape_with_prometheus(config: &str, etc: &Path) {
 
 #[test]
 fn printed_scrape_configuration_works_with_and_without_quorum() {
-    if is_missing("curl") {
-        return;
-    }
     let mut mesh = Mesh::start(Options::default()).unwrap();
-    let etc = mesh.scratch().join("prometheus");
-    let config = install(&mesh, &etc);
-    promtool(["check", "config"], &config);
+    let config = install(&mesh, &mesh.scratch().join("prometheus"));
     for id in mesh.ids() {
         let text = scrape(&config, mesh.node(id).unwrap().address()).unwrap();
         assert!(text.contains("\nmeshkit_raft_voters "), "{text}");
     }
-    scrape_with_prometheus(&config, &etc);
 
     // `MeshKitQuorumLost` depends on this sample from the surviving node.
     mesh.kill(2).unwrap();

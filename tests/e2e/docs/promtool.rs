@@ -1,17 +1,22 @@
 //! Runs the checks of Prometheus.
 
-use std::{fs, io::ErrorKind, process::Command};
+use std::{fs, process::Command};
+
+use harness::third_party::output_of;
+
+/// Returns the advice for a missing `promtool` or `prometheus`.
+pub fn remedy(tool: &str) -> String {
+    format!("run `PATH=$(scripts/tool.sh {tool}):$PATH`")
+}
 
 /// Runs `promtool` on a file with this content. JSON will do, because it is valid YAML.
 pub fn promtool(arguments: [&str; 2], content: &str) {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), content).unwrap();
-    match Command::new("promtool").args(arguments).arg(file.path()).output() {
-        Err(error) if error.kind() == ErrorKind::NotFound => eprintln!("left out: promtool is not installed"),
-        output => {
-            let output = output.unwrap();
-            let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{text}");
-        }
-    }
+    let output = output_of(
+        Command::new("promtool").args(arguments).arg(file.path()),
+        &remedy("promtool"),
+    );
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{text}");
 }

@@ -71,6 +71,7 @@ fn isolate_after_hand_over(regions: &mut Regions) {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn both_sides_of_a_stuck_hand_over_advise_delivering_it() {
     let test = "both_sides_of_a_stuck_hand_over_advise_delivering_it";
     let Some(mut regions) = start_in_network(test, RegionOptions::default()) else {
@@ -87,6 +88,7 @@ fn both_sides_of_a_stuck_hand_over_advise_delivering_it() {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn cut_link_is_to_be_repaired_and_an_isolated_active_region_is_not_promoted() {
     let test = "cut_link_is_to_be_repaired_and_an_isolated_active_region_is_not_promoted";
     let Some(mut regions) = start_in_network(test, RegionOptions::default()) else {
@@ -111,6 +113,7 @@ fn cut_link_is_to_be_repaired_and_an_isolated_active_region_is_not_promoted() {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn cut_link_between_the_only_two_voters_is_to_be_repaired() {
     let options = RegionOptions {
         witness: false,
@@ -128,6 +131,7 @@ fn cut_link_between_the_only_two_voters_is_to_be_repaired() {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn dry_run_under_manual_fencing_warns_of_an_active_region_that_still_serves() {
     let options = RegionOptions {
         witness: false,

@@ -15,6 +15,7 @@ use super::{
 };
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn isolated_or_paused_active_region_acknowledges_nothing_after_a_takeover() {
     let name = "regions::partition::isolated_or_paused_active_region_acknowledges_nothing_after_a_takeover";
     let options = RegionOptions::default();

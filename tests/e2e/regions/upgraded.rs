@@ -5,6 +5,7 @@ use harness::{Mesh, Options, Programs, Regions, SOON, wait_until};
 use super::operator::run;
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn released_mesh_upgrades_and_fails_over_with_all_it_held() {
     let options = Options {
         nodes: 1,

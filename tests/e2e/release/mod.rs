@@ -37,14 +37,16 @@ pub const LATEST: Release = Release {
 
 /// Defines one test per release for each of these functions, which take a [`Release`].
 macro_rules! for_each_release {
-    ($($test:ident),* $(,)?) => {$(
+    ($($(#[$attribute:meta])* $test:ident),* $(,)?) => {$(
         mod $test {
             #[test]
+            $(#[$attribute])*
             fn release_0_1_0() {
                 super::$test($crate::release::FIRST);
             }
 
             #[test]
+            $(#[$attribute])*
             fn release_0_2_0() {
                 super::$test($crate::release::LATEST);
             }

@@ -35,6 +35,7 @@ use super::{FIRST, LATEST, RELEASED_MESH_ID, Release, for_each_release, includes
 const CLUSTER: &str = "main";
 
 for_each_release!(
+    #[cfg_attr(missing = "released", ignore = "needs released")]
     a_killed_nodes_log_replays_to_the_same_state,
     a_stopped_nodes_directory_is_opened,
     a_backup_is_verified_and_restored,
@@ -185,6 +186,7 @@ fn watched(at: &Caller, path: &str, count: usize) -> Vec<Value> {
 
 /// The node was killed before it flushed any state, so today's program replays every command.
 fn a_killed_nodes_log_replays_to_the_same_state(release: Release) {
+    Programs::find().unwrap().check_released().unwrap();
     let mut mesh = released(release, "killed");
     start(&mut mesh);
     equals(release, &mesh, "killed.backup");
@@ -335,6 +337,7 @@ fn a_backup_is_verified_and_restored(release: Release) {
 
 /// A mesh at feature level 1. The released program does not create such a mesh, but can run one.
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn a_mesh_of_level_1_is_opened_and_raised() {
     Programs::find().unwrap().check_released().unwrap();
     let mut mesh = restored(LATEST, Programs::RELEASED_NODE, &made(1, Overrides::new()));

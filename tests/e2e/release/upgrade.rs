@@ -260,6 +260,7 @@ async fn round_by_sdk(own: &str, client: &Client, round: u64) -> Result<(), Stri
 
 /// A node is down while the feature level is raised, for so long that it needs a snapshot.
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn the_released_program_does_not_take_a_newer_snapshot() {
     let mut mesh = Mesh::start_as(short_logs(&[]), Programs::RELEASED_NODE).unwrap();
     for node in mesh.ids() {
@@ -282,6 +283,7 @@ fn the_released_program_does_not_take_a_newer_snapshot() {
 }
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn rolling_upgrade_works_under_load_and_finalizing_prevents_downgrade() {
     let mut mesh = Mesh::start_as(Options::default(), Programs::RELEASED_NODE).unwrap();
     for command in step("Before you begin") {
@@ -454,6 +456,7 @@ fn the_released_program_stays_out(mesh: &mut Mesh, load: &Load, away: u64) {
 
 /// A test that needs the released programs never passes without them.
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn released_programs_report_their_version() {
     let programs = Programs::find().unwrap();
     programs.check_released().unwrap();

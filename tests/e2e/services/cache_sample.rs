@@ -8,8 +8,9 @@ use harness::{
 };
 
 #[test]
+#[cfg_attr(missing = "sdk", ignore = "needs sdk")]
 fn cache_serves_through_scale_out_rolling_restart_killed_process_and_killed_region() {
-    let Some(_) = clients("sdk") else { return };
+    clients("sdk");
     let node = Programs::find().unwrap().path("meshkit-node");
     let path = format!(
         "{}:{}",

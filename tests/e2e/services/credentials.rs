@@ -14,11 +14,15 @@ use harness::{
 };
 
 use super::{
-    PYTHON, RUST, Services, client_of, create_namespace, create_with_token, file, issue_token, run, shell,
-    shorten_leases, write_context,
+    Services, client_of, create_namespace, create_with_token, file, for_each_sdk, issue_token, python_error, run,
+    shell, shorten_leases, write_context,
 };
 
-const BY_CERTIFICATE: [&str; 2] = ["python-cert", "rust-cert"];
+for_each_sdk!(
+    members_routers_and_watches_outlive_the_runbooks_ca_rotation,
+    half_written_and_mismatched_files_leave_the_last_good_ones_in_use,
+    members_warn_before_and_after_their_unused_service_token_expires,
+);
 
 fn start() -> Mesh {
     let bindings = r#"[{ spiffe = "spiffe://dev/service/*", scopes = ["mesh.join"] },
@@ -44,16 +48,14 @@ fn certificate_context(mesh: &Mesh, name: &str) -> PathBuf {
     write_context(mesh, name, &format!("cert = '{name}.crt'\nkey = '{name}.key'"))
 }
 
-/// Starts a service with a token and one with a certificate, in each SDK.
-fn start_services(mesh: &Mesh) -> Services {
-    for name in BY_CERTIFICATE {
-        create_namespace(mesh, name);
-        issue_certificate(mesh, "ca", "service", name);
-        certificate_context(mesh, name);
-    }
-    create_with_token(mesh, PYTHON);
-    create_with_token(mesh, RUST);
-    Services::start(mesh, &[PYTHON, BY_CERTIFICATE[0], RUST, BY_CERTIFICATE[1]])
+/// Starts a service with a token and one with a certificate.
+fn start_services(mesh: &Mesh, sdk: &str) -> Services {
+    let by_certificate = format!("{sdk}-cert");
+    create_namespace(mesh, &by_certificate);
+    issue_certificate(mesh, "ca", "service", &by_certificate);
+    certificate_context(mesh, &by_certificate);
+    create_with_token(mesh, sdk);
+    Services::start(mesh, &[sdk, &by_certificate])
 }
 
 /// A running `mesh watch`.
@@ -103,10 +105,9 @@ impl Watcher {
     }
 }
 
-#[test]
-fn members_routers_and_watches_outlive_the_runbooks_ca_rotation() {
+fn members_routers_and_watches_outlive_the_runbooks_ca_rotation(sdk: &str) {
     let mut mesh = start();
-    let mut services = start_services(&mesh);
+    let mut services = start_services(&mesh, sdk);
     issue_certificate(&mesh, "ca", "name", "ops");
     let ops = certificate_context(&mesh, "ops");
     let (watcher, caller) = (Watcher::start(&mesh, &ops), client_of(&ops));
@@ -126,9 +127,7 @@ fn members_routers_and_watches_outlive_the_runbooks_ca_rotation() {
     .unwrap();
     let before = certificate_expiries(&mesh, 1, "node");
     step(&mesh, "Issue everything anew");
-    for name in BY_CERTIFICATE {
-        issue_certificate(&mesh, "new-ca", "service", name);
-    }
+    issue_certificate(&mesh, "new-ca", "service", &format!("{sdk}-cert"));
     wait_until(SOON, "the node's new certificate", || {
         certificate_expiries(&mesh, 1, "node") != before
     })
@@ -147,18 +146,15 @@ fn members_routers_and_watches_outlive_the_runbooks_ca_rotation() {
     watcher.assert_follows(&mesh);
 }
 
-#[test]
-fn half_written_and_mismatched_files_leave_the_last_good_ones_in_use() {
+fn half_written_and_mismatched_files_leave_the_last_good_ones_in_use(sdk: &str) {
     let mut mesh = start();
     shell(
         &mesh,
         "meshkit-node certs ca --mesh $MESH --out other-ca && cp ca.crt whole-ca.crt",
     );
-    let mut services = start_services(&mesh);
-    for name in BY_CERTIFICATE {
-        shell(&mesh, &format!("cp other-ca.key {name}.key"));
-    }
-    shell(&mesh, &format!("truncate -s -9 {PYTHON}.jwt {RUST}.jwt"));
+    let mut services = start_services(&mesh, sdk);
+    shell(&mesh, &format!("cp other-ca.key {sdk}-cert.key"));
+    shell(&mesh, &format!("truncate -s -9 {sdk}.jwt"));
     // The bundle ends inside its second certificate, which is the mesh's.
     shell(
         &mesh,
@@ -185,12 +181,10 @@ fn half_written_and_mismatched_files_leave_the_last_good_ones_in_use() {
     }
 }
 
-#[test]
-fn members_warn_before_and_after_their_unused_service_token_expires() {
+fn members_warn_before_and_after_their_unused_service_token_expires(sdk: &str) {
     let mesh = start();
-    create_with_token(&mesh, PYTHON);
-    create_with_token(&mesh, RUST);
-    let mut services = Services::start(&mesh, &[PYTHON, RUST]);
+    create_with_token(&mesh, sdk);
+    let mut services = Services::start(&mesh, &[sdk]);
     for (name, service) in &mut services.0 {
         assert!(!service.log().contains("expire"), "{name}: {}", service.log());
         write_token(&mesh, name, 3_600, 6);
@@ -199,8 +193,7 @@ fn members_warn_before_and_after_their_unused_service_token_expires() {
     services.wait_for_warning(".jwt expired on");
     services.wait_until("claim", |service| service.epochs()[0] > 0);
 
-    issue_token(&mesh, PYTHON, "1h");
-    issue_token(&mesh, RUST, "1h");
+    issue_token(&mesh, sdk, "1h");
     services.wait_until_serving(0);
 }
 
@@ -235,7 +228,18 @@ fn watch_warns_before_its_certificate_expires_and_goes_on_with_the_renewed_one()
     let is_refused = || wait(client_of(&expired).list_peers(Default::default())).is_err();
     wait_until(SOON, "the end of the first certificate", is_refused).unwrap();
     watcher.assert_follows(&mesh);
-    if let Some(error) = super::python_error(&expired) {
-        assert!(error.contains("old.crt expired on"), "{error}");
-    }
+}
+
+#[test]
+#[cfg_attr(missing = "sdk", ignore = "needs sdk")]
+fn python_client_names_its_expired_certificate() {
+    let mesh = start();
+    let expired = certificate_context(&mesh, "old");
+    let (cert, key) = short_lived(&mesh, "ca", Duration::ZERO);
+    fs::write(file(&mesh, "old.crt"), &cert).unwrap();
+    fs::write(file(&mesh, "old.key"), &key).unwrap();
+    let is_refused = || wait(client_of(&expired).list_peers(Default::default())).is_err();
+    wait_until(SOON, "the end of the certificate", is_refused).unwrap();
+    let error = python_error(&expired);
+    assert!(error.contains("old.crt expired on"), "{error}");
 }

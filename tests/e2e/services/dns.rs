@@ -22,6 +22,7 @@ fn enter(test: &str, nodes: u64) -> Option<Network> {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn restarted_node_rejoins_if_one_name_server_is_silent_or_both_fail() {
     let Some(mut network) = enter("restarted_node_rejoins_if_one_name_server_is_silent_or_both_fail", 3) else {
         return;
@@ -81,6 +82,7 @@ fn restarted_node_rejoins_if_one_name_server_is_silent_or_both_fail() {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn mesh_command_reaches_the_leader_if_one_name_server_is_silent() {
     let Some(mut network) = enter("mesh_command_reaches_the_leader_if_one_name_server_is_silent", 3) else {
         return;
@@ -110,17 +112,29 @@ fn mesh_command_reaches_the_leader_if_one_name_server_is_silent() {
 }
 
 #[test]
-fn services_start_with_a_silent_name_server_and_reconnect_without_any() {
-    let Some(mut network) = enter("services_start_with_a_silent_name_server_and_reconnect_without_any", 1) else {
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
+fn rust_service_starts_with_a_silent_name_server_and_reconnects_without_any() {
+    service_starts_with_a_silent_name_server_and_reconnects_without_any(RUST);
+}
+
+#[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
+#[cfg_attr(all(missing = "sdk", not(missing = "namespaces")), ignore = "needs sdk")]
+fn python_service_starts_with_a_silent_name_server_and_reconnects_without_any() {
+    service_starts_with_a_silent_name_server_and_reconnects_without_any(PYTHON);
+}
+
+fn service_starts_with_a_silent_name_server_and_reconnects_without_any(sdk: &str) {
+    let test = format!("{sdk}_service_starts_with_a_silent_name_server_and_reconnects_without_any");
+    let Some(mut network) = enter(&test, 1) else {
         return;
     };
     let [first, second] = network.use_names().unwrap();
     let mut mesh = Mesh::start_in_network(network, Options::default()).unwrap();
     shorten_leases(&mesh);
-    create_with_token(&mesh, RUST);
-    create_with_token(&mesh, PYTHON);
+    create_with_token(&mesh, sdk);
     first.set(DnsMode::Silent);
-    let mut services = Services::start(&mesh, &[PYTHON, RUST]);
+    let mut services = Services::start(&mesh, &[sdk]);
 
     second.set(DnsMode::Silent);
     services.interrupt(&mut mesh);
@@ -129,19 +143,20 @@ fn services_start_with_a_silent_name_server_and_reconnect_without_any() {
 
     first.set(DnsMode::Failing);
     second.set(DnsMode::Failing);
-    let rust = wait(client(&mesh, "read").list_peers(Default::default())).unwrap_err();
-    for error in python_error(&mesh.context("read"))
-        .into_iter()
-        .chain([rust.to_string()])
-    {
-        assert!(
-            error.contains("DNS cannot resolve api-1.mesh.test") && error.contains("resolv.conf"),
-            "{error}"
-        );
-    }
+    let error = match sdk {
+        PYTHON => python_error(&mesh.context("read")),
+        _ => wait(client(&mesh, "read").list_peers(Default::default()))
+            .unwrap_err()
+            .to_string(),
+    };
+    assert!(
+        error.contains("DNS cannot resolve api-1.mesh.test") && error.contains("resolv.conf"),
+        "{error}"
+    );
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn restarted_region_gets_its_lease_if_one_name_server_is_silent() {
     let options = RegionOptions::default();
     let Some(mut network) = enter(

@@ -239,6 +239,7 @@ fn start_map(mesh: &Mesh) -> ShardMap {
 }
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn peer_and_router_work_with_a_released_leader_and_after_its_upgrade() {
     Programs::find().unwrap().check_released().unwrap();
     let mut mesh = Mesh::start_as(one_node(), Programs::RELEASED_NODE).unwrap();

@@ -2,28 +2,31 @@
 
 use harness::{Mesh, Options, RegionOptions, Regions, SOON, wait_until};
 
-use super::{PYTHON, RUST, Services, create_with_token, run, shell, shorten_leases};
+use super::{Services, create_with_token, for_each_sdk, run, shell, shorten_leases};
 
-fn create_services(mesh: &Mesh) {
+for_each_sdk!(
+    members_whose_join_was_lost_in_an_emergency_failover_join_the_new_region,
+    members_whose_join_was_lost_in_a_restore_join_again,
+);
+
+fn create_service(mesh: &Mesh, sdk: &str) {
     shorten_leases(mesh);
-    create_with_token(mesh, RUST);
-    create_with_token(mesh, PYTHON);
+    create_with_token(mesh, sdk);
 }
 
-#[test]
-fn members_whose_join_was_lost_in_an_emergency_failover_join_the_new_region() {
+fn members_whose_join_was_lost_in_an_emergency_failover_join_the_new_region(sdk: &str) {
     let mut regions = Regions::start(RegionOptions::default()).unwrap();
-    create_services(regions.region(0));
+    create_service(regions.region(0), sdk);
     let read_passive = |regions: &Regions, what: &str| {
         let output = regions.mesh(1, [what, "list", "--consistency", "local", "-o", "name"]);
         output.success().then_some(output.stdout)
     };
-    let has_namespaces = || read_passive(&regions, "namespaces").is_some_and(|list| list.contains(PYTHON));
+    let has_namespaces = || read_passive(&regions, "namespaces").is_some_and(|list| list.contains(sdk));
     wait_until(SOON, "replicated namespaces", has_namespaces).unwrap();
 
     // The witness keeps the lease alive, so region 0 acknowledges joins that region 1 never receives.
     regions.kill(1).unwrap();
-    let mut services = Services::start(regions.region(0), &[PYTHON, RUST]);
+    let mut services = Services::start(regions.region(0), &[sdk]);
     let epoch = services.epoch();
     regions.kill(0).unwrap();
     regions.restart(1).unwrap();
@@ -35,17 +38,16 @@ fn members_whose_join_was_lost_in_an_emergency_failover_join_the_new_region() {
     services.wait_until_serving(epoch);
 }
 
-#[test]
-fn members_whose_join_was_lost_in_a_restore_join_again() {
+fn members_whose_join_was_lost_in_a_restore_join_again(sdk: &str) {
     let mut mesh = Mesh::start(Options {
         nodes: 1,
         ..Options::default()
     })
     .unwrap();
-    create_services(&mesh);
+    create_service(&mesh, sdk);
     let backup = mesh.scratch().join("before-joins.backup");
     run(&mesh, &format!("backup save {}", backup.display()));
-    let mut services = Services::start(&mesh, &[PYTHON, RUST]);
+    let mut services = Services::start(&mesh, &[sdk]);
     let epoch = services.epoch();
 
     mesh.kill(1).unwrap();

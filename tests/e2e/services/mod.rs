@@ -26,9 +26,28 @@ use harness::{
     Mesh, Running, SOON, api::clients::wait, operator::rotation::play_rotation, root, third_party::clients, wait_until,
 };
 
-/// The names of the services. Each has one member, so that every member owns a shard.
+/// The SDKs, which also name their services. Each service has one member, so that every member owns a shard.
 const RUST: &str = "rust";
 const PYTHON: &str = "python";
+
+/// Defines one test per SDK for each of these functions, which take [`RUST`] or [`PYTHON`].
+macro_rules! for_each_sdk {
+    ($($test:ident),* $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn rust() {
+                super::$test($crate::services::RUST);
+            }
+
+            #[test]
+            #[cfg_attr(missing = "sdk", ignore = "needs sdk")]
+            fn python() {
+                super::$test($crate::services::PYTHON);
+            }
+        }
+    )*};
+}
+use for_each_sdk;
 
 fn run(mesh: &Mesh, line: &str) -> String {
     mesh.mesh(line.split(' ')).ok().unwrap().stdout
@@ -171,6 +190,7 @@ impl Service {
 }
 
 fn python() -> Command {
+    clients("sdk");
     let mut command = Command::new(root().join("scripts/python.sh"));
     command.current_dir(root());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MESH_")) {
@@ -185,13 +205,13 @@ struct Services(Vec<(String, Service)>);
 impl Services {
     /// Starts each service with the context of its name, in the SDK that its name begins with. Waits until all serve.
     fn start(mesh: &Mesh, names: &[&str]) -> Self {
-        let started = names.iter().filter_map(|name| {
+        let started = names.iter().map(|name| {
             let context = file(mesh, &format!("{name}.toml"));
             let service = match name.starts_with(PYTHON) {
-                true => clients("sdk").map(|_| Service::python(name, &context))?,
+                true => Service::python(name, &context),
                 false => Service::rust(name, &context),
             };
-            Some(((*name).to_owned(), service))
+            ((*name).to_owned(), service)
         });
         let mut services = Self(started.collect());
         services.wait_until_serving(0);
@@ -242,9 +262,8 @@ impl Services {
     }
 }
 
-/// Returns the error of a Python client's first call, which must fail. Returns `None` if Python is left out.
-fn python_error(context: &Path) -> Option<String> {
-    clients("sdk")?;
+/// Returns the error of a Python client's first call, which must fail.
+fn python_error(context: &Path) -> String {
     let program = "import sys, meshkit; meshkit.Client(sys.argv[1]).list_peers()";
     let output = python().args(["-c", program]).arg(context).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -252,6 +271,6 @@ fn python_error(context: &Path) -> Option<String> {
     stderr
         .lines()
         .find(|line| line.starts_with("meshkit.MeshError"))
-        .or(Some(&stderr))
-        .map(str::to_owned)
+        .unwrap_or(&stderr)
+        .to_owned()
 }

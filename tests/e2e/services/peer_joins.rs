@@ -322,6 +322,7 @@ fn without_the_control_plane_only_affinity_shards_are_served_and_a_join_waits() 
 }
 
 #[test]
+#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
 fn shards_of_a_dead_member_move_to_a_new_one_while_the_disk_is_full() {
     let name = "services::peer_joins::shards_of_a_dead_member_move_to_a_new_one_while_the_disk_is_full";
     if !on_a_small_disk(name, 256 << 20) {

@@ -100,6 +100,7 @@ fn router_at(mesh: &Mesh, nodes: &[u64], namespace: &str) -> Router {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn router_on_a_partitioned_follower_moves_to_another_node_or_only_believes() {
     let name = "services::router::router_on_a_partitioned_follower_moves_to_another_node_or_only_believes";
     let Some(network) = Network::enter(name, 3).unwrap() else {
@@ -146,6 +147,7 @@ fn election_ends_no_watch_of_a_surviving_node() {
 }
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn released_node_serves_a_router() {
     let (mesh, namespace) = start(Programs::RELEASED_NODE);
     let sdk = client(&mesh, "observe");

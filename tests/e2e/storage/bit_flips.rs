@@ -96,15 +96,14 @@ fn flip_found_by_a_compaction_stops_the_node() {
 }
 
 #[test]
+#[cfg_attr(missing = "ptrace", ignore = "needs ptrace")]
 fn a_flip_in_memory_is_found_by_the_scrub() {
     let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__SCRUB_INTERVAL_MS", 500)])).unwrap();
     let victim = follower(&mesh);
     let marked = "label-found-nowhere-else-01";
     label(&mesh, "p1", marked);
     agreed(&mesh);
-    if !flip_memory(&mut mesh, victim, marked) {
-        return;
-    }
+    flip_memory(&mut mesh, victim, marked);
     until_alarms(&mesh, &[("CORRUPT", victim)]);
     let found = detail(&mesh);
     assert!(
@@ -116,6 +115,7 @@ fn a_flip_in_memory_is_found_by_the_scrub() {
 }
 
 #[test]
+#[cfg_attr(missing = "ptrace", ignore = "needs ptrace")]
 fn a_flip_in_memory_is_found_by_the_leaders_checkup() {
     // The scrub runs only once an hour.
     let mut mesh = Mesh::start(low_disk_limits(&[])).unwrap();
@@ -123,9 +123,7 @@ fn a_flip_in_memory_is_found_by_the_leaders_checkup() {
     let marked = "label-found-nowhere-else-02";
     label(&mesh, "p1", marked);
     agreed(&mesh);
-    if !flip_memory(&mut mesh, victim, marked) {
-        return;
-    }
+    flip_memory(&mut mesh, victim, marked);
     // The flip has no effect until the record changes. Then the victim's history differs from the others'.
     assert_eq!(alarms(&mesh), []);
     label(&mesh, "p1", "something-else");
@@ -212,24 +210,14 @@ fn flip_tables(data: &Path, blocks: Option<usize>, done: &mut BTreeSet<PathBuf>)
 }
 
 /// Flips a bit in each copy of `text` in a node's memory that may belong to a record. Skips encoded rows and messages.
-/// Returns false if this machine does not allow it.
-fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) -> bool {
+fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) {
     let pid = mesh.node(node).unwrap().pid;
     // Pauses the node so that its memory does not change.
     mesh.signal(node, Signal::STOP).unwrap();
     let flipped = flip_copies(pid, text.as_bytes());
     mesh.signal(node, Signal::CONT).unwrap();
-    match flipped {
-        Ok(copies) => {
-            assert!(copies > 0, "`{text}` is nowhere in the memory of node {node}");
-            true
-        }
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            eprintln!("SKIPPED: the memory of a child may not be changed here: {error}");
-            false
-        }
-        Err(error) => panic!("the memory of node {node}: {error}"),
-    }
+    let copies = flipped.expect("cannot change the node's memory; run the test as root, or set MESHKIT_MISSING=ptrace");
+    assert!(copies > 0, "`{text}` is nowhere in the memory of node {node}");
 }
 
 /// Bytes of memory to scan at once.

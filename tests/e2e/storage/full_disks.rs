@@ -71,6 +71,7 @@ fn leads_on_small_disk(mesh: &mut Mesh) -> u64 {
 }
 
 #[test]
+#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
 fn one_full_disk_does_not_stop_the_mesh() {
     if !on_a_small_disk("storage::full_disks::one_full_disk_does_not_stop_the_mesh", 4096 * MIB) {
         return;
@@ -136,6 +137,7 @@ fn one_full_disk_does_not_stop_the_mesh() {
 /// The leader runs out of space while one follower is down and the other is being rebuilt. That follower cannot vote or
 /// lead yet.
 #[test]
+#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
 fn full_leader_hands_over_only_once_another_node_can_lead() {
     let name = "storage::full_disks::full_leader_hands_over_only_once_another_node_can_lead";
     if !on_a_small_disk(name, 4096 * MIB) {
@@ -182,6 +184,7 @@ fn full_leader_hands_over_only_once_another_node_can_lead() {
 }
 
 #[test]
+#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
 fn three_full_disks_stop_mutations_and_not_reads_until_there_is_space() {
     if !on_a_small_disk(
         "storage::full_disks::three_full_disks_stop_mutations_and_not_reads_until_there_is_space",
@@ -217,6 +220,7 @@ fn three_full_disks_stop_mutations_and_not_reads_until_there_is_space() {
 
 /// This takes over a minute, because younger history cannot be compacted.
 #[test]
+#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
 fn history_that_fills_the_disk_is_forecast_and_compaction_returns_its_space() {
     let name = "storage::full_disks::history_that_fills_the_disk_is_forecast_and_compaction_returns_its_space";
     if !on_a_small_disk(name, 256 * MIB) {

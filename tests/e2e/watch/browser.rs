@@ -33,6 +33,8 @@ struct Page {
 
 impl Page {
     fn open(mesh: &Mesh, node: u64, path: &str) -> Self {
+        let is_installed = Path::new("/usr/bin/chromium").exists();
+        assert!(is_installed, "cannot find Chromium (Debian: apt-get install chromium)");
         let script = root().join("scripts/clients/browser.py");
         let token = mesh.scratch().join("browser.jwt");
         std::fs::write(&token, &mesh.info().tokens.operate).unwrap();
@@ -88,19 +90,9 @@ impl Drop for Page {
     }
 }
 
-fn has_chromium() -> bool {
-    let is_installed = Path::new("/usr/bin/chromium").exists();
-    if !is_installed {
-        eprintln!("left out: Chromium is not installed (scripts/browser.sh does that)");
-    }
-    is_installed
-}
-
 #[test]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 fn an_event_source_resumes_after_its_node_is_killed() {
-    if !has_chromium() {
-        return;
-    }
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let node = follower(&mesh);
     let register = |mesh: &Mesh, id: &str| drop(admin(mesh).call("RegisterPeer", registration(id)).ok());
@@ -162,10 +154,8 @@ fn an_event_source_resumes_after_its_node_is_killed() {
 }
 
 #[test]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 fn an_event_source_retries_while_its_node_has_no_quorum() {
-    if !has_chromium() {
-        return;
-    }
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let mut page = Page::open(&mesh, 1, "/meshkit/peers:watch?snapshot=true");
     page.until("start", |event| event["kind"] == "begun");

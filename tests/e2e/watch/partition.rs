@@ -164,6 +164,7 @@ fn all_saw_everything(mesh: &Mesh, watchers: &[&Watcher], history: &mut History)
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn watchers_of_a_partitioned_node_miss_nothing() {
     let name = "watch::partition::watchers_of_a_partitioned_node_miss_nothing";
     let Some(network) = Network::enter(name, 3).unwrap() else {
@@ -236,6 +237,7 @@ fn watchers_of_a_partitioned_node_miss_nothing() {
 /// The missed changes are also compacted, so watchers get `compacted` and start again. The node's audit files record
 /// the gap. The test takes a minute, the minimum retention of history.
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
 fn watchers_of_a_partitioned_node_restart_after_compaction() {
     let name = "watch::partition::watchers_of_a_partitioned_node_restart_after_compaction";
     let Some(network) = Network::enter(name, 3).unwrap() else {

@@ -1,12 +1,11 @@
 //! Small disks that a test can fill.
 
 use std::{
-    ffi::OsStr,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use crate::{Options, SOON, wait_until};
+use crate::{Options, SOON, third_party::output_of, wait_until};
 
 /// One mebibyte.
 pub const MIB: u64 = 1 << 20;
@@ -41,30 +40,23 @@ pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
     }
     let mount = tempfile::tempdir().unwrap();
     let at = mount.path();
-    let script = "mount -t tmpfs -o \"size=$1\" tmpfs \"$2\" || exit 99; shift 2; exec \"$@\"";
-    let run = |command: &[&OsStr]| {
-        let mut unshare = Command::new("unshare");
-        unshare.args(["-m", "--propagation", "private", "sh", "-c", script, "sh"]);
-        unshare.arg(bytes.to_string()).arg(at).args(command);
-        unshare.env(INSIDE, at).env("TMPDIR", at).output()
-    };
-    let possible = run(&[OsStr::new("true")]);
-    if !possible.as_ref().is_ok_and(|done| done.status.success()) {
-        eprintln!("SKIPPED {test}: no file system can be mounted here, which takes root: {possible:?}");
-        return false;
-    }
-    let this = std::env::current_exe().unwrap();
-    let done = run(&[
-        this.as_os_str(),
-        OsStr::new("--exact"),
-        OsStr::new(test),
-        OsStr::new("--nocapture"),
-    ])
-    .unwrap();
+    let script = "mount -t tmpfs -o \"size=$1\" tmpfs \"$2\" || exit; shift 2; exec \"$@\"";
+    let mut unshare = Command::new("unshare");
+    unshare.args(["-m", "--propagation", "private", "sh", "-c", script, "sh"]);
+    unshare
+        .arg(bytes.to_string())
+        .arg(at)
+        .arg(std::env::current_exe().unwrap());
+    unshare.args([test, "--exact", "--nocapture", "--include-ignored"]);
+    let done = output_of(unshare.env(INSIDE, at).env("TMPDIR", at), "install util-linux");
     let said = format!(
         "{}{}",
         String::from_utf8_lossy(&done.stdout),
         String::from_utf8_lossy(&done.stderr)
+    );
+    assert!(
+        said.contains("running "),
+        "cannot mount a small disk: {said}Run the test as root, or set MESHKIT_MISSING=mounts"
     );
     assert!(done.status.success() && said.contains("1 passed"), "{said}");
     false

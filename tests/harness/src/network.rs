@@ -25,8 +25,6 @@ use crate::{Error, process};
 pub use names::{DnsMode, NameServer};
 pub use wires::Wires;
 
-/// If set, tests that need namespaces are skipped. The value is the reason.
-const SKIP_VARIABLE: &str = "MESHKIT_NAMESPACES_MISSING";
 /// Set for the test process that runs inside the namespaces.
 const INNER_RUN_VARIABLE: &str = "MESHKIT_TEST_WITHIN_NETWORK";
 /// Time limit for a test inside the namespaces.
@@ -54,17 +52,13 @@ pub struct Network {
 
 impl Network {
     /// Reruns the named test (`e2e::partition::name`) in new namespaces. Returns the network to the inner run. Returns
-    /// `None` to the outer run once the inner run has passed or was skipped.
+    /// `None` to the outer run once the inner run has passed.
     ///
     /// # Errors
     /// The inner test failed or did not run, or the namespaces cannot be created.
     pub fn enter(test: &str, nodes: u64) -> Result<Option<Self>, Error> {
         if std::env::var_os(INNER_RUN_VARIABLE).is_some() {
             return Self::create(nodes).map(Some);
-        }
-        if let Ok(why) = std::env::var(SKIP_VARIABLE) {
-            eprintln!("left out: {why}");
-            return Ok(None);
         }
         let program = std::env::current_exe().doing("cannot locate the test executable")?;
         let mut command = Command::new("unshare");
@@ -83,7 +77,7 @@ impl Network {
         if !inside.success() || !inside.stdout.contains("test result: ok. 1 passed") {
             return Err(Error::new(format!(
                 "{test} failed in its namespaces (exit code {:?}), or they cannot be created: they need `unshare`, `ip` and \
-                 root or user namespaces. Set {SKIP_VARIABLE}=<reason> to skip the test",
+                 root or user namespaces. `scripts/namespaces.sh` checks that",
                 inside.code
             )));
         }

@@ -3,21 +3,17 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, Output, Stdio},
     time::Duration,
 };
 
 use crate::{Mesh, root};
 
-/// Returns the folder of a set of clients. Returns `None` if `./check` could not install them and listed the reason.
+/// Returns the folder of a set of clients.
 ///
 /// # Panics
-/// The clients are missing, and no reason is set.
-pub fn clients(set: &str) -> Option<PathBuf> {
-    if let Ok(why) = std::env::var("MESHKIT_CLIENTS_MISSING") {
-        eprintln!("left out: {why}");
-        return None;
-    }
+/// The set is not installed, or is out of date.
+pub fn clients(set: &str) -> PathBuf {
     let home = || PathBuf::from(std::env::var_os("HOME").expect("a home directory")).join(".cache/meshkit");
     let cache = std::env::var_os("MESHKIT_CACHE").map_or_else(home, PathBuf::from);
     let folder = cache.join("clients").join(set);
@@ -29,10 +25,19 @@ pub fn clients(set: &str) -> Option<PathBuf> {
     let installed = fs::read_to_string(folder.join("installed.txt")).unwrap_or_default();
     assert!(
         installed == wanted,
-        "{} does not match {list}: run scripts/clients.sh",
+        "{} does not match {list}: run `scripts/clients.sh {set}`",
         folder.display()
     );
-    Some(folder)
+    folder
+}
+
+/// Runs a program to completion, and returns its output.
+///
+/// # Panics
+/// The program cannot be started. The message includes `remedy`, which says how to get it.
+pub fn output_of(command: &mut Command, remedy: &str) -> Output {
+    let output = command.output();
+    output.unwrap_or_else(|error| panic!("cannot run {}: {error}; {remedy}", command.get_program().display()))
 }
 
 /// Runs a command that must succeed, and returns its standard output.

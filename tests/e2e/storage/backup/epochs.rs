@@ -113,12 +113,14 @@ fn tokens_rise_if_one_backup_is_restored_twice() {
 }
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn clients_follow_another_history_of_the_same_epoch() {
     // Release 0.2.0 gives both restores one epoch.
     tokens_across_two_restores(Programs::RELEASED_NODE);
 }
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn older_backup_of_the_released_program_gets_a_higher_epoch_and_obeys_the_floor() {
     let mut mesh = start(Programs::RELEASED_NODE, 1);
     let mut epochs = vec![status(&mesh, "epoch")];
@@ -175,11 +177,13 @@ fn recover_twice(mut mesh: Mesh) {
 }
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn epoch_rises_if_one_copy_is_recovered_twice() {
     recover_twice(start(Programs::RELEASED_NODE, 3));
 }
 
 #[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
 fn epoch_rises_if_one_copy_of_a_cluster_with_a_witness_is_recovered_twice() {
     let (mesh, witness) = (
         start(Programs::RELEASED_NODE, 3),

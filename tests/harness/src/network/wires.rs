@@ -12,6 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::{Network, SWITCH, ip, port};
+use crate::error::Doing;
 use crate::process::Running;
 use crate::{Error, wait_until};
 
@@ -29,17 +30,17 @@ pub struct Wires {
 }
 
 impl Network {
-    /// Returns the reason if this machine cannot delay packets. Tests that need latency are then skipped.
-    pub fn latency_skip_reason() -> Option<String> {
+    /// Checks that this machine can delay packets.
+    fn check_vde() -> Result<(), Error> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let is_installed = |program: &&str| std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
         if let Some(missing) = PROGRAMS.iter().find(|program| !is_installed(program)) {
-            return Some(format!(
-                "there is no {missing} (Debian: apt-get install vde-switch vde-wirefilter)"
-            ));
+            return Err(Error::new(format!(
+                "cannot find {missing} (Debian: apt-get install vde-switch vde-wirefilter)"
+            )));
         }
         let opened = File::options().read(true).write(true).open(TUN);
-        opened.err().map(|error| format!("{TUN}, which VDE needs: {error}"))
+        opened.map(drop).doing(format!("cannot open {TUN}, which VDE needs"))
     }
 
     /// Delays each packet by `one_way` on its way to the bridge, and again on its way from it. The jitter is 10 %.
@@ -47,6 +48,7 @@ impl Network {
     /// # Errors
     /// The links cannot be created.
     pub fn add_latency(&self, one_way: Duration) -> Result<Wires, Error> {
+        Self::check_vde()?;
         let mut running = Vec::new();
         for node in 1..=self.nodes {
             let [near, here, there] = ["near", "here", "there"].map(|name| format!("{name}{node}"));
