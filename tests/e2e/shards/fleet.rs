@@ -260,9 +260,12 @@ fn a_drain_of_a_hundred_shards_moves_each_and_takes_less_than_30_s() {
 
 /// Drains a peer while a second peer misbehaves as `order` specifies. All shards must move to the third, within a
 /// number of revisions that is bounded by the shard count.
-fn drain_past(order: &str, timeout: &str) {
+fn drain_past(order: &str, step: &str, timeout: &str) {
     let mesh = Mesh::start(drains_take(Duration::from_millis(200))).unwrap();
     let mut fleet = Fleet::start(&mesh, 3, 90, &[]);
+    mesh.mesh(["namespaces", "policy", "demo", "--step", step, "--yes"])
+        .ok()
+        .unwrap();
     let before = (owned_by(&mesh, "peer-0001"), owned_by(&mesh, "peer-0002"));
     fleet.order(&format!("{order} peer-0002"), SOON);
     let revision = wait(listed(&client(&mesh, "observe"))).0;
@@ -282,14 +285,14 @@ fn drain_past(order: &str, timeout: &str) {
 
 #[test]
 fn a_drain_ends_although_a_peer_refuses_new_shards() {
-    drain_past("refuse", "90s");
+    drain_past("refuse", "60s", "90s");
 }
 
 #[test]
 fn a_drain_ends_although_a_peer_never_answers() {
-    // Moves that started before the peer was known to be mute take one step timeout of 60 s. The shard that probes it
+    // Moves that started before the peer was known to be mute take one step timeout. The shard that probes it
     // takes another.
-    drain_past("mute", "300s");
+    drain_past("mute", "15s", "75s");
 }
 
 #[test]
