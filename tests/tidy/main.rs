@@ -9,11 +9,13 @@ mod arrows;
 mod banned;
 mod circles;
 mod dashboards;
+mod doc_paths;
 mod imports;
 mod plain_english;
 mod promql;
 mod sdk_tree;
 mod source;
+mod test_files;
 mod tree;
 
 use tree::Tree;
@@ -32,6 +34,11 @@ fn dependencies_point_one_way() {
 fn no_crate_has_an_import_circle() {
     let tree = Tree::load();
     none(&circles::complaints(&tree.sources(), &tree.manifests()));
+}
+
+#[test]
+fn no_file_with_end_to_end_tests_is_imported() {
+    none(&test_files::complaints(&Tree::load().sources()));
 }
 
 #[test]
@@ -65,6 +72,13 @@ fn files_are_small_enough_to_read() {
 fn comments_and_documents_are_in_plain_english() {
     let files = Tree::load().matching(plain_english::is_checked);
     none(&plain_english::complaints(&files, plain_english::EXCEPTIONS));
+}
+
+#[test]
+fn paths_that_pages_name_exist() {
+    let tree = Tree::load();
+    let pages = tree.matching(|path| path.ends_with(".md") && plain_english::is_checked(path));
+    none(&doc_paths::complaints(&pages, &tree.paths()));
 }
 
 #[test]
