@@ -98,11 +98,15 @@ fn jwks_keys_are_added_and_removed_while_the_node_runs() {
     assert!(sees(&old_token).is_ok());
     // An invalid file changes nothing.
     fs::write(&file, "{\"keys\": [{\"kty\": \"EC\"").unwrap();
-    std::thread::sleep(std::time::Duration::from_millis(500));
+    let log = || fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
+    wait_until(SOON, "the node to reject the file", || {
+        log().contains("not JSON: EOF while parsing an object")
+    })
+    .unwrap();
     assert!(sees(&old_token).is_ok() && sees(&new_token).is_ok());
     write(&file, &[&strange]);
     wait_until(SOON, "the node to say that it keeps the keys", || {
-        let log = fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
+        let log = log();
         log.contains("k-strange") && log.contains("no key in it can verify tokens")
     })
     .unwrap();

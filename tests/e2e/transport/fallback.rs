@@ -21,7 +21,7 @@ use harness::{
         clients::{address, builder, only, tls, wait},
         metrics::counted,
         nodes::{follower, leader},
-        records::{register, unique},
+        records::{peer_request, register, unique},
         wire::runtime,
     },
     on_one_mesh,
@@ -30,6 +30,7 @@ use harness::{
     wait_until,
 };
 use proto::v1::{GetPeerRequest, GetStatusRequest, RegisterPeerRequest, audit_record::Outcome};
+use rustix::process::Signal;
 
 use super::udp_relay::UdpOnly;
 
@@ -246,9 +247,24 @@ fn mesh_closes_its_connections_on_exit(mesh: &Mesh) {
 /// If a node is killed during a mutation, the SDK resends it to another node with the same key. It is applied once.
 #[test]
 fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
-    let mut mesh = Mesh::start(Options::default()).unwrap();
+    let timeouts = [
+        ("MESHKIT_RAFT__ELECTION_TIMEOUT_MIN_MS", "2000"),
+        ("MESHKIT_RAFT__ELECTION_TIMEOUT_MAX_MS", "3000"),
+    ];
+    let environment = timeouts.map(|(name, ms)| (name.to_owned(), ms.to_owned())).into();
+    let mut mesh = Mesh::start(Options {
+        environment,
+        ..Options::default()
+    })
+    .unwrap();
     let led = leader(&mesh);
     let client = builder(&mesh, "admin").transport(Transport::H3).build().unwrap();
+    // A write shows the client the leader. Later ones cannot commit while the followers are paused.
+    wait(client.register_peer(peer_request(&unique("first")))).unwrap();
+    let followers: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != led).collect();
+    for node in &followers {
+        mesh.signal(*node, Signal::STOP).unwrap();
+    }
     let ids: Vec<String> = (0..40).map(|_| unique("killed")).collect();
     let writes: Vec<_> = ids
         .iter()
@@ -261,9 +277,6 @@ fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
                     endpoints: vec!["127.0.0.1:9000".to_owned()],
                     ..RegisterPeerRequest::default()
                 };
-                // Spreads the writes around the kill.
-                let turn = u64::from(request.id.as_bytes().last().copied().unwrap_or_default() % 10);
-                tokio::time::sleep(Duration::from_millis(turn * 20)).await;
                 let options = CallOptions {
                     timeout: Some(SOON),
                     ..CallOptions::default()
@@ -272,8 +285,13 @@ fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
             })
         })
         .collect();
-    std::thread::sleep(Duration::from_millis(100));
+    // The scrape is in flight too.
+    let in_flight = || counted(&mesh, led, &["meshkit_api_requests_in_flight "]);
+    wait_until(SOON, "writes in flight", || in_flight() > 1).unwrap();
     mesh.kill(led).unwrap();
+    for node in &followers {
+        mesh.signal(*node, Signal::CONT).unwrap();
+    }
     for write in writes {
         let answer = wait(write).unwrap().expect("registered, once the others lead");
         assert_eq!(answer.meta.transport, "h3");

@@ -5,7 +5,6 @@ use std::{
     convert::Infallible,
     pin::Pin,
     task::{Context, Poll},
-    thread,
     time::{Duration, Instant},
 };
 
@@ -309,7 +308,6 @@ fn connections_are_bounded(mesh: &Mesh) {
     assert!(refused.is_err(), "there is room for one more: {refused:?}");
     drop(open);
     let room = wait_until(SOON, "room for connections", || {
-        thread::sleep(Duration::from_millis(10));
         at.try_raw("GET", "/openapi.json", "", Bytes::new())
             .is_ok_and(|answer| answer.status == 200)
     });

@@ -8,7 +8,8 @@ use crate::Error;
 /// A timeout that covers an election on a slow machine.
 pub const SOON: Duration = Duration::from_secs(30);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Polls until `condition` returns true.
 ///
@@ -25,6 +26,7 @@ pub fn wait_until(timeout: Duration, description: &str, mut condition: impl FnMu
 pub fn wait_for<T>(timeout: Duration, description: &str, mut poll: impl FnMut() -> Option<T>) -> Result<T, Error> {
     let start = Instant::now();
     loop {
+        let poll_start = Instant::now();
         if let Some(value) = poll() {
             return Ok(value);
         }
@@ -33,6 +35,8 @@ pub fn wait_for<T>(timeout: Duration, description: &str, mut poll: impl FnMut() 
                 "timed out after {timeout:?} waiting for {description}"
             )));
         }
-        sleep(POLL_INTERVAL);
+        // In a long wait, a costly poll, such as a run of `mesh`, must leave processor time to other tests.
+        let pause = (poll_start.elapsed() * 3).min(start.elapsed() / 10);
+        sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
