@@ -23,10 +23,10 @@ async fn start(reads: ReadMode) -> (World, Handle, Vec<u64>) {
     (world, leader, followers)
 }
 
-/// Peers' leases and the mesh lease depend on this confirmation.
-#[tokio::test(start_paused = true)]
-async fn late_acknowledgements_confirm_neither_leadership_nor_a_lease() {
-    let (world, leader, followers) = start(ReadMode::Lease).await;
+/// Holds the acknowledgements of a write, and cuts the leader off until its lease has ended. Returns the leader, and a
+/// future that delivers the acknowledgements.
+async fn hold_acknowledgements(reads: ReadMode) -> (Handle, impl Future<Output = World>) {
+    let (world, leader, followers) = start(reads).await;
     let (old, before) = (leader.node().0, leader.status().last_log_index);
     followers.iter().for_each(|node| world.network.block(*node, old));
     let writer = leader.clone();
@@ -41,20 +41,45 @@ async fn late_acknowledgements_confirm_neither_leadership_nor_a_lease() {
     // A held acknowledgement rightly grants a lease from its message's send time, so that lease must end too.
     sleep(config().election_timeout_max + Duration::from_millis(1)).await;
     assert!(!leader.status().quorum.ok);
-
-    let deadline = Instant::now() + Duration::from_secs(2);
-    let deliver = async {
+    let deliver = async move {
         world.network.unblock(followers[0], old);
         write.await.unwrap().unwrap();
         world.network.unblock(followers[1], old);
+        world
     };
+    (leader, deliver)
+}
+
+/// Peers' leases and the mesh lease depend on this confirmation.
+#[tokio::test(start_paused = true)]
+async fn late_acknowledgements_confirm_neither_leadership_nor_a_read() {
+    let (leader, deliver) = hold_acknowledgements(ReadMode::ReadIndex).await;
+    let deadline = Instant::now() + Duration::from_secs(2);
     let read = leader.read(Consistency::Linearizable, deadline);
-    let (confirmed, read, ()) = join3(leader.confirm_leadership(deadline), read, deliver).await;
+    let (confirmed, read, _world) = join3(leader.confirm_leadership(deadline), read, after_probes(deliver)).await;
     assert!(confirmed.is_err(), "old acknowledgements confirmed the leader");
     assert!(read.is_err(), "old acknowledgements confirmed a read");
-    let under_lease = leader.read(Consistency::Linearizable, Instant::now() + Duration::from_millis(200));
-    assert!(under_lease.await.is_err(), "old acknowledgements renewed the lease");
     assert!(leader.status().is_leader());
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_acknowledgements_renew_no_lease() {
+    let (leader, deliver) = hold_acknowledgements(ReadMode::Lease).await;
+    let deadline = Instant::now() + Duration::from_secs(2);
+    let read = async {
+        let _world = after_probes(deliver).await;
+        let read = leader.read(Consistency::Linearizable, deadline).await;
+        assert!(read.is_err(), "old acknowledgements renewed the lease");
+        assert!(leader.status().is_leader());
+    };
+    let (confirmed, ()) = tokio::join!(leader.confirm_leadership(deadline), read);
+    assert!(confirmed.is_err(), "old acknowledgements confirmed the leader");
+}
+
+/// Lets the leader send the messages of a confirmation first, so that a late acknowledgement could be credited to them.
+async fn after_probes<T>(deliver: impl Future<Output = T>) -> T {
+    sleep(Duration::from_millis(1)).await;
+    deliver.await
 }
 
 #[tokio::test(start_paused = true)]
