@@ -1,4 +1,4 @@
-//! The operator's command line: `mesh <noun> <verb>`, one file for each under [`commands`].
+//! The operator's command line: `mesh <noun> <verb>`, one file for each under `commands`.
 //!
 //! This crate handles arguments, confirmation prompts, tables and exit codes. It must not contain the mesh's rules: the
 //! server enforces them, and this crate prints the error. It reaches the mesh only through the SDK.

@@ -8,7 +8,7 @@
 //! other operators must approve. Watchers then follow the nodes in every form.
 //!
 //! Plain and full phases alternate, so that other load on the machine affects both. In a final full phase, the leader
-//! is killed. Then [`check`] compares the operators' [`journal`], the audit trail ([`trail_index`]) and the watchers' events.
+//! is killed. Then [`check()`] compares the operators' [`journal`], the audit trail ([`trail_index`]) and the watchers' events.
 //!
 //! Operators choose at random, so a run may lack a rare event, such as a rejected request. Extra phases then follow.
 

@@ -22,6 +22,7 @@ mod redacted;
     unused_qualifications,
     clippy::doc_markdown,
     clippy::large_enum_variant,
+    rustdoc::invalid_html_tags,
     reason = "generated code carries the comments of the contract where they exist"
 )]
 pub mod v1 {

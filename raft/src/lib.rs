@@ -8,7 +8,7 @@
 //! - linearizable reads on every node ([`reads`])
 //! - the leader's mesh clock, [`MeshLease`] and seeding ([`Seeder`])
 //!
-//! Disks are behind [`engine`], and clocks and connections behind [`env`], so the crate runs unchanged in a simulation.
+//! Disks are behind [`engine`], and clocks and connections behind [`mod@env`], so the crate runs unchanged in a simulation.
 //!
 //! Other crates own the meaning of entries (`statemachine`, a pure function), authorization (`api/server`), the
 //! leader's background work (`controllers`), and certificates and sockets (`node`). The consensus library is an

@@ -2,8 +2,8 @@
 //! memory.
 //!
 //! Appends, truncations, purges, votes and the committed mark pass through one bounded queue, in the order openraft
-//! issued them. [`writer::LogWriter`] drains the queue, writes one batch, syncs once, and notifies all callers.
-//! Appended entries are immediately readable from [`tail`], and stay there at least until they are durable.
+//! issued them. `writer::LogWriter` drains the queue, writes one batch, syncs once, and notifies all callers.
+//! Appended entries are immediately readable from `tail`, and stay there at least until they are durable.
 
 pub(crate) mod length;
 pub(crate) mod offline;

@@ -6,9 +6,9 @@
 //! that node must not be removed. Both sides report the incarnation of their data directory, and reject a stale copy.
 //!
 //! A sender that this node does not know as a member may only request to join, until it proves its membership
-//! ([`vouch`]). The proof exists because this node's own membership may be outdated.
+//! (`vouch`). The proof exists because this node's own membership may be outdated.
 //!
-//! This module has the protocol and the dialling side. [`server`](crate::server) is the accepting side.
+//! This module has the protocol and the dialling side. `server` is the accepting side.
 
 pub(crate) mod conn;
 pub(crate) mod frame;

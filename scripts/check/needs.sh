@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Installs or probes what checks need besides Rust and a C++ compiler. Each has a name, which MESHKIT_MISSING may list.
 
-# What Rust tests need. A test is ignored if MESHKIT_MISSING lists its need (tests/missing.rs), and otherwise fails
-# without it.
+# The needs of the end-to-end tests. A test is ignored if MESHKIT_MISSING lists its need (tests/e2e/build.rs), and
+# otherwise fails without it.
 TEST_NEEDS=(api contract python sdk typescript promtool prometheus chromium systemd namespaces vde mounts ptrace)
 
 # provide NAME: prints a folder for PATH, if the need has one. On failure, the last line on stderr says why.

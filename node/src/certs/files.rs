@@ -48,7 +48,7 @@ pub fn write(path: &Path, content: &[u8], secrecy: Secrecy, force: bool) -> Resu
     Ok(vec![path.to_owned()])
 }
 
-/// Writes a file as [`write`] does, overwriting any existing one.
+/// Writes a file as [`write()`] does, overwriting any existing one.
 pub fn replace(path: &Path, content: &[u8], secrecy: Secrecy) -> std::io::Result<()> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,

@@ -3,7 +3,7 @@
 //! Nearby nodes use the configured values. Over long distances, acknowledgements and competing vote requests arrive
 //! later. So the timeouts grow with the round trip to the nearest majority.
 //!
-//! The [lease](Timing::lease) never depends on measurements. A leader that serves lease reads relies on followers that
+//! The lease never depends on measurements. A leader that serves lease reads relies on followers that
 //! may measure differently, run an older release or have just restarted. Measurements only make a follower keep its
 //! promise for longer.
 

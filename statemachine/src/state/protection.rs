@@ -2,7 +2,7 @@
 //!
 //! A rule `approvals.<action>` protects the effect of that action. Any other action with the same effect falls under
 //! the rule too, and the strictest rule applies. A new action needs a rule in
-//! [`record::config`](crate::record::Settings), a row in [`IMPLIED_RULES`], or a justification in [`UNPROTECTED`]. A
+//! [`record::config`](crate::record::Settings), a row in `IMPLIED_RULES`, or a justification in [`UNPROTECTED`]. A
 //! test checks every action of the contract.
 
 use crate::{

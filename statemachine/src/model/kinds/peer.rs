@@ -101,13 +101,13 @@ pub struct Peer {
     /// Its health.
     pub health: Health,
     /// Mesh time of its last health transition, in ms; 0 for a registered peer that has never sent a heartbeat. Encoded
-    /// separately unless it is 0: see [`super::Record`].
+    /// separately unless it is 0: see [`crate::record::Record`].
     #[serde(skip)]
     pub health_since_ms: u64,
     /// The operation that drains or has drained it. Present while draining or drained.
     pub operation: Option<OperationId>,
     /// The operator's reason why it is not active. Empty if it is active, if no reason was given, or below feature
-    /// level 2. Encoded separately unless it is empty: see [`super::Record`].
+    /// level 2. Encoded separately unless it is empty: see [`crate::record::Record`].
     #[serde(skip)]
     pub status_reason: String,
     /// The record's version and timestamps.

@@ -21,7 +21,7 @@ use crate::codec::{self, Format};
 
 /// One record of any kind.
 ///
-/// It is encoded as [`Stored`], so that fields of later feature levels do not change the bytes of earlier ones.
+/// It is encoded as `Stored`, so that fields of later feature levels do not change the bytes of earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Stored", try_from = "Stored")]
 pub enum Record {
