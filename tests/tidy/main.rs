@@ -14,6 +14,7 @@ mod imports;
 mod plain_english;
 mod promql;
 mod sdk_tree;
+mod skips;
 mod source;
 mod test_files;
 mod tree;
@@ -61,6 +62,11 @@ fn openraft_and_rocksdb_are_named_only_under_raft() {
 #[test]
 fn bincode_stays_in_one_module() {
     none(&banned::second_bincode(&Tree::load().sources()));
+}
+
+#[test]
+fn no_test_passes_by_returning_early() {
+    none(&skips::complaints(&Tree::load().sources()));
 }
 
 #[test]

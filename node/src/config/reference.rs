@@ -96,7 +96,6 @@ fn configuration_page_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, page()).unwrap();
-        return;
     }
     assert!(
         std::fs::read_to_string(&path).unwrap() == page(),
