@@ -5,6 +5,7 @@
 
 mod batches;
 mod leases;
+mod pause;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,7 +24,8 @@ use tokio::{sync::Notify, time::Instant};
 
 use self::{
     batches::{RejectionBackoff, Transition, batch_len, record_bytes},
-    leases::{ForkTime, Leases},
+    leases::Leases,
+    pause::LeasePause,
 };
 use crate::controller::{Controller, Node, PassOutcome};
 
@@ -193,7 +195,7 @@ pub(crate) struct Presence {
     /// True if the local state includes all commits of earlier leaders and all proposals of this one.
     is_current: bool,
     leases: Leases,
-    fork_time: ForkTime,
+    pause: LeasePause,
     backoff: RejectionBackoff,
 }
 
@@ -204,7 +206,7 @@ impl Presence {
             next: Instant::now(),
             is_current: false,
             leases: Leases::default(),
-            fork_time: ForkTime::default(),
+            pause: LeasePause::default(),
             backoff: RejectionBackoff::default(),
         }
     }
@@ -307,7 +309,7 @@ impl Controller for Presence {
         };
         let outstanding = OutstandingLeases {
             longest_ms: self.leases.longest_ms(&view, now_ms)?,
-            forked_ms: self.fork_time.at_ms(&view)?,
+            has_lost: self.pause.update(&view)?,
         };
         let mut transitions = self.evaluate(mesh, terms, outstanding, now_ms).transitions;
         self.backoff.filter_transitions(&mut transitions, Instant::now());
@@ -326,6 +328,11 @@ impl Controller for Presence {
             remaining = remaining
                 .split_at(self.backoff.record_outcome(chunk, recorded, Instant::now()))
                 .1;
+        }
+        if transitions.is_empty() && self.pause.needs_commit(mesh, now_ms) {
+            // A command without transitions commits only the mesh time.
+            self.propose(node, &[]).await?;
+            self.next = Instant::now();
         }
         self.is_current = true;
         // A rejected command is not retried immediately, because the rejection may apply to any peer.

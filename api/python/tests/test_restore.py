@@ -20,7 +20,7 @@ def restore(mesh: DevMesh, backup: Path, cluster: str) -> None:
     subject = f"--mesh dev --cluster {cluster} --node 1 --host 127.0.0.1 --force".split()
     authority = ["--ca", str(mesh.data_dir / "ca.crt"), "--ca-key", str(mesh.data_dir / "ca.key")]
     run(program, "certs", "node", *authority, *subject, "--out", config.with_suffix(""))
-    run(program, "restore", "--config", config, "--backup", backup, "--confirm", cluster)
+    run(program, "restore", "--config", config, "--backup", backup, "--confirm", cluster, "--longest-lease", "3s")
     mesh.start()
 
 

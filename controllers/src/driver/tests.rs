@@ -88,11 +88,14 @@ struct Fixture {
     node: Node,
     loops: Running,
     refusals: Arc<RefusalLog>,
+    host: Arc<Host>,
+    disks: testing::Disks,
 }
 
 impl Fixture {
-    async fn start() -> Self {
-        let (host, identity) = (Arc::new(Host(Instant::now())), testing::identity(1));
+    /// Starts the node and its loops.
+    async fn boot(host: Arc<Host>, disks: testing::Disks) -> Self {
+        let identity = testing::identity(1);
         let init = InitMesh {
             mesh: identity.mesh.clone(),
             cluster: id("c1"),
@@ -100,7 +103,7 @@ impl Fixture {
             settings: [].into(),
             feature_level: FEATURE_LEVEL,
         };
-        let (network, engines) = (testing::Network::default(), testing::Disks::default().open());
+        let (network, engines) = (testing::Network::default(), disks.open());
         let config = raft::Config {
             threads: Threads::Inline,
             ..raft::Config::default()
@@ -112,10 +115,6 @@ impl Fixture {
             handle,
             clock: host.clone(),
         };
-        node.handle
-            .initialize(vec![(NodeId(1), testing::endpoint(1))], node.deadline())
-            .await
-            .unwrap();
         let refusals = Arc::<RefusalLog>::default();
         let config = Config {
             init: Some(init),
@@ -130,14 +129,22 @@ impl Fixture {
             signer: host.clone(),
             threads: Threads::Inline,
             scorers: Scorers::default(),
-            clock: host,
+            clock: host.clone(),
             refusals: refusals.clone(),
         };
-        let fixture = Self {
+        Self {
             loops: start(node.handle.clone(), config),
             node,
             refusals,
-        };
+            host,
+            disks,
+        }
+    }
+
+    async fn start() -> Self {
+        let fixture = Self::boot(Arc::new(Host(Instant::now())), testing::Disks::default()).await;
+        let (node, members) = (&fixture.node, vec![(NodeId(1), testing::endpoint(1))]);
+        node.handle.initialize(members, node.deadline()).await.unwrap();
         sleep(Duration::from_secs(5)).await;
         let spec = fixture.mesh().cluster(&id("c1")).unwrap().spec.clone();
         fixture
@@ -159,6 +166,53 @@ impl Fixture {
         fixture.commit(RegisterPeer { id: peer(0), spec }).await;
         assert_eq!(fixture.lease_after(4).await, Some(10_000));
         fixture
+    }
+
+    /// Restarts the node, and waits until it leads.
+    async fn restart(self) -> Self {
+        self.loops.stop().await;
+        self.node.handle.shutdown(Duration::from_secs(5)).await.unwrap();
+        let fixture = Self::boot(self.host, self.disks.fork()).await;
+        // The replication loops would do this after contact with `west`.
+        fixture.node.handle.mesh_lease().mark_cleared_to_serve();
+        while fixture.loops.heartbeats().reports().is_none() {
+            assert!(fixture.host.monotonic() < Duration::from_secs(600), "no leader");
+            sleep(Duration::from_millis(100)).await;
+        }
+        fixture
+    }
+
+    /// Cuts history by an emergency promotion.
+    async fn cut(&self, timeline: TimelineId) {
+        let mesh = self.mesh();
+        self.commit(Seize {
+            cluster: id("c1"),
+            epoch: Epoch(mesh.epoch().0 + 1024),
+            timeline,
+            from: mesh.term(),
+            voters: mesh.topology().unwrap().voters.version,
+            manual: true,
+        })
+        .await;
+    }
+
+    async fn set(&self, settings: &[(&str, u64)]) {
+        let set = settings.iter().map(|(name, value)| ((*name).to_owned(), *value));
+        self.commit(SetConfig {
+            set: set.collect(),
+            reset: Vec::new(),
+        })
+        .await;
+    }
+
+    /// Sends a heartbeat every second, and returns the number of seconds until one gets a lease.
+    async fn seconds_until_lease(&self) -> u64 {
+        for seconds in 1..200 {
+            if self.lease_after(1).await.is_some_and(|lease_ms| lease_ms > 0) {
+                return seconds;
+            }
+        }
+        panic!("no lease");
     }
 
     fn mesh(&self) -> MeshState {
@@ -294,17 +348,7 @@ async fn mesh_loops_pause_in_a_freeze_stop_on_a_passive_and_resume_after_failbac
 #[tokio::test(start_paused = true)]
 async fn hand_over_does_not_end_the_lease_pause_after_a_cut() {
     let fixture = Fixture::start().await;
-    let mesh = fixture.mesh();
-    fixture
-        .commit(Seize {
-            cluster: id("c1"),
-            epoch: Epoch(1025),
-            timeline: TimelineId(2),
-            from: mesh.term(),
-            voters: mesh.topology().unwrap().voters.version,
-            manual: true,
-        })
-        .await;
+    fixture.cut(TimelineId(2)).await;
     assert_eq!(fixture.lease_after(1).await, Some(0));
     fixture.freeze().await;
     fixture.commit(next_step(&fixture.mesh())).await;
@@ -313,13 +357,70 @@ async fn hand_over_does_not_end_the_lease_pause_after_a_cut() {
     assert_eq!(fixture.lease_after(4).await, Some(10_000));
 }
 
+/// Returns a timeline's id that states a lost lease.
+fn timeline_with(lease_ms: u64) -> TimelineId {
+    TimelineId(2 << 64).with_lost_lease(lease_ms)
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_pause_covers_the_stated_lease_and_never_less_than_the_known_one() {
+    for (stated_ms, seconds) in [(60_000, 68), (20_000, 24), (1_000, 13)] {
+        let fixture = Fixture::start().await;
+        // Leases of 10 s are still running.
+        fixture.set(&[("presence.lease", 1_000)]).await;
+        fixture.cut(timeline_with(stated_ms)).await;
+        assert_eq!(fixture.seconds_until_lease().await, seconds, "{stated_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_pause_survives_restarts_and_does_not_return() {
+    let mut fixture = Fixture::start().await;
+    fixture.cut(timeline_with(60_000)).await;
+    for _ in 0..3 {
+        assert_eq!(fixture.lease_after(16).await, Some(0));
+        fixture = fixture.restart().await;
+    }
+    let seconds = fixture.seconds_until_lease().await;
+    assert!((15..=23).contains(&seconds), "{seconds} s");
+    let fixture = fixture.restart().await;
+    assert_eq!(fixture.seconds_until_lease().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_pause_is_not_shortened_by_a_second_cut_or_by_retention() {
+    let fixture = Fixture::start().await;
+    let retention = [
+        ("retention.history_revisions", 1),
+        ("retention.idempotency_key", 60_000),
+    ];
+    fixture.set(&retention).await;
+    fixture.cut(timeline_with(60_000)).await;
+    assert_eq!(fixture.lease_after(1).await, Some(0));
+    fixture.cut(TimelineId(3)).await;
+    assert_eq!(fixture.lease_after(62).await, Some(0));
+    // This write makes the cuts older than every idempotency key.
+    fixture.set(&[("limits.moves_per_peer", 5)]).await;
+    assert_eq!(fixture.lease_after(2).await, Some(0));
+    assert_eq!(fixture.restart().await.lease_after(1).await, Some(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn raising_the_lease_does_not_resume_an_ended_pause() {
+    let fixture = Fixture::start().await;
+    fixture.cut(TimelineId(2)).await;
+    assert_eq!(fixture.seconds_until_lease().await, 13);
+    fixture.set(&[("presence.lease", 60_000)]).await;
+    assert_eq!(fixture.lease_after(1).await, Some(60_000));
+    assert_eq!(fixture.restart().await.lease_after(1).await, Some(60_000));
+}
+
 #[tokio::test(start_paused = true)]
 async fn longer_lease_is_granted_only_once_the_passive_cluster_has_the_setting() {
     let fixture = Fixture::start().await;
     let revision = || Some(fixture.mesh().position().revision);
     fixture.hold(revision()).await;
-    let set = [("presence.lease".to_owned(), 30_000)].into();
-    fixture.commit(SetConfig { set, reset: Vec::new() }).await;
+    fixture.set(&[("presence.lease", 30_000)]).await;
     assert_eq!(fixture.lease_after(3).await, Some(10_000));
     fixture.hold(revision()).await;
     assert_eq!(fixture.lease_after(1).await, Some(30_000));
@@ -333,12 +434,7 @@ async fn retention_compacts_up_to_a_hold_and_further_once_it_ends() {
         ("retention.history_revisions", 1),
         ("retention.idempotency_key", 60_000),
     ];
-    fixture
-        .commit(SetConfig {
-            set: set.map(|(name, value)| (name.to_owned(), value)).into(),
-            reset: Vec::new(),
-        })
-        .await;
+    fixture.set(&set).await;
     for _ in 0..8 {
         fixture.hold(Some(held)).await;
         sleep(Duration::from_secs(12)).await;

@@ -3,7 +3,7 @@
 
 use raft::{Error, View};
 use statemachine::{
-    Revision, TimelineId,
+    Revision,
     presence::Terms,
     record::{Config, Kind, Record, Settings},
 };
@@ -67,35 +67,28 @@ impl Leases {
     }
 }
 
-/// Cache of the mesh time at which history was last cut: by a restore, a recovery or an emergency promotion.
+/// Returns the failure detection parameters at a retained revision, with the longest lease that was valid then.
+/// `at_ms` is that revision's mesh time.
 ///
-/// A hand-over cuts nothing, and does not end the pause after an earlier cut. A compacted cut is too old to matter.
-#[derive(Debug, Default)]
-pub(super) struct ForkTime {
-    /// The last timeline that was looked up, and its beginning.
-    cached: Option<(TimelineId, Option<u64>)>,
+/// # Errors
+/// History could not be read.
+pub(super) fn longest_terms_at(view: &View, revision: Revision, at_ms: u64) -> Result<Terms, Error> {
+    let (settings, last_change) = settings_at(view, revision)?;
+    let terms = Terms::of(&settings);
+    let since_ms = at_ms.saturating_sub(terms.lookback_ms());
+    let lease_ms = longest_up_to(view, terms.lease_ms, last_change, since_ms, Terms::lease_max_ms())?;
+    Ok(Terms { lease_ms, ..terms })
 }
 
-impl ForkTime {
-    /// # Errors
-    /// History could not be read.
-    pub fn at_ms(&mut self, view: &View) -> Result<Option<u64>, Error> {
-        let Some(last) = view.state().mesh.last_cut() else {
-            return Ok(None);
-        };
-        if let Some((_, at_ms)) = self.cached.filter(|(cached, _)| *cached == last.id) {
-            return Ok(at_ms);
-        }
-        // The timeline starts with the first revision after the fork.
-        let first = Revision(last.fork.0.saturating_add(1));
-        let at_ms = if first < View::oldest(view) {
-            None
-        } else {
-            view.time_ms(first)?
-        };
-        self.cached = Some((last.id, at_ms));
-        Ok(at_ms)
-    }
+/// Returns the settings after a revision, and the revision that had last changed them.
+fn settings_at(view: &View, revision: Revision) -> Result<(Settings, Option<Revision>), Error> {
+    Ok(match view.record_at(Kind::Config, Config::ID, revision)? {
+        Some(Record::Config(config)) => (
+            Settings::from_overrides(&config.overrides),
+            Some(config.meta.changed.revision),
+        ),
+        Some(_) | None => (Settings::default(), None),
+    })
 }
 
 /// Read access to the settings and their history.
@@ -137,13 +130,11 @@ impl SettingsHistory for View {
     }
 
     fn lease_ms_at(&self, revision: Revision) -> Result<Option<u64>, Error> {
-        let settings = match self.record_at(Kind::Config, Config::ID, revision) {
-            Ok(Some(Record::Config(config))) => Settings::from_overrides(&config.overrides),
-            Ok(Some(_) | None) => Settings::default(),
-            Err(Error::Compacted { .. }) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        Ok(Some(settings.presence_lease_ms))
+        match settings_at(self, revision) {
+            Ok((settings, _)) => Ok(Some(settings.presence_lease_ms)),
+            Err(Error::Compacted { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -165,8 +156,19 @@ fn shortest_from(history: &impl SettingsHistory, from: Revision) -> Result<u64, 
 
 /// Returns the longest lease length in force since `since_ms`, or `max_ms` if history cannot determine it.
 fn longest_since(history: &impl SettingsHistory, since_ms: u64, max_ms: u64) -> Result<u64, Error> {
-    let mut longest_ms = history.lease_ms();
-    let Some(last) = history.last_change() else {
+    longest_up_to(history, history.lease_ms(), history.last_change(), since_ms, max_ms)
+}
+
+/// Returns the longest lease length in force from `since_ms` up to the change `last`, which set `lease_ms`.
+fn longest_up_to(
+    history: &impl SettingsHistory,
+    lease_ms: u64,
+    last: Option<Revision>,
+    since_ms: u64,
+    max_ms: u64,
+) -> Result<u64, Error> {
+    let mut longest_ms = lease_ms;
+    let Some(last) = last else {
         return Ok(longest_ms);
     };
     let oldest = history.oldest();

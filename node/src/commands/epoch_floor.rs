@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use statemachine::presence::Terms;
 use statemachine::{Epoch, MeshState};
 
 use crate::commands::printing::println;
@@ -76,16 +75,6 @@ pub(crate) fn wait_for_clock(epoch: Epoch) {
              --epoch-above with the highest epoch in use."
         ),
     }
-}
-
-/// Prints the pause that lets the leases of the lost history expire, and its limit.
-pub(crate) fn print_lease_pause(copy: &MeshState) {
-    let terms = Terms::of(copy.settings());
-    println!(
-        "Peers get no lease for the first {} s. If the lost writes raised `presence.lease` or `presence.drift`, let the \
-         longer leases expire before you start this node.",
-        terms.expiry_ms(terms.lease_ms) / 1000
-    );
 }
 
 #[cfg(test)]

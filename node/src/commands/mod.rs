@@ -6,6 +6,7 @@ pub mod certs;
 pub mod dev;
 mod epoch_floor;
 pub mod join;
+mod lease_pause;
 pub(crate) mod paths;
 pub(crate) mod printing;
 pub(crate) mod production;

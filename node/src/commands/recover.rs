@@ -10,7 +10,8 @@ use raft::engine::Store;
 use raft::single::{OfflineNode, RecoveryRequest};
 use statemachine::{ClusterId, MeshId, NodeId};
 
-use crate::commands::epoch_floor::{EpochFloor, print_lease_pause, wait_for_clock};
+use crate::commands::epoch_floor::{EpochFloor, wait_for_clock};
+use crate::commands::lease_pause::LeasePause;
 use crate::commands::printing::println;
 use crate::commands::restore::{engine_failure, local_origin, new_timeline, open_engine, print_fenced};
 use crate::config::Config;
@@ -35,6 +36,8 @@ pub struct Options {
     confirm: Option<String>,
     #[command(flatten)]
     floor: EpochFloor,
+    #[command(flatten)]
+    pause: LeasePause,
     /// Reason, for the audit trail.
     #[arg(long, default_value = "a majority of the nodes was lost")]
     reason: String,
@@ -66,6 +69,9 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     check_preconditions(&node_state, &own)?;
     let epoch_floor = options.floor.choose(node_state.mesh(), node_state.has_other_clusters)?;
     print_plan(&node_state, &own);
+    let lost_lease_ms = options
+        .pause
+        .choose(node_state.mesh().settings(), node_state.has_other_clusters)?;
     let Some(_) = &options.confirm else {
         return Err(usage_error(format!(
             "nothing was changed. If the other nodes are permanently lost, repeat this with --confirm {}",
@@ -74,7 +80,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     };
     let request = RecoveryRequest {
         origin,
-        timeline: new_timeline(),
+        timeline: new_timeline().with_lost_lease(lost_lease_ms),
         wall_ms: wall_ms(),
         epoch_floor,
     };
@@ -83,7 +89,6 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     if !node_state.has_other_clusters {
         println!("The mesh continues in epoch {epoch}.");
         wait_for_clock(epoch);
-        print_lease_pause(node_state.mesh());
     }
     println!("Start it with: meshkit-node --config {}", options.config.display());
     println!(

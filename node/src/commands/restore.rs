@@ -17,7 +17,8 @@ use statemachine::{
     record::ClusterPhase,
 };
 
-use crate::commands::epoch_floor::{EpochFloor, print_lease_pause, wait_for_clock};
+use crate::commands::epoch_floor::{EpochFloor, wait_for_clock};
+use crate::commands::lease_pause::LeasePause;
 use crate::commands::printing::{eprintln, println};
 use crate::config::Config;
 use crate::exit::{Exit, Failure};
@@ -41,6 +42,8 @@ pub struct Options {
     confirm: Option<String>,
     #[command(flatten)]
     floor: EpochFloor,
+    #[command(flatten)]
+    pause: LeasePause,
     /// Reason, for the audit trail.
     #[arg(long, default_value = "")]
     reason: String,
@@ -68,6 +71,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let is_fenced = backup.state.mesh.is_replicated();
     let floor = options.floor.choose(&backup.state.mesh, is_fenced)?;
     print_plan(&backup.contents, config, is_fenced, floor);
+    let lost_lease_ms = options.pause.choose(backup.state.mesh.settings(), is_fenced)?;
     if config.mesh.members.0.len() > 1 {
         println!(
             "WARNING: restore exactly one node, and start the others with empty data directories. Nodes that are \
@@ -84,7 +88,8 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         )));
     }
     let directory = RestoreDirectory::begin(config)?;
-    let restored = write_stores(&directory, options, config, &contents, origin, floor)?;
+    let timeline = new_timeline().with_lost_lease(lost_lease_ms);
+    let restored = write_stores(&directory, options, config, &contents, origin, floor, timeline)?;
     directory.finish()?;
     let epoch = restored.state.mesh.epoch();
     if is_fenced {
@@ -99,7 +104,6 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
             restored.to.revision, restored.to.timeline, restored.from.revision, restored.from.timeline
         );
         wait_for_clock(epoch);
-        print_lease_pause(&restored.state.mesh);
     }
     println!(
         "Start this node with: meshkit-node --config {}",
@@ -299,6 +303,7 @@ fn write_stores(
     contents: &Contents,
     origin: Origin,
     floor: Epoch,
+    timeline: TimelineId,
 ) -> Result<RestoreSummary, Failure> {
     let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
     let own = raft::Identity {
@@ -324,7 +329,7 @@ fn write_stores(
         command: RestoreMesh {
             mesh: own.mesh,
             cluster: own.cluster,
-            timeline: new_timeline(),
+            timeline,
         }
         .into(),
     };

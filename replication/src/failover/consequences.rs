@@ -8,7 +8,7 @@ use super::Failover;
 use super::assessment::{Assessment, format_count};
 use super::emergency::{Authority, Candidacy, OLD_ACTIVE_STOPPED, newest_promise};
 use super::preflight::HEALTH;
-use crate::fencing::{LEASE, Poll, voter_config};
+use crate::fencing::{LEASE, Poll, is_recovered, voter_config};
 
 /// Returns true if every cluster responded, none can still write or has lost units, and the candidate has all their units.
 pub(super) fn is_lossless(poll: &Poll, state: &State) -> bool {
@@ -50,7 +50,30 @@ fn time_of_day(wall_ms: u64, now_ms: u64) -> String {
 }
 
 impl Failover {
-    pub(super) fn describe_consequences(&self, assessment: &mut Assessment, candidacy: &Candidacy, state: &State) {
+    /// Returns the longest lease that peers may hold, in ms, if the candidate's settings do not bound it.
+    ///
+    /// The active cluster grants no lease that is longer than a passive one knows, but only while it holds history for it.
+    pub(super) fn lost_lease_ms(&self, poll: &Poll, state: &State) -> Option<u64> {
+        let (own, mesh) = (self.ctx.cluster_id(), &state.mesh);
+        let held_since_ms = match mesh.active_cluster() == Some(own) {
+            // The promotion of a successor begins a hold for its predecessor.
+            true => Some(mesh.stamp().mesh_time_ms),
+            false => mesh.enrolled(own).and_then(|own| own.hold).map(|hold| hold.mesh_ms),
+        };
+        let now_ms = mesh.stamp().mesh_time_at(self.ctx.clock.wall_ms());
+        let is_held =
+            held_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) < mesh.settings().replication_hold_ms);
+        let is_bounded = !is_recovered(state) && (is_held || is_lossless(poll, state));
+        (!is_bounded).then(Terms::lease_max_ms)
+    }
+
+    pub(super) fn describe_consequences(
+        &self,
+        assessment: &mut Assessment,
+        candidacy: &Candidacy,
+        state: &State,
+        lost_lease_ms: Option<u64>,
+    ) {
         let (poll, own, mesh) = (&candidacy.poll, self.ctx.cluster_id(), &state.mesh);
         (assessment.preview.revision, assessment.preview.epoch) = (mesh.position().revision.0, Some(poll.epoch.0));
         match candidacy.authority {
@@ -91,7 +114,7 @@ impl Failover {
             0 => String::new(),
             pending => format!("{} and ", format_count(pending, "approval")),
         };
-        let pause_s = terms.expiry_ms(terms.lease_ms) / 1000;
+        let pause_s = terms.expiry_ms(lost_lease_ms.unwrap_or(terms.lease_ms)) / 1000;
         assessment.add_note(format!(
             "peers get no lease for {pause_s} s; {approvals}all browser sessions end"
         ));

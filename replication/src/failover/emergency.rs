@@ -155,12 +155,14 @@ impl Failover {
             }
         };
         let view = self.ctx.raft.view();
-        self.describe_consequences(&mut assessment, &candidacy, view.state());
+        let lost_lease_ms = self.lost_lease_ms(&candidacy.poll, view.state());
+        self.describe_consequences(&mut assessment, &candidacy, view.state(), lost_lease_ms);
         let seize = self.seize_request(
             request.origin,
             &candidacy.poll.claim,
             candidacy.poll.epoch,
             request.manual,
+            lost_lease_ms,
         );
         // A vote invalidates the active cluster's epoch, so all checks run before the vote.
         if let Some(refusal) = rejection_of(&statemachine::dry_run(
@@ -302,11 +304,19 @@ impl Failover {
         Ok(())
     }
 
-    fn seize_request(&self, origin: Origin, claim: &Claim, epoch: Epoch, manual: bool) -> Request {
+    fn seize_request(
+        &self,
+        origin: Origin,
+        claim: &Claim,
+        epoch: Epoch,
+        manual: bool,
+        lost_lease_ms: Option<u64>,
+    ) -> Request {
+        let random = TimelineId(self.ctx.random_u128());
         let seize = Seize {
             cluster: claim.cluster.clone(),
             epoch,
-            timeline: TimelineId(self.ctx.random_u128()),
+            timeline: lost_lease_ms.map_or(random, |lease_ms| random.with_lost_lease(lease_ms)),
             from: claim.term,
             voters: claim.version,
             manual,
@@ -325,7 +335,7 @@ impl Failover {
             view.state().mesh.epoch(),
             view.state().mesh.slot_of(self.ctx.cluster_id()),
         );
-        let seize = self.seize_request(origin, &self.fencing.claim(view.state()), epoch, true);
+        let seize = self.seize_request(origin, &self.fencing.claim(view.state()), epoch, true, None);
         self.ctx.raft.propose(seize, deadline).await.map(drop)
     }
 }

@@ -223,10 +223,31 @@ impl Revision {
     }
 }
 
-/// A random 128-bit id of a timeline.
+/// The 128-bit id of a timeline. It is random, except that its lowest 48 bits may state a lease.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TimelineId(pub u128);
+
+impl TimelineId {
+    /// The 32 bits that precede a lease of 16 bits.
+    const LEASE_TAG: u128 = 0x1ea5_e0ff;
+
+    /// Returns an id which states that the history that its timeline cuts off may have granted leases of `lease_ms`.
+    ///
+    /// Every feature level stores and replicates the id, and apply does not interpret it.
+    #[must_use]
+    pub fn with_lost_lease(self, lease_ms: u64) -> Self {
+        let lease = u16::try_from(lease_ms).unwrap_or(u16::MAX);
+        Self(self.0 >> 48 << 48 | Self::LEASE_TAG << 16 | u128::from(lease))
+    }
+
+    /// Returns the lease that the id states, in ms.
+    #[must_use]
+    pub fn lost_lease_ms(self) -> Option<u64> {
+        let lease_ms = u64::try_from(self.0 & 0xffff).ok()?;
+        (self.0 >> 16 & 0xffff_ffff == Self::LEASE_TAG).then_some(lease_ms)
+    }
+}
 
 impl fmt::Display for TimelineId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

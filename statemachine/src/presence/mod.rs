@@ -14,7 +14,7 @@
 //! exempt: their silence is expected, and their shards must move anyway.
 //!
 //! After the history is forked at an earlier revision, leases may exist that it does not record. No lease is granted
-//! and no peer is declared dead until the longest lease that the remaining history allows has expired.
+//! and no peer is declared dead until those leases have expired.
 
 mod census;
 mod replaced;
@@ -80,6 +80,16 @@ impl Terms {
     #[must_use]
     pub fn lease_max_ms() -> u64 {
         definition("presence.lease").map_or(u64::MAX, |lease| lease.max)
+    }
+
+    /// Returns the longest [`Terms::expiry_ms`] that any settings allow.
+    #[must_use]
+    pub fn expiry_max_ms() -> u64 {
+        let terms = Self {
+            drift_ms: definition("presence.drift").map_or(u64::MAX, |drift| drift.max),
+            ..Self::default()
+        };
+        terms.expiry_ms(Self::lease_max_ms())
     }
 
     /// Returns the time for which waits still allow for a longer lease after the setting is lowered: twice the maximum
@@ -177,8 +187,8 @@ pub struct Findings {
 pub struct OutstandingLeases {
     /// The longest lease that any leader may have granted. Lowering the setting does not shorten granted leases.
     pub longest_ms: u64,
-    /// Mesh time of the last fork. The discarded history may have granted leases too.
-    pub forked_ms: Option<u64>,
+    /// True while a history that was cut off may have valid leases too.
+    pub has_lost: bool,
 }
 
 /// One leader's table of heartbeats.
@@ -240,7 +250,7 @@ impl Table {
             terms,
             outstanding: OutstandingLeases {
                 longest_ms: terms.lease_ms,
-                forked_ms: None,
+                has_lost: false,
             },
             since_ms: now_ms,
             reports: BTreeMap::new(),
@@ -315,12 +325,8 @@ impl Table {
             joined: stored.joined,
         };
         self.reports.insert(peer.clone(), Arc::new(state));
-        let fork_leases_expired = self
-            .outstanding
-            .forked_ms
-            .is_none_or(|forked_ms| self.leases_expired(forked_ms, received_ms));
         match stored.health {
-            Health::Alive if fork_leases_expired && !leaving && !self.pending_suspects.contains(peer) => {
+            Health::Alive if !self.outstanding.has_lost && !leaving && !self.pending_suspects.contains(peer) => {
                 self.terms.lease_ms
             }
             Health::Alive | Health::Unknown | Health::Suspect | Health::Dead => 0,
@@ -416,10 +422,10 @@ impl Table {
     /// Returns true if a suspect peer is still silent and its last lease has expired. Mass silence does not change that.
     #[must_use]
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
-        let since_ms = stored.since_ms.max(self.outstanding.forked_ms.unwrap_or_default());
         stored.health == Health::Suspect
+            && !self.outstanding.has_lost
             && self.is_silent(peer, stored, now_ms)
-            && self.leases_expired(since_ms, now_ms)
+            && self.leases_expired(stored.since_ms, now_ms)
     }
 
     /// Marks the proposals about these peers as resolved, so that the replicated state decides their health again.

@@ -83,8 +83,8 @@ impl Fleet {
     }
 }
 
-fn out(longest_ms: u64, forked_ms: Option<u64>) -> OutstandingLeases {
-    OutstandingLeases { longest_ms, forked_ms }
+fn out(longest_ms: u64, has_lost: bool) -> OutstandingLeases {
+    OutstandingLeases { longest_ms, has_lost }
 }
 
 #[test]
@@ -163,15 +163,12 @@ fn no_lease_is_granted_after_a_fork_until_unknown_leases_expire() {
     // Much later, a leader of the forked history takes over. It has the peers' health from the time of the fork.
     fleet.now_ms += 3_600_000;
     fleet.elect();
-    let (terms, forked_ms) = (Terms::default(), fleet.now_ms);
-    fleet.table.set_terms(terms, out(terms.lease_ms, Some(forked_ms)));
+    let terms = Terms::default();
+    fleet.table.set_terms(terms, out(terms.lease_ms, true));
     fleet.leases.clear();
-    let over_ms = terms.expiry_ms(terms.lease_ms);
-    while fleet.now_ms + 1_000 - forked_ms < over_ms {
-        fleet.second(|peer| peer != 2);
-        assert!(fleet.leases.is_empty(), "after {} ms", fleet.now_ms - forked_ms);
-        assert_eq!(fleet.count(Health::Dead), 0);
-    }
+    fleet.seconds(67, |peer| peer != 2);
+    assert_eq!((fleet.leases.len(), fleet.count(Health::Dead)), (0, 0));
+    fleet.table.set_terms(terms, out(terms.lease_ms, false));
     fleet.second(|peer| peer != 2);
     assert_eq!((fleet.leases.len(), fleet.count(Health::Dead)), (2, 1));
 }
@@ -329,10 +326,10 @@ fn lowering_the_lease_setting_does_not_shorten_granted_leases() {
         suspect_after_ms: 1_500,
         ..Terms::default()
     };
-    fleet.table.set_terms(short, out(10_000, None));
+    fleet.table.set_terms(short, out(10_000, false));
     fleet.seconds(12, |peer| peer != 3);
     assert_eq!(fleet.count(Health::Dead), 0);
-    fleet.table.set_terms(short, out(1_000, None));
+    fleet.table.set_terms(short, out(1_000, false));
     fleet.seconds(1, |peer| peer != 3);
     assert_eq!(fleet.count(Health::Dead), 1);
 }
@@ -344,4 +341,14 @@ fn new_leader_waits_a_full_timeout_before_suspecting() {
     fleet.elect();
     fleet.seconds(4, |peer| peer != 3);
     assert_eq!(fleet.count(Health::Alive), 10);
+}
+
+#[test]
+fn timeline_id_states_any_lease_and_keeps_its_prefix() {
+    let random = crate::TimelineId(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
+    assert_eq!(random.lost_lease_ms(), None);
+    for lease_ms in [1_000, Terms::lease_max_ms()] {
+        let id = random.with_lost_lease(lease_ms);
+        assert_eq!((id.lost_lease_ms(), id.0 >> 48), (Some(lease_ms), random.0 >> 48));
+    }
 }

@@ -58,7 +58,7 @@ fn members_whose_join_was_lost_in_a_restore_join_again(sdk: &str) {
         format!("sed -i 's/^cluster = .*/cluster = \"restored\"/' {config:?}"),
         "meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster restored --node 1 --host 127.0.0.1 \
          --out $CLUSTER/node-1/node --force".to_owned(),
-        format!("meshkit-node restore --config {config:?} --backup {backup:?} --confirm restored --reason drill"),
+        format!("meshkit-node restore --config {config:?} --backup {backup:?} --confirm restored --longest-lease 3s"),
     ] {
         shell(&mesh, &command);
     }

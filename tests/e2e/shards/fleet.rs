@@ -458,6 +458,7 @@ fn no_lease_is_granted_after_a_recovery_until_old_leases_expire() {
     let config = mesh.node(1).unwrap().config.to_str().unwrap().to_owned();
     let cluster = mesh.info().clusters[0].id.clone();
     let recover = ["recover", "--force-single", "--config", &config, "--confirm", &cluster];
+    let recover = recover.into_iter().chain(["--longest-lease", "10s"]);
     mesh.programs().node(recover).ok().unwrap();
     let began = Instant::now();
     mesh.restart(1).unwrap();

@@ -216,3 +216,17 @@ async fn recovered_cluster_votes_only_after_hearing_all_other_voters() {
     world.take_over("a", emergency()).await.unwrap();
     assert_eq!(world.serving(), ["a"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn promotion_waits_for_the_longest_possible_lease_only_after_the_hold_has_expired() {
+    for (away_s, lost_lease_ms) in [(10, None), (70, Some(60_000))] {
+        let world = World::manual(1, &["b"]).await;
+        world.set("replication.hold", 60_000).await;
+        sleep(secs(3)).await;
+        world.isolate("a");
+        sleep(secs(away_s)).await;
+        world.take_over("b", emergency()).await.unwrap();
+        let timeline = world.state("b").mesh.position().timeline;
+        assert_eq!(timeline.lost_lease_ms(), lost_lease_ms, "after {away_s} s");
+    }
+}

@@ -144,3 +144,15 @@ async fn promotion_of_a_restored_cluster_exceeds_the_named_floor() {
     assert!(world.state("r").mesh.epoch() > floor);
     world.write("r", 1).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn promotion_of_a_restored_cluster_waits_for_the_longest_possible_lease() {
+    let mut world = World::manual(1, &["b"]).await;
+    world.restore().await;
+    world.isolate("a");
+    world.isolate("b");
+    let notes = world.take_over("r", overriding()).await.unwrap().preview.notes;
+    assert!(notes.iter().any(|note| note.contains("no lease for 67 s")), "{notes:?}");
+    let timeline = world.state("r").mesh.position().timeline;
+    assert_eq!(timeline.lost_lease_ms(), Some(60_000));
+}

@@ -1,18 +1,25 @@
 //! A restored or recovered mesh gets an epoch that it has never used, and running clients follow it.
+//! It grants no lease while one of the lost history may be valid.
 
-use std::{fs, net::TcpListener};
+use std::{
+    fs,
+    net::TcpListener,
+    time::{Duration, Instant},
+};
 
-use api_client::{Peer, Router, shards::Token};
+use api_client::{Client, Peer, Router, shards::Token};
 use harness::{
     Mesh, Options, Output, Programs, SOON,
     api::{
         clients::{client, wait},
+        credentials::as_peer,
         nodes::agreed,
         records::{register, unique},
     },
     operator::shell::sh_in_dev,
-    wait_for,
+    wait_for, wait_until,
 };
+use proto::v1::{HeartbeatRequest, peer::Health};
 
 const NODE: &str = "meshkit-node";
 const KEY: &str = "customer-17";
@@ -68,7 +75,7 @@ fn status(mesh: &Mesh, field: &str) -> u64 {
 }
 
 /// Restores one backup twice under a running member and router. Returns their token before and after each restore.
-fn tokens_across_two_restores(program: &str) -> Vec<Token> {
+fn tokens_across_two_restores(program: &str, flags: &str) -> Vec<Token> {
     let mut mesh = start(program, 1);
     run(
         &mesh,
@@ -99,7 +106,7 @@ fn tokens_across_two_restores(program: &str) -> Vec<Token> {
         }
         agreed_token(&mesh, status(&mesh, "revision"));
         mesh.kill(1).unwrap();
-        restore(&mesh, program, "mesh.backup", "").ok().unwrap();
+        restore(&mesh, program, "mesh.backup", flags).ok().unwrap();
         resume(&mut mesh, program);
         tokens.push(agreed_token(&mesh, 0));
     }
@@ -108,7 +115,7 @@ fn tokens_across_two_restores(program: &str) -> Vec<Token> {
 
 #[test]
 fn tokens_rise_if_one_backup_is_restored_twice() {
-    let tokens = tokens_across_two_restores(NODE);
+    let tokens = tokens_across_two_restores(NODE, "--longest-lease 3s");
     assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
 }
 
@@ -116,7 +123,7 @@ fn tokens_rise_if_one_backup_is_restored_twice() {
 #[cfg_attr(missing = "released", ignore = "needs released")]
 fn clients_follow_another_history_of_the_same_epoch() {
     // Release 0.2.0 gives both restores one epoch.
-    tokens_across_two_restores(Programs::RELEASED_NODE);
+    tokens_across_two_restores(Programs::RELEASED_NODE, "");
 }
 
 #[test]
@@ -144,6 +151,58 @@ fn older_backup_of_the_released_program_gets_a_higher_epoch_and_obeys_the_floor(
         let refused = restore(&mesh, NODE, "ahead.backup", flags).expect_code(2).unwrap();
         assert!(refused.stderr.contains("--epoch-above"), "{refused:?}");
     }
+}
+
+/// Sends a heartbeat. Returns the lease if the peer counts as alive.
+fn lease_of_live_peer(sdk: &Client, id: &str) -> Option<Duration> {
+    let request = HeartbeatRequest {
+        id: id.to_owned(),
+        ..HeartbeatRequest::default()
+    };
+    let response = wait(sdk.heartbeat(request)).ok()?.message;
+    let lease = Duration::try_from(response.lease?).ok()?;
+    (response.health() == Health::Alive).then_some(lease)
+}
+
+#[test]
+#[cfg_attr(missing = "released", ignore = "needs released")]
+fn restored_mesh_waits_for_a_lease_that_was_raised_after_the_backup() {
+    // The backup is of an earlier feature level, and knows no peer. Its own lease of 10 s calls for a pause of 11 s.
+    let (raised, past_known_pause) = (Duration::from_secs(16), Duration::from_secs(12));
+    let mut mesh = start(Programs::RELEASED_NODE, 1);
+    run(&mesh, "mesh config set presence.drift=100ms --yes");
+    run(&mesh, "mesh backup save mesh.backup");
+    run(&mesh, "mesh config set presence.lease=16s --yes");
+    register(&mesh, "old");
+    let old = as_peer(&mesh, "old");
+    wait_until(SOON, "the longer lease", || {
+        lease_of_live_peer(&old, "old") == Some(raised)
+    })
+    .unwrap();
+    let old_lease_end = Instant::now() + raised;
+
+    mesh.kill(1).unwrap();
+    let restored = restore(&mesh, NODE, "mesh.backup", "").ok().unwrap();
+    resume(&mut mesh, NODE);
+    let end = old_lease_end.max(Instant::now() + past_known_pause);
+    register(&mesh, "new");
+    let new = as_peer(&mesh, "new");
+    wait_until(raised + SOON, "a heartbeat after the old lease", || {
+        let left = end.saturating_duration_since(Instant::now());
+        let Some(lease) = lease_of_live_peer(&new, "new") else {
+            return false;
+        };
+        assert!(lease.is_zero(), "a second lease, {left:?} before the first ends");
+        left.is_zero()
+    })
+    .unwrap();
+    for text in ["no lease for the first 66 s", "--longest-lease 10s makes it 11 s"] {
+        assert!(restored.stdout.contains(text), "{restored:?}");
+    }
+
+    mesh.kill(1).unwrap();
+    let refused = restore(&mesh, NODE, "mesh.backup", "--longest-lease 9s").expect_code(2);
+    assert!(refused.unwrap().stderr.contains("`presence.lease` was 10 s"));
 }
 
 /// Recovers one copy of a data directory twice, and starts the released program on the result.

@@ -15,7 +15,7 @@ pub(super) fn describe(before: &MeshState, after: &Settings) -> Option<v1::Lease
     let (old, new) = (humanize_ms(old_ms), humanize_ms(terms.lease_ms));
     let (after_ms, notes) = if terms.lease_ms < old_ms {
         let delay = humanize_ms(terms.lookback_ms());
-        let notes = [
+        let notes = vec![
             format!("the lease of {new} takes full effect in {delay}; new leases have it at once"),
             format!("until then, the mesh waits for the old lease of {old} before it frees shards"),
         ];
@@ -25,14 +25,10 @@ pub(super) fn describe(before: &MeshState, after: &Settings) -> Option<v1::Lease
             true => "once every passive cluster has this change",
             false => "at each peer's next heartbeat",
         };
-        let notes = [
-            format!("the lease of {new} takes effect {when}"),
-            "take a new backup: a restored mesh waits only for the lease in its backup".to_owned(),
-        ];
-        (0, notes)
+        (0, vec![format!("the lease of {new} takes effect {when}")])
     };
     Some(v1::LeaseChange {
         takes_effect_after: Some(convert::duration(after_ms)),
-        notes: notes.into(),
+        notes,
     })
 }
