@@ -38,7 +38,8 @@ fn until_all(mesh: &Mesh, what: &str, is_so: impl Fn(u64) -> bool) {
 /// Starts a caller for each client, which registers peers and reads them. It takes the client anew for each round.
 fn write_and_read(clients: &[Arc<Mutex<Client>>]) -> Load {
     let mut load = Load::default();
-    for current in clients.iter().cloned() {
+    for current in clients {
+        let current = Arc::clone(current);
         load.add(Duration::from_millis(20), move |_| {
             let (client, id) = (current.lock().unwrap().clone(), unique("rotated"));
             let failed = |error: api_client::Error| format!("{id}: {error}");

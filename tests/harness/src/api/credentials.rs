@@ -11,7 +11,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 
 use super::{clients::client, records::unique};
-use crate::{Mesh, Programs};
+use crate::Mesh;
 
 /// Returns the folder of the files that `dev` made.
 pub fn dev_folder(mesh: &Mesh) -> PathBuf {
@@ -88,18 +88,9 @@ pub fn short_lived(mesh: &Mesh, ca: &str, lives: Duration) -> Identity {
     (certificate.pem().into_bytes(), key.serialize_pem().into_bytes())
 }
 
-/// Issues a peer's token with `certs token --peer`.
+/// Issues a peer's token with `certs token --peer`, and saves it as `<peer>.jwt` in the scratch folder.
 pub fn peer_token(mesh: &Mesh, peer: &str) -> String {
-    let out = mesh.scratch().join(format!("{peer}.jwt"));
-    let key = dev_file(mesh, "jwt.key");
-    let words = ["certs", "token", "--mesh", "dev", "--peer", peer, "--force", "--key"];
-    let words = words
-        .iter()
-        .map(Into::into)
-        .chain([key.into_os_string(), "--out".into(), out.clone().into()]);
-    let made: Vec<std::ffi::OsString> = words.collect();
-    mesh.programs().node(made).ok().unwrap();
-    fs::read_to_string(out).unwrap()
+    issue_peer_token(mesh, peer, &mesh.scratch().join(format!("{peer}.jwt")), &[])
 }
 
 /// Returns an SDK client with a peer's token.
@@ -109,15 +100,15 @@ pub fn as_peer(mesh: &Mesh, peer: &str) -> Client {
 
 /// Returns a peer's token that reads only the peer's own shards.
 pub fn own_shards_token(mesh: &Mesh, peer: &str) -> String {
-    let key = dev_file(mesh, "jwt.key");
     let out = dev_file(mesh, &format!("peer-{peer}.jwt"));
-    let (key, out_text) = (key.to_str().unwrap(), out.to_str().unwrap());
-    let id = &mesh.info().mesh;
-    let arguments = [
-        "certs", "token", "--key", key, "--mesh", id, "--peer", peer, "--out", out_text, "--force",
-    ];
-    let arguments = arguments.into_iter().chain(["--own-shards-only"]);
-    Programs::find().unwrap().node(arguments).ok().unwrap();
+    issue_peer_token(mesh, peer, &out, &["--own-shards-only"])
+}
+
+fn issue_peer_token(mesh: &Mesh, peer: &str, out: &Path, flags: &[&str]) -> String {
+    let key = dev_file(mesh, "jwt.key");
+    let words = ["certs", "token", "--mesh", &mesh.info().mesh, "--peer", peer, "--force"];
+    let files = ["--key", key.to_str().unwrap(), "--out", out.to_str().unwrap()];
+    mesh.programs().node([&words[..], &files, flags].concat()).ok().unwrap();
     fs::read_to_string(out).unwrap().trim().to_owned()
 }
 
