@@ -51,7 +51,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Reruns the named test (`e2e::partition::name`) in new namespaces. Returns the network to the inner run. Returns
+    /// Reruns the named test (`watch::partition::name`) in new namespaces. Returns the network to the inner run. Returns
     /// `None` to the outer run once the inner run has passed.
     ///
     /// # Errors
