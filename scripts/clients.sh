@@ -12,7 +12,7 @@
 #   - sdk          the dependencies, build tools, type stubs and pytest for api/python
 #   - typescript   openapi-typescript, openapi-fetch, the compiler and Biome
 #
-# ./check runs this before the tests. If a set cannot be installed, it leaves out that set's tests and lists the reason.
+# ./check runs this before the tests. If a set cannot be installed, it skips that set's tests and lists the reason.
 set -euo pipefail
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
 cache=${MESHKIT_CACHE:-$HOME/.cache/meshkit}/clients

@@ -49,7 +49,12 @@ run() {
 }
 
 # lane COMMAND...: runs a command in the background. wait_for_lanes prints its output.
+# Steps that the user named run one after the other, so that their output appears at once.
 lane() {
+    if [[ $is_parallel == no ]]; then
+        ("$@")
+        return
+    fi
     "$@" >"$log/lane-${#lanes[@]}" 2>&1 &
     lanes+=($!)
 }

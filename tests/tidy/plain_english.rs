@@ -14,7 +14,7 @@ const EXTENSIONS: [&str; 9] = ["rs", "proto", "md", "ts", "tsx", "py", "sh", "to
 /// Shell scripts without an extension.
 const SCRIPTS: [&str; 2] = ["check", "demo"];
 /// A path that contains one of these is generated, belongs to a release, or holds the patterns themselves.
-const SKIPPED: [&str; 9] = [
+const SKIPPED: [&str; 8] = [
     "/released/0",
     "/generated/",
     "/_generated/",
@@ -22,7 +22,6 @@ const SKIPPED: [&str; 9] = [
     "/golden/",
     "console/dist/",
     ".cargo/local.toml",
-    ".cargo/ci.toml",
     "/tidy/plain_english.rs",
 ];
 

@@ -1,6 +1,5 @@
 //! A real browser's `EventSource` exchanges a token for a cookie, and watches. After its node is killed, it
-//! resumes by `Last-Event-ID` without a gap or a duplicate. Needs Chromium: `scripts/browser.sh` installs it and runs
-//! these tests.
+//! resumes by `Last-Event-ID` without a gap or a duplicate.
 
 use std::{
     collections::BTreeMap,
