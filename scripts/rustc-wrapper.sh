@@ -1,6 +1,7 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Cargo compiles the workspace's crates through this script (.cargo/config.toml). In the dev profile it compiles tests
 # without optimisation, and leaves the libraries and programs that they use optimised. A profile cannot express that.
+# It needs bash, because dash drops variables such as CARGO_BIN_EXE_meshkit-chaos.
 case " $* " in
 *" -C opt-level=1 "*" --test "* | *" --test "*" -C opt-level=1 "*) exec "$@" -C opt-level=0 ;;
 *) exec "$@" ;;

@@ -162,7 +162,7 @@ rocksdb_key() {
 # Prints the path of the librocksdb.a that this target folder compiled for the key's version, if any.
 rocksdb_built_here() {
     local out version=${1#rocksdb-} # "output" is what the build script printed, "out" beside it is its folder
-    for out in "$TARGET_DIR"/release/build/librocksdb-sys-*/output; do
+    for out in "$TARGET_DIR"/debug/build/librocksdb-sys-*/output; do
         [[ -f $out && -f ${out%put}/librocksdb.a ]] || continue
         # The version is in the path of the sources that the build script names.
         grep -q "cargo_manifest_dir=.*/librocksdb-sys-${version%%-*}\$" "$out" || continue

@@ -54,10 +54,7 @@ impl Outcome {
         write_findings(out, &self.findings, &gaps)?;
         if failed {
             let arguments = format!("rebalance --seed {seed} --shards {shards}{}", plant_flag(plant));
-            writeln!(
-                out,
-                "replay: cargo run --bin meshkit-chaos -- {arguments} --trace"
-            )?;
+            writeln!(out, "replay: cargo run --bin meshkit-chaos -- {arguments} --trace")?;
         }
         Ok(())
     }
