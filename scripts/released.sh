@@ -61,6 +61,7 @@ The upgrade tests run its programs. Fetch it (git fetch --unshallow), or put its
     sources=$(mktemp -d "$MESHKIT_CACHE/.released.XXXXXX")
     trap 'rm -rf "$sources"' EXIT
     say "building release $version, which upgrade tests run beside today's programs: once on this machine, about 3 minutes"
+    keep_rocksdb || die "RocksDB could not be built: see the messages above"
     build "$sources" || die "release $version could not be built: see the messages above"
     # Another run may have finished first.
     mv -T "$sources/kept" "$kept" 2>/dev/null || [[ -d $kept ]] || die "could not keep the programs in $kept"
