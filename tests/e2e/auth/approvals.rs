@@ -313,7 +313,7 @@ fn typed(mesh: &Mesh, who: &str, commands: &[String]) -> String {
 #[test]
 fn members_change_once_two_admins_have_agreed() {
     let mesh = start(Options::default());
-    let [rule, ask, approve, again] = &commands_under(RUNBOOK, "Members")[..] else {
+    let [rule, ask, approve, again] = &commands_under(RUNBOOK, "Changes to nodes")[..] else {
         panic!("{RUNBOOK} has other commands for members")
     };
     let one = |who, command: &String| typed(&mesh, who, std::slice::from_ref(command));
