@@ -289,18 +289,19 @@ fn take(mesh: &Mesh) -> Source {
     play(mesh, RUNBOOK, "Check it", &[]);
     let file = dev_folder(mesh).join("mesh.backup");
     // The signed checkpoint after a backup takes a revision too. Retries until backup and status have the same
-    // revision.
+    // revision. The status is read at once, because the checkpoint follows within half a second.
+    let (reader, asked) = (client(mesh, "read"), leader(mesh));
     let found = wait_for(SOON, "a backup of what the nodes say they are", || {
         mesh.mesh(["backup", "save", file.to_str().unwrap(), "--force"])
             .ok()
             .unwrap();
+        let status = status_of(mesh, &reader, asked)?;
         let document = verified(mesh, &file);
         let (revision, digest) = (
             document["revision"].as_u64().unwrap(),
             document["digest"].as_str().unwrap(),
         );
-        let status =
-            status_of(mesh, &client(mesh, "read"), leader(mesh)).filter(|status| status.revision == revision)?;
+        let status = Some(status).filter(|status| status.revision == revision)?;
         assert_eq!(status.digest, digest, "the backup is another state than the source");
         Some((
             revision,
