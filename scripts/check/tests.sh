@@ -18,7 +18,7 @@ step_doctests() { cargo_test --doc; }
 step_simulation() { cargo_test --test simulation -- --skip long::; }
 
 # Tests that start programs mostly wait, so they run on more threads than there are cores.
-step_e2e() { cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((4 * $(nproc)))}"; }
+step_e2e() { cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}"; }
 
 # cargo_test ARGUMENT...: runs Rust tests, and counts them. An ignored test counts as skipped.
 cargo_test() {
