@@ -3,9 +3,16 @@
 //!
 //! [`History::finds_plants`] tests the checker. It plants bugs in a watcher's events, and each must be found.
 
-use std::collections::BTreeMap;
+mod plants;
+#[cfg(test)]
+mod tests;
 
-use proto::v1::{self, AuditRecord, watch_message};
+use std::{collections::BTreeMap, fmt};
+
+use proto::v1::{
+    self, AuditRecord,
+    watch_message::{self, change::Type},
+};
 
 use super::{
     audit::audit,
@@ -24,8 +31,33 @@ pub type RecordSet = BTreeMap<Key, Record>;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
     pub key: Key,
+    /// The change relative to the watch's filter.
+    pub form: Type,
     pub before: Option<Record>,
     pub after: Option<Record>,
+}
+
+impl Change {
+    /// Returns the change as a watch with this filter sends it, or `None` if the filter selects neither version.
+    fn selected(
+        key: &Key,
+        before: &Option<Record>,
+        after: &Option<Record>,
+        selects: impl Fn(&Record) -> bool,
+    ) -> Option<Self> {
+        let form = match [before, after].map(|record| record.as_ref().is_some_and(&selects)) {
+            [false, false] => return None,
+            [false, true] => Type::Added,
+            [true, true] => Type::Changed,
+            [true, false] => Type::Removed,
+        };
+        Some(Self {
+            key: key.clone(),
+            form,
+            before: before.clone(),
+            after: after.clone(),
+        })
+    }
 }
 
 /// All changes of one revision to records of the contract.
@@ -50,12 +82,10 @@ impl Unit {
             .changes
             .iter()
             // A watch sends these kinds only if it names them.
-            .filter(|change| !matches!(change.kind.as_str(), "rebalance-plan" | "rebalancer"))
-            .filter(|change| change.before.is_some() || change.after.is_some());
-        let changes = changes.map(|change| Change {
-            key: (change.kind.clone(), change.id.clone()),
-            before: change.before.clone(),
-            after: change.after.clone(),
+            .filter(|change| !matches!(change.kind.as_str(), "rebalance-plan" | "rebalancer" | "topology"));
+        let changes = changes.filter_map(|change| {
+            let key = (change.kind.clone(), change.id.clone());
+            Change::selected(&key, &change.before, &change.after, |_| true)
         });
         let changes: Vec<_> = changes.collect();
         (!changes.is_empty()).then(|| Self {
@@ -72,10 +102,11 @@ impl Unit {
         })
     }
 
-    /// Converts a unit of an unfiltered watch.
+    /// Converts a unit of a watch.
     pub fn of_watch(revision: u64, unit: &watch_message::Unit) -> Self {
         let changes = unit.changes.iter().map(|change| Change {
             key: (change.kind.clone(), change.id.clone()),
+            form: change.r#type(),
             before: change.before.clone(),
             after: change.after.clone(),
         });
@@ -108,6 +139,40 @@ pub enum WatchEvent {
     Refused(String),
 }
 
+/// The first difference between a watcher's events and the history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mismatch {
+    /// The broken guarantee: `ordered`, `unique`, `reliable`, `atomic`, `resumable`, `bookmarkable` or `exact`.
+    pub guarantee: &'static str,
+    pub problem: String,
+    /// The index of the event that shows it. It is past the checked events if they end too early.
+    pub event: usize,
+    /// The revision that was due before that event, if one was.
+    pub missed: Option<u64>,
+}
+
+impl Mismatch {
+    fn new(guarantee: &'static str, problem: String) -> Self {
+        Self {
+            guarantee,
+            problem,
+            event: 0,
+            missed: None,
+        }
+    }
+
+    fn missing(self, missed: Option<&Unit>) -> Self {
+        let missed = missed.map(|unit| unit.revision);
+        Self { missed, ..self }
+    }
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "not {}: {}", self.guarantee, self.problem)
+    }
+}
+
 /// Refusals after which a watcher must restart with a snapshot, because the next changes are unavailable.
 const BEGIN_ANEW: [&str; 2] = ["compacted", "diverged"];
 
@@ -136,10 +201,43 @@ impl History {
                 self.head
             );
             if record.revision > self.head {
-                self.head = record.revision;
-                self.units
-                    .extend(Unit::of_audit(&record).map(|unit| (unit.revision, unit)));
+                self.push(&record);
             }
+        }
+    }
+
+    /// Appends the next record of the trail.
+    pub fn push(&mut self, record: &AuditRecord) {
+        self.head = record.revision;
+        self.units
+            .extend(Unit::of_audit(record).map(|unit| (unit.revision, unit)));
+    }
+
+    /// Returns the last known revision.
+    pub fn head(&self) -> u64 {
+        self.head
+    }
+
+    /// Returns the history as a watch must see it whose filter selects these records.
+    pub fn filtered(&self, selects: impl Fn(&Record) -> bool) -> Self {
+        let units = self.units.iter().filter_map(|(revision, unit)| {
+            let changes = unit.changes.iter();
+            let changes: Vec<_> = changes
+                .filter_map(|change| Change::selected(&change.key, &change.before, &change.after, &selects))
+                .collect();
+            (!changes.is_empty()).then(|| {
+                (
+                    *revision,
+                    Unit {
+                        changes,
+                        ..unit.clone()
+                    },
+                )
+            })
+        });
+        Self {
+            units: units.collect(),
+            head: self.head,
         }
     }
 
@@ -166,15 +264,15 @@ impl History {
     ///
     /// # Errors
     /// Describes the first mismatch.
-    pub fn check(&self, told: &[WatchEvent], upto: u64) -> Result<RecordSet, String> {
+    pub fn check(&self, told: &[WatchEvent], upto: u64) -> Result<RecordSet, Mismatch> {
         self.until(upto).whole(until(told, upto))
     }
 
     /// Plants each kind of bug in a watcher's events, and asserts that the checker finds it.
     pub fn finds_plants(&self, told: &[WatchEvent], upto: u64) {
         let history = self.until(upto);
-        for (words, planted) in plants(until(told, upto)) {
-            let found = history.whole(&planted).expect_err(words);
+        for (words, planted) in plants::plants(until(told, upto)) {
+            let found = history.whole(&planted).expect_err(words).problem;
             assert!(words.split('|').any(|word| found.contains(word)), "{words}: {found}");
         }
     }
@@ -191,21 +289,37 @@ impl History {
     }
 
     /// Checks that a watcher received the whole history from its starting point.
-    fn whole(&self, told: &[WatchEvent]) -> Result<RecordSet, String> {
+    fn whole(&self, told: &[WatchEvent]) -> Result<RecordSet, Mismatch> {
         let mut reader = Reader {
             history: self,
             at: None,
             refused: false,
             held: RecordSet::new(),
         };
-        for message in told {
-            reader.take(message)?;
+        for (event, message) in told.iter().enumerate() {
+            reader.take(message).map_err(|mismatch| {
+                let is_missed =
+                    |later: &WatchEvent| matches!(later, WatchEvent::Unit(unit) if Some(unit.revision) == mismatch.missed);
+                let guarantee = match mismatch.guarantee {
+                    "reliable" if told[event..].iter().any(is_missed) => "ordered",
+                    guarantee => guarantee,
+                };
+                Mismatch {
+                    guarantee,
+                    event,
+                    ..mismatch
+                }
+            })?;
         }
-        let at = reader.at.ok_or("nothing was delivered")?;
-        match self.after(at).next() {
-            Some(unit) => Err(format!("revision {} was never delivered", unit.revision)),
-            None => Ok(reader.held),
-        }
+        let mismatch = match reader.at.map(|at| self.after(at).next()) {
+            Some(None) => return Ok(reader.held),
+            Some(Some(unit)) => {
+                Mismatch::new("reliable", format!("revision {} was never delivered", unit.revision)).missing(Some(unit))
+            }
+            None => Mismatch::new("reliable", "nothing was delivered".to_owned()),
+        };
+        let event = told.len();
+        Err(Mismatch { event, ..mismatch })
     }
 }
 
@@ -225,10 +339,10 @@ fn until(told: &[WatchEvent], upto: u64) -> &[WatchEvent] {
 fn apply(held: &mut RecordSet, unit: &Unit) -> Result<(), String> {
     for change in &unit.changes {
         let before = match &change.after {
-            Some(after) => held.insert(change.key.clone(), after.clone()),
-            None => held.remove(&change.key),
+            Some(after) if change.form != Type::Removed => held.insert(change.key.clone(), after.clone()),
+            Some(_) | None => held.remove(&change.key),
         };
-        if before != change.before {
+        if before.as_ref() != change.before.as_ref().filter(|_| change.form != Type::Added) {
             return Err(format!(
                 "revision {} changes {:?} from {:?}, and it was {before:?}",
                 unit.revision, change.key, change.before
@@ -250,7 +364,7 @@ struct Reader<'h> {
 }
 
 impl Reader<'_> {
-    fn take(&mut self, message: &WatchEvent) -> Result<(), String> {
+    fn take(&mut self, message: &WatchEvent) -> Result<(), Mismatch> {
         let refused = std::mem::replace(&mut self.refused, matches!(message, WatchEvent::Refused(_)));
         match message {
             WatchEvent::Begun(revision) => match self.at {
@@ -264,7 +378,11 @@ impl Reader<'_> {
                     self.at = Some(*revision);
                     Ok(())
                 }
-                Some(at) => Err(format!("delivered up to {at}, but it resumes from {revision}")),
+                Some(at) => {
+                    let problem = format!("delivered up to {at}, but it resumes from {revision}");
+                    let missed = self.history.after(at).next().filter(|next| next.revision <= *revision);
+                    Err(Mismatch::new("resumable", problem).missing(missed))
+                }
             },
             WatchEvent::Snapshot(revision, records) => self.snapshot(*revision, records),
             WatchEvent::Unit(unit) => self.unit(unit),
@@ -278,61 +396,77 @@ impl Reader<'_> {
         }
     }
 
-    fn begun(&self, what: &str) -> Result<u64, String> {
-        self.at.ok_or_else(|| format!("{what} before a watch has begun"))
+    fn begun(&self, what: &str) -> Result<u64, Mismatch> {
+        self.at
+            .ok_or_else(|| Mismatch::new("ordered", format!("{what} before a watch has begun")))
     }
 
-    fn snapshot(&mut self, revision: u64, records: &[Record]) -> Result<(), String> {
+    fn snapshot(&mut self, revision: u64, records: &[Record]) -> Result<(), Mismatch> {
         if self.begun("a snapshot")? != revision {
-            return Err(format!("a snapshot of {revision}, where the watch begins elsewhere"));
+            return Err(Mismatch::new(
+                "exact",
+                format!("a snapshot of {revision}, where the watch begins elsewhere"),
+            ));
         }
         let mut shown = RecordSet::new();
         for record in records {
             if shown.insert(key(record), record.clone()).is_some() {
-                return Err(format!("the snapshot has {:?} twice", key(record)));
+                return Err(Mismatch::new(
+                    "unique",
+                    format!("the snapshot has {:?} twice", key(record)),
+                ));
             }
         }
         if shown != self.held {
             let differs = |key: &&Key| shown.get(*key) != self.held.get(*key);
             let wrong: Vec<_> = shown.keys().chain(self.held.keys()).filter(differs).take(5).collect();
-            return Err(format!("the snapshot of {revision} is wrong in {wrong:?}"));
+            return Err(Mismatch::new(
+                "exact",
+                format!("the snapshot of {revision} is wrong in {wrong:?}"),
+            ));
         }
         Ok(())
     }
 
-    fn unit(&mut self, unit: &Unit) -> Result<(), String> {
+    fn unit(&mut self, unit: &Unit) -> Result<(), Mismatch> {
         let at = self.begun("a revision")?;
         let revision = unit.revision;
         if revision <= at {
-            return Err(format!("revision {revision} after {at}"));
+            return Err(Mismatch::new("unique", format!("revision {revision} after {at}")));
         }
         match self.history.after(at).next() {
             Some(next) if next.revision < revision => {
-                return Err(format!("revision {} is missing before {revision}", next.revision));
+                let problem = format!("revision {} is missing before {revision}", next.revision);
+                return Err(Mismatch::new("reliable", problem).missing(Some(next)));
             }
             Some(next) if next == unit => {}
             Some(next) if next.revision == revision && next.changes.len() > unit.changes.len() => {
-                return Err(format!("revision {revision} is torn: {unit:?} of {next:?}"));
+                let (sent, all) = (unit.changes.len(), next.changes.len());
+                let problem = format!("revision {revision} is torn: it has {sent} of {all} changes");
+                return Err(Mismatch::new("atomic", problem));
             }
             Some(next) if next.revision == revision => {
-                return Err(format!(
-                    "revision {revision} is not what happened: {unit:?}, not {next:?}"
-                ));
+                let problem = format!("revision {revision} is not what happened: {unit:?}, not {next:?}");
+                return Err(Mismatch::new("exact", problem));
             }
-            Some(_) | None => return Err(format!("revision {revision} never happened")),
+            Some(_) | None => return Err(Mismatch::new("exact", format!("revision {revision} never happened"))),
         }
         self.at = Some(revision);
-        apply(&mut self.held, unit)
+        apply(&mut self.held, unit).map_err(|problem| Mismatch::new("exact", problem))
     }
 
-    fn progress(&mut self, revision: u64) -> Result<(), String> {
+    fn progress(&mut self, revision: u64) -> Result<(), Mismatch> {
         let at = self.begun("progress")?;
         if revision < at {
-            return Err(format!("progress to {revision} after {at}"));
+            return Err(Mismatch::new(
+                "bookmarkable",
+                format!("progress to {revision} after {at}"),
+            ));
         }
         match self.history.after(at).next() {
             Some(next) if next.revision <= revision => {
-                Err(format!("progress to {revision} overtook revision {}", next.revision))
+                let problem = format!("progress to {revision} overtook revision {}", next.revision);
+                Err(Mismatch::new("bookmarkable", problem).missing(Some(next)))
             }
             Some(_) | None => {
                 self.at = Some(revision);
@@ -401,182 +535,4 @@ pub fn lists(mesh: &Mesh) -> Vec<(&'static str, u64, RecordSet)> {
         list!("cluster", list_clusters, ListClustersRequest, Record::Cluster),
         list!("approval", list_approvals, ListApprovalsRequest, Record::Approval),
     ]
-}
-
-/// Returns copies of a watcher's events with one planted bug each, and a phrase that the checker must report for it.
-fn plants(told: &[WatchEvent]) -> Vec<(&'static str, Vec<WatchEvent>)> {
-    let units: Vec<usize> = (0..told.len())
-        .filter(|at| matches!(told[*at], WatchEvent::Unit(_)))
-        .collect();
-    let torn = units.iter().copied().find(|at| match &told[*at] {
-        WatchEvent::Unit(unit) => unit.changes.len() > 1,
-        _ => false,
-    });
-    let (middle, torn) = (
-        units[units.len() / 2],
-        torn.expect("a revision that changes several records"),
-    );
-    let (after, last) = (units[units.len() / 2 + 1], *units.last().unwrap());
-    let revision = |at: usize| match &told[at] {
-        WatchEvent::Unit(unit) => unit.revision,
-        other => panic!("{other:?} is no unit"),
-    };
-    let with = |edit: &dyn Fn(&mut Vec<WatchEvent>)| {
-        let mut planted = told.to_vec();
-        edit(&mut planted);
-        planted
-    };
-    let change = |at: usize, edit: &dyn Fn(&mut Unit)| {
-        with(&|told| {
-            if let WatchEvent::Unit(unit) = &mut told[at] {
-                edit(unit);
-            }
-        })
-    };
-    let skipped = revision(after);
-    let again = match &told[last] {
-        WatchEvent::Unit(unit) => WatchEvent::Unit(Unit {
-            revision: unit.revision + 1_000_000,
-            ..unit.clone()
-        }),
-        other => other.clone(),
-    };
-    // The next event reveals the gap: another revision, progress, or a stream that resumes elsewhere.
-    let gap = "is missing before|overtook|resumes from";
-    vec![
-        (gap, with(&|told| drop(told.remove(middle)))),
-        ("was never delivered", with(&|told| told.truncate(last))),
-        (" after ", with(&|told| told.insert(middle + 1, told[middle].clone()))),
-        (gap, with(&|told| told.swap(middle, after))),
-        ("is torn", change(torn, &|unit| drop(unit.changes.pop()))),
-        ("is not what happened", change(middle, &|unit| unit.actor.push('x'))),
-        (
-            "is not what happened",
-            change(middle, &|unit| unit.changes[0].before = unit.changes[0].after.clone()),
-        ),
-        ("is not what happened", change(torn, &|unit| unit.changes.swap(0, 1))),
-        ("never happened", with(&|told| told.push(again.clone()))),
-        (
-            "overtook",
-            with(&|told| told.insert(middle, WatchEvent::Progress(skipped))),
-        ),
-        (
-            "resumes from",
-            with(&|told| told.insert(middle, WatchEvent::Begun(skipped))),
-        ),
-    ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn checker_finds_every_planted_bug() {
-        let mut history = History::default();
-        let mut held = RecordSet::new();
-        for (revision, ids) in [
-            (2, vec!["a"]),
-            (3, vec!["b", "c"]),
-            (5, vec!["a"]),
-            (7, vec!["a", "b"]),
-            (8, vec!["d"]),
-        ] {
-            let changes = ids.into_iter().map(|id| {
-                let key = ("peer".to_owned(), id.to_owned());
-                let before = held.get(&key).cloned();
-                // An existing record is deleted, except `a` at revision 5.
-                let after = (revision == 5 || before.is_none()).then(|| peer(id, revision));
-                match &after {
-                    Some(after) => held.insert(key.clone(), after.clone()),
-                    None => held.remove(&key),
-                };
-                Change { key, before, after }
-            });
-            let unit = Unit {
-                revision,
-                timeline: "7".into(),
-                action: "peers.patch".into(),
-                target: String::new(),
-                actor: "alice".into(),
-                reason: String::new(),
-                ticket: String::new(),
-                request_id: revision.to_string(),
-                mesh_time_ms: revision * 10,
-                changes: changes.collect(),
-            };
-            history.units.insert(revision, unit);
-            history.head = revision;
-        }
-        let unit = |revision: u64| WatchEvent::Unit(history.units[&revision].clone());
-        let records = |revision| history.at(revision).into_values().collect::<Vec<_>>();
-        let good = vec![
-            WatchEvent::Begun(1),
-            unit(2),
-            unit(3),
-            WatchEvent::Progress(4),
-            WatchEvent::Begun(4),
-            WatchEvent::Progress(4),
-            unit(5),
-            WatchEvent::Refused("unavailable".into()),
-            WatchEvent::Begun(5),
-            unit(7),
-            unit(8),
-        ];
-        let end = history.check(&good, 8).unwrap();
-        assert_eq!((&end, end.len()), (&held, 2));
-        assert_eq!(history.check(&good[..9], 6).unwrap(), history.at(6));
-        // Events after the revision are ignored.
-        assert_eq!(history.check(&good, 5).unwrap(), history.at(5));
-        history.finds_plants(&good, 8);
-
-        // A watcher may restart with a snapshot only after a refusal that requires it.
-        let anew = |before: WatchEvent, snapshot: Vec<Record>| {
-            let told = [
-                &good[..2],
-                &[before, WatchEvent::Begun(7), WatchEvent::Snapshot(7, snapshot), unit(8)],
-            ]
-            .concat();
-            history.check(&told, 8)
-        };
-        let compacted = || WatchEvent::Refused("compacted".into());
-        anew(compacted(), records(7)).unwrap();
-        let found = |told: Result<RecordSet, String>, why: &str| {
-            let found = told.expect_err(why);
-            assert!(found.contains(why), "{why}: {found}");
-        };
-        found(anew(WatchEvent::Refused("future".into()), records(7)), "resumes from 7");
-        // A refusal's token may have a later revision if nothing changed up to there.
-        let ahead = |at| {
-            [
-                &good[..3],
-                &[WatchEvent::Refused("unavailable".into()), WatchEvent::Begun(at)],
-                &good[6..],
-            ]
-            .concat()
-        };
-        history.check(&ahead(4), 8).unwrap();
-        found(history.check(&ahead(5), 8), "resumes from 5");
-        found(anew(compacted(), records(5)), "is wrong in");
-        found(anew(compacted(), Vec::new()), "is wrong in");
-        found(anew(compacted(), [records(7), records(7)].concat()), "twice");
-        found(history.check(&[], 8), "nothing was delivered");
-        found(history.check(&good[1..], 8), "before a watch has begun");
-        found(
-            history.check(&[&good[..3], &[WatchEvent::Progress(1)]].concat(), 8),
-            "progress to 1 after 3",
-        );
-    }
-
-    /// Returns a peer that differs in each revision.
-    fn peer(id: &str, revision: u64) -> Record {
-        let peer = v1::Peer {
-            id: id.into(),
-            changed_revision: revision,
-            ..Default::default()
-        };
-        Record {
-            record: Some(v1::audit_record::record::Record::Peer(peer)),
-        }
-    }
 }
