@@ -26,6 +26,7 @@ pub mod keys;
 pub mod nemesis;
 pub mod operators;
 pub mod recency;
+pub mod record;
 pub mod register;
 pub mod run;
 pub mod trail;

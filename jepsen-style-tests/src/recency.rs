@@ -4,55 +4,55 @@
 //! across registers. An operation that starts after a response must see at least that response's revision. A write must
 //! get a later one.
 
-use crate::history::{Call, End, Operation};
+use crate::{
+    history::{Call, End, Operation},
+    record::Violation,
+};
 
-/// Returns one message for each violation.
-pub fn check(operations: &[Operation]) -> Vec<String> {
+/// Returns the violations, each with the stale operation and the earlier one that proves it.
+pub fn check(operations: &[Operation]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let done = |operation: &Operation| match &operation.ended {
         Some((line, End::Ok { changed, shown, .. })) => Some((*line, *changed, *shown)),
         Some((_, End::Fail { .. } | End::Info { .. })) | None => None,
     };
     // For each line of the history, the newest revision that any response had shown by then.
-    let mut known: Vec<(usize, u64, u64)> = operations
+    let mut known: Vec<(usize, u64, &Operation)> = operations
         .iter()
         .filter_map(|operation| {
             let (line, changed, shown) = done(operation)?;
-            Some((line, shown.unwrap_or(changed).max(changed), operation.id))
+            Some((line, shown.unwrap_or(changed).max(changed), operation))
         })
         .collect();
-    known.sort_unstable();
-    let mut newest: Vec<(usize, u64, u64)> = Vec::with_capacity(known.len());
-    for (line, revision, id) in known {
-        let before = newest.last().map_or((0, id), |(_, revision, id)| (*revision, *id));
-        let (revision, id) = if revision > before.0 { (revision, id) } else { before };
-        newest.push((line, revision, id));
+    known.sort_unstable_by_key(|(line, ..)| *line);
+    let mut newest: Vec<(usize, u64, &Operation)> = Vec::with_capacity(known.len());
+    for (line, revision, operation) in known {
+        newest.push(match newest.last() {
+            Some((_, before, earlier)) if *before >= revision => (line, *before, *earlier),
+            Some(_) | None => (line, revision, operation),
+        });
     }
     for operation in operations {
         let Some((_, changed, shown)) = done(operation) else {
             continue;
         };
         let place = newest.partition_point(|(line, ..)| *line < operation.began);
-        let Some((_, revision, id)) = place.checked_sub(1).and_then(|place| newest.get(place)) else {
+        let Some((_, revision, earlier)) = place.checked_sub(1).and_then(|place| newest.get(place)) else {
             continue;
         };
-        match operation.call {
-            Call::Read => {
-                if let Some(shown) = shown.filter(|shown| shown < revision) {
-                    violations.push(format!(
-                        "operation {} read at revision {shown}, though operation {id} had shown {revision} before it began",
-                        operation.id
-                    ));
-                }
-            }
-            Call::Write { .. } | Call::Cas { .. } => {
-                if changed <= *revision {
-                    violations.push(format!(
-                        "operation {} wrote at revision {changed}, though operation {id} had shown {revision} before it began",
-                        operation.id
-                    ));
-                }
-            }
+        let stale = match operation.call {
+            Call::Read => shown.filter(|shown| shown < revision).map(|shown| ("read", shown)),
+            Call::Write { .. } | Call::Cas { .. } => (changed <= *revision).then_some(("wrote", changed)),
+        };
+        if let Some((verb, at)) = stale {
+            let problem = format!(
+                "operation {} {verb} at revision {at}, though operation {} had shown {revision} before it began",
+                operation.id, earlier.id
+            );
+            violations.push(Violation {
+                history: vec![(*earlier).into(), operation.into()],
+                ..Violation::new("recency", problem)
+            });
         }
     }
     violations

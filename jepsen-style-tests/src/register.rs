@@ -4,11 +4,16 @@
 //! operation with an unknown outcome may take effect at any time after it began, and a failed one never does. A
 //! rejected compare-and-set observed a different value.
 
+mod shrink;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use porcupine_rs::{CheckResult, Model, Operation as Step, check_operations_timeout};
 
-use crate::history::{Call, End, INITIAL, Operation};
+use crate::{
+    history::{Call, End, INITIAL, Operation},
+    record::{Span, Violation},
+};
 
 /// Maximum number of operations per register. A longer history could make the search run for ever, so it counts as a
 /// failure.
@@ -55,18 +60,7 @@ impl Model for Register {
     }
 }
 
-/// A register whose history is not linearizable, or could not be checked.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
-    /// The register.
-    pub key: String,
-    /// The problem.
-    pub problem: String,
-    /// The operations up to the first violation, one per line.
-    pub history: Vec<String>,
-}
-
-/// Checks every register of a history, and returns the violations.
+/// Checks every register of a history, and returns the violations, each with its smallest history.
 pub fn check(operations: &[Operation]) -> Vec<Violation> {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
@@ -78,64 +72,44 @@ pub fn check(operations: &[Operation]) -> Vec<Violation> {
 }
 
 fn check_register(key: &str, operations: &[&Operation]) -> Option<Violation> {
-    let violation = |what: String, shown: Vec<String>| {
-        Some(Violation {
-            key: key.to_owned(),
-            problem: what,
-            history: shown,
-        })
-    };
-    if operations.len() > OPERATIONS_MAX {
-        let what = format!(
-            "{} operations are more than can be checked ({OPERATIONS_MAX})",
-            operations.len()
-        );
-        return violation(what, Vec::new());
-    }
-    match check_prefix(operations, usize::MAX) {
-        CheckResult::Ok => None,
-        CheckResult::Unknown => violation(
-            format!(
-                "undecided after {} s; that counts as a failure",
-                SEARCH_TIMEOUT.as_secs()
-            ),
-            operations.iter().map(|operation| describe(operation)).collect(),
-        ),
-        CheckResult::Illegal => {
-            let cut = first_illegal(operations);
-            let until = operations.iter().filter(|operation| operation.began <= cut);
-            violation(
-                "these operations are not linearizable".to_owned(),
-                until.map(|operation| describe(operation)).collect(),
-            )
+    let count = operations.len();
+    let (problem, shown) = if count > OPERATIONS_MAX {
+        let problem = format!("{count} operations are more than can be checked ({OPERATIONS_MAX})");
+        (problem, Vec::new())
+    } else {
+        match search(operations, SEARCH_TIMEOUT) {
+            CheckResult::Ok => return None,
+            CheckResult::Unknown => {
+                let seconds = SEARCH_TIMEOUT.as_secs();
+                let problem = format!("undecided after {seconds} s; that counts as a failure");
+                (problem, operations.to_vec())
+            }
+            CheckResult::Illegal => {
+                let shown = shrink::shrink(operations);
+                let problem = format!(
+                    "no order explains these {} of its {count} operations; the initial value is {INITIAL}",
+                    shown.len()
+                );
+                (problem, shown)
+            }
         }
-    }
+    };
+    Some(Violation {
+        history: shown.into_iter().map(Span::from).collect(),
+        ..Violation::new("linearizability", format!("register {key}: {problem}"))
+    })
 }
 
-/// Returns the first line at which the history is not linearizable. A binary search works, because later lines cannot
-/// repair it.
-fn first_illegal(operations: &[&Operation]) -> usize {
-    let mut ends: Vec<usize> = operations
-        .iter()
-        .filter_map(|operation| Some(operation.ended.as_ref()?.0))
-        .collect();
-    ends.sort_unstable();
-    let explained = ends.partition_point(|end| check_prefix(operations, *end) != CheckResult::Illegal);
-    ends.get(explained).copied().unwrap_or(usize::MAX)
-}
-
-/// Checks the history up to line `cut`.
-fn check_prefix(operations: &[&Operation], cut: usize) -> CheckResult {
-    let began = operations.iter().filter(|operation| operation.began <= cut);
-    let steps: Vec<Step<Register>> = began.filter_map(|operation| step(operation, cut)).collect();
-    check_operations_timeout(&steps, SEARCH_TIMEOUT)
+/// Searches for a linearization.
+fn search(operations: &[&Operation], timeout: Duration) -> CheckResult {
+    let steps: Vec<Step<Register>> = operations.iter().filter_map(|operation| step(operation)).collect();
+    check_operations_timeout(&steps, timeout)
 }
 
 /// Converts an operation to a model step. Returns `None` if it constrains nothing.
-fn step(operation: &Operation, cut: usize) -> Option<Step<Register>> {
+fn step(operation: &Operation) -> Option<Step<Register>> {
     let place = |line: usize| i64::try_from(line).unwrap_or(i64::MAX - 1);
-    let ended = operation.ended.as_ref().filter(|(line, _)| *line <= cut);
-    let (return_time, op) = match ended {
+    let (return_time, op) = match &operation.ended {
         Some((line, End::Ok { value, .. })) => (place(*line), success_effect(operation.call, *value)),
         Some((line, End::Fail { code, .. })) => (place(*line), failure_effect(operation.call, code)?),
         Some((_, End::Info { .. })) | None => (i64::MAX, unknown_effect(operation.call)?),
@@ -176,34 +150,12 @@ fn unknown_effect(call: Call) -> Option<Effect> {
     }
 }
 
-fn describe(operation: &Operation) -> String {
-    let call = match operation.call {
-        Call::Read => "read".to_owned(),
-        Call::Write { to } => format!("write {to}"),
-        Call::Cas { from, to } => format!("cas {from} -> {to}"),
-    };
-    let end = match &operation.ended {
-        None => "never ended".to_owned(),
-        Some((_, End::Ok { value, changed, .. })) => {
-            let value = value.map_or_else(|| "nothing".to_owned(), |value| value.to_string());
-            format!("ok, {value} of revision {changed}")
-        }
-        Some((_, End::Fail { code, .. })) => format!("failed, {code}"),
-        Some((_, End::Info { code, .. })) => format!("unknown, {code}"),
-    };
-    let until = operation.ended_us.map_or_else(|| "…".to_owned(), |us| us.to_string());
-    format!(
-        "[{}, {until}] us  client {} at node {}: {call}: {end}",
-        operation.began_us, operation.process, operation.node
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Builds an operation. `lines` are its start and end.
-    fn operation(process: u32, lines: (usize, usize), call: Call, end: End) -> Operation {
+    pub(super) fn operation(process: u32, lines: (usize, usize), call: Call, end: End) -> Operation {
         Operation {
             id: u64::from(process),
             process,
@@ -217,7 +169,7 @@ mod tests {
         }
     }
 
-    fn ok(value: u64) -> End {
+    pub(super) fn ok(value: u64) -> End {
         End::Ok {
             value: Some(value),
             changed: 1,
@@ -226,14 +178,14 @@ mod tests {
         }
     }
 
-    fn fail(code: &str) -> End {
+    pub(super) fn fail(code: &str) -> End {
         End::Fail {
             code: code.into(),
             detail: String::new(),
         }
     }
 
-    fn info() -> End {
+    pub(super) fn info() -> End {
         End::Info {
             code: "unavailable".into(),
             detail: String::new(),
@@ -271,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_rejected_with_the_operations_up_to_it() {
+    fn a_stale_read_is_rejected_with_the_operations_that_show_it() {
         let stale = [
             operation(1, (0, 1), W1, ok(1)),
             operation(1, (2, 3), W2, ok(2)),

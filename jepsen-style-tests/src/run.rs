@@ -22,7 +22,9 @@ use crate::{
     history::{History, Recorder},
     keys::Keys,
     nemesis::{Fault, InjectedFault, Nemesis},
-    recency, register, trail,
+    recency,
+    record::Violation,
+    register, trail,
     workload::{self, Shared},
 };
 
@@ -144,17 +146,10 @@ impl Verdict {
 }
 
 /// Checks a history for linearizability and for stale responses. Returns the violations.
-pub fn check_history(history: &History) -> Vec<String> {
+pub fn check_history(history: &History) -> Vec<Violation> {
     let operations = history.operations();
     let mut violations = recency::check(&operations);
-    for violation in register::check(&operations) {
-        violations.push(format!(
-            "{}: {}\n  {}",
-            violation.key,
-            violation.problem,
-            violation.history.join("\n  ")
-        ));
-    }
+    violations.extend(register::check(&operations));
     violations
 }
 
@@ -209,7 +204,7 @@ fn run_and_check(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
     let nodes: Vec<u64> = cluster.nodes().iter().map(|(id, _)| *id).collect();
     let missing = gates::check(&counts, &nodes, &fired, &minimums(plan));
 
-    let mut violations = check_history(&history);
+    let mut violations: Vec<String> = check_history(&history).iter().map(ToString::to_string).collect();
     let keys: std::collections::BTreeSet<_> = operations.iter().map(|operation| &operation.key).collect();
     let mut checked = vec![format!(
         "{} operations on {} registers for linearizability",

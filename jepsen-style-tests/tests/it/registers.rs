@@ -36,7 +36,7 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
 
     // A checker that accepts everything would pass too, so check that it rejects falsified histories.
     let history = History::read(&verdict.history).unwrap();
-    assert_eq!(check_history(&history), Vec::<String>::new());
+    assert_eq!(check_history(&history), []);
     for (what, falsified) in [
         ("a stale read", stale_read(history.clone())),
         ("a lost write", lost_write(history.clone())),
