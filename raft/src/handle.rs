@@ -267,6 +267,13 @@ impl Handle {
         self.node.monitor.status()
     }
 
+    /// Returns the term in which this node considers itself leader, if it does. Much cheaper than [`Handle::status`].
+    pub fn leader_term(&self) -> Option<u64> {
+        let metrics = self.node.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.state.is_leader() && metrics.running_state.is_ok()).then_some(metrics.current_term)
+    }
+
     /// Watches the consensus status. It is at most half a second old, and slightly behind [`Handle::status`].
     pub fn watch_status(&self) -> watch::Receiver<Status> {
         self.node.status.clone()

@@ -1,6 +1,6 @@
 //! Endpoints outside the contract: liveness, readiness, metrics, OpenAPI, the console, gRPC health and gRPC reflection.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header, request::Parts as Head};
@@ -14,6 +14,7 @@ use crate::{
     Error,
     auth::Principal,
     core::Core,
+    rest::openapi,
     services::grpc::ServiceId,
     telemetry::metrics,
     wire::body::{DeadlineBody, RequestBody, full},
@@ -23,6 +24,9 @@ use crate::{
 pub(super) const ANONYMOUS_WITHIN: Duration = Duration::from_secs(2);
 /// Body limit of an anonymous health check.
 pub(super) const ANONYMOUS_BYTES_MAX: usize = 1024;
+
+/// The OpenAPI document. It is rendered on its first request, to keep it out of a node's start.
+static OPENAPI: LazyLock<Bytes> = LazyLock::new(|| openapi::document().to_string().into());
 
 /// Returns true for a liveness or readiness probe. It costs almost nothing, and no limit refuses it.
 pub(crate) fn is_probe(uri: &Uri) -> bool {
@@ -59,7 +63,7 @@ impl Pipeline {
         resources: &mut RequestResources,
     ) -> Result<Response<Body>, Error> {
         match builtin {
-            Builtin::Page(page) => render(page, &self.core, &self.openapi, &head).await,
+            Builtin::Page(page) => render(page, &self.core, &head).await,
             Builtin::Grpc(service) => {
                 let request = Request::from_parts(head, resources.take_body(ANONYMOUS_BYTES_MAX));
                 self.call_builtin(service, request, Instant::now() + ANONYMOUS_WITHIN)
@@ -79,7 +83,7 @@ impl Pipeline {
         match builtin {
             Builtin::Page(page) => {
                 principal.require(Scope::Observe)?;
-                render(page, &self.core, &self.openapi, &head).await
+                render(page, &self.core, &head).await
             }
             Builtin::Grpc(service) => {
                 principal.require(Scope::Read)?;
@@ -158,7 +162,7 @@ async fn unready_reason(core: &Core, head: &Head) -> Result<Option<String>, Erro
 }
 
 /// Renders a page. Makes no access check.
-async fn render(page: SystemPage, core: &Core, openapi: &Bytes, head: &Head) -> Result<Response<Body>, Error> {
+async fn render(page: SystemPage, core: &Core, head: &Head) -> Result<Response<Body>, Error> {
     let plain = "text/plain; charset=utf-8";
     let (status, kind, body) = match page {
         SystemPage::Live => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
@@ -178,7 +182,7 @@ async fn render(page: SystemPage, core: &Core, openapi: &Bytes, head: &Head) -> 
                 Bytes::from(text),
             )
         }
-        SystemPage::OpenApi => (StatusCode::OK, "application/json", openapi.clone()),
+        SystemPage::OpenApi => (StatusCode::OK, "application/json", OPENAPI.clone()),
         SystemPage::Console => return console::respond(head),
     };
     let mut response = Response::new(full(body));

@@ -57,7 +57,7 @@ use crate::{
         permits::{Permit, Quota},
         rate::RateLimiter,
     },
-    rest::{self, openapi, router::Router},
+    rest::{self, router::Router},
     services::grpc::{self, Services},
     telemetry::{
         metrics::{DowngradeLabels, GaugeGuard},
@@ -86,7 +86,6 @@ pub(crate) struct Pipeline {
     anonymous_watchers: AnonymousWatchers,
     services: Services,
     watches: Arc<watch::Hub>,
-    openapi: Bytes,
     /// The `Alt-Svc` value that advertises HTTP/3 to TCP clients.
     http3: Option<HeaderValue>,
     /// Number of request ids generated so far.
@@ -132,7 +131,6 @@ impl Pipeline {
             anonymous_watchers: AnonymousWatchers::new(&core.config.limits),
             services: Services::new(Arc::clone(&core))?,
             watches,
-            openapi: Bytes::from(openapi::document().to_string()),
             http3: core.config.http3_port.and_then(alt_svc),
             requests: AtomicU64::new(0),
             core,
