@@ -1,18 +1,26 @@
 //! Restores a backup to empty disks as the first node of a new cluster, as `meshkit-node restore` does.
 
+use std::error::Error;
+
+use node::{
+    Config,
+    config::{sections::Member, value::Tables},
+    offline::{
+        engine_failure,
+        new_history::{LostHistory, NewHistory},
+        restore::{check_matches_config, write_stores},
+    },
+};
 use raft::{
-    Identity,
     engine::{Store, memory::Disk},
-    restore::Restore,
+    restore::RestoreSummary,
 };
 use statemachine::{
-    ClusterId, Conditions, Epoch, Hash, MeshId, NodeId, Origin, Position, Proposal, RestoreMesh, Revision, Stamp,
-    TimelineId,
-    backup::{BackupVerifier, Decoder, Part},
+    Hash, NodeId, Origin, Position, Revision,
+    backup::{BackupVerifier, Decoder, Part, Row, VerifiedBackup},
 };
 
 use crate::{
-    clock,
     network::{CLUSTER, MESH},
     orders::{TakenBackup, endpoint},
 };
@@ -53,63 +61,77 @@ pub fn check_restore(taken: &TakenBackup) -> RestoreResult {
     RestoreResult {
         node: taken.node,
         seen: taken.seen,
-        outcome: restore(&taken.bytes),
+        outcome: summarize(&taken.bytes).map_err(|error| error.to_string()),
     }
 }
 
-fn restore(bytes: &[u8]) -> Result<BackupSummary, String> {
-    let (mut decoder, mut check) = (Decoder::new(), BackupVerifier::new());
-    let (mut all, mut end) = (Vec::new(), None);
-    decoder.push(bytes);
-    while let Some(part) = decoder.next_part().map_err(|error| error.to_string())? {
-        check.verify_part(&part).map_err(|error| error.to_string())?;
-        match part {
-            Part::Rows(rows) => all.push(rows),
-            Part::End(found) => end = Some(found),
-            Part::Header(_) => {}
-        }
-    }
-    decoder.finish().map_err(|error| error.to_string())?;
-    let end = end.ok_or("the backup has no end marker")?;
-    let checked = check.finish(end).map_err(|error| error.to_string())?;
-    let (contents, mesh) = (&checked.contents, &checked.state.mesh);
-
-    let id = |error: statemachine::InvalidId| error.to_string();
-    let identity = Identity {
-        mesh: MeshId::new(MESH).map_err(id)?,
-        cluster: ClusterId::new(&format!("{CLUSTER}-restored")).map_err(id)?,
-        node: NodeId(1),
-    };
-    let proposal = Proposal {
-        stamp: Stamp {
-            mesh_time_ms: contents.header.stamp.mesh_time_ms,
-            wall_ms: clock::EPOCH_MS,
-        },
-        origin: Origin::default(),
-        conditions: Conditions::default(),
-        command: RestoreMesh {
-            mesh: identity.mesh.clone(),
-            cluster: identity.cluster.clone(),
-            timeline: TimelineId(2),
-        }
-        .into(),
-    };
+fn summarize(bytes: &[u8]) -> Result<BackupSummary, Box<dyn Error>> {
+    let backup = Backup::verify(bytes)?;
+    let (mesh, own) = (&backup.verified.state.mesh, endpoint(NodeId(1)));
+    let mut config = Config::default();
+    config.node.id = 1;
+    config.mesh.id = MESH.to_owned();
+    config.mesh.cluster = format!("{CLUSTER}-restored");
+    config.mesh.members = Tables(vec![Member {
+        id: 1,
+        raft: own.raft,
+        api: own.api,
+    }]);
     let disks = [Store::Log, Store::State].map(Disk::new);
-    let [log, state] = [&disks[0], &disks[1]].map(Disk::open);
-    let mut restore = Restore::begin(log, state, &identity).map_err(|error| error.to_string())?;
-    for rows in all {
-        restore.write_rows(rows).map_err(|error| error.to_string())?;
-    }
-    let members = [(identity.node, endpoint(identity.node))];
-    let done = restore.finish(&contents.header, &members, proposal, Epoch(clock::EPOCH_MS));
-    let done = done.map_err(|error| error.to_string())?;
+    let (lost, timeline) = (LostHistory::default(), u128::MAX);
+    let done = backup.restore(disks.each_ref(), &config, lost, timeline, mesh.stamp().wall_ms)?;
     Ok(BackupSummary {
         position: mesh.position(),
         chain: mesh.chain(),
         digest: mesh.digest(),
         floor: mesh.floor(),
-        revisions: contents.revisions,
+        revisions: backup.verified.contents.revisions,
         to: done.to,
         from: done.from,
     })
+}
+
+/// A backup whose checksums, digest and audit chain are valid.
+pub(crate) struct Backup {
+    pub verified: VerifiedBackup,
+    rows: Vec<Vec<Row>>,
+}
+
+impl Backup {
+    pub fn verify(bytes: &[u8]) -> Result<Self, Box<dyn Error>> {
+        let (mut decoder, mut check) = (Decoder::new(), BackupVerifier::new());
+        let (mut rows, mut end) = (Vec::new(), None);
+        decoder.push(bytes);
+        while let Some(part) = decoder.next_part().map_err(|error| error.to_string())? {
+            check.verify_part(&part).map_err(|error| error.to_string())?;
+            match part {
+                Part::Rows(some) => rows.push(some),
+                Part::End(found) => end = Some(found),
+                Part::Header(_) => {}
+            }
+        }
+        decoder.finish().map_err(|error| error.to_string())?;
+        let end = end.ok_or("the backup has no end marker")?;
+        let verified = check.finish(end).map_err(|error| error.to_string())?;
+        Ok(Self { verified, rows })
+    }
+
+    /// Restores to the empty disks of the log and the state. The id of the new timeline is made from `random`.
+    pub fn restore(
+        &self,
+        disks: [&Disk; 2],
+        config: &Config,
+        lost: LostHistory,
+        random: u128,
+        wall_ms: u64,
+    ) -> Result<RestoreSummary, node::Failure> {
+        let (mesh, header) = (&self.verified.state.mesh, &self.verified.contents.header);
+        check_matches_config(&self.verified, config)?;
+        let history = NewHistory::choose(mesh, mesh.is_replicated(), lost, wall_ms)?;
+        let request = history.request(Origin::default(), random, wall_ms);
+        write_stores(disks.map(Disk::open), config, header, request, |restore| {
+            let written = self.rows.iter().try_for_each(|rows| restore.write_rows(rows.clone()));
+            written.map_err(engine_failure)
+        })
+    }
 }

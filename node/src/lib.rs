@@ -7,8 +7,8 @@
 //! It must not contain the logic of those crates. [`run`] takes an [`Env`], which abstracts the machine. Without the
 //! feature `rocksdb`, nothing here opens a disk, so a simulation can run nodes on simulated disks.
 //!
-//! A module imports only those to its right: `program`, `args`, `commands`, [`running`], [`telemetry`], [`machine`],
-//! [`certs`], [`config`], [`exit`]. Start reading at [`run`].
+//! A module imports only those to its right: `program`, `args`, `commands`, [`offline`], [`running`], [`telemetry`],
+//! [`machine`], [`certs`], [`config`], [`exit`]. Start reading at [`run`].
 
 // The standard macros panic if the output is closed: use those of `commands::printing`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -22,6 +22,7 @@ pub mod config;
 pub mod exit;
 mod load_pattern;
 pub mod machine;
+pub mod offline;
 #[cfg(feature = "rocksdb")]
 pub mod program;
 pub mod running;

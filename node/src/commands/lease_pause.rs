@@ -1,7 +1,4 @@
-//! Chooses the lease that a restored or recovered mesh waits for before it grants its own.
-//!
-//! The copy of the mesh does not know if `presence.lease` was raised after it was made, or which peers joined since.
-//! The default is therefore the maximum of that setting. An operator can name a shorter lease.
+//! The flag and the messages for the pause of leases in a restored or recovered mesh.
 
 use api_input::duration::{self, humanize_ms};
 use clap::Args;
@@ -9,7 +6,7 @@ use statemachine::presence::Terms;
 use statemachine::record::Settings;
 
 use crate::commands::printing::println;
-use crate::exit::{Exit, Failure};
+use crate::offline::new_history::flag_value;
 
 /// The flag that `restore` and `recover` share.
 #[derive(Debug, Args)]
@@ -17,19 +14,16 @@ pub(crate) struct LeasePause {
     /// The longest `presence.lease` that the lost mesh may have used, such as 10s. Peers get no lease until one of this
     /// length has expired. A value that is too low can give a shard two owners [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = parse_lease_ms)]
-    longest_lease: Option<u64>,
+    pub longest_lease: Option<u64>,
 }
 
 impl LeasePause {
-    /// Returns the longest lease of the lost history in ms, and prints the pause that it causes.
-    ///
-    /// # Errors
-    /// Exit 2 if the operator has named a shorter lease than the copy's own.
-    pub(crate) fn choose(&self, copy: &Settings, is_fenced: bool) -> Result<u64, Failure> {
+    /// Prints the length of the pause.
+    pub(crate) fn print(&self, copy: &Settings, is_fenced: bool) {
         let terms = Terms::of(copy);
         let known = humanize_ms(terms.lease_ms);
         let pause_s = |lease_ms| terms.expiry_ms(lease_ms) / 1000;
-        let (max_ms, max_s) = (Terms::lease_max_ms(), pause_s(Terms::lease_max_ms()));
+        let max_s = pause_s(Terms::lease_max_ms());
         match self.longest_lease {
             _ if is_fenced => println!(
                 "After a promotion of this cluster, peers get no lease for {max_s} s. --longest-lease does not shorten \
@@ -42,28 +36,8 @@ impl LeasePause {
                 flag_value(terms.lease_ms),
                 pause_s(terms.lease_ms)
             ),
-            Some(named_ms) if named_ms < terms.lease_ms => {
-                let why = format!(
-                    "cannot use --longest-lease {}: the mesh's `presence.lease` was {known}. Name at least that, or \
-                     leave the flag out",
-                    flag_value(named_ms)
-                );
-                return Err(Failure::new(Exit::Config, why));
-            }
-            Some(named_ms) => {
-                println!("Peers get no lease for at least the first {} s.", pause_s(named_ms));
-                return Ok(named_ms);
-            }
+            Some(named_ms) => println!("Peers get no lease for at least the first {} s.", pause_s(named_ms)),
         }
-        Ok(max_ms)
-    }
-}
-
-/// Formats a lease as one shell word.
-fn flag_value(lease_ms: u64) -> String {
-    match lease_ms % 1000 {
-        0 => format!("{}s", lease_ms / 1000),
-        _ => format!("{lease_ms}ms"),
     }
 }
 
@@ -81,20 +55,6 @@ fn parse_lease_ms(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lost_lease_is_the_maximum_unless_the_operator_names_one_that_the_copy_allows() {
-        for (longest_lease, is_fenced, chosen) in [
-            (None, false, Some(60_000)),
-            (Some(10_000), false, Some(10_000)),
-            (Some(25_000), false, Some(25_000)),
-            (Some(9_999), false, None),
-            (Some(10_000), true, Some(60_000)),
-        ] {
-            let result = LeasePause { longest_lease }.choose(&Settings::default(), is_fenced);
-            assert_eq!(result.ok(), chosen, "{longest_lease:?}, fenced: {is_fenced}");
-        }
-    }
 
     #[test]
     fn flag_takes_a_duration_up_to_the_maximum_lease() {

@@ -7,17 +7,19 @@ use std::time::Duration;
 use clap::Args;
 use raft::Identity;
 use raft::engine::Store;
-use raft::single::{OfflineNode, RecoveryRequest};
-use statemachine::{ClusterId, MeshId, NodeId};
+use raft::single::OfflineNode;
+use statemachine::NodeId;
 
 use crate::commands::epoch_floor::{EpochFloor, wait_for_clock};
 use crate::commands::lease_pause::LeasePause;
 use crate::commands::printing::println;
-use crate::commands::restore::{engine_failure, local_origin, new_timeline, open_engine, print_fenced};
+use crate::commands::restore::{choose_history, local_origin, open_engine, print_fenced};
 use crate::config::Config;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::machine::clock::wall_ms;
 use crate::machine::directory::DataDirectory;
+use crate::offline::recover::check_preconditions;
+use crate::offline::{engine_failure, identity, usage_error};
 
 /// Timeout for probing another node's Raft port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,24 +68,18 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
     let (log, state) = (log?, state?);
     let node_state = OfflineNode::read(&*log, &*state, &own).map_err(engine_failure)?;
-    check_preconditions(&node_state, &own)?;
-    let epoch_floor = options.floor.choose(node_state.mesh(), node_state.has_other_clusters)?;
+    check_preconditions(&node_state, &own, |node| is_reachable(&node_state, node))?;
+    let (mesh, is_fenced) = (node_state.mesh(), node_state.has_other_clusters);
+    let history = choose_history(mesh, is_fenced, &options.floor, &options.pause)?;
     print_plan(&node_state, &own);
-    let lost_lease_ms = options
-        .pause
-        .choose(node_state.mesh().settings(), node_state.has_other_clusters)?;
+    options.pause.print(mesh.settings(), is_fenced);
     let Some(_) = &options.confirm else {
         return Err(usage_error(format!(
             "nothing was changed. If the other nodes are permanently lost, repeat this with --confirm {}",
             own.cluster
         )));
     };
-    let request = RecoveryRequest {
-        origin,
-        timeline: new_timeline().with_lost_lease(lost_lease_ms),
-        wall_ms: wall_ms(),
-        epoch_floor,
-    };
+    let request = history.request(origin, rand::random(), wall_ms());
     let epoch = node_state.force_single(&*log, &own, request).map_err(engine_failure)?;
     println!("Node {} is the only member of cluster {} now.", own.node, own.cluster);
     if !node_state.has_other_clusters {
@@ -98,55 +94,6 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     println!("Revocations among the lost writes must be repeated: check `mesh auth revocations`.");
     if node_state.has_other_clusters {
         print_fenced(&config.mesh.cluster);
-    }
-    Ok(())
-}
-
-fn usage_error(why: impl Into<String>) -> Failure {
-    Failure::new(Exit::Config, why)
-}
-
-fn identity(config: &Config) -> Result<Identity, Failure> {
-    let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
-    Ok(Identity {
-        mesh: MeshId::new(&config.mesh.id).map_err(invalid)?,
-        cluster: ClusterId::new(&config.mesh.cluster).map_err(invalid)?,
-        node: NodeId(config.node.id),
-    })
-}
-
-/// Rejects the recovery if there is nothing to recover, or if a majority of the voters is reachable.
-fn check_preconditions(node_state: &OfflineNode, own: &Identity) -> Result<(), Failure> {
-    if node_state.members.is_empty() {
-        return Err(usage_error(format!(
-            "node {} has no data of cluster {} yet: it was being rebuilt, or never joined. Recover on another node",
-            own.node, own.cluster
-        )));
-    }
-    if !node_state.members.contains_key(&own.node) {
-        return Err(usage_error(format!(
-            "node {} is not a member of cluster {}: recover on a member",
-            own.node, own.cluster
-        )));
-    }
-    if node_state.members.len() == 1 {
-        return Err(usage_error(format!(
-            "node {} is the only member of cluster {} already: start it",
-            own.node, own.cluster
-        )));
-    }
-    let others = node_state.voters.iter().filter(|voter| **voter != own.node);
-    let reachable: Vec<NodeId> = others
-        .copied()
-        .filter(|voter| is_reachable(node_state, *voter))
-        .collect();
-    if reachable.len() > node_state.voters.len() / 2 {
-        let reachable: Vec<String> = reachable.iter().map(ToString::to_string).collect();
-        return Err(usage_error(format!(
-            "nodes {} respond and are a majority: the cluster has not lost quorum. If only this node is broken, empty its \
-             directory and start it. To abandon the other nodes, stop them first",
-            reachable.join(", ")
-        )));
     }
     Ok(())
 }

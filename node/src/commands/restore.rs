@@ -6,24 +6,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use raft::Endpoint;
-use raft::engine::{Engine, EngineError, Store};
-use raft::restore::{Restore, RestoreError, RestoreSummary};
+use raft::engine::{Engine, Store};
 use raft_rocksdb::RocksEngine;
-use rand::RngCore as _;
 use statemachine::backup::{BackupVerifier, Contents, Damage, Decoder, Part, VerifiedBackup, VerifyError};
-use statemachine::{
-    ClusterId, Conditions, Epoch, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId,
-    record::ClusterPhase,
-};
+use statemachine::{Epoch, MeshState, NodeId, Origin, record::ClusterPhase};
 
-use crate::commands::epoch_floor::{EpochFloor, wait_for_clock};
+use crate::commands::epoch_floor::{EpochFloor, print_clock, wait_for_clock};
 use crate::commands::lease_pause::LeasePause;
 use crate::commands::printing::{eprintln, println};
 use crate::config::Config;
 use crate::exit::{Exit, Failure};
 use crate::machine::clock::wall_ms;
 use crate::machine::directory::RestoreDirectory;
+use crate::offline::new_history::{LostHistory, NewHistory};
+use crate::offline::restore::{check_matches_config, write_stores};
+use crate::offline::{engine_failure, usage_error};
 
 /// Bytes read from the file at once.
 const READ_BYTES: usize = 256 * 1024;
@@ -69,9 +66,9 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let origin = local_origin(config, &options.reason, &options.ticket)?;
     check_matches_config(&backup, config)?;
     let is_fenced = backup.state.mesh.is_replicated();
-    let floor = options.floor.choose(&backup.state.mesh, is_fenced)?;
-    print_plan(&backup.contents, config, is_fenced, floor);
-    let lost_lease_ms = options.pause.choose(backup.state.mesh.settings(), is_fenced)?;
+    let history = choose_history(&backup.state.mesh, is_fenced, &options.floor, &options.pause)?;
+    print_plan(&backup.contents, config, is_fenced, history.epoch_floor);
+    options.pause.print(backup.state.mesh.settings(), is_fenced);
     if config.mesh.members.0.len() > 1 {
         println!(
             "WARNING: restore exactly one node, and start the others with empty data directories. Nodes that are \
@@ -88,8 +85,16 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         )));
     }
     let directory = RestoreDirectory::begin(config)?;
-    let timeline = new_timeline().with_lost_lease(lost_lease_ms);
-    let restored = write_stores(&directory, options, config, &contents, origin, floor, timeline)?;
+    let [log, state] =
+        [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
+    let request = history.request(origin, rand::random(), wall_ms());
+    let restored = write_stores([log?, state?], config, &contents.header, request, |restore| {
+        read_backup(&options.backup, "restoring", |part, _| match part {
+            // The file was verified above. If it has changed since, the digest check fails.
+            Part::Rows(rows) => restore.write_rows(rows).map_err(engine_failure),
+            Part::Header(_) | Part::End(_) => Ok(()),
+        })
+    })?;
     directory.finish()?;
     let epoch = restored.state.mesh.epoch();
     if is_fenced {
@@ -132,10 +137,6 @@ pub(crate) fn print_fenced(cluster: &str) {
     println!("If all other clusters are lost, add --fencing manual.");
 }
 
-fn usage_error(why: impl Into<String>) -> Failure {
-    Failure::new(Exit::Config, why)
-}
-
 /// Returns the audit origin for a local command. No credential is involved, so the actor is the local user id.
 pub(crate) fn local_origin(config: &Config, reason: &str, ticket: &str) -> Result<Origin, Failure> {
     for (flag, text, limit) in [
@@ -159,18 +160,26 @@ pub(crate) fn local_origin(config: &Config, reason: &str, ticket: &str) -> Resul
     })
 }
 
-pub(crate) fn new_timeline() -> TimelineId {
-    let mut rng = rand::rng();
-    TimelineId(u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()))
+/// Chooses the epoch and the pause of leases from the flags and this machine's clock.
+pub(crate) fn choose_history(
+    copy: &MeshState,
+    is_fenced: bool,
+    floor: &EpochFloor,
+    pause: &LeasePause,
+) -> Result<NewHistory, Failure> {
+    let lost = LostHistory {
+        epoch_above: floor.epoch_above,
+        longest_lease_ms: pause.longest_lease,
+    };
+    let now_ms = wall_ms();
+    let history = NewHistory::choose(copy, is_fenced, lost, now_ms)?;
+    print_clock(now_ms, is_fenced);
+    Ok(history)
 }
 
 pub(crate) fn open_engine(path: &Path, store: Store, config: &Config) -> Result<Arc<dyn Engine>, Failure> {
     let opened = RocksEngine::open(path, store, &config.stores());
     Ok(Arc::new(opened.map_err(engine_failure)?))
-}
-
-pub(crate) fn engine_failure(error: EngineError) -> Failure {
-    error.to_fatal().into()
 }
 
 /// Reads a backup part by part. Fails if any part is damaged or missing.
@@ -238,29 +247,6 @@ fn verify_backup(file: &Path) -> Result<VerifiedBackup, Failure> {
     check.finish(end).map_err(|error| error_at(last, &error))
 }
 
-/// Checks that the backup matches this configuration.
-fn check_matches_config(backup: &VerifiedBackup, config: &Config) -> Result<(), Failure> {
-    let header = &backup.contents.header;
-    if header.mesh.as_str() != config.mesh.id {
-        return Err(usage_error(format!(
-            "the backup is of mesh {}, but the configuration says mesh {}",
-            header.mesh, config.mesh.id
-        )));
-    }
-    let cluster = cluster_id(config)?;
-    if backup.state.mesh.cluster(&cluster).is_some() {
-        return Err(usage_error(format!(
-            "the mesh has, or had, a cluster {cluster}: a restore creates a new cluster. Choose an unused name, set \
-             `mesh.cluster`, and issue its nodes' certificates for it"
-        )));
-    }
-    Ok(())
-}
-
-fn cluster_id(config: &Config) -> Result<ClusterId, Failure> {
-    ClusterId::new(&config.mesh.cluster).map_err(|error| usage_error(error.to_string()))
-}
-
 fn print_plan(contents: &Contents, config: &Config, is_fenced: bool, floor: Epoch) {
     let header = &contents.header;
     println!(
@@ -293,67 +279,6 @@ fn print_plan(contents: &Contents, config: &Config, is_fenced: bool, floor: Epoc
         ClusterPhase::Draining.as_str(),
         ClusterPhase::Maintenance.as_str(),
     );
-}
-
-/// Writes both stores, and closes them.
-fn write_stores(
-    directory: &RestoreDirectory,
-    options: &Options,
-    config: &Config,
-    contents: &Contents,
-    origin: Origin,
-    floor: Epoch,
-    timeline: TimelineId,
-) -> Result<RestoreSummary, Failure> {
-    let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
-    let own = raft::Identity {
-        mesh: MeshId::new(&config.mesh.id).map_err(invalid)?,
-        cluster: cluster_id(config)?,
-        node: NodeId(config.node.id),
-    };
-    let [log, state] =
-        [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
-    let mut restore = Restore::begin(log?, state?, &own).map_err(engine_failure)?;
-    read_backup(&options.backup, "restoring", |part, _| match part {
-        // The file was verified above. If it has changed since, the digest check fails.
-        Part::Rows(rows) => restore.write_rows(rows).map_err(engine_failure),
-        Part::Header(_) | Part::End(_) => Ok(()),
-    })?;
-    let proposal = Proposal {
-        stamp: Stamp {
-            mesh_time_ms: contents.header.stamp.mesh_time_ms,
-            wall_ms: wall_ms(),
-        },
-        origin,
-        conditions: Conditions::default(),
-        command: RestoreMesh {
-            mesh: own.mesh,
-            cluster: own.cluster,
-            timeline,
-        }
-        .into(),
-    };
-    let members: Vec<(NodeId, Endpoint)> = config
-        .mesh
-        .members
-        .0
-        .iter()
-        .map(|member| {
-            let endpoint = Endpoint {
-                raft: member.raft.clone(),
-                api: member.api.clone(),
-            };
-            (NodeId(member.id), endpoint)
-        })
-        .collect();
-    restore
-        .finish(&contents.header, &members, proposal, floor)
-        .map_err(|error| match error {
-            RestoreError::Engine(error) => engine_failure(error),
-            RestoreError::Rejected(rejection) => {
-                usage_error(format!("the backup cannot be restored: {}", rejection.detail()))
-            }
-        })
 }
 
 /// A progress line. It is shown only on a terminal.
