@@ -28,6 +28,7 @@ pub mod operators;
 pub mod recency;
 pub mod record;
 pub mod register;
+pub mod report;
 pub mod run;
 pub mod trail;
 pub mod workload;

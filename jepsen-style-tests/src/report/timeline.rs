@@ -1,0 +1,119 @@
+//! Draws spans as bars, in one lane for each nemesis, node or key.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use super::{
+    chart::{Frame, LEFT},
+    markup::{clipped, clock, omitted},
+};
+use crate::record::Span;
+
+/// Maximum number of rows in a timeline.
+const ROWS_MAX: usize = 40;
+/// Overlapping spans of a lane are stacked in at most this many rows.
+const LANE_ROWS_MAX: usize = 4;
+const ROW_HEIGHT: f64 = 20.0;
+/// Spans that fit into this width together are drawn as one bar.
+const MERGE_WIDTH: f64 = 8.0;
+/// An upper estimate of the mean width of a character on a bar.
+const CHAR_WIDTH: f64 = 6.4;
+/// The number of classes `c0`, `c1`, … in the style sheet.
+const COLOURS: usize = 10;
+
+/// Returns the timeline of `spans`. Spans with the same `colour_key` have the same colour.
+pub(super) fn draw(frame: &Frame, name: &str, spans: &[Span], colour_key: fn(&Span) -> &str) -> String {
+    let mut lanes: BTreeMap<_, Vec<&Span>> = BTreeMap::new();
+    let mut colours = BTreeMap::new();
+    for span in spans {
+        lanes.entry(natural_order(&span.lane)).or_default().push(span);
+        let next = colours.len() % COLOURS;
+        colours.entry(colour_key(span)).or_insert(next);
+    }
+    let total = lanes.len();
+    // If there are too many lanes, those with overlaps are kept.
+    let mut lanes: Vec<_> = lanes.into_iter().map(|(key, spans)| (key, stack(spans))).collect();
+    lanes.sort_by_key(|(_, rows)| Reverse(rows.len()));
+    let mut used = 0;
+    lanes.retain(|(_, rows)| {
+        used += rows.len();
+        used <= ROWS_MAX
+    });
+    lanes.sort_by_key(|(key, _)| *key);
+
+    let (mut svg, mut y) = (String::new(), 0.0);
+    for ((.., lane), rows) in &lanes {
+        svg += &format!(
+            "<text class=\"lane\" x=\"{}\" y=\"{}\">{}</text>\n",
+            LEFT - 8.0,
+            y + 14.0,
+            clipped(lane, 24)
+        );
+        for row in rows {
+            let mut rest = &row[..];
+            while let Some(first) = rest.first() {
+                let limit = frame.x(first.from_us) + MERGE_WIDTH;
+                let is_merged = |span: &&&Span| frame.x(span.until_us) < limit;
+                let (group, later) = rest.split_at(rest.iter().take_while(is_merged).count().max(1));
+                svg += &bar(frame, group, colours[colour_key(first)], y);
+                rest = later;
+            }
+            y += ROW_HEIGHT;
+        }
+    }
+    frame.chart(name, y, &svg) + &omitted(total, lanes.len(), "lanes")
+}
+
+/// Returns a sort key that puts `node 2` before `node 10`.
+fn natural_order(lane: &str) -> (&str, usize, &str) {
+    let stem = lane.trim_end_matches(|character: char| character.is_ascii_digit());
+    (stem, lane.len(), lane)
+}
+
+/// Distributes a lane's spans over rows in which they do not overlap. A span is left out if it overlaps every row.
+fn stack(mut spans: Vec<&Span>) -> Vec<Vec<&Span>> {
+    spans.sort_by_key(|span| (span.from_us, span.until_us));
+    let mut rows: Vec<Vec<&Span>> = Vec::new();
+    for span in spans {
+        let is_free = |row: &Vec<&Span>| row.last().is_none_or(|last| last.until_us <= span.from_us);
+        match rows.iter().position(is_free) {
+            Some(row) => rows[row].push(span),
+            None if rows.len() < LANE_ROWS_MAX => rows.push(vec![span]),
+            None => {}
+        }
+    }
+    rows
+}
+
+/// Returns the bar of one span, or of several short ones.
+fn bar(frame: &Frame, group: &[&Span], colour: usize, y: f64) -> String {
+    let (first, last) = (group[0], group[group.len() - 1]);
+    let until_us = last.until_us.min(frame.length_us);
+    let x = frame.x(first.from_us);
+    let width = (frame.x(until_us) - x).max(2.0);
+    let times = format!("{} to {}", clock(first.from_us, 3), clock(until_us, 3));
+    let both = format!("{}, {}", first.label, first.detail);
+    let full = if first.detail.is_empty() { &first.label } else { &both };
+    let (class, title) = match group.len() {
+        1 => (format!("c{colour}"), clipped(full, 160)),
+        count => ("merged".to_owned(), format!("{count} short spans")),
+    };
+    let mut svg = format!(
+        "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{}\" width=\"{width:.1}\" height=\"16\"><title>{times}: {title}</title></rect>",
+        y + 2.0
+    );
+    let room = ((width - 4.0) / CHAR_WIDTH) as usize;
+    let label = if full.chars().count() <= room {
+        full
+    } else {
+        &first.label
+    };
+    if label.chars().count() <= room || room >= 10 {
+        svg += &format!(
+            "<text x=\"{:.1}\" y=\"{}\">{}</text>",
+            x + 3.0,
+            y + 14.0,
+            clipped(label, room)
+        );
+    }
+    svg + "\n"
+}

@@ -1,0 +1,73 @@
+//! Shows violations, each with its smallest history.
+
+use std::collections::BTreeMap;
+
+use super::markup::{clipped, clock, counted, omitted, table, text};
+use crate::record::{Span, Violation};
+
+/// Maximum number of violations shown for one guarantee. One bug often causes thousands.
+const SHOWN_MAX: usize = 3;
+/// Maximum number of steps shown for one violation.
+const STEPS_MAX: usize = 200;
+
+/// Returns the violations by guarantee. Those with the shortest histories come first.
+pub(super) fn draw(violations: &[Violation]) -> String {
+    let mut guarantees: BTreeMap<&str, Vec<&Violation>> = BTreeMap::new();
+    for violation in violations {
+        guarantees.entry(&violation.guarantee).or_default().push(violation);
+    }
+    let mut html = String::new();
+    for (guarantee, mut violations) in guarantees {
+        violations.sort_by_key(|violation| (violation.history.is_empty(), violation.history.len()));
+        html += &format!(
+            "<h3>{}: {}</h3>\n",
+            text(guarantee),
+            counted(violations.len(), "violation")
+        );
+        for violation in violations.iter().take(SHOWN_MAX) {
+            html += &format!(
+                "<div class=\"violation\"><p>{}</p>\n{}</div>\n",
+                text(&violation.problem),
+                history(&violation.history)
+            );
+        }
+        html += &omitted(violations.len(), SHOWN_MAX, "violations");
+    }
+    html
+}
+
+/// Returns a table of steps. Its bars show the order of all starts and ends, and are not to scale.
+fn history(steps: &[Span]) -> String {
+    if steps.is_empty() {
+        return String::new();
+    }
+    let shown = steps.iter().take(STEPS_MAX);
+    let mut times: Vec<u64> = shown.flat_map(|step| [step.from_us, step.until_us]).collect();
+    times.sort_unstable();
+    times.dedup();
+    let percent = |us: u64| 100.0 * times.partition_point(|time| *time < us) as f64 / (times.len() - 1).max(1) as f64;
+    let rows = steps.iter().map(|step| {
+        let left = percent(step.from_us);
+        let width = (percent(step.until_us) - left).max(0.0);
+        [
+            clipped(&step.lane, 80),
+            format!(
+                "<b>{}</b><small>{}</small>",
+                clipped(&step.label, 200),
+                clipped(&step.detail, 400)
+            ),
+            clock(step.from_us, 6),
+            match step.until_us {
+                u64::MAX => "never".to_owned(),
+                us if us == step.from_us => String::new(),
+                us => clock(us, 6),
+            },
+            format!("<div class=\"order\"><i style=\"left:{left:.1}%;width:{width:.1}%\"></i></div>"),
+        ]
+    });
+    table(
+        ["process", "event", "began", "ended", "order (not to scale)"],
+        rows,
+        STEPS_MAX,
+    )
+}
