@@ -1,7 +1,7 @@
 //! Observes the cluster through its API: the leader, and agreement between the nodes.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone)]
 pub struct Cluster {
     nodes: Vec<(u64, Endpoint)>,
+    /// The endpoints of another region, which clients try last.
+    standby: Vec<Endpoint>,
     context: PathBuf,
 }
 
@@ -48,6 +50,7 @@ impl Cluster {
         }
         Ok(Self {
             nodes,
+            standby: Vec::new(),
             context: mesh.context("admin"),
         })
     }
@@ -55,6 +58,32 @@ impl Cluster {
     /// Returns the id and endpoint of every node.
     pub fn nodes(&self) -> &[(u64, Endpoint)] {
         &self.nodes
+    }
+
+    /// Returns the endpoint of one node.
+    pub fn endpoint(&self, node: u64) -> Option<&Endpoint> {
+        let mut nodes = self.nodes.iter();
+        nodes.find(|(id, _)| *id == node).map(|(_, endpoint)| endpoint)
+    }
+
+    /// Returns the context file of an administrator, which names all nodes.
+    pub fn context(&self) -> &Path {
+        &self.context
+    }
+
+    /// Returns the cluster without one node.
+    pub fn without(&self, node: u64) -> Self {
+        let mut rest = self.clone();
+        rest.nodes.retain(|(id, _)| *id != node);
+        rest
+    }
+
+    /// Returns the cluster with clients that also know the nodes of another region.
+    pub fn with_standby(&self, standby: &Self) -> Self {
+        Self {
+            standby: standby.nodes.iter().map(|(_, endpoint)| endpoint.clone()).collect(),
+            ..self.clone()
+        }
     }
 
     /// Returns a new client that knows all nodes and tries `node` first.
@@ -67,7 +96,9 @@ impl Cluster {
         let endpoints: Vec<_> = from
             .iter()
             .chain(before)
-            .map(|(_, endpoint)| endpoint.to_string())
+            .map(|(_, endpoint)| endpoint)
+            .chain(&self.standby)
+            .map(Endpoint::to_string)
             .collect();
         let flags = Flags {
             context: Some(self.context.clone()),
@@ -142,12 +173,34 @@ impl Cluster {
         }
     }
 
+    /// Waits until all nodes follow one leader without an alarm, and have every revision that any had at first.
+    ///
+    /// # Errors
+    /// That takes longer than `within`. The error has the nodes' last statuses.
+    pub async fn wait_healthy(&self, client: &Client, within: Duration) -> Result<()> {
+        let (start, mut newest) = (Instant::now(), None);
+        loop {
+            let statuses = self.statuses(client).await;
+            let responding = Vec::from_iter(statuses.iter().filter_map(|(_, status)| status.as_ref().ok()));
+            if responding.len() == self.nodes.len() {
+                newest = newest.or(responding.iter().map(|status| status.revision).max());
+                let is_healthy = |status: &&Status| {
+                    let follows = status.leader.is_some() && status.term == responding[0].term;
+                    follows && status.alarms.is_empty() && Some(status.revision) >= newest
+                };
+                if responding.iter().all(is_healthy) {
+                    return Ok(());
+                }
+            }
+            let last = Vec::from_iter(statuses.iter().map(|(id, status)| describe(*id, status)));
+            self.sleep_or_time_out(start, within, &format!("healthy nodes; last: {}", last.join("; ")))
+                .await?;
+        }
+    }
+
     async fn sleep_or_time_out(&self, start: Instant, within: Duration, what: &str) -> Result<()> {
         if start.elapsed() >= within {
-            return Err(Error::Timeout {
-                what: what.to_owned(),
-                seconds: within.as_secs(),
-            });
+            return Err(Error::timeout(what, within));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())
@@ -187,8 +240,10 @@ fn describe(id: u64, status: &api_client::Result<Status>) -> String {
                 .as_ref()
                 .map_or_else(|| "none".to_owned(), |leader| leader.id.to_string());
             format!(
-                "node {id}: leader {leader}, term {}, revision {}",
-                status.term, status.revision
+                "node {id}: leader {leader}, term {}, revision {}, alarms {:?}",
+                status.term,
+                status.revision,
+                Vec::from_iter(status.alarms.iter().map(|alarm| &alarm.name))
             )
         }
         Err(error) => format!("node {id}: {error}"),

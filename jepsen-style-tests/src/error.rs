@@ -1,6 +1,6 @@
 //! Errors that prevent a run. A violation is a result, not an error.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 /// An error that prevents a run.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +42,12 @@ pub enum Error {
         /// The timeout.
         seconds: u64,
     },
+    /// A fault did not fire.
+    #[error("the fault had no effect: {0}")]
+    NoEffect(String),
+    /// A relay cannot be started, or has exited.
+    #[error("cannot control a relay: {0}")]
+    Relay(std::io::Error),
     /// A watch could not be read.
     #[error("cannot read a watch: {why}")]
     Watch {
@@ -51,6 +57,16 @@ pub enum Error {
     /// The async runtime cannot be started.
     #[error("cannot start the runtime: {0}")]
     Runtime(std::io::Error),
+}
+
+impl Error {
+    /// Returns the error for a wait that timed out.
+    pub fn timeout(what: &str, after: Duration) -> Self {
+        Self::Timeout {
+            what: what.to_owned(),
+            seconds: after.as_secs(),
+        }
+    }
 }
 
 /// A result of this crate.

@@ -1,11 +1,8 @@
 //! Coverage requirements. A run in which too little happened proves nothing, and does not count.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
-use crate::{
-    history::{Call, Operation},
-    nemesis::{Fault, InjectedFault},
-};
+use crate::history::{Call, Operation};
 
 /// Errors that no client of this workload may ever get.
 const FORBIDDEN_CODES: [&str; 8] = [
@@ -19,24 +16,9 @@ const FORBIDDEN_CODES: [&str; 8] = [
     "idempotency_key_expired",
 ];
 
-/// The minimum counts that a run must reach.
-#[derive(Debug, Clone, Copy)]
-pub struct Minimums {
-    /// Operations of each kind.
-    pub of_each_kind: usize,
-    /// Reads at each node.
-    pub reads_per_node: usize,
-    /// Operations between consecutive faults, and after the last one.
-    pub between_faults: usize,
-    /// Leaders killed.
-    pub leaders_killed: usize,
-    /// Kills of all nodes at once.
-    pub all_killed: usize,
-    /// Leadership transfers.
-    pub handed_over: usize,
-    /// Nodes that joined, voted and left.
-    pub joined: usize,
-}
+/// Minimum number of successful operations after each fault. It does not depend on the speed of the machine, because a
+/// run waits for progress.
+pub const PER_FAULT: usize = 5;
 
 /// The counts that a run reached.
 #[derive(Debug, Clone, Default)]
@@ -56,6 +38,18 @@ pub struct Counts {
     pub per_interval: Vec<usize>,
 }
 
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ok = self.ok.iter().map(|(kind, times)| format!("{times} {kind}"));
+        let errors = self.errors.iter().map(|(code, times)| format!("{times} {code}"));
+        write!(
+            f,
+            "{} (? = unknown outcome)",
+            Vec::from_iter(ok.chain(errors)).join(", ")
+        )
+    }
+}
+
 fn kind(call: Call) -> &'static str {
     match call {
         Call::Read => "read",
@@ -64,18 +58,18 @@ fn kind(call: Call) -> &'static str {
     }
 }
 
-/// Counts the operations. `kill_times_us` has the times at which nodes were killed.
-pub fn count(operations: &[Operation], kill_times_us: &[u64]) -> Counts {
+/// Counts the operations. `strikes_us` has the times at which the faults began.
+pub fn count(operations: &[Operation], strikes_us: &[u64]) -> Counts {
     use crate::history::End;
     let mut counts = Counts {
-        per_interval: vec![0; kill_times_us.len() + 1],
+        per_interval: vec![0; strikes_us.len() + 1],
         ..Counts::default()
     };
     for operation in operations {
         let until = operation.ended_us.unwrap_or(u64::MAX);
-        if kill_times_us
+        if strikes_us
             .iter()
-            .any(|killed_us| operation.began_us < *killed_us && *killed_us < until)
+            .any(|strike_us| (operation.began_us..=until).contains(strike_us))
         {
             counts.in_flight += 1;
         }
@@ -87,7 +81,7 @@ pub fn count(operations: &[Operation], kill_times_us: &[u64]) -> Counts {
                 } else if *attempts > 1 {
                     counts.retried += 1;
                 }
-                let gap = kill_times_us.partition_point(|killed_us| *killed_us <= operation.began_us);
+                let gap = strikes_us.partition_point(|strike_us| *strike_us <= operation.began_us);
                 counts.per_interval[gap] += 1;
             }
             Some((_, End::Fail { code, .. })) => *counts.errors.entry(code.clone()).or_default() += 1,
@@ -99,7 +93,8 @@ pub fn count(operations: &[Operation], kill_times_us: &[u64]) -> Counts {
 }
 
 /// Returns one message for each unmet requirement. The run counts if there is none.
-pub fn check(counts: &Counts, nodes: &[u64], fired: &[InjectedFault], min: &Minimums) -> Vec<String> {
+pub fn check(counts: &Counts, nodes: &[u64], per_fault: usize) -> Vec<String> {
+    let faults = counts.per_interval.len().saturating_sub(1);
     let mut missing = Vec::new();
     let mut require = |label: String, got: usize, min: usize| {
         if got < min {
@@ -110,55 +105,24 @@ pub fn check(counts: &Counts, nodes: &[u64], fired: &[InjectedFault], min: &Mini
         require(
             format!("successful operations of kind {kind}"),
             counts.ok.get(kind).copied().unwrap_or(0),
-            min.of_each_kind,
+            per_fault * faults,
         );
     }
     for node in nodes {
         require(
             format!("reads at node {node}"),
             counts.reads.get(node).copied().unwrap_or(0),
-            min.reads_per_node,
+            per_fault,
         );
     }
     for (number, gap) in counts.per_interval.iter().enumerate() {
-        require(
-            format!("successful operations after {number} faults"),
-            *gap,
-            min.between_faults,
-        );
+        require(format!("successful operations after {number} faults"), *gap, per_fault);
     }
-    let times_fired = |fault: Fault| {
-        fired
-            .iter()
-            .filter(|fired| fired.fault == fault)
-            .filter(|fired| fault == Fault::JoinAndLeave || fired.after.term > fired.before.term)
-            .count()
-    };
-    require(
-        "leaders killed and replaced".to_owned(),
-        times_fired(Fault::KillLeader),
-        min.leaders_killed,
-    );
-    require(
-        "kills of all nodes survived".to_owned(),
-        times_fired(Fault::KillAll),
-        min.all_killed,
-    );
-    require(
-        "leadership transfers".to_owned(),
-        times_fired(Fault::HandOver),
-        min.handed_over,
-    );
-    require(
-        "nodes that joined, voted and left".to_owned(),
-        times_fired(Fault::JoinAndLeave),
-        min.joined,
-    );
     require("writes that were redirected or repeated".to_owned(), counts.retried, 1);
     require(
         "operations in flight during a fault".to_owned(),
         counts.in_flight,
-        usize::from(!fired.is_empty()),
+        usize::from(faults > 0),
     );
     for code in FORBIDDEN_CODES {
         for code in [code.to_owned(), format!("{code}?")] {
@@ -175,18 +139,7 @@ pub fn check(counts: &Counts, nodes: &[u64], fired: &[InjectedFault], min: &Mini
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Leader;
     use crate::history::End;
-
-    const MINIMUMS: Minimums = Minimums {
-        of_each_kind: 1,
-        reads_per_node: 1,
-        between_faults: 1,
-        leaders_killed: 1,
-        all_killed: 0,
-        handed_over: 0,
-        joined: 0,
-    };
 
     fn operation(us: u64, call: Call, attempts: u32) -> Operation {
         Operation {
@@ -210,15 +163,6 @@ mod tests {
         }
     }
 
-    fn fired() -> InjectedFault {
-        let leader = |term| Leader { node: 1, term };
-        InjectedFault {
-            fault: Fault::KillLeader,
-            before: leader(1),
-            after: leader(2),
-        }
-    }
-
     #[test]
     fn run_counts_only_if_it_meets_every_minimum() {
         let operations = [
@@ -231,20 +175,16 @@ mod tests {
             (counts.in_flight, counts.retried, counts.per_interval.clone()),
             (1, 1, vec![2, 1])
         );
-        assert_eq!(check(&counts, &[1], &[fired()], &MINIMUMS), Vec::<String>::new());
+        assert_eq!(check(&counts, &[1], 1), Vec::<String>::new());
+        assert_eq!(check(&counts, &[1, 2], 1).len(), 1, "no reads at node 2");
+        assert_eq!(check(&count(&operations, &[12]), &[1], 1).len(), 1, "none in flight");
         assert_eq!(
-            check(&counts, &[1, 2], &[fired()], &MINIMUMS).len(),
-            1,
-            "no reads at node 2"
-        );
-        assert_eq!(check(&counts, &[1], &[], &MINIMUMS).len(), 1, "no fault fired");
-        assert_eq!(
-            check(&count(&operations[..2], &[20]), &[1], &[fired()], &MINIMUMS).len(),
+            check(&count(&operations[..2], &[20]), &[1], 1).len(),
             2,
             "no cas, none after"
         );
         let mut wrong = counts;
         wrong.errors.insert("internal?".into(), 1);
-        assert_eq!(check(&wrong, &[1], &[fired()], &MINIMUMS).len(), 1);
+        assert_eq!(check(&wrong, &[1], 1).len(), 1);
     }
 }

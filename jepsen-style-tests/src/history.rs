@@ -8,6 +8,7 @@ use std::{
     fs::File,
     io::{BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
     time::Instant,
 };
 
@@ -117,6 +118,22 @@ pub enum Event {
         /// A description of the fault and its target.
         fault: String,
     },
+    /// An emergency failover cut off the end of the mesh's history.
+    Fork {
+        /// Microseconds since the history began.
+        at_us: u64,
+        /// The last revision that survived.
+        last_kept: u64,
+    },
+}
+
+/// The operations between two emergency failovers. Revisions of different eras are not comparable.
+#[derive(Debug, Clone)]
+pub struct Era {
+    /// In order of invocation.
+    pub operations: Vec<Operation>,
+    /// The last revision that survived the era. It is `u64::MAX` for the last era.
+    pub last_kept: u64,
 }
 
 /// One operation, assembled from its two lines.
@@ -222,19 +239,25 @@ impl History {
                         operation.ended_us = Some(*at_us);
                     }
                 }
-                Event::Fault { .. } => {}
+                Event::Fault { .. } | Event::Fork { .. } => {}
             }
         }
         operations
     }
 
-    /// Returns each fault with its time in microseconds.
-    pub fn faults(&self) -> Vec<(u64, String)> {
-        let fault = |event: &Event| match event {
-            Event::Fault { at_us, fault } => Some((*at_us, fault.clone())),
-            Event::Invoke { .. } | Event::End { .. } => None,
+    /// Returns the operations, split at each emergency failover.
+    pub fn eras(&self) -> Vec<Era> {
+        let forks = self.events.iter().enumerate().filter_map(|(line, event)| match event {
+            Event::Fork { last_kept, .. } => Some((line, *last_kept)),
+            Event::Invoke { .. } | Event::End { .. } | Event::Fault { .. } => None,
+        });
+        let mut rest = self.operations();
+        let era = |(line, last_kept)| {
+            let count = rest.partition_point(|operation| operation.began < line);
+            let operations = rest.drain(..count).collect();
+            Era { operations, last_kept }
         };
-        self.events.iter().filter_map(fault).collect()
+        forks.chain([(usize::MAX, u64::MAX)]).map(era).collect()
     }
 }
 
@@ -243,6 +266,7 @@ impl History {
 pub struct Recorder {
     start: Instant,
     path: PathBuf,
+    values: AtomicU64,
     inner: Mutex<Inner>,
 }
 
@@ -277,6 +301,7 @@ impl Recorder {
         Ok(Self {
             start: Instant::now(),
             path: path.to_owned(),
+            values: AtomicU64::new(INITIAL + 1),
             inner: Mutex::new(inner),
         })
     }
@@ -287,7 +312,7 @@ impl Recorder {
         let invoke = inner.next;
         inner.next += 1;
         let event = Event::Invoke {
-            at_us: self.at_us(),
+            at_us: self.now_us(),
             invoke,
             process,
             node,
@@ -303,7 +328,7 @@ impl Recorder {
         let mut inner = self.inner.lock();
         inner.ended += 1;
         let event = Event::End {
-            at_us: self.at_us(),
+            at_us: self.now_us(),
             op,
             end,
         };
@@ -320,10 +345,22 @@ impl Recorder {
     pub fn record_fault(&self, fault: String) {
         let mut inner = self.inner.lock();
         let event = Event::Fault {
-            at_us: self.at_us(),
+            at_us: self.now_us(),
             fault,
         };
         inner.push(event);
+    }
+
+    /// Records that the revisions after `last_kept` are cut off.
+    pub fn record_fork(&self, last_kept: u64) {
+        let mut inner = self.inner.lock();
+        let at_us = self.now_us();
+        inner.push(Event::Fork { at_us, last_kept });
+    }
+
+    /// Returns a value that has never been written.
+    pub fn next_value(&self) -> u64 {
+        self.values.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns the history so far.
@@ -341,8 +378,8 @@ impl Recorder {
         }
     }
 
-    /// Returns the current time. Call it under the lock, so that times increase with lines.
-    fn at_us(&self) -> u64 {
+    /// Returns the microseconds since the history began. Events read it under the lock, so times increase with lines.
+    pub fn now_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 }
@@ -389,6 +426,7 @@ mod tests {
                 detail: "broke off".into(),
             },
         );
+        recorder.record_fork(4);
         let pending = recorder.invoke(1, 2, "r-0", Call::Write { to: 8 });
         let history = recorder.history().unwrap();
         assert_eq!(History::read(&path).unwrap(), history);
@@ -397,14 +435,14 @@ mod tests {
         assert!(operations[0].is_ok());
         assert_eq!(operations[1].code(), Some("unavailable"));
         assert_eq!((operations[2].id, &operations[2].ended), (pending, &None));
-        assert_eq!(history.faults().len(), 1);
+        assert_eq!(history.eras().len(), 2);
 
         // A truncated last line is ignored, and an invalid line is reported with its number.
         let whole = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, &whole[..whole.len() - 5]).unwrap();
         assert_eq!(History::read(&path).unwrap().events.len(), history.events.len() - 1);
         std::fs::write(&path, format!("{whole}nonsense\n")).unwrap();
-        assert!(History::read(&path).unwrap_err().to_string().contains(":7:"));
+        assert!(History::read(&path).unwrap_err().to_string().contains(":8:"));
         std::fs::remove_file(&path).unwrap();
     }
 }

@@ -6,17 +6,20 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
-use api_client::Client;
+use api_client::{Answer, Client};
 use parking_lot::Mutex;
-use proto::v1::RegisterPeerRequest;
+use proto::v1::{PatchPeerRequest, Peer, RegisterPeerRequest};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
-use crate::{history::INITIAL, register};
+use crate::{
+    history::{End, INITIAL},
+    register,
+};
 
 /// Number of operations per register. It is below the search's limit.
 const OPERATIONS_PER_KEY: u32 = 150;
@@ -26,7 +29,10 @@ const _: () = assert!((OPERATIONS_PER_KEY as usize) < register::OPERATIONS_MAX);
 const SPARE_KEYS: usize = 8;
 
 /// Timeout for a new register. It allows for the cluster's recovery from a fault.
-const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The start of every register's id.
+pub const PREFIX: &str = "r-";
 
 /// The label that holds a register's value.
 pub const LABEL: &str = "v";
@@ -52,16 +58,15 @@ impl Key {
 pub struct Keys {
     active: Mutex<Vec<Arc<Key>>>,
     fresh: AsyncMutex<mpsc::Receiver<Arc<Key>>>,
-    values: AtomicU64,
 }
 
 impl Keys {
     /// Creates `width` registers for concurrent use, and replaces them as clients use them up, until this is dropped.
     ///
-    /// Returns `None` if the first registers cannot be created in time.
-    pub async fn start(client: Client, width: usize) -> Option<Self> {
+    /// `series` makes their ids unique. Returns `None` if the first registers cannot be created in time.
+    pub async fn start(client: Client, series: u64, width: usize) -> Option<Self> {
         let (send, mut fresh) = mpsc::channel(SPARE_KEYS);
-        tokio::spawn(create_registers(client, send));
+        tokio::spawn(create_registers(client, series, send));
         let mut active = Vec::new();
         for _ in 0..width {
             active.push(tokio::time::timeout(CREATE_TIMEOUT, fresh.recv()).await.ok()??);
@@ -69,7 +74,6 @@ impl Keys {
         Some(Self {
             active: Mutex::new(active),
             fresh: AsyncMutex::new(fresh),
-            values: AtomicU64::new(INITIAL + 1),
         })
     }
 
@@ -93,42 +97,66 @@ impl Keys {
             }
         }
     }
-
-    /// Returns a value that has never been written.
-    pub fn next_value(&self) -> u64 {
-        self.values.fetch_add(1, Ordering::Relaxed)
-    }
 }
 
 /// Registers peers until the receiver is dropped.
-async fn create_registers(client: Client, send: mpsc::Sender<Arc<Key>>) {
+async fn create_registers(client: Client, series: u64, send: mpsc::Sender<Arc<Key>>) {
     for number in 0_u64.. {
-        let id = format!("r-{number}");
-        let request = RegisterPeerRequest {
-            id: id.clone(),
-            endpoints: vec!["127.0.0.1:1".to_owned()],
-            labels: [(LABEL.to_owned(), INITIAL.to_string())].into(),
-            reason: "a register".to_owned(),
-            ..Default::default()
-        };
-        while let Err(error) = client.register_peer(request.clone()).await {
-            if error.code() == "already_exists" {
-                break;
-            }
-            if send.is_closed() {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+        let id = format!("{PREFIX}{series}-{number}");
+        tokio::select! {
+            () = create(&client, &id) => {}
+            () = send.closed() => return,
         }
-        if send
-            .send(Arc::new(Key {
-                id,
-                remaining: AtomicU32::new(OPERATIONS_PER_KEY),
-            }))
-            .await
-            .is_err()
-        {
+        let remaining = AtomicU32::new(OPERATIONS_PER_KEY);
+        if send.send(Arc::new(Key { id, remaining })).await.is_err() {
             return;
+        }
+    }
+}
+
+/// Creates one register. Retries until it exists.
+pub async fn create(client: &Client, id: &str) {
+    let request = RegisterPeerRequest {
+        id: id.to_owned(),
+        endpoints: vec!["127.0.0.1:1".to_owned()],
+        labels: [(LABEL.to_owned(), INITIAL.to_string())].into(),
+        reason: "a register".to_owned(),
+        ..Default::default()
+    };
+    while let Err(error) = client.register_peer(request.clone()).await {
+        if error.code() == "already_exists" {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Returns the request that sets a register. It is unconditional if `if_match` is empty.
+pub fn patch(id: &str, to: u64, if_match: String) -> PatchPeerRequest {
+    PatchPeerRequest {
+        id: id.to_owned(),
+        labels: [(LABEL.to_owned(), to.to_string())].into(),
+        if_match,
+        ..Default::default()
+    }
+}
+
+/// Converts a response about a register to its entry in the history.
+pub fn outcome(response: &api_client::Result<Answer<Peer>>) -> End {
+    match response {
+        Ok(Answer { message: peer, meta }) => End::Ok {
+            value: peer.labels.get(LABEL).and_then(|value| value.parse().ok()),
+            changed: peer.changed_revision,
+            shown: meta.revision,
+            attempts: meta.attempts,
+        },
+        Err(error) => {
+            let (code, detail) = (error.code().to_owned(), error.detail().to_owned());
+            if error.outcome_unknown() {
+                End::Info { code, detail }
+            } else {
+                End::Fail { code, detail }
+            }
         }
     }
 }

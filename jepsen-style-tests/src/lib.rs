@@ -1,7 +1,7 @@
 //! Jepsen-style tests of the built programs: workloads, histories and checkers.
 //!
-//! A run starts a real mesh. Clients read, write and compare-and-set registers through every node while a nemesis kills
-//! nodes. Each call and its outcome is recorded in a [`history`], which is checked afterwards:
+//! A [`run`] starts a real mesh, and runs each [`workload`] while a [`nemesis`] injects faults. In the register workload,
+//! each call and its outcome is recorded in a [`history`], which is checked afterwards:
 //!
 //! - [`register`] checks linearizability, with `porcupine-rs`.
 //! - [`recency`] checks the revisions in the responses.
@@ -9,7 +9,7 @@
 //! - [`gates`] checks that the run did enough to count.
 //!
 //! ```text
-//! meshkit-jepsen-style-tests run --seconds 60 --kills 5     run and check
+//! meshkit-jepsen-style-tests run --seconds 600              run and check
 //! meshkit-jepsen-style-tests check HISTORY.jsonl            check a recorded history
 //! meshkit-jepsen-style-tests failover --kills 20            measure the write outage after a kill
 //! meshkit-jepsen-style-tests operators                      50 operators, approvals, mass drains, watches, audit
@@ -25,11 +25,15 @@ pub mod history;
 pub mod keys;
 pub mod nemesis;
 pub mod operators;
+pub mod probe;
 pub mod recency;
 pub mod record;
 pub mod register;
+pub mod register_clients;
+pub mod relay;
 pub mod report;
 pub mod run;
+pub mod testbed;
 pub mod trail;
 pub mod workload;
 

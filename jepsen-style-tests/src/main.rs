@@ -4,10 +4,22 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program that reports")]
 
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 
 use clap::{Parser, Subcommand};
-use meshkit_jepsen_style_tests::{Error, failover, history::History, operators, run};
+use harness::Network;
+use meshkit_jepsen_style_tests::{
+    Error, failover,
+    history::History,
+    nemesis::Fault,
+    operators,
+    record::{Record, Request},
+    register_clients, relay, report, run,
+};
 
 /// Jepsen-style tests of a mesh in real processes.
 #[derive(Debug, Parser)]
@@ -18,34 +30,11 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a register workload while leaders are killed, and check its history.
-    Run {
-        /// Duration of the workload, in seconds.
-        #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=86_400))]
-        seconds: u64,
-        /// Number of leaders to kill with `kill -9`. After every fourth, and at the end, all nodes are killed at once.
-        /// Before each kill, leadership is transferred, or a node joins, votes and leaves.
-        #[arg(long, default_value_t = 4)]
-        kills: u32,
-        /// Clients, spread over the nodes.
-        #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(3..=60))]
-        clients: u32,
-        /// Nodes.
-        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
-        nodes: u16,
-        /// The mean pause between two operations of a client, in milliseconds.
-        #[arg(long, default_value_t = 20)]
-        pause_ms: u64,
-        /// Seed for the clients' choices; random by default.
-        #[arg(long)]
-        seed: Option<u64>,
-        /// Directory for the history and the verdict.
-        #[arg(long, default_value = "./jepsen-run")]
-        out: PathBuf,
-        /// A setting of the nodes, such as MESHKIT_LOG__LEVEL=debug. Repeat for more.
-        #[arg(long = "env", value_parser = parse_setting)]
-        environment: Vec<(String, String)>,
-    },
+    /// Run workloads under faults, and check their histories.
+    Run(Run),
+    /// Hold the bytes for one node of a run. `run` starts this itself.
+    #[command(hide = true)]
+    Relay { node: u64, address: String },
     /// Check a recorded history again.
     Check {
         /// `history.jsonl` of a run.
@@ -68,6 +57,71 @@ enum Command {
     },
     /// Let many operators change, request, approve and watch concurrently. Check the results, and measure the rate.
     Operators(Operators),
+}
+
+/// Arguments of `run`.
+#[derive(Debug, clap::Args)]
+struct Run {
+    /// Duration of the faults, in seconds. It is extended until every nemesis has run once.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    seconds: u64,
+    /// Nemeses that must run, separated by commas. By default, all that this machine can run.
+    #[arg(long, value_delimiter = ',')]
+    nemeses: Vec<Fault>,
+    /// Workloads that must run, separated by commas. By default, all that this machine can run.
+    #[arg(long, value_delimiter = ',')]
+    workloads: Vec<run::Kind>,
+    /// Clients of the registers, spread over the nodes.
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(3..=60))]
+    clients: u32,
+    /// Nodes.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
+    nodes: u16,
+    /// The mean pause between two operations of a client, in milliseconds.
+    #[arg(long, default_value_t = 50)]
+    pause_ms: u64,
+    /// Seed for the order of faults and the clients' choices; random by default.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Directory for the histories, the verdict, the report and the nodes' logs.
+    #[arg(long, default_value = "./jepsen-run")]
+    out: PathBuf,
+    /// A setting of the nodes, such as MESHKIT_LOG__LEVEL=debug. Repeat for more.
+    #[arg(long = "env", value_parser = parse_setting)]
+    environment: Vec<(String, String)>,
+}
+
+impl Run {
+    /// Runs in namespaces of its own, if possible. Returns true if the run counts and found no violation.
+    fn run(self) -> Result<bool, Error> {
+        let no_namespaces = match Network::rerun_program() {
+            Ok(Some(inner)) => std::process::exit(inner.code().unwrap_or(3)),
+            Ok(None) => None,
+            Err(error) => Some(error.to_string()),
+        };
+        let plan = run::Plan {
+            length: Duration::from_secs(self.seconds),
+            nemeses: self.nemeses,
+            workloads: self.workloads,
+            no_namespaces,
+            load: register_clients::Load {
+                clients: self.clients,
+                pause: Duration::from_millis(self.pause_ms),
+            },
+            nodes: self.nodes,
+            seed: self.seed.unwrap_or_else(rand::random),
+            out: self.out,
+            environment: self.environment,
+        };
+        println!("seed        {}", plan.seed);
+        let record = run::run(&plan, |line| println!("{line}"))?;
+        println!("report      {}", plan.out.join("report.html").display());
+        print!("{}", run::summary(&record));
+        match record.error {
+            Some(_) if record.violations.is_empty() => Err(harness::Error::new("the run was not completed").into()),
+            _ => Ok(record.passed()),
+        }
+    }
 }
 
 /// Arguments of `operators`.
@@ -126,6 +180,23 @@ impl Operators {
     }
 }
 
+/// Checks a recorded history, and writes a report beside it. Returns true if it has no violation.
+fn check(path: &Path) -> Result<bool, Error> {
+    let history = History::read(path)?;
+    let requests = Vec::from_iter(history.operations().iter().map(Request::from));
+    let record = Record {
+        title: path.display().to_string(),
+        checked: vec![format!("{} operations for linearizability", requests.len())],
+        violations: register_clients::check_history(&history),
+        requests,
+        ..Record::default()
+    };
+    let page = path.with_extension("html");
+    report::write(&record, &page)?;
+    print!("report      {}\n{}", page.display(), run::summary(&record));
+    Ok(record.passed())
+}
+
 fn parse_setting(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
@@ -145,44 +216,9 @@ fn main() -> ExitCode {
 /// Runs a command. Returns true if it passed.
 fn run_command(command: Command) -> Result<bool, Error> {
     match command {
-        Command::Run {
-            seconds,
-            kills,
-            clients,
-            nodes,
-            pause_ms,
-            seed,
-            out,
-            environment,
-        } => {
-            let seed = seed.unwrap_or_else(rand::random);
-            println!("seed        {seed}");
-            let verdict = run::run(&run::Plan {
-                length: Duration::from_secs(seconds),
-                kills,
-                clients,
-                nodes,
-                pause: Duration::from_millis(pause_ms),
-                seed,
-                out,
-                environment,
-            })?;
-            print!("{}", verdict.summary());
-            Ok(verdict.passed())
-        }
-        Command::Check { history } => {
-            let history = History::read(&history)?;
-            let violations = run::check_history(&history);
-            for violation in &violations {
-                println!("VIOLATION   {violation}");
-            }
-            println!(
-                "{} operations, {} violations",
-                history.operations().len(),
-                violations.len()
-            );
-            Ok(violations.is_empty())
-        }
+        Command::Run(arguments) => arguments.run(),
+        Command::Relay { node, address } => relay::serve(node, &address).map(|()| true).map_err(Error::Relay),
+        Command::Check { history } => check(&history),
         Command::Operators(arguments) => arguments.run(),
         Command::Failover {
             kills,

@@ -1,185 +1,307 @@
-//! Faults: kills of the leader or of all nodes, leadership transfers, and a node that joins, votes and leaves.
+//! The nemeses. Each injects one fault, proves that it took effect, and heals it.
 
-use std::time::{Duration, Instant};
+mod changes;
+mod machines;
+mod members;
+mod partitions;
+mod processes;
+mod region;
 
-use api_client::Client;
-use harness::Mesh;
-use proto::v1::TransferLeadershipRequest;
-use rand::{Rng as _, rngs::StdRng};
-use tokio::runtime::Handle;
-
-use crate::{
-    Result,
-    cluster::{Cluster, Leader},
-    error::Doing as _,
-    history::Recorder,
+use std::{
+    fmt,
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
-/// Timeout for a new leader. It is far above the promised time, so that a slow election is measured instead of aborting
-/// the run.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+use api_client::Client;
+use clap::ValueEnum;
+use harness::Programs;
+use proto::v1::Status;
+use rand::{Rng as _, rngs::StdRng, seq::SliceRandom as _};
 
-/// Timeout for a restarted node to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(45);
+use crate::{
+    Error, Result,
+    cluster::{self, Cluster, Leader},
+    probe::Probe,
+    record::Span,
+    testbed::Testbed,
+    workload::{Setup, Workload},
+};
+
+/// Timeout for each effect of a fault, and for each part of the recovery. It is far above the promised times, so that
+/// a slow machine fails no run.
+pub const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Delay between attempts at a command that the cluster rejects temporarily.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// One kind of fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Fault {
-    /// `kill -9` of the leader. It is restarted after the others have elected a new one.
+    /// The nodes start as the latest release, and are replaced one by one.
+    Upgrade,
+    /// The leader gets SIGKILL.
     KillLeader,
-    /// `kill -9` of all nodes at once, followed by a restart of all.
+    /// A follower gets SIGKILL.
+    KillFollower,
+    /// All nodes get SIGKILL at once.
     KillAll,
-    /// Leadership is transferred to another node.
-    HandOver,
-    /// A new node is invited, joins, is promoted to voter, and is removed.
-    JoinAndLeave,
+    /// The leader gets SIGSTOP until another node has acknowledged a write.
+    PauseLeader,
+    /// All nodes get SIGSTOP for longer than the peers' leases.
+    PauseAll,
+    /// The leader is cut off from the other nodes.
+    PartitionLeader,
+    /// A follower is cut off from the other nodes.
+    PartitionFollower,
+    /// The leader's packets to the other nodes are dropped.
+    PartitionOutgoing,
+    /// The other nodes' packets to the leader are dropped.
+    PartitionIncoming,
+    /// Two halves of the cluster reach only one node between them.
+    PartitionBridge,
+    /// The leader's bytes are held during an election, and delivered late.
+    HeldBytes,
+    /// One node's wall clock jumps.
+    ClockSkew,
+    /// One node's disk fills up.
+    FullDisk,
+    /// Leadership is transferred.
+    Transfer,
+    /// A new node joins, votes, leads and is removed.
+    Membership,
+    /// The active region is lost, a standby is promoted, and the region returns.
+    RegionLoss,
+    /// A member process gets SIGKILL.
+    KillMember,
+    /// A member process gets SIGSTOP until others serve its keys.
+    PauseMember,
+    /// A member process is cut off from the nodes until others serve its keys.
+    CutMember,
 }
 
-/// A fault that fired.
-#[derive(Debug, Clone, Copy)]
-pub struct InjectedFault {
-    /// The kind of fault.
-    pub fault: Fault,
-    /// The leader before the fault.
-    pub before: Leader,
-    /// The leader after the fault.
-    pub after: Leader,
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
+
+impl Fault {
+    /// Returns true if it strikes the member processes of a workload.
+    pub fn needs_members(self) -> bool {
+        matches!(self, Self::KillMember | Self::PauseMember | Self::CutMember)
+    }
+
+    /// Returns true if it changes the network or mounts a disk.
+    pub fn needs_namespaces(self) -> bool {
+        matches!(
+            self,
+            Self::PartitionLeader
+                | Self::PartitionFollower
+                | Self::PartitionOutgoing
+                | Self::PartitionIncoming
+                | Self::PartitionBridge
+                | Self::HeldBytes
+                | Self::FullDisk
+                | Self::RegionLoss
+                | Self::CutMember
+        )
+    }
+
+    /// Returns the program that it needs and cannot find, as the reason for a skip.
+    pub fn missing_program(self, programs: &Programs) -> Option<String> {
+        let missing = match self {
+            Self::Upgrade => programs.check_released().err()?.to_string(),
+            Self::ClockSkew => {
+                let compiler = std::process::Command::new("cc").arg("--version").output();
+                format!("cannot run cc: {}", compiler.err()?)
+            }
+            _ => return None,
+        };
+        Some(missing)
+    }
+}
+
+/// Returns the order of the faults in one round. The upgrade begins the first round, because a mesh is upgraded only
+/// once, and the release has known faults.
+pub fn round(faults: &[Fault], is_first: bool, rng: &mut StdRng) -> Vec<Fault> {
+    let mut round = faults.to_vec();
+    round.retain(|fault| is_first || *fault != Fault::Upgrade);
+    round.shuffle(rng);
+    round.sort_by_key(|fault| *fault != Fault::Upgrade);
+    round
 }
 
 /// Injects faults.
 pub struct Nemesis<'a> {
     /// The processes.
-    pub mesh: &'a mut Mesh,
-    /// The nodes' endpoints.
-    pub cluster: &'a Cluster,
+    pub testbed: &'a mut Testbed,
+    /// The running workloads.
+    pub workloads: &'a mut [Box<dyn Workload>],
+    /// The run's cluster, clock and runtime.
+    pub setup: &'a Setup,
     /// The nemesis's own client.
     pub client: &'a Client,
-    /// The history, which also records the faults.
-    pub recorder: &'a Recorder,
-    /// The runtime for asynchronous calls.
-    pub runtime: &'a Handle,
-    /// Number of nodes that have joined and left.
-    pub joined: u64,
+    /// The source of targets and durations.
+    pub rng: StdRng,
+    /// The faults so far. Each has the proof that it fired as its detail.
+    pub faults: &'a mut Vec<Span>,
 }
 
 impl Nemesis<'_> {
-    /// Injects a fault, and returns once all nodes are back.
+    /// Injects a fault and heals it. Does not wait for the recovery.
     ///
     /// # Errors
-    /// A process cannot be killed or started, or the cluster does not recover.
-    pub fn inject(&mut self, fault: Fault, rng: &mut StdRng) -> Result<InjectedFault> {
-        let before = self.wait_leader(0)?;
-        let after = match fault {
-            Fault::KillLeader => self.kill(vec![before.node], before, rng)?,
-            Fault::KillAll => self.kill(self.mesh.ids(), before, rng)?,
-            Fault::HandOver => self.hand_over(before)?,
-            Fault::JoinAndLeave => self.join_and_leave()?,
+    /// The fault cannot be injected or healed, or did not have its effect in time.
+    pub fn inject(&mut self, fault: Fault) -> Result<()> {
+        let leader = self.wait_leader(0)?.node;
+        let follower = self.any_node_but(leader);
+        let from_us = self.setup.recorder.now_us();
+        self.faults.push(Span {
+            lane: fault.to_string(),
+            from_us,
+            ..Span::default()
+        });
+        let proof = match fault {
+            Fault::Upgrade => self.upgrade(),
+            Fault::KillLeader => self.kill_one(leader),
+            Fault::KillFollower => self.kill_one(follower),
+            Fault::KillAll => self.kill_all(),
+            Fault::PauseLeader => self.pause_one(leader),
+            Fault::PauseAll => self.pause_all(),
+            Fault::PartitionLeader => self.cut_off(leader, true, true),
+            Fault::PartitionFollower => self.cut_off(follower, true, true),
+            Fault::PartitionOutgoing => self.cut_off(leader, true, false),
+            Fault::PartitionIncoming => self.cut_off(leader, false, true),
+            Fault::PartitionBridge => self.bridge(follower),
+            Fault::HeldBytes => self.hold_bytes(leader),
+            Fault::ClockSkew => self.skew_clock([leader, follower]),
+            Fault::FullDisk => self.fill_disk([leader, follower]),
+            Fault::Transfer => self.transfer(follower),
+            Fault::Membership => self.join_and_leave(),
+            Fault::RegionLoss => self.lose_region(),
+            Fault::KillMember => self.kill_member(),
+            Fault::PauseMember => self.pause_member(),
+            Fault::CutMember => self.cut_member(),
         };
-        Ok(InjectedFault { fault, before, after })
+        let detail = proof
+            .as_ref()
+            .map_or_else(|_| "it did not end".to_owned(), String::clone);
+        self.setup.recorder.record_fault(format!("{fault} is over: {detail}"));
+        if let Some(span) = self.faults.last_mut() {
+            (span.until_us, span.detail) = (self.setup.recorder.now_us(), detail);
+        }
+        proof.map(drop)
     }
 
-    fn kill(&mut self, killed: Vec<u64>, before: Leader, rng: &mut StdRng) -> Result<Leader> {
-        // Clients pause most of the time, and a kill should hit an operation.
-        let start = Instant::now();
-        while self.recorder.is_idle() && start.elapsed() < LEADER_TIMEOUT {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        self.recorder.record_fault(format!(
-            "kill -9 of {killed:?}; node {} leads term {}",
-            before.node, before.term
-        ));
-        let all = killed.len() == self.mesh.ids().len();
-        if all {
-            self.mesh.kill_all()?;
-        } else {
-            for node in &killed {
-                self.mesh.kill(*node)?;
-            }
-        }
-        self.recorder.record_fault(format!("{killed:?} are gone"));
-        if !all {
-            // Restart the node only after the others have elected a new leader, plus a random delay.
-            let next = self.wait_leader(before.term)?;
-            self.recorder
-                .record_fault(format!("node {} leads term {}", next.node, next.term));
-        }
-        std::thread::sleep(Duration::from_millis(rng.random_range(0..1_500)));
-        for node in &killed {
-            self.mesh.restart(*node)?;
-        }
-        self.recorder.record_fault(format!("started {killed:?}"));
-        for node in &killed {
-            self.mesh.wait_ready(*node, READY_TIMEOUT)?;
-        }
-        let after = self.wait_leader(before.term)?;
-        self.recorder.record_fault(format!(
-            "{killed:?} are ready; node {} leads term {}",
-            after.node, after.term
-        ));
-        Ok(after)
+    /// Waits until every node has caught up without an alarm, and every workload is served.
+    ///
+    /// # Errors
+    /// One of these takes longer than [`DEADLINE`].
+    pub fn wait_recovered(&mut self) -> Result<()> {
+        let healthy = self.setup.cluster.wait_healthy(self.client, DEADLINE);
+        self.setup.runtime.block_on(healthy)?;
+        self.wait_progress()
     }
 
-    fn hand_over(&mut self, before: Leader) -> Result<Leader> {
-        self.recorder
-            .record_fault(format!("node {} of term {} hands over", before.node, before.term));
-        let request = TransferLeadershipRequest {
-            reason: "a test".to_owned(),
-            ..Default::default()
-        };
-        // The leader refuses while no follower responds in time.
-        let start = Instant::now();
-        while let Err(error) = self.runtime.block_on(self.client.transfer_leadership(request.clone())) {
-            if start.elapsed() >= LEADER_TIMEOUT {
-                return Err(error).doing("handing leadership over");
-            }
-            std::thread::sleep(RETRY_DELAY);
+    fn wait_progress(&mut self) -> Result<()> {
+        let mut workloads = self.workloads.iter_mut();
+        workloads.try_for_each(|workload| workload.wait_progress(DEADLINE))
+    }
+
+    /// Records that the current fault strikes now. Clients pause most of the time, so it first waits briefly for an
+    /// operation to be in flight.
+    fn strike(&mut self, target: String) {
+        let (recorder, start) = (&self.setup.recorder, Instant::now());
+        while recorder.is_idle() && start.elapsed() < Duration::from_secs(1) {
+            sleep(Duration::from_millis(1));
         }
-        let after = self.wait_leader(before.term)?;
-        self.recorder
-            .record_fault(format!("node {} leads term {}", after.node, after.term));
-        Ok(after)
+        if let Some(span) = self.faults.last_mut() {
+            span.from_us = recorder.now_us();
+            recorder.record_fault(format!("{} strikes {target}", span.lane));
+            span.label = target;
+        }
     }
 
-    /// Adds a node, promotes it and removes it. Clients never connect to it, so it only votes.
-    fn join_and_leave(&mut self) -> Result<Leader> {
-        self.joined += 1;
-        let node = self.joined + u64::try_from(self.cluster.nodes().len()).unwrap_or(u64::MAX);
-        let number = node.to_string();
-        self.mesh.new_node(node)?;
-        let token = self.mesh.scratch().join(format!("token-{node}"));
-        let file = token.display().to_string();
-        self.recorder.record_fault(format!("node {node} is invited"));
-        self.mesh.mesh(["members", "invite", &number, "--out", &file]).ok()?;
-        self.mesh.join(node, &token)?;
-        self.retry(&["members", "promote", &number])?;
-        self.recorder.record_fault(format!("node {node} votes"));
-        self.retry(&["members", "remove", &number, "--yes"])?;
-        self.mesh.wait_for_exit(node, READY_TIMEOUT)?;
-        self.mesh.remove_node(node)?;
-        self.recorder.record_fault(format!("node {node} is removed, and gone"));
-        self.wait_leader(0)
+    /// Lets the fault last for a random time, up to `most_ms`.
+    fn linger(&mut self, most_ms: u64) {
+        sleep(Duration::from_millis(self.rng.random_range(0..most_ms)));
     }
 
-    /// Retries a command until it succeeds. It may be rejected while the new node catches up, or during an election.
-    fn retry(&self, arguments: &[&str]) -> Result<()> {
+    fn nodes_but(&self, node: u64) -> Vec<u64> {
+        let all = self.setup.cluster.nodes().iter().map(|(id, _)| *id);
+        all.filter(|id| *id != node).collect()
+    }
+
+    fn any_node_but(&mut self, node: u64) -> u64 {
+        let others = self.nodes_but(node);
+        others[self.rng.random_range(0..others.len())]
+    }
+
+    fn probe(&self) -> Result<Probe> {
+        Probe::create(self.setup, DEADLINE)
+    }
+
+    /// Waits until one of the nodes of `among` leads, and acknowledges a write. Returns the node and the revision.
+    fn write_among(&self, among: &Cluster, probe: &Probe) -> Result<(u64, u64)> {
         let start = Instant::now();
         loop {
-            let output = self.mesh.mesh(arguments);
-            if output.success() {
-                return Ok(());
+            let left = DEADLINE.saturating_sub(start.elapsed());
+            let leader = self.setup.runtime.block_on(among.wait_leader(self.client, 0, left))?;
+            if let Some(revision) = probe.write(leader.node) {
+                return Ok((leader.node, revision));
             }
-            if start.elapsed() >= READY_TIMEOUT {
-                output.ok()?;
+            if left.is_zero() {
+                return Err(Error::timeout("a write during the fault", DEADLINE));
             }
-            std::thread::sleep(RETRY_DELAY);
+            // The delay grows, so that the register's history stays short enough to check.
+            sleep(start.elapsed() / 10);
+        }
+    }
+
+    /// Waits until another node than `node` acknowledges a write. Returns the proof.
+    fn write_without(&self, node: u64, probe: &Probe) -> Result<String> {
+        let (leader, revision) = self.write_among(&self.setup.cluster.without(node), probe)?;
+        Ok(format!("node {leader} acknowledged revision {revision} meanwhile"))
+    }
+
+    fn status(&self, node: u64) -> Option<Status> {
+        let endpoint = self.setup.cluster.endpoint(node)?.clone();
+        self.setup.runtime.block_on(cluster::status(self.client, endpoint)).ok()
+    }
+
+    /// Retries a command of `mesh` until it succeeds. It may be rejected while a node catches up, or during an election.
+    fn retry(&self, region: usize, line: &str) -> Result<()> {
+        let start = Instant::now();
+        loop {
+            let output = self.testbed.regions.mesh(region, line.split(' '));
+            if output.success() || start.elapsed() >= DEADLINE {
+                return Ok(output.ok().map(drop)?);
+            }
+            sleep(RETRY_DELAY);
         }
     }
 
     fn wait_leader(&self, above: u64) -> Result<Leader> {
-        self.runtime
-            .block_on(self.cluster.wait_leader(self.client, above, LEADER_TIMEOUT))
+        let leader = self.setup.cluster.wait_leader(self.client, above, DEADLINE);
+        self.setup.runtime.block_on(leader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+
+    #[test]
+    fn every_round_has_every_fault_and_only_the_first_begins_with_the_upgrade() {
+        let (all, mut rng) = (Fault::value_variants(), StdRng::seed_from_u64(1));
+        let (mut first, mut second) = (round(all, true, &mut rng), round(all, false, &mut rng));
+        assert_eq!(first[0], Fault::Upgrade);
+        assert_ne!(first[1..], second);
+        first.sort();
+        second.sort();
+        assert_eq!((&first[..], &second[..]), (all, &all[1..]));
     }
 }

@@ -1,381 +1,272 @@
-//! Runs the register workload under faults, and checks the result.
+//! Runs workloads under faults, and checks the result.
+
+mod leaders;
+mod summary;
+mod workloads;
 
 use std::{
-    fmt::Write as _,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
+    thread::sleep,
     time::{Duration, Instant},
 };
 
 use api_client::Client;
-use harness::Mesh;
+use clap::ValueEnum as _;
+use harness::Programs;
 use rand::{SeedableRng as _, rngs::StdRng};
-use tokio::runtime::Runtime;
 
+pub use self::{summary::summary, workloads::Kind};
 use crate::{
     Error, Result,
     cluster::Cluster,
-    gates::{self, Counts, Minimums},
-    history::{History, Recorder},
-    keys::Keys,
-    nemesis::{Fault, InjectedFault, Nemesis},
-    recency,
-    record::Violation,
-    register, trail,
-    workload::{self, Shared},
+    history::Recorder,
+    nemesis::{self, DEADLINE, Fault, Nemesis},
+    record::{Record, SkippedNemesis, Violation},
+    register_clients::Load,
+    report,
+    testbed::{Layout, Testbed},
+    workload::{MEMBERS_MAX, Setup},
 };
 
-/// All nodes are killed at once after this many leader kills, and at the end.
-const KILL_ALL_AFTER: u32 = 4;
-
-/// Timeout for the nodes to agree at the end.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time without a fault after each recovery.
+const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Duration of the workload, including faults. It is extended if the faults take longer.
+    /// No fault begins after this time, once every nemesis has run.
     pub length: Duration,
-    /// Number of leaders to kill, spread over the run. The run also kills all nodes at once, transfers leadership, and
-    /// adds and removes nodes.
-    pub kills: u32,
-    /// Clients, spread over the nodes.
-    pub clients: u32,
+    /// The nemeses, which must all run. If it is empty, all are chosen, and those that cannot run are skipped.
+    pub nemeses: Vec<Fault>,
+    /// The workloads, which are chosen like the nemeses.
+    pub workloads: Vec<Kind>,
+    /// The reason why this process has no namespaces of its own. The nodes then run on the loopback interface.
+    pub no_namespaces: Option<String>,
+    /// The load of the register workload.
+    pub load: Load,
     /// Nodes.
     pub nodes: u16,
-    /// The mean pause between two operations of a client.
-    pub pause: Duration,
-    /// Seed for the clients' choices. Runs are not repeatable, because they depend on timing.
+    /// Seed for the order of faults and the clients' choices. Runs are not repeatable, because they depend on timing.
     pub seed: u64,
-    /// Directory for the history, the verdict and, after a failure, the nodes' logs. It is created if necessary.
+    /// Directory for the histories, the verdict, the report and the nodes' logs. It is created if necessary.
     pub out: PathBuf,
     /// Settings of the nodes: `("MESHKIT_LOG__LEVEL", "debug")`.
     pub environment: Vec<(String, String)>,
 }
 
-/// The result of a run.
-#[derive(Debug)]
-pub struct Verdict {
-    /// The operation counts.
-    pub counts: Counts,
-    /// The faults.
-    pub fired: Vec<InjectedFault>,
-    /// The violations found.
-    pub violations: Vec<String>,
-    /// The unmet coverage requirements. The run counts only if there are none.
-    pub missing: Vec<String>,
-    /// The recorded history.
-    pub history: PathBuf,
-    /// Descriptions of the checks that were made.
-    pub checked: Vec<String>,
-}
-
-impl Verdict {
-    /// Returns true if the run counts and found no violation.
-    pub fn passed(&self) -> bool {
-        self.violations.is_empty() && self.missing.is_empty()
-    }
-
-    /// Returns the verdict as text.
-    pub fn summary(&self) -> String {
-        let mut text = String::new();
-        let ok: Vec<_> = self
-            .counts
-            .ok
-            .iter()
-            .map(|(kind, times)| format!("{times} {kind}"))
-            .collect();
-        let errors: Vec<_> = self
-            .counts
-            .errors
-            .iter()
-            .map(|(code, times)| format!("{times} {code}"))
-            .collect();
-        let mut line = |label: &str, value: String| {
-            let _ = writeln!(text, "{label:<12}{value}");
-        };
-        line("history", self.history.display().to_string());
-        line("succeeded", ok.join(", "));
-        line(
-            "failed",
-            if errors.is_empty() {
-                "none".to_owned()
-            } else {
-                format!("{} (? = unknown outcome)", errors.join(", "))
-            },
-        );
-        line(
-            "retried",
-            format!(
-                "{} writes, including redirects; {} operations were in flight during a fault",
-                self.counts.retried, self.counts.in_flight
-            ),
-        );
-        for fired in &self.fired {
-            let (before, after) = (fired.before, fired.after);
-            line(
-                "fault",
-                format!(
-                    "{:?}: node {} of term {}, then node {} of term {}",
-                    fired.fault, before.node, before.term, after.node, after.term
-                ),
-            );
-        }
-        for checked in &self.checked {
-            line("checked", checked.clone());
-        }
-        for missing in &self.missing {
-            line("MISSING", missing.clone());
-        }
-        for violation in &self.violations {
-            line("VIOLATION", violation.clone());
-        }
-        line(
-            "verdict",
-            if self.passed() {
-                "good".to_owned()
-            } else {
-                "BAD".to_owned()
-            },
-        );
-        text
-    }
-}
-
-/// Checks a history for linearizability and for stale responses. Returns the violations.
-pub fn check_history(history: &History) -> Vec<Violation> {
-    let operations = history.operations();
-    let mut violations = recency::check(&operations);
-    violations.extend(register::check(&operations));
-    violations
-}
-
-/// Starts a mesh, runs the workload under faults, and checks the result.
+/// Starts a mesh, runs the workloads under faults, and checks the result. Passes `progress` a line for each fault.
 ///
 /// # Errors
-/// The run could not be completed. Violations are in the verdict instead.
-pub fn run(plan: &Plan) -> Result<Verdict> {
-    let failed = |path: &Path| {
-        let path = path.to_owned();
-        move |error| Error::File { path, error }
+/// The programs are missing, or the results cannot be written. Other errors are in the record.
+pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
+    std::fs::create_dir_all(&plan.out).map_err(file_error(&plan.out))?;
+    let mut record = Record {
+        title: "Live faults".to_owned(),
+        ..Record::default()
     };
-    std::fs::create_dir_all(&plan.out).map_err(failed(&plan.out))?;
-    let mut mesh = Mesh::start(harness::Options {
-        nodes: plan.nodes,
-        environment: plan.environment.clone(),
-    })?;
-    let result = run_and_check(plan, &mut mesh);
-    let good = matches!(&result, Ok(verdict) if verdict.passed());
-    if !good {
-        let logs = plan.out.join("nodes.log");
-        std::fs::write(&logs, mesh.logs()).map_err(failed(&logs))?;
-    }
-    if let Ok(verdict) = &result {
-        let path = plan.out.join("verdict.txt");
-        std::fs::write(&path, verdict.summary()).map_err(failed(&path))?;
-    }
-    result
-}
-
-fn run_and_check(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(Error::Runtime)?;
-    let cluster = Cluster::of(mesh)?;
-    let first = cluster.nodes().first().map_or(1, |(id, _)| *id);
-    let client = runtime.block_on(async { cluster.client_at(first) })?;
-    let path = plan.out.join("history.jsonl");
-    let (recorder, fired) = run_workload(plan, mesh, &runtime, &cluster, &client, &path)?;
-
-    let history = recorder;
-    let operations = history.operations();
-    let kill_times_us: Vec<u64> = history
-        .faults()
-        .iter()
-        .filter(|(_, fault)| fault.starts_with("kill"))
-        .map(|(at_us, _)| *at_us)
-        .collect();
-    let counts = gates::count(&operations, &kill_times_us);
-    let nodes: Vec<u64> = cluster.nodes().iter().map(|(id, _)| *id).collect();
-    let missing = gates::check(&counts, &nodes, &fired, &minimums(plan));
-
-    let mut violations: Vec<String> = check_history(&history).iter().map(ToString::to_string).collect();
-    let keys: std::collections::BTreeSet<_> = operations.iter().map(|operation| &operation.key).collect();
-    let mut checked = vec![format!(
-        "{} operations on {} registers for linearizability",
-        operations.len(),
-        keys.len()
-    )];
-    let applied = runtime.block_on(trail::read(&client))?;
-    violations.extend(trail::check(&operations, &applied));
-    checked.push(format!(
-        "{} applied writes of the audit trail against the history",
-        applied.len()
-    ));
-    violations.extend(runtime.block_on(check_digests(&cluster, &client, &mut checked))?);
-    for node in nodes {
-        let verified = mesh.mesh_at(node, ["audit", "verify"])?;
-        if verified.success() {
-            checked.push(format!("audit chain and signatures at node {node}"));
-        } else {
-            violations.push(format!(
-                "`mesh audit verify` at node {node}: {}{}",
-                verified.stdout, verified.stderr
-            ));
-        }
-    }
-    Ok(Verdict {
-        counts,
-        fired,
-        violations,
-        missing,
-        history: path,
-        checked,
-    })
-}
-
-/// Runs the workload under faults. Returns the history and the faults.
-fn run_workload(
-    plan: &Plan,
-    mesh: &mut Mesh,
-    runtime: &Runtime,
-    cluster: &Cluster,
-    client: &Client,
-    path: &Path,
-) -> Result<(History, Vec<InjectedFault>)> {
-    let mut rng = StdRng::seed_from_u64(plan.seed);
-    let width = usize::try_from(plan.clients / 3).unwrap_or(1).max(1);
-    let keys = runtime.block_on(Keys::start(client.clone(), width));
-    let keys = keys.ok_or_else(|| Error::Timeout {
-        what: "the first registers".into(),
-        seconds: 30,
-    })?;
-    let shared = Arc::new(Shared {
-        cluster: cluster.clone(),
-        keys,
-        recorder: Recorder::create(path)?,
-        pause: plan.pause,
-        stop: AtomicBool::new(false),
+    let plan = &without_skips(plan, &Programs::find()?, &mut record);
+    let settings = [
+        ("seed", plan.seed.to_string()),
+        ("nodes", plan.nodes.to_string()),
+        (
+            "workloads",
+            Vec::from_iter(plan.workloads.iter().map(Kind::to_string)).join(", "),
+        ),
+    ];
+    record.settings = settings.map(|(name, value)| (name.to_owned(), value)).into();
+    let ran = Testbed::prepare(layout(plan)).and_then(|mut testbed| {
+        let ran = run_on(plan, &mut testbed, &mut record, &mut progress);
+        ran.and(testbed.save_logs(&plan.out))
     });
-    let start = Instant::now();
-    let tasks = {
-        let _within = runtime.enter();
-        workload::start(&shared, plan.clients, plan.seed)?
+    if let Err(error) = ran {
+        record.error.get_or_insert(error.to_string());
+    }
+    let skips = record.skipped.iter();
+    let skips = skips.map(|skip| format!("{}\t{}\n", skip.name, skip.reason)).collect();
+    for (name, text) in [("verdict.txt", summary(&record)), ("skipped.tsv", skips)] {
+        let path = plan.out.join(name);
+        std::fs::write(&path, text).map_err(file_error(&path))?;
+    }
+    report::write(&record, &plan.out.join("report.html"))?;
+    Ok(record)
+}
+
+fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+    let path = path.to_owned();
+    move |error| Error::File { path, error }
+}
+
+/// Returns the plan with the workloads and nemeses that can run, and records the others.
+fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan {
+    let mut can_run = |name: String, allowed: bool, reason: Option<String>| {
+        let Some(reason) = reason else { return true };
+        record
+            .missing
+            .extend((!allowed).then(|| format!("{name} was chosen, but cannot run")));
+        record.skipped.push(SkippedNemesis { name, reason, allowed });
+        false
     };
-    let mut nemesis = Nemesis {
-        mesh,
-        cluster,
-        client,
-        recorder: &shared.recorder,
-        runtime: runtime.handle(),
-        joined: 0,
+    let (all_kinds, all_faults) = (plan.workloads.is_empty(), plan.nemeses.is_empty());
+    let mut workloads = if all_kinds {
+        Kind::value_variants()
+    } else {
+        &plan.workloads[..]
+    }
+    .to_vec();
+    workloads.retain(|kind| can_run(kind.to_string(), all_kinds, kind.missing()));
+    let has_members = workloads.iter().any(|kind| kind.has_members());
+    let mut nemeses = if all_faults {
+        Fault::value_variants()
+    } else {
+        &plan.nemeses[..]
+    }
+    .to_vec();
+    nemeses.retain(|fault| {
+        let reason = (fault.needs_members() && !has_members).then(|| "needs the ownership workload".to_owned());
+        let reason = reason.or_else(|| plan.no_namespaces.clone().filter(|_| fault.needs_namespaces()));
+        can_run(
+            fault.to_string(),
+            all_faults,
+            reason.or_else(|| fault.missing_program(programs)),
+        )
+    });
+    Plan {
+        nemeses,
+        workloads,
+        ..plan.clone()
+    }
+}
+
+fn layout(plan: &Plan) -> Layout {
+    let has_members = plan.workloads.iter().any(|kind| kind.has_members());
+    Layout {
+        nodes: plan.nodes.into(),
+        members: if has_members { MEMBERS_MAX as u64 } else { 0 },
+        namespaces: plan.no_namespaces.is_none(),
+        relays: plan.nemeses.contains(&Fault::HeldBytes),
+        clocks: plan.nemeses.contains(&Fault::ClockSkew),
+        disks: plan.nemeses.contains(&Fault::FullDisk),
+        released: plan.nemeses.contains(&Fault::Upgrade),
+        environment: plan.environment.clone(),
+    }
+}
+
+fn run_on(plan: &Plan, testbed: &mut Testbed, record: &mut Record, progress: &mut impl FnMut(&str)) -> Result<()> {
+    testbed.bootstrap()?;
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(2).enable_all().build().map_err(Error::Runtime)?;
+    let setup = Setup {
+        cluster: Cluster::of(testbed.mesh())?,
+        recorder: Arc::new(Recorder::create(&plan.out.join("history.jsonl"))?),
+        runtime: runtime.handle().clone(),
+        programs: testbed.mesh().programs().clone(),
+        out: plan.out.clone(),
+        scratch: testbed.mesh().scratch().to_owned(),
+        seed: plan.seed,
+        first_member_slot: testbed.first_member_slot(),
     };
-    let faults = fault_schedule(plan.kills);
-    let mut fired = Vec::new();
-    let mut injected = Ok(());
-    let strikes = u32::try_from(faults.len()).unwrap_or(u32::MAX);
-    for (fault, number) in faults.iter().zip(1..) {
-        // Spread the faults evenly, with a quiet period before the first and after the last.
-        let due = start + plan.length.mul_f64(f64::from(number) / f64::from(strikes + 1));
-        std::thread::sleep(
-            due.saturating_duration_since(Instant::now())
-                .max(Duration::from_millis(1_000)),
-        );
-        match nemesis.inject(*fault, &mut rng) {
-            Ok(one) => fired.push(one),
-            Err(error) => {
-                injected = Err(error);
+    let client = runtime.block_on(async { setup.cluster.client_at(1) })?;
+    let leaders = leaders::observe(&setup, &client);
+    let kinds = plan.workloads.iter();
+    let workloads = kinds.map(|kind| kind.start(&setup, testbed.mesh(), plan.load));
+    let mut workloads = workloads.collect::<Result<Vec<_>>>()?;
+    let nemesis = Nemesis {
+        testbed,
+        workloads: &mut workloads,
+        setup: &setup,
+        client: &client,
+        rng: StdRng::seed_from_u64(plan.seed),
+        faults: &mut record.faults,
+    };
+    let mut ran = inject_faults(plan, nemesis, progress).map(|stuck| record.violations.extend(stuck));
+    let has_recovered = ran.is_ok() && record.violations.is_empty();
+    record.leaders = leaders.lock().clone();
+    for workload in workloads {
+        let finished = workload.finish(record);
+        ran = ran.and(finished);
+    }
+    if has_recovered {
+        let count = record.faults.len();
+        record
+            .checked
+            .push(format!("{count} faults fired, and the mesh recovered from each"));
+        runtime.block_on(check_digests(&setup.cluster, &client, record))?;
+        verify_audit(testbed, record)?;
+    }
+    ran
+}
+
+/// Injects rounds of faults, one at a time. Returns a violation if the mesh does not recover from one.
+fn inject_faults(plan: &Plan, mut nemesis: Nemesis<'_>, progress: &mut impl FnMut(&str)) -> Result<Option<Violation>> {
+    nemesis.wait_recovered()?;
+    let (end, mut order) = (Instant::now() + plan.length, StdRng::seed_from_u64(plan.seed));
+    let mut is_first = true;
+    while is_first || Instant::now() < end {
+        sleep(QUIET_TIME);
+        for fault in nemesis::round(&plan.nemeses, is_first, &mut order) {
+            if !is_first && Instant::now() >= end {
                 break;
             }
-        }
-    }
-    let quiet = if injected.is_ok() {
-        Duration::from_secs(2)
-    } else {
-        Duration::ZERO
-    };
-    std::thread::sleep(
-        (start + plan.length)
-            .saturating_duration_since(Instant::now())
-            .max(quiet),
-    );
-    shared.stop.store(true, Ordering::Relaxed);
-    runtime.block_on(async {
-        for task in tasks {
-            // A client that panicked is a bug in this program. Its operation stays open in the history.
-            if let Ok(worked) = task.await {
-                worked?;
+            let injected = nemesis.inject(fault);
+            injected.map_err(|error| harness::Error::new(format!("cannot complete {fault}: {error}")))?;
+            if let Some(span) = nemesis.faults.last() {
+                progress(&summary::fault(span));
             }
+            if let Err(error) = nemesis.wait_recovered() {
+                return Ok(Some(Violation::new("recovery", format!("after {fault}: {error}"))));
+            }
+            sleep(QUIET_TIME);
         }
-        Ok::<_, Error>(())
-    })?;
-    injected?;
-    Ok((shared.recorder.history()?, fired))
-}
-
-/// Returns the fault schedule. Each leader kill follows a transfer or a membership change. All nodes are killed after
-/// every few, and at the end.
-fn fault_schedule(kills: u32) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    for number in 1..=kills {
-        faults.push(if number % 2 == 1 {
-            Fault::HandOver
-        } else {
-            Fault::JoinAndLeave
-        });
-        faults.push(Fault::KillLeader);
-        if number % KILL_ALL_AFTER == 0 || number == kills {
-            faults.push(Fault::KillAll);
-        }
+        is_first = false;
     }
-    faults
+    Ok(None)
 }
 
-fn minimums(plan: &Plan) -> Minimums {
-    let faults = fault_schedule(plan.kills);
-    let count = |wanted: Fault| faults.iter().filter(|fault| **fault == wanted).count();
-    // One operation of each kind per second: far below what a healthy mesh does, far above none.
-    let seconds = usize::try_from(plan.length.as_secs()).unwrap_or(usize::MAX);
-    Minimums {
-        of_each_kind: seconds,
-        reads_per_node: (seconds / 2).max(1),
-        between_faults: 10,
-        leaders_killed: count(Fault::KillLeader),
-        all_killed: count(Fault::KillAll),
-        handed_over: count(Fault::HandOver),
-        joined: count(Fault::JoinAndLeave),
-    }
-}
-
-/// Checks that all nodes have the same state at the same revision, and no alarms.
-async fn check_digests(cluster: &Cluster, client: &Client, checked: &mut Vec<String>) -> Result<Vec<String>> {
-    let statuses = cluster.wait_settled(client, SETTLE_TIMEOUT).await?;
+/// Checks that all nodes have the same state at the same revision, and no alarms of their own.
+async fn check_digests(cluster: &Cluster, client: &Client, record: &mut Record) -> Result<()> {
+    let statuses = cluster.wait_settled(client, DEADLINE).await?;
     let mut digests: Vec<&str> = statuses.iter().map(|(_, status)| status.digest.as_str()).collect();
     digests.dedup();
     let revision = statuses.first().map_or(0, |(_, status)| status.revision);
-    let mut violations = Vec::new();
     if digests.len() != 1 || digests.first().is_none_or(|digest| digest.is_empty()) {
-        violations.push(format!("at revision {revision} the nodes' digests are {digests:?}"));
+        let problem = format!("at revision {revision} the nodes' digests are {digests:?}");
+        record.violations.push(Violation::new("agreement", problem));
     } else {
-        checked.push(format!(
-            "equal digests of {} nodes at revision {revision}",
-            statuses.len()
-        ));
+        let count = statuses.len();
+        record
+            .checked
+            .push(format!("equal digests of {count} nodes at revision {revision}"));
     }
     for (node, status) in &statuses {
-        for alarm in &status.alarms {
-            violations.push(format!(
+        // The end of a workload's members may raise an alarm of the mesh, which has node 0.
+        for alarm in status.alarms.iter().filter(|alarm| alarm.node != 0) {
+            let problem = format!(
                 "node {node} shows alarm {} of node {}: {}",
                 alarm.name, alarm.node, alarm.detail
-            ));
+            );
+            record.violations.push(Violation::new("recovery", problem));
         }
     }
-    Ok(violations)
+    Ok(())
+}
+
+fn verify_audit(testbed: &Testbed, record: &mut Record) -> Result<()> {
+    for node in testbed.mesh().ids() {
+        let verified = testbed.mesh().mesh_at(node, ["audit", "verify"])?;
+        if verified.success() {
+            record
+                .checked
+                .push(format!("audit chain and signatures at node {node}"));
+        } else {
+            let problem = format!(
+                "`mesh audit verify` at node {node}: {}{}",
+                verified.stdout, verified.stderr
+            );
+            record.violations.push(Violation::new("audit trail", problem));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -383,23 +274,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_nodes_are_killed_periodically_and_at_the_end() {
-        use Fault::{HandOver, JoinAndLeave, KillAll, KillLeader};
-        assert_eq!(fault_schedule(0), []);
-        assert_eq!(fault_schedule(1), [HandOver, KillLeader, KillAll]);
-        let four = [
-            HandOver,
-            KillLeader,
-            JoinAndLeave,
-            KillLeader,
-            HandOver,
-            KillLeader,
-            JoinAndLeave,
-            KillLeader,
-            KillAll,
-        ];
-        assert_eq!(fault_schedule(4), four);
-        assert_eq!(fault_schedule(5)[..9], four);
-        assert_eq!(fault_schedule(5)[9..], [HandOver, KillLeader, KillAll]);
+    fn nemesis_that_cannot_run_is_reported_and_fails_the_run_if_it_was_chosen() {
+        let skips = |nemeses: &[Fault]| {
+            let plan = Plan {
+                length: Duration::ZERO,
+                nemeses: nemeses.to_vec(),
+                workloads: vec![Kind::Registers],
+                no_namespaces: Some("needs namespaces".to_owned()),
+                load: Load {
+                    clients: 3,
+                    pause: Duration::ZERO,
+                },
+                nodes: 3,
+                seed: 0,
+                out: PathBuf::new(),
+                environment: Vec::new(),
+            };
+            let mut record = Record::default();
+            let left = without_skips(&plan, &Programs::in_directory(Path::new("none")), &mut record);
+            (left.nemeses, record)
+        };
+        let (left, record) = skips(&[]);
+        assert_eq!(left.len() + record.skipped.len(), Fault::value_variants().len());
+        let text = summary(&record);
+        for line in [
+            "upgrade: none/released",
+            "held-bytes: needs namespaces",
+            "kill-member: needs the ownership",
+        ] {
+            assert!(text.contains(line) && record.passed(), "{text}");
+        }
+        let (left, record) = skips(&[Fault::KillAll, Fault::FullDisk]);
+        assert_eq!((left, record.passed()), (vec![Fault::KillAll], false));
     }
 }

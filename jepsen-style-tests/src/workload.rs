@@ -1,191 +1,126 @@
-//! Clients that read, write and compare-and-set registers through every node, and record what they see.
+//! The interface between the runner and its workloads.
+//!
+//! A workload starts on a healthy mesh, and runs in the background until [`Workload::finish`]. The runner calls its
+//! methods from a plain thread, so they may block. Dropping a workload must end its processes.
 
 use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Arc,
     time::Duration,
 };
 
-use api_client::{
-    Answer, CallOptions, Client, Endpoint,
-    methods::{GetPeer, PatchPeer},
-};
-use proto::v1::{GetPeerRequest, PatchPeerRequest, Peer};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use harness::{Network, Programs, Running};
+use tokio::runtime::Handle;
 
-use crate::{
-    Result,
-    cluster::Cluster,
-    history::{Call, End, Recorder},
-    keys::{Key, Keys, LABEL},
-};
+use crate::{Result, cluster::Cluster, history::Recorder, record::Record};
 
-/// A client forgets the leader after this many operations, so that it is redirected repeatedly.
-const OPERATIONS_PER_SDK: u32 = 25;
+/// Number of member processes that can each have a network namespace.
+pub const MEMBERS_MAX: usize = 8;
 
-/// Maximum number of registers whose value a client remembers.
-const SEEN_MAX: usize = 32;
-
-/// The state that the clients share.
-#[derive(Debug)]
-pub struct Shared {
-    /// The nodes' endpoints.
+/// Everything that a workload starts with.
+#[derive(Debug, Clone)]
+pub struct Setup {
+    /// The nodes' endpoints, clients for them, and the context file of an administrator.
     pub cluster: Cluster,
-    /// The registers.
-    pub keys: Keys,
-    /// The history.
-    pub recorder: Recorder,
-    /// The mean pause between two operations of a client.
-    pub pause: Duration,
-    /// Set when the run is over.
-    pub stop: AtomicBool,
+    /// The history of the registers. [`Recorder::now_us`] is the clock of the whole run.
+    pub recorder: Arc<Recorder>,
+    /// The runtime for background tasks.
+    pub runtime: Handle,
+    /// The built programs.
+    pub programs: Programs,
+    /// Directory for histories and logs. It is kept after the run.
+    pub out: PathBuf,
+    /// Directory for other files, such as sockets. It is removed after the run.
+    pub scratch: PathBuf,
+    /// Seed for the workload's choices.
+    pub seed: u64,
+    /// The network slot of member 0, if the run has namespaces. The other members' slots follow it.
+    pub first_member_slot: Option<u64>,
 }
 
-/// One client. Reads go only to its home node, and writes follow the leader.
-struct Worker {
-    shared: Arc<Shared>,
-    process: u32,
-    node: u64,
-    home: Endpoint,
-    sdk: Client,
-    rng: StdRng,
-    /// Its timeout and retry options. Some clients give up too early to learn the outcome.
-    options: CallOptions,
-    /// The last value and ETag that it saw of each register.
-    seen: BTreeMap<String, (u64, String)>,
-}
-
-/// Starts `clients` clients, spread over all nodes. After `stop` is set, each ends with its current call.
-///
-/// # Errors
-/// A client cannot be created.
-pub fn start(shared: &Arc<Shared>, clients: u32, seed: u64) -> Result<Vec<tokio::task::JoinHandle<Result<()>>>> {
-    let nodes = shared.cluster.nodes().to_vec();
-    let mut tasks = Vec::new();
-    for (process, (node, home)) in (0..clients).zip(nodes.iter().cycle()) {
-        let mut options = CallOptions::default();
-        match process % 4 {
-            0 | 1 => options.timeout = Some(Duration::from_secs(8)),
-            2 => options.timeout = Some(Duration::from_millis(1_500)),
-            _ => (options.timeout, options.once) = (Some(Duration::from_secs(3)), true),
-        }
-        let worker = Worker {
-            shared: Arc::clone(shared),
-            process,
-            node: *node,
-            home: home.clone(),
-            sdk: shared.cluster.client_at(*node)?,
-            rng: StdRng::seed_from_u64(seed.wrapping_add(u64::from(process))),
-            options,
-            seen: BTreeMap::new(),
+impl Setup {
+    /// Returns a command that runs `program` on a member's host, without an intermediate process. The host reaches the
+    /// nodes, but not the runner's loopback interface.
+    pub fn member_command(&self, member: usize, program: impl AsRef<OsStr>) -> Command {
+        let command = match self.member_slot(member) {
+            Some(slot) => Network::command(slot, Path::new(&program)),
+            None => Command::new(program),
         };
-        tasks.push(tokio::spawn(worker.run()));
+        self.programs.with_clean_env(command)
     }
-    Ok(tasks)
+
+    /// Returns the network slot of a member's host, if the run has namespaces.
+    pub fn member_slot(&self, member: usize) -> Option<u64> {
+        self.first_member_slot.map(|first| first + member as u64)
+    }
 }
 
-impl Worker {
-    async fn run(mut self) -> Result<()> {
-        let mut operations = 0;
-        while !self.shared.stop.load(Ordering::Relaxed) {
-            if operations % OPERATIONS_PER_SDK == 0 {
-                self.sdk = self.shared.cluster.client_at(self.node)?;
-            }
-            operations += 1;
-            let Some(key) = self.shared.keys.take(self.rng.random_range(0..1024)).await else {
-                continue;
-            };
-            let succeeded = match self.rng.random_range(0..10) {
-                0..4 => self.read(&key).await,
-                4..7 => self.write(&key).await,
-                _ => self.compare_and_set(&key).await,
-            };
-            let mean = self.shared.pause;
-            let pause = if succeeded {
-                mean.mul_f64(self.rng.random_range(0.0..2.0))
-            } else {
-                mean.max(Duration::from_millis(50))
-            };
-            tokio::time::sleep(pause).await;
-        }
+/// An emergency failover, which cuts off the end of the history.
+#[derive(Debug, Clone)]
+pub struct Fork {
+    /// The last revision that survived. Later ones may have been acknowledged, and their numbers are used again.
+    pub revision: u64,
+    /// The cluster, whose clients now also know the promoted region.
+    pub cluster: Cluster,
+}
+
+/// A running workload.
+pub trait Workload {
+    /// Waits until the workload has been served again since this call began. The runner calls it after each fault.
+    ///
+    /// # Errors
+    /// That takes longer than `within`.
+    fn wait_progress(&mut self, within: Duration) -> Result<()>;
+
+    /// Returns the workload's member processes, if it has any.
+    fn members(&mut self) -> Option<&mut dyn Members> {
+        None
+    }
+
+    /// Called after the active region is lost, and before another is promoted. No node acknowledges writes meanwhile.
+    ///
+    /// # Errors
+    /// The run cannot continue.
+    fn before_fork(&mut self) -> Result<()> {
         Ok(())
     }
 
-    async fn read(&mut self, key: &Key) -> bool {
-        let options = CallOptions {
-            timeout: Some(Duration::from_secs(2)),
-            only: Some(self.home.clone()),
-            ..CallOptions::default()
-        };
-        let op = self
-            .shared
-            .recorder
-            .invoke(self.process, self.node, &key.id, Call::Read);
-        let response = self
-            .sdk
-            .call::<GetPeer>(GetPeerRequest { id: key.id.clone() }, options)
-            .await;
-        self.record(op, response)
+    /// Called after another region was promoted.
+    ///
+    /// # Errors
+    /// The run cannot continue.
+    fn after_fork(&mut self, _fork: &Fork) -> Result<()> {
+        Ok(())
     }
 
-    async fn write(&mut self, key: &Key) -> bool {
-        let to = self.shared.keys.next_value();
-        self.patch(key, Call::Write { to }, to, String::new()).await
-    }
+    /// Stops the workload and checks it. Adds its requests, checks, violations and unmet coverage to the record, which
+    /// already has the faults. It is also called after a failed recovery, so it checks what it recorded before it calls
+    /// the mesh.
+    ///
+    /// # Errors
+    /// A check could not be made.
+    fn finish(self: Box<Self>, record: &mut Record) -> Result<()>;
+}
 
-    /// Compares and sets from the last seen value. Reads instead if there is none.
-    async fn compare_and_set(&mut self, key: &Key) -> bool {
-        let Some((from, etag)) = self.seen.remove(&key.id) else {
-            return self.read(key).await;
-        };
-        let to = self.shared.keys.next_value();
-        self.patch(key, Call::Cas { from, to }, to, etag).await
-    }
+/// Member processes that nemeses kill, stop and cut off. They are numbered from 0, below [`MEMBERS_MAX`].
+pub trait Members {
+    /// Returns the members that own a key now.
+    fn owners(&self) -> Vec<usize>;
 
-    async fn patch(&mut self, key: &Key, call: Call, to: u64, if_match: String) -> bool {
-        let request = PatchPeerRequest {
-            id: key.id.clone(),
-            labels: [(LABEL.to_owned(), to.to_string())].into(),
-            if_match,
-            ..Default::default()
-        };
-        let op = self.shared.recorder.invoke(self.process, self.node, &key.id, call);
-        let response = self.sdk.call::<PatchPeer>(request, self.options.clone()).await;
-        self.record(op, response)
-    }
+    /// Returns a member's process.
+    fn process(&mut self, member: usize) -> &mut Running;
 
-    /// Records the outcome of an operation. Returns true if it succeeded.
-    fn record(&mut self, op: u64, response: api_client::Result<Answer<Peer>>) -> bool {
-        let end = match response {
-            Ok(Answer { message: peer, meta }) => {
-                let value = peer.labels.get(LABEL).and_then(|value| value.parse().ok());
-                if let Some(value) = value {
-                    if self.seen.len() >= SEEN_MAX {
-                        self.seen.pop_first();
-                    }
-                    self.seen.insert(peer.id, (value, peer.etag));
-                }
-                End::Ok {
-                    value,
-                    changed: peer.changed_revision,
-                    shown: meta.revision,
-                    attempts: meta.attempts,
-                }
-            }
-            Err(error) => {
-                let (code, detail) = (error.code().to_owned(), error.detail().to_owned());
-                if error.outcome_unknown() {
-                    End::Info { code, detail }
-                } else {
-                    End::Fail { code, detail }
-                }
-            }
-        };
-        let succeeded = matches!(end, End::Ok { .. });
-        self.shared.recorder.end(op, end);
-        succeeded
-    }
+    /// Starts a member again, under its name, after its process has exited.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    fn restart(&mut self, member: usize) -> Result<()>;
+
+    /// Waits until other members serve all keys.
+    ///
+    /// # Errors
+    /// That takes longer than `within`.
+    fn wait_replaced(&mut self, member: usize, within: Duration) -> Result<()>;
 }

@@ -8,7 +8,9 @@ use std::{
 
 use meshkit_jepsen_style_tests::{
     history::{Call, End, Event, History, INITIAL},
-    run::{Plan, check_history, run},
+    nemesis::Fault,
+    register_clients::{Load, check_history},
+    run::{Kind, Plan, run, summary},
 };
 
 /// Serializes the tests, so that one test's faults and load cannot disturb another's measurements.
@@ -21,21 +23,31 @@ pub fn alone() -> MutexGuard<'static, ()> {
 fn registers_stay_linearizable_while_leaders_are_killed() {
     let _alone = alone();
     let plan = Plan {
-        length: Duration::from_secs(20),
-        kills: 2,
-        clients: 12,
+        length: Duration::ZERO,
+        nemeses: vec![
+            Fault::KillLeader,
+            Fault::KillAll,
+            Fault::PauseLeader,
+            Fault::Transfer,
+            Fault::Membership,
+        ],
+        workloads: vec![Kind::Registers],
+        no_namespaces: Some("a test runs on the loopback interface".to_owned()),
+        load: Load {
+            clients: 12,
+            pause: Duration::from_millis(10),
+        },
         nodes: 3,
-        pause: Duration::from_millis(10),
         seed: 1,
         out: Path::new(env!("CARGO_TARGET_TMPDIR")).join("registers"),
         environment: Vec::new(),
     };
-    let verdict = run(&plan).unwrap();
-    assert!(verdict.passed(), "\n{}", verdict.summary());
-    println!("{}", verdict.summary());
+    let record = run(&plan, |line| println!("{line}")).unwrap();
+    assert!(record.passed(), "\n{}", summary(&record));
+    assert_eq!(record.faults.len(), plan.nemeses.len());
 
     // A checker that accepts everything would pass too, so check that it rejects falsified histories.
-    let history = History::read(&verdict.history).unwrap();
+    let history = History::read(&plan.out.join("history.jsonl")).unwrap();
     assert_eq!(check_history(&history), []);
     for (what, falsified) in [
         ("a stale read", stale_read(history.clone())),

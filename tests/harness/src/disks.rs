@@ -5,7 +5,7 @@ use std::{
     process::Command,
 };
 
-use crate::{Options, SOON, third_party::output_of, wait_until};
+use crate::{Error, Options, SOON, error::Doing as _, process, third_party::output_of, wait_until};
 
 /// One mebibyte.
 pub const MIB: u64 = 1 << 20;
@@ -74,4 +74,41 @@ pub fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
     });
     filled.unwrap();
     file
+}
+
+/// A tmpfs that shrinks on demand, so that it is full without taking memory. It lasts as long as the mount namespace.
+#[derive(Debug)]
+pub struct Disk {
+    path: PathBuf,
+}
+
+impl Disk {
+    /// The size of a disk that is not full.
+    const BYTES: u64 = 8_192 * MIB;
+
+    /// Creates the directory `path`, and mounts a disk on it. Call it only in a private mount namespace.
+    pub fn mount(path: &Path) -> Result<Self, Error> {
+        std::fs::create_dir_all(path).doing(path.display())?;
+        let disk = Self { path: path.to_owned() };
+        disk.run_mount(&format!("mode=700,size={}", Self::BYTES))?;
+        Ok(disk)
+    }
+
+    /// Shrinks the disk until only `bytes` are free. Fails if a process writes more than that meanwhile.
+    pub fn leave_free(&self, bytes: u64) -> Result<(), Error> {
+        let found = rustix::fs::statvfs(&self.path).doing(self.path.display())?;
+        let used = (found.f_blocks - found.f_bfree) * found.f_frsize;
+        self.run_mount(&format!("remount,size={}", used + bytes))
+    }
+
+    /// Undoes [`Disk::leave_free`].
+    pub fn restore(&self) -> Result<(), Error> {
+        self.run_mount(&format!("remount,size={}", Self::BYTES))
+    }
+
+    fn run_mount(&self, options: &str) -> Result<(), Error> {
+        let mut command = Command::new("mount");
+        command.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&self.path);
+        process::run(command, SOON).ok().map(drop)
+    }
 }

@@ -33,6 +33,7 @@ pub mod presets;
 pub mod shared;
 pub mod third_party;
 
+mod clock;
 mod dev_file;
 mod error;
 mod mesh;
@@ -42,10 +43,12 @@ mod ports;
 mod process;
 mod programs;
 mod regions;
+mod relays;
 mod setup;
 mod usage;
 mod wait;
 
+pub use clock::Clock;
 pub use dev_file::{Cluster, DevFile, Node, Tokens};
 pub use error::Error;
 pub use mesh::{Mesh, Options};
@@ -55,5 +58,7 @@ pub use ports::{free_addresses, free_base_port};
 pub use process::Running;
 pub use programs::{Programs, root};
 pub use regions::{RegionOptions, Regions, Site, Witness};
+pub use relays::Relays;
+pub use rustix::process::Signal;
 pub use usage::Usage;
 pub use wait::{SOON, wait_for, wait_until};

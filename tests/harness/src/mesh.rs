@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -66,6 +66,8 @@ pub struct Mesh {
     network: Option<Network>,
     /// Number of network slots that earlier regions use.
     slot_offset: u64,
+    /// The network slots of nodes that were added later.
+    added_slots: BTreeMap<u64, u64>,
 }
 
 impl Mesh {
@@ -129,6 +131,7 @@ impl Mesh {
             directory,
             network: None,
             slot_offset: 0,
+            added_slots: BTreeMap::new(),
         };
         mesh.write_contexts()?;
         Ok(mesh)
@@ -148,6 +151,7 @@ impl Mesh {
             directory,
             network: None,
             slot_offset: 0,
+            added_slots: BTreeMap::new(),
         };
         mesh.write_contexts()?;
         Ok(mesh)
@@ -265,7 +269,8 @@ impl Mesh {
         self.spawn_node(id, NODE, extra_env)
     }
 
-    fn spawn_node(&mut self, id: u64, program: &str, extra_env: &[(&str, &OsStr)]) -> Result<(), Error> {
+    /// Starts a stopped node with any program, and with additional environment variables.
+    pub fn spawn_node(&mut self, id: u64, program: &str, extra_env: &[(&str, &OsStr)]) -> Result<(), Error> {
         if self.is_running(id)? {
             return Err(Error::new(format!("node {id} is already running")));
         }
@@ -275,12 +280,7 @@ impl Mesh {
             .create(true)
             .open(&node.log)
             .doing(node.log.display())?;
-        let mut command = match &self.network {
-            Some(_) => self
-                .programs
-                .with_clean_env(Network::command(self.slot_offset + id, &self.programs.path(program))),
-            None => self.programs.command(program),
-        };
+        let mut command = self.node_command(id, program);
         command
             .arg("--die-with-parent")
             .arg(std::process::id().to_string())
@@ -298,6 +298,16 @@ impl Mesh {
         }
         self.children.insert(id, running);
         Ok(())
+    }
+
+    /// Returns a command that runs a program in a node's network namespace, if it has one.
+    fn node_command(&self, id: u64, program: &str) -> Command {
+        if self.network.is_none() {
+            return self.programs.command(program);
+        }
+        let slot = self.added_slots.get(&id).copied().unwrap_or(self.slot_offset + id);
+        self.programs
+            .with_clean_env(Network::command(slot, &self.programs.path(program)))
     }
 
     /// Waits until a node reports that it is ready: there is a quorum, it can vote, and its cluster has recorded this

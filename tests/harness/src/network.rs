@@ -13,6 +13,7 @@
 //! host's network is not changed.
 
 mod names;
+mod program;
 mod wires;
 
 use std::path::Path;
@@ -61,16 +62,10 @@ impl Network {
             return Self::create(nodes).map(Some);
         }
         let program = std::env::current_exe().doing("cannot locate the test executable")?;
-        let mut command = Command::new("unshare");
-        // Only root can create namespaces. Other users first become root in a user namespace.
-        if !rustix::process::geteuid().is_root() {
-            command.args(["--user", "--map-root-user"]);
-        }
+        let mut command = unshare(&[]);
         command
-            .args(["--net", "--mount", "--", "sh", "-c", SETUP_SCRIPT])
             .arg(program)
             .args([test, "--exact", "--nocapture", "--include-ignored"])
-            .env(INNER_RUN_VARIABLE, "1")
             .stdin(Stdio::null());
         let inside = process::run(command, TEST_TIMEOUT);
         eprintln!("{}{}", inside.stdout, inside.stderr);
@@ -84,7 +79,14 @@ impl Network {
         Ok(None)
     }
 
-    fn create(nodes: u64) -> Result<Self, Error> {
+    /// Creates the network of an inner run, with one slot for each node.
+    ///
+    /// # Errors
+    /// This process is not an inner run, or `ip` fails.
+    pub fn create(nodes: u64) -> Result<Self, Error> {
+        if std::env::var_os(INNER_RUN_VARIABLE).is_none() {
+            return Err(Error::new("cannot create a network outside the namespaces of a test"));
+        }
         let network = Self {
             nodes,
             has_names: false,
@@ -145,7 +147,7 @@ impl Network {
     }
 
     /// Returns a command that runs a program in a node's namespace, without an intermediate process.
-    pub(crate) fn command(node: u64, program: &Path) -> Command {
+    pub fn command(node: u64, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &namespace(node)]).arg(program);
         command
@@ -186,7 +188,7 @@ impl Network {
     }
 
     /// Drops every packet from one node to another.
-    pub(crate) fn block(&self, from: u64, to: u64) -> Result<(), Error> {
+    pub fn block(&self, from: u64, to: u64) -> Result<(), Error> {
         let from = namespace(from);
         ip(&format!(
             "-netns {from} neigh replace 10.99.0.{to} lladdr {UNUSED_MAC} dev nodes nud permanent"
@@ -194,7 +196,7 @@ impl Network {
     }
 
     /// Undoes [`Network::block`].
-    pub(crate) fn unblock(&self, from: u64, to: u64) -> Result<(), Error> {
+    pub fn unblock(&self, from: u64, to: u64) -> Result<(), Error> {
         ip(&format!("-netns {} neigh del 10.99.0.{to} dev nodes", namespace(from)))
     }
 
@@ -207,6 +209,20 @@ impl Network {
             .stdin(Stdio::null());
         process::run(command, Duration::from_secs(2)).success()
     }
+}
+
+/// Returns a command that runs its further arguments as an inner run. `flags` ask for more kinds of namespaces.
+fn unshare(flags: &[&str]) -> Command {
+    let mut command = Command::new("unshare");
+    // Only root can create namespaces. Other users first become root in a user namespace.
+    if !rustix::process::geteuid().is_root() {
+        command.args(["--user", "--map-root-user"]);
+    }
+    command
+        .args(flags)
+        .args(["--net", "--mount", "--", "sh", "-c", SETUP_SCRIPT])
+        .env(INNER_RUN_VARIABLE, "1");
+    command
 }
 
 fn namespace(node: u64) -> String {

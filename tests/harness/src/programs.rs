@@ -102,7 +102,7 @@ impl Programs {
     }
 
     /// Removes the inherited `MESH_*` and `MESHKIT_*` variables from a command, and turns colours off.
-    pub(crate) fn with_clean_env(&self, mut command: Command) -> Command {
+    pub fn with_clean_env(&self, mut command: Command) -> Command {
         for (name, _) in std::env::vars_os() {
             let name_text = name.to_string_lossy();
             if name_text.starts_with("MESH_") || name_text.starts_with("MESHKIT_") {

@@ -1,6 +1,6 @@
 //! A cluster that is set up without `meshkit-node dev`: on a [`Network`] of its own, or as one of several regions.
 
-use super::{Mesh, Options, READY_TIMEOUT};
+use super::{Mesh, NODE, Options, READY_TIMEOUT};
 use crate::error::Doing;
 use crate::{Cluster, DevFile, Error, Network, Node, Programs, free_addresses, setup};
 
@@ -24,17 +24,23 @@ impl Mesh {
     /// # Errors
     /// The set-up fails, or a node does not become ready. The error includes the programs' output.
     pub fn start_in_network(network: Network, options: Options) -> Result<Self, Error> {
-        let mut mesh = Self::set_up(ClusterPlan {
-            mesh: "apart",
-            cluster: "main",
-            nodes: network.nodes(),
-            credentials: None,
-            environment: options.environment,
-            network: Some(network),
-            slot_offset: 0,
-        })?;
+        let mut mesh = Self::prepare(network.nodes(), Some(network), options.environment)?;
         mesh.bootstrap()?;
         Ok(mesh)
+    }
+
+    /// Writes the files of a mesh whose nodes take the first slots of `network`, or else free ports. Starts nothing: see
+    /// [`Mesh::init_as`] and [`Mesh::spawn_node`].
+    pub fn prepare(nodes: u64, network: Option<Network>, environment: Vec<(String, String)>) -> Result<Self, Error> {
+        Self::set_up(ClusterPlan {
+            mesh: "apart",
+            cluster: "main",
+            nodes,
+            credentials: None,
+            environment,
+            network,
+            slot_offset: 0,
+        })
     }
 
     /// Returns the nodes' network.
@@ -82,8 +88,16 @@ impl Mesh {
 
     /// Runs `meshkit-node init` for node 1.
     pub(crate) fn init(&self) -> Result<(), Error> {
+        self.init_as(NODE)
+    }
+
+    /// Runs `init` for node 1 with any program, such as [`Programs::RELEASED_NODE`].
+    pub fn init_as(&self, program: &str) -> Result<(), Error> {
         let arguments = ["init".as_ref(), "--config".as_ref(), self.node(1)?.config.as_os_str()];
-        self.programs.node(arguments).ok().map(drop)
+        self.programs
+            .run(program, arguments, &[], self.scratch())
+            .ok()
+            .map(drop)
     }
 
     /// Initializes a new mesh on empty nodes, and waits until all are ready.

@@ -16,8 +16,23 @@ impl Mesh {
     /// # Errors
     /// `meshkit-node certs` fails, or a file cannot be written.
     pub fn new_node(&mut self, id: u64) -> Result<Node, Error> {
+        self.add_node(id, free_addresses()?)
+    }
+
+    /// Creates a new node as [`Mesh::new_node`] does, in a free slot of the mesh's network.
+    ///
+    /// # Errors
+    /// As [`Mesh::new_node`], or the nodes run on the host's network.
+    pub fn new_node_in_slot(&mut self, id: u64, slot: u64) -> Result<Node, Error> {
+        let network = self.network()?;
+        let addresses = [network.api(slot), network.raft(slot)];
+        self.added_slots.insert(id, slot);
+        self.add_node(id, addresses)
+    }
+
+    fn add_node(&mut self, id: u64, addresses: [String; 2]) -> Result<Node, Error> {
         let directory = self.directory.path().join(format!("node-{id}"));
-        let node = self.prepare_node(id, &directory)?;
+        let node = self.write_node(id, addresses, &directory)?;
         self.info.clusters[0].nodes.push(node.clone());
         self.write_contexts()?;
         Ok(node)
@@ -28,7 +43,11 @@ impl Mesh {
     /// # Errors
     /// As [`Mesh::new_node`].
     pub fn prepare_node(&self, id: u64, directory: &Path) -> Result<Node, Error> {
-        let node = Node::in_directory(id, free_addresses()?, directory);
+        self.write_node(id, free_addresses()?, directory)
+    }
+
+    fn write_node(&self, id: u64, addresses: [String; 2], directory: &Path) -> Result<Node, Error> {
+        let node = Node::in_directory(id, addresses, directory);
         setup::write_node_files(&self.programs, &self.info, &self.info.clusters[0].id, &node, &[])?;
         Ok(node)
     }
@@ -70,7 +89,7 @@ impl Mesh {
     fn start_join_as(&self, node: &Node, token: &Path, program: &str) -> Result<Running, Error> {
         let log = OpenOptions::new().append(true).create(true).open(&node.log);
         let output_file = node.config.with_file_name("join.out");
-        let mut command = self.programs.command(program);
+        let mut command = self.node_command(node.id, program);
         command
             .arg("join")
             .arg("--die-with-parent")

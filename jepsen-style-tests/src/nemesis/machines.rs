@@ -1,0 +1,68 @@
+//! Faults of a node's machine: its wall clock and its disk.
+
+use std::time::Duration;
+
+use harness::{disks::MIB, wait_for, wait_until};
+use rand::Rng as _;
+
+use super::{DEADLINE, Nemesis};
+use crate::{Result, testbed::NODE};
+
+/// Free space between the defaults of `storage.disk_hard_bytes` and `storage.disk_soft_bytes`.
+const LOW_SPACE: u64 = 128 * MIB;
+
+/// Maximum time for which a disk has no space at all. A node keeps running while its writes fit into allocated space.
+const NO_SPACE_TIME: Duration = Duration::from_secs(10);
+
+impl Nemesis<'_> {
+    /// Steps the clock of one of the candidates. It stays within `auth.clock_skew_s` behind, so tokens remain valid.
+    pub(super) fn skew_clock(&mut self, candidates: [u64; 2]) -> Result<String> {
+        let (probe, node) = (self.probe()?, candidates[self.rng.random_range(0..2)]);
+        let offset_s = [-25, 15, 600][self.rng.random_range(0..3)];
+        self.strike(format!("node {node}, {offset_s:+} s"));
+        self.testbed.clocks[&node].set(offset_s)?;
+        let alarm = self.wait_alarm("CLOCK", node)?;
+        let write = self.write_without(node, &probe)?;
+        self.linger(3_000);
+        self.testbed.clocks[&node].set(0)?;
+        Ok(format!("{alarm}; {write}"))
+    }
+
+    /// Lets the disk of one of the candidates run low, and then leaves it no space at all.
+    pub(super) fn fill_disk(&mut self, candidates: [u64; 2]) -> Result<String> {
+        let (probe, node) = (self.probe()?, candidates[self.rng.random_range(0..2)]);
+        self.strike(format!("node {node}"));
+        self.testbed.disks[&node].leave_free(LOW_SPACE)?;
+        let alarm = self.wait_alarm("NOSPACE", node)?;
+        let exited = wait_until(NO_SPACE_TIME, "the node to exit", || {
+            // Repeated, because the node frees its ballast, and because a concurrent write makes it fail.
+            let _ = self.testbed.disks[&node].leave_free(0);
+            self.testbed
+                .mesh_mut()
+                .is_running(node)
+                .is_ok_and(|is_running| !is_running)
+        });
+        let write = self.write_without(node, &probe)?;
+        let end = match exited {
+            Ok(()) => "it exited without space",
+            // It may be about to exit, and then nothing would restart it.
+            Err(_) => {
+                self.testbed.regions.region_mut(0).kill(node).ok();
+                "it was killed without space"
+            }
+        };
+        self.testbed.disks[&node].restore()?;
+        self.testbed.start_node(node, NODE)?;
+        Ok(format!("{alarm}; {end}; {write}"))
+    }
+
+    /// Waits until another node reports an alarm of `node`. Returns the proof.
+    fn wait_alarm(&self, name: &str, node: u64) -> Result<String> {
+        let witness = self.nodes_but(node)[0];
+        let alarm = wait_for(DEADLINE, &format!("the alarm {name} of node {node}"), || {
+            let mut alarms = self.status(witness)?.alarms.into_iter();
+            alarms.find(|alarm| alarm.name == name && alarm.node == node)
+        })?;
+        Ok(format!("alarm {name}: {}", alarm.detail))
+    }
+}

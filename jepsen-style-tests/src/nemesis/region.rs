@@ -1,0 +1,71 @@
+//! The loss of the active region, an emergency failover, and the failback.
+
+use std::{thread::sleep, time::Duration};
+
+use harness::wait_for;
+
+use super::{DEADLINE, Nemesis};
+use crate::{
+    Result,
+    cluster::{self, Cluster},
+    testbed::NODE,
+    workload::Fork,
+};
+
+/// Time for which the region takes writes that it cannot replicate. It is within the region's lease.
+const UNREPLICATED_TIME: Duration = Duration::from_secs(1);
+
+impl Nemesis<'_> {
+    /// The first loss adds a witness and a standby region, so earlier faults strike a mesh of one region.
+    pub(super) fn lose_region(&mut self) -> Result<String> {
+        let regions = &mut self.testbed.regions;
+        if regions.count() == 1 {
+            regions.set_lease(true)?;
+            regions.add_witness()?;
+            regions.add_region(1)?;
+        }
+        regions.wait_ready(0)?;
+        let (lost, promoted) = (regions.id(0).to_owned(), regions.id(1).to_owned());
+        let standby = Cluster::of(regions.region(1))?;
+        self.wait_progress()?;
+
+        self.strike(format!("cluster {lost}"));
+        self.testbed.regions.isolate(0)?;
+        sleep(UNREPLICATED_TIME);
+        self.testbed.regions.kill(0)?;
+        self.workloads
+            .iter_mut()
+            .try_for_each(|workload| workload.before_fork())?;
+        let status = wait_for(DEADLINE, "the status of the standby", || {
+            let status = cluster::status(self.client, standby.endpoint(1)?.clone());
+            self.setup.runtime.block_on(status).ok()
+        })?;
+        let fork = Fork {
+            revision: status.revision,
+            cluster: self.setup.cluster.with_standby(&standby),
+        };
+        self.setup.recorder.record_fork(fork.revision);
+        self.retry(
+            1,
+            &format!("clusters promote {promoted} --emergency --allow-data-loss --confirm {promoted}"),
+        )?;
+        self.workloads
+            .iter_mut()
+            .try_for_each(|workload| workload.after_fork(&fork))?;
+        self.wait_progress()?;
+
+        // The old region starts alone, with a history that says that it is active.
+        for node in self.testbed.mesh().ids() {
+            self.testbed.start_node(node, NODE)?;
+        }
+        self.linger(3_000);
+        self.testbed.regions.heal()?;
+        self.testbed.regions.wait_ready(1)?;
+        self.retry(1, &format!("clusters failback {lost} --reason test --yes --wait"))?;
+        self.testbed.regions.wait_ready(0)?;
+        Ok(format!(
+            "cluster {promoted} served the workloads from revision {}, and handed back",
+            fork.revision
+        ))
+    }
+}

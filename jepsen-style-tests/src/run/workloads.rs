@@ -1,0 +1,47 @@
+//! The list of workloads.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use harness::Mesh;
+
+use crate::{
+    Result,
+    register_clients::{self, Load},
+    workload::{Setup, Workload},
+};
+
+/// One kind of workload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Kind {
+    /// Clients read, write and compare-and-set registers, which must be linearizable.
+    Registers,
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
+
+impl Kind {
+    /// Returns the reason why it cannot run on this machine, if there is one.
+    pub(super) fn missing(self) -> Option<String> {
+        match self {
+            Self::Registers => None,
+        }
+    }
+
+    /// Returns true if it has member processes.
+    pub(super) fn has_members(self) -> bool {
+        match self {
+            Self::Registers => false,
+        }
+    }
+
+    pub(super) fn start(self, setup: &Setup, _mesh: &Mesh, load: Load) -> Result<Box<dyn Workload>> {
+        match self {
+            Self::Registers => register_clients::start(setup, load),
+        }
+    }
+}

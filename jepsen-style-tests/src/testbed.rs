@@ -1,0 +1,158 @@
+//! The processes of a run, and the equipment that its nemeses need.
+//!
+//! The network has these slots, in order: the nodes, a standby region of one node, a joining node, the member
+//! processes, and the witness.
+
+use std::{collections::BTreeMap, ffi::OsStr, path::Path, time::Duration};
+
+use harness::{Clock, Mesh, Network, Programs, Regions, disks::Disk};
+
+use crate::{
+    Error, Result,
+    relay::{self, Relay},
+};
+
+/// Today's node program.
+pub const NODE: &str = "meshkit-node";
+
+/// Timeout for the nodes to become ready for the first time.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The parts of a testbed. Only those that a nemesis needs are set up.
+#[derive(Debug, Clone)]
+pub struct Layout {
+    /// Number of nodes.
+    pub nodes: u64,
+    /// Number of hosts for member processes.
+    pub members: u64,
+    /// Gives each host a network namespace. The process must run in namespaces of its own.
+    pub namespaces: bool,
+    /// Puts a relay in front of each node.
+    pub relays: bool,
+    /// Gives each node a wall clock that can be set.
+    pub clocks: bool,
+    /// Gives each node a disk that can be filled.
+    pub disks: bool,
+    /// Starts the nodes with the program of the latest release.
+    pub released: bool,
+    /// Settings of the nodes.
+    pub environment: Vec<(String, String)>,
+}
+
+/// A mesh and its equipment. Dropping it kills all processes.
+#[derive(Debug)]
+pub struct Testbed {
+    /// The mesh. The nodes under test are region 0.
+    pub regions: Regions,
+    /// The relays of all nodes.
+    pub relays: Vec<Relay>,
+    /// The wall clocks, by node.
+    pub clocks: BTreeMap<u64, Clock>,
+    /// The disks, by node.
+    pub disks: BTreeMap<u64, Disk>,
+    layout: Layout,
+}
+
+impl Testbed {
+    /// Sets everything up, but starts no node.
+    ///
+    /// # Errors
+    /// A part cannot be set up.
+    pub fn prepare(layout: Layout) -> Result<Self> {
+        let slots = layout.nodes + layout.members + 3;
+        let network = layout.namespaces.then(|| Network::create(slots)).transpose()?;
+        let mesh = Mesh::prepare(layout.nodes, network, layout.environment.clone())?;
+        let (mut relays, mut clocks, mut disks) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        for id in mesh.ids() {
+            let node = mesh.node(id)?;
+            if layout.relays {
+                relays.push(Relay::start(mesh.network()?, id)?);
+            }
+            if layout.clocks {
+                clocks.insert(id, Clock::make(&node.config.with_file_name(""))?);
+            }
+            if layout.disks {
+                disks.insert(id, Disk::mount(&node.data)?);
+            }
+        }
+        Ok(Self {
+            regions: Regions::from_mesh(mesh),
+            relays,
+            clocks,
+            disks,
+            layout,
+        })
+    }
+
+    /// Starts the nodes for the first time, and waits until all are ready.
+    ///
+    /// # Errors
+    /// A node does not become ready.
+    pub fn bootstrap(&mut self) -> Result<()> {
+        let program = if self.layout.released {
+            Programs::RELEASED_NODE
+        } else {
+            NODE
+        };
+        self.mesh().init_as(program)?;
+        for node in self.mesh().ids() {
+            self.start_node(node, program)?;
+        }
+        for node in self.mesh().ids() {
+            self.mesh_mut().wait_ready(node, START_TIMEOUT)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the nodes under test.
+    pub fn mesh(&self) -> &Mesh {
+        self.regions.region(0)
+    }
+
+    /// Returns the nodes under test, for signals and changes of membership.
+    pub fn mesh_mut(&mut self) -> &mut Mesh {
+        self.regions.region_mut(0)
+    }
+
+    /// Starts a stopped node behind its relay, and with its clock. Does not wait until it is ready.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub fn start_node(&mut self, node: u64, program: &str) -> Result<()> {
+        let mut environment = Vec::from_iter(self.clocks.get(&node).into_iter().flat_map(Clock::environment));
+        if self.layout.relays {
+            environment.push(("MESHKIT_RAFT__LISTEN", OsStr::new(relay::NODE_ADDRESS)));
+        }
+        Ok(self.regions.region_mut(0).spawn_node(node, program, &environment)?)
+    }
+
+    /// Returns the network slot for a joining node, if there is a network.
+    pub fn joiner_slot(&self) -> Option<u64> {
+        self.layout.namespaces.then_some(self.layout.nodes + 2)
+    }
+
+    /// Returns the network slot of the first member process, if there is a network.
+    pub fn first_member_slot(&self) -> Option<u64> {
+        self.layout.namespaces.then_some(self.layout.nodes + 3)
+    }
+
+    /// Copies the logs of the nodes and the witness to a directory.
+    ///
+    /// # Errors
+    /// A log cannot be copied.
+    pub fn save_logs(&self, directory: &Path) -> Result<()> {
+        let regions = &self.regions;
+        let nodes = (0..regions.count()).flat_map(|region| {
+            let nodes = regions.nodes(region).iter();
+            nodes.map(move |node| (format!("{}-node-{}.log", regions.id(region), node.id), &node.log))
+        });
+        let witness = regions
+            .witness()
+            .map(|witness| ("witness.log".to_owned(), &witness.log));
+        for (name, log) in nodes.chain(witness).filter(|(_, log)| log.exists()) {
+            let path = directory.join(name);
+            std::fs::copy(log, &path).map_err(|error| Error::File { path, error })?;
+        }
+        Ok(())
+    }
+}
