@@ -1,18 +1,13 @@
 //! Wall-clock skew on one node, as leader and as follower. The mesh must raise an alarm for the node and move
 //! leadership away. Mesh time must neither jump nor freeze. Follows the runbook `clock-off.md`.
-//!
-//! The test compiles `clock_off.c` and preloads it into that node.
 
 use std::{
-    ffi::OsStr,
     fs,
-    path::{Path, PathBuf},
-    process::Command,
     time::{Duration, Instant},
 };
 
 use harness::{
-    Mesh, Options, SOON,
+    Clock, Mesh, Options, SOON,
     api::{
         audit::{audit, verify_audit},
         clients::{client, tls},
@@ -33,44 +28,6 @@ const YEAR_S: i64 = 365 * 86_400;
 const MEASURED_WITHIN_S: f64 = 3.0;
 /// The name of a credential that is valid at any offset.
 const TIMELESS: &str = "timeless";
-
-/// A wall clock that the test sets.
-struct Clock {
-    shim: PathBuf,
-    file: PathBuf,
-}
-
-impl Clock {
-    /// Compiles the shim. The clock starts without an offset.
-    fn make(place: &Path) -> Self {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/clock_off.c");
-        let shim = place.join("clock_off.so");
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&shim).arg(source);
-        let compiled = compiler.arg("-ldl").output().unwrap();
-        assert!(compiled.status.success(), "{compiled:?}");
-        let clock = Self {
-            shim,
-            file: place.join("clock"),
-        };
-        clock.set(0);
-        clock
-    }
-
-    /// Steps the clock to this many seconds ahead of the machine's.
-    fn set(&self, seconds: i64) {
-        let new = self.file.with_extension("new");
-        fs::write(&new, seconds.to_string()).unwrap();
-        fs::rename(new, &self.file).unwrap();
-    }
-
-    fn environment(&self) -> [(&str, &OsStr); 2] {
-        [
-            ("LD_PRELOAD", self.shim.as_os_str()),
-            ("MESHKIT_TEST_CLOCK", self.file.as_os_str()),
-        ]
-    }
-}
 
 /// A mesh of three nodes. The test controls the clock of one, the odd node.
 struct World {
@@ -93,7 +50,7 @@ impl World {
             ..Options::default()
         })
         .unwrap();
-        let clock = Clock::make(mesh.scratch());
+        let clock = Clock::make(mesh.scratch()).unwrap();
         timeless(&mesh);
         let odd = follower(&mesh);
         mesh.kill(odd).unwrap();
@@ -297,7 +254,7 @@ fn a_node_an_hour_off_does_everything_but_lead() {
     let [status, alarms, check] = &commands[..] else {
         panic!("{commands:?}")
     };
-    world.clock.set(HOUR_S);
+    world.clock.set(HOUR_S).unwrap();
     world.wait_for_alarm(HOUR_S);
     world.wait_for_another_leader();
     world.wait_for_offset(HOUR_S);
@@ -323,7 +280,7 @@ fn a_node_an_hour_off_does_everything_but_lead() {
     world.mesh.restart(gone).unwrap();
     world.mesh.wait_ready(gone, SOON).unwrap();
 
-    world.clock.set(0);
+    world.clock.set(0).unwrap();
     world.wait_for_no_alarms();
     let shown = typed(&world.mesh, check);
     assert!(!shown.contains("CLOCK"), "{shown}");
@@ -336,7 +293,7 @@ fn a_node_an_hour_off_does_everything_but_lead() {
 /// With a clock that is off by a year, one-year certificates are invalid. The odd node is then isolated.
 fn a_year_off(leads: bool, offset_s: i64) {
     let world = World::start(leads);
-    world.clock.set(offset_s);
+    world.clock.set(offset_s).unwrap();
     world.wait_for_alarm(offset_s);
     world.wait_for_another_leader();
     if !leads {
@@ -364,7 +321,7 @@ fn a_year_off(leads: bool, offset_s: i64) {
     assert!(refused.str("detail").contains("by this node's clock"), "{refused:?}");
     assert!(refused.str("hint").contains("mesh status"), "{refused:?}");
 
-    world.clock.set(0);
+    world.clock.set(0).unwrap();
     world.wait_for_no_alarms();
     agreed(&world.mesh);
     at(&world.mesh, world.odd, "admin2").call("ListPeers", json!({})).ok();

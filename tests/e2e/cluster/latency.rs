@@ -1,7 +1,6 @@
 //! With default settings, voters in distant regions serve writes and linearizable reads, and keep one leader.
 
 mod deposed;
-mod relays;
 
 use std::time::{Duration, Instant};
 

@@ -3,7 +3,7 @@
 use std::thread::{self, JoinHandle};
 
 use harness::{
-    Mesh, Options, SOON,
+    Mesh, Options, Relays, SOON,
     api::{
         audit::registered,
         clients::{caller, client, forwarding_caller},
@@ -16,8 +16,6 @@ use harness::{
     wait_for, wait_until,
 };
 use serde_json::{Value, json};
-
-use super::relays::Relays;
 
 /// Starts a mesh behind relays. Returns its leader and followers. No delayed append times out during a test.
 fn start() -> (Mesh, Relays, u64, [u64; 2]) {
