@@ -42,5 +42,6 @@ pub mod seeds;
 pub mod session;
 mod signer;
 pub mod single;
+mod stepped;
 pub mod topology;
 pub mod workload;

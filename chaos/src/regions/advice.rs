@@ -6,12 +6,11 @@ use api_client::methods;
 use proto::v1;
 use rand::seq::IndexedRandom;
 
-use super::{
+use super::{World, operator::WRITE_TIMEOUT, step::Step};
+use crate::stepped::{
     Result, ensure,
     layout::{Host, Region},
-    operator::{Promotion, WRITE_TIMEOUT},
-    step::Step,
-    world::World,
+    operator::Promotion,
 };
 
 /// Longer than a lease, the promises and a freeze, so that the advice has stopped changing.

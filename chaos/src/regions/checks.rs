@@ -8,13 +8,11 @@ use std::{
 use proto::v1::TailEntry;
 use statemachine::{MeshState, Outcome, RecordedUnit, Timeline, Unit};
 
-use super::{
-    layout::Region,
-    observer::Observer,
-    operator::Promotion,
-    workload::{Ack, Service},
+use super::workload::{Ack, Service};
+use crate::{
+    invariants::Findings,
+    stepped::{layout::Region, observer::Observer, operator::Promotion},
 };
-use crate::invariants::Findings;
 
 pub(super) struct Evidence<'a> {
     pub observer: &'a Observer,

@@ -9,13 +9,13 @@ use rand::{
 };
 use tokio::time::Instant;
 
-use super::{
+use super::{World, step::Step};
+use crate::stepped::{
     Result, ensure,
     layout::{Host, Layout, Region},
     operator::Promotion,
     process::Pause,
-    step::Step,
-    world::{PHASE_TIMEOUT, World},
+    world::PHASE_TIMEOUT,
 };
 
 /// Longer than the active cluster's lease and the voters' promises.

@@ -6,18 +6,11 @@
 mod advice;
 mod checks;
 mod faults;
-mod layout;
-mod machine;
-mod network;
-mod observer;
 mod operator;
-mod process;
 mod scenarios;
 mod setup;
-mod socket;
 mod step;
 mod workload;
-mod world;
 
 use std::{
     collections::BTreeMap,
@@ -31,16 +24,17 @@ use raft::{Handle, Safeguard};
 use statemachine::Revision;
 
 pub use self::scenarios::Scenario;
-use self::{checks::Evidence, layout::Layout, world::World};
+use self::{checks::Evidence, workload::Workload};
 use crate::{
     clock,
     history::Record,
     invariants::Findings,
     report::{flag, write_findings, write_log},
     run::rebalance::checks::one_owner,
+    stepped::{Result, layout::Layout, machine::Tuning, world},
 };
 
-type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+type World = world::World<Workload>;
 
 /// A bug to plant in every node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -110,7 +104,11 @@ pub struct Outcome {
 /// # Errors
 /// The simulation itself failed. Violations are in the outcome.
 pub fn run(options: Options) -> Result<Outcome> {
-    let mut world = World::new(options.seed, options.layout(), options.plant)?;
+    let tuning = Tuning {
+        has_short_logs: true,
+        disabled: options.plant.map(Plant::safeguard),
+    };
+    let mut world = World::new(options.seed, options.layout(), tuning, Workload::new)?;
     let played = world.set_up().and_then(|()| match options.scenario {
         Some(scenario) => scenario.play(&mut world, options.seed),
         None => faults::play(&mut world, faults::Fault::all()),
@@ -164,10 +162,6 @@ fn verdict(world: &World, error: Option<&(dyn Error + 'static)>) -> Findings {
         violations: violation.into_iter().collect(),
         suppressed: 0,
     }
-}
-
-fn ensure(holds: bool, otherwise: &str) -> Result {
-    if holds { Ok(()) } else { Err(otherwise.into()) }
 }
 
 impl Outcome {

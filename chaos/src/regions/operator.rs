@@ -1,92 +1,20 @@
-//! The operator's calls and waits. Each call uses a new client, as a run of the CLI does.
+//! The operator's failovers, and the waits for their results.
 
 use std::time::Duration;
 
-use api_client::{CallOptions, Method, methods};
+use api_client::methods;
 use proto::v1;
-use rand::Rng;
 use statemachine::Role;
-use tokio::task::JoinHandle;
 
-use super::{
-    Result, ensure,
-    layout::{Host, Region},
-    workload::writer_in,
-    world::{PHASE_TIMEOUT, World},
+use super::{World, workload::writer_in};
+use crate::{
+    clock,
+    stepped::{Result, ensure, layout::Region, operator::Promotion, world::PHASE_TIMEOUT},
 };
-use crate::clock;
 
 /// Maximum time from a fault or a promotion to the next acknowledged write.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-/// A running call.
-pub(super) type Call<T> = JoinHandle<api_client::Result<T>>;
-
-/// The flags of `mesh clusters promote`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Promotion {
-    Planned,
-    /// `--emergency`
-    Lossless,
-    /// `--emergency --allow-data-loss`
-    Lossy,
-}
-
-impl Promotion {
-    /// Returns the request's reason. The invariants read it from history, to learn which loss the operator accepted.
-    pub fn reason(self) -> &'static str {
-        match self {
-            Self::Planned => "planned",
-            Self::Lossless => "emergency without loss",
-            Self::Lossy => "emergency with loss",
-        }
-    }
-}
-
 impl World {
-    pub fn begin_call<M: Method>(&mut self, at: Region, request: M::Request) -> Result<Call<M::Response>> {
-        let (client, log) = (self.client(Host::Operator, Host::Operator.uri(), at)?, self.log.clone());
-        Ok(self.clients.spawn(async move {
-            let response = client.call::<M>(request, CallOptions::default()).await;
-            if let Err(error) = &response {
-                log.add_line(
-                    clock::now(),
-                    format!("the operator's call fails: {}: {}", error.code(), error.detail()),
-                );
-            }
-            response.map(|response| response.message)
-        }))
-    }
-
-    /// Makes a call. The outer error is the simulation's, and the inner one the mesh's.
-    pub fn call<M: Method>(&mut self, at: Region, request: M::Request) -> Result<api_client::Result<M::Response>> {
-        let call = self.begin_call::<M>(at, request)?;
-        self.join(call)
-    }
-
-    pub fn begin_promotion(&mut self, to: Region, promotion: Promotion) -> Result<Call<v1::Cluster>> {
-        self.log_line(format!("the operator promotes {to}: {}", promotion.reason()));
-        let request = v1::PromoteClusterRequest {
-            idempotency_key: format!("promote-{:x}", self.rng.random::<u64>()),
-            ..promote_request(to, promotion)
-        };
-        self.begin_call::<methods::PromoteCluster>(to, request)
-    }
-
-    pub fn promote(&mut self, to: Region, promotion: Promotion) -> Result<api_client::Result<v1::Cluster>> {
-        let call = self.begin_promotion(to, promotion)?;
-        self.join(call)
-    }
-
-    pub fn dry_run(&mut self, to: Region, promotion: Promotion) -> Result<api_client::Result<v1::Cluster>> {
-        let request = v1::PromoteClusterRequest {
-            dry_run: true,
-            ..promote_request(to, promotion)
-        };
-        self.call::<methods::PromoteCluster>(to, request)
-    }
-
     /// Runs a planned failover, which has to succeed.
     pub fn hand_over(&mut self, to: Region) -> Result {
         self.wait_for_preflight(to)?;
@@ -138,16 +66,6 @@ impl World {
         ensure(operation.state() == expected && is_explained, &end)?;
         self.log_line(end);
         self.wait_for_write(active)
-    }
-
-    /// Repeats a dry run until it passes. After an outage, peers need some time to report that they reach a cluster.
-    pub fn wait_for_preflight(&mut self, to: Region) -> Result {
-        let end = clock::now() + PHASE_TIMEOUT;
-        while let Err(error) = self.dry_run(to, Promotion::Planned)? {
-            ensure(clock::now() < end, &format!("preflight keeps failing: {error}"))?;
-            self.advance(RETRY_PAUSE)?;
-        }
-        Ok(())
     }
 
     /// Heals all faults. Without an operator's help, one cluster then has to serve every writer, and all others follow.
@@ -214,16 +132,5 @@ impl World {
                 return Ok(entries);
             }
         }
-    }
-}
-
-fn promote_request(to: Region, promotion: Promotion) -> v1::PromoteClusterRequest {
-    v1::PromoteClusterRequest {
-        id: to.to_string(),
-        confirm: to.to_string(),
-        emergency: promotion != Promotion::Planned,
-        allow_data_loss: promotion == Promotion::Lossy,
-        reason: promotion.reason().to_owned(),
-        ..Default::default()
     }
 }

@@ -11,18 +11,23 @@ use proto::v1::{
 use statemachine::{NodeId, Role};
 
 use super::{
-    Result, advice, ensure,
+    World, advice,
     faults::{self, Fault},
-    layout::{
-        Host, Layout,
-        Region::{self, East, South, West},
-    },
-    operator::{Promotion, WRITE_TIMEOUT},
+    operator::WRITE_TIMEOUT,
     step::Step,
     workload::Service,
-    world::World,
 };
-use crate::clock;
+use crate::{
+    clock,
+    stepped::{
+        Result, ensure,
+        layout::{
+            Host, Layout,
+            Region::{self, East, South, West},
+        },
+        operator::Promotion,
+    },
+};
 
 /// The longest time that writes may be frozen, with a margin for the commit that ends it.
 const FREEZE_MAX: Duration = Duration::from_secs(11);

@@ -8,12 +8,17 @@ use proto::v1;
 use statemachine::{FEATURE_LEVEL, record::Health};
 
 use super::{
-    Result,
-    layout::{Host, Region, Region::East},
+    World,
     workload::{NAMESPACE, PROBE_PEER, SHARDS, peer_in, writer_in},
-    world::{PHASE_TIMEOUT, World},
 };
-use crate::network::peer_uri;
+use crate::{
+    network::peer_uri,
+    stepped::{
+        Result,
+        layout::{Host, Region, Region::East},
+        world::PHASE_TIMEOUT,
+    },
+};
 
 /// The time between two checks of the shards that peers serve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,33 +35,9 @@ impl World {
         })?;
         self.start_peers()?;
         self.start_writers()?;
-        for region in self.layout.regions() {
-            let request = v1::ApplyClusterRequest {
-                id: region.to_string(),
-                region: region.to_string(),
-                fencing: v1::cluster::Fencing::Lease.into(),
-                replication_endpoints: self.layout.nodes(region).into_iter().map(Host::api).collect(),
-                owners: vec!["chaos".to_owned()],
-                if_match: self.descriptor_etag(region)?,
-                ..Default::default()
-            };
-            self.call::<methods::ApplyCluster>(East, request)??;
-        }
-        let request = v1::PatchConfigRequest {
-            settings: [("replication.witness".to_owned(), Host::Witness.api().into())]
-                .into_iter()
-                .collect(),
-            ..Default::default()
-        };
-        self.call::<methods::PatchConfig>(East, request)??;
+        self.describe_regions()?;
         self.settle()?;
         self.wait_served()
-    }
-
-    fn descriptor_etag(&mut self, region: Region) -> Result<String> {
-        let request = v1::GetClusterRequest { id: region.to_string() };
-        let descriptor = self.call::<methods::GetCluster>(East, request)?;
-        Ok(descriptor.map(|descriptor| descriptor.etag).unwrap_or_default())
     }
 
     fn register(&mut self, id: &str) -> Result {

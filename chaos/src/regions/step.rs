@@ -5,11 +5,13 @@ use std::time::Duration;
 use proto::v1;
 use statemachine::{Role, record::FailoverStep};
 
-use super::{
+use super::World;
+use crate::stepped::{
     Result,
     layout::Region,
+    machine::SeedStep,
     operator::{Call, Promotion},
-    world::{PHASE_TIMEOUT, World},
+    world::PHASE_TIMEOUT,
 };
 
 /// A persisted step. "Source" is the cluster that was active, and "target" the one that takes over.
@@ -108,6 +110,11 @@ impl World {
                 .iter()
                 .find_map(|machine| machine.witness_file.0.lock().clone())
         };
+        let has_applied = |world: &Self, step| {
+            world
+                .machines_of(source)
+                .any(|machine| machine.instruments.lock().seed_steps.contains(&step))
+        };
         let (vote_before, file_before) = (vote(self), witness_file(self));
         self.run_until(
             PHASE_TIMEOUT,
@@ -121,9 +128,9 @@ impl World {
                 Step::Voted => vote(world) != vote_before,
                 Step::WitnessVoted => witness_file(world) != file_before,
                 Step::Fenced => world.observer.role(source) == Role::Fenced,
-                Step::SeedBegun | Step::SeedStaged | Step::SeedFinished => world
-                    .machines_of(source)
-                    .any(|machine| machine.instruments.lock().seed_steps.contains(&step)),
+                Step::SeedBegun => has_applied(world, SeedStep::Begun),
+                Step::SeedStaged => has_applied(world, SeedStep::Staged),
+                Step::SeedFinished => has_applied(world, SeedStep::Finished),
             },
         )?;
         self.log_line(format!("reached the step {}", step.name()));

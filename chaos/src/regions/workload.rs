@@ -17,8 +17,10 @@ use parking_lot::Mutex;
 use proto::v1;
 use tokio::time::sleep;
 
-use super::layout::Region;
-use crate::clock;
+use crate::{
+    clock,
+    stepped::{layout::Region, world},
+};
 
 pub(super) const NAMESPACE: &str = "demo";
 pub(super) const SHARDS: u32 = 6;
@@ -64,6 +66,8 @@ pub(super) struct Workload {
     pub checker: Arc<OwnershipChecker>,
     pub peers: Vec<SimulatedPeer>,
 }
+
+impl world::Workload for Workload {}
 
 impl Workload {
     pub fn new() -> Self {

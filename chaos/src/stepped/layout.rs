@@ -9,7 +9,7 @@ use crate::network::{API_PORT, MESH, RAFT_PORT, client_uri};
 
 /// A region with one cluster of the same name. `East` is active at first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Region {
+pub(crate) enum Region {
     East,
     West,
     South,
@@ -40,11 +40,13 @@ impl fmt::Display for Region {
 
 /// A host on the simulated network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Host {
+pub(crate) enum Host {
     Node(Region, u64),
     Witness,
     /// The clients and peers inside a region. They stay with it if it is isolated.
     Clients(Region),
+    /// A client with a machine and links of its own.
+    Process(Region, u8),
     /// Reaches every host during every cut.
     Operator,
 }
@@ -52,7 +54,7 @@ pub(super) enum Host {
 impl Host {
     pub fn region(self) -> Option<Region> {
         match self {
-            Self::Node(region, _) | Self::Clients(region) => Some(region),
+            Self::Node(region, _) | Self::Clients(region) | Self::Process(region, _) => Some(region),
             Self::Witness | Self::Operator => None,
         }
     }
@@ -74,7 +76,7 @@ impl Host {
         match self {
             Self::Node(region, node) => format!("spiffe://{MESH}/cluster/{region}/node/{node}"),
             Self::Witness => format!("spiffe://{MESH}/witness"),
-            Self::Clients(_) => client_uri("c2"),
+            Self::Clients(_) | Self::Process(..) => client_uri("c2"),
             Self::Operator => client_uri("c1"),
         }
     }
@@ -86,6 +88,7 @@ impl fmt::Display for Host {
             Self::Node(region, node) => write!(f, "{region}-{node}"),
             Self::Witness => f.write_str("witness"),
             Self::Clients(region) => write!(f, "{region}-clients"),
+            Self::Process(region, number) => write!(f, "{region}-process-{number}"),
             Self::Operator => f.write_str("operator"),
         }
     }
@@ -93,7 +96,7 @@ impl fmt::Display for Host {
 
 /// The number of nodes in each region of [`Region::ALL`]; 0 if the region is absent.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Layout(pub [u64; 3]);
+pub(crate) struct Layout(pub [u64; 3]);
 
 impl Layout {
     pub fn regions(self) -> Vec<Region> {

@@ -18,14 +18,14 @@ use crate::{clock, history::History, invariants::Findings};
 
 /// A cluster's time as the active one. It starts with a term higher than all before, and the next tenure ends it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Tenure {
+pub(crate) struct Tenure {
     pub since: Duration,
     pub term: Term,
     pub region: Region,
 }
 
 /// A unit that at least one node has applied.
-pub(super) struct CommittedUnit {
+pub(crate) struct CommittedUnit {
     pub recorded: Arc<RecordedUnit>,
     /// The cluster that applied it first.
     pub author: Region,
@@ -34,7 +34,7 @@ pub(super) struct CommittedUnit {
 }
 
 #[derive(Default)]
-pub(super) struct Observer {
+pub(crate) struct Observer {
     pub units: BTreeMap<Position, CommittedUnit>,
     pub tenures: Vec<Tenure>,
     /// Steps after which two clusters would have acknowledged a write.

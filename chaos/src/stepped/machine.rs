@@ -12,7 +12,7 @@ use node::{
 };
 use parking_lot::Mutex;
 use raft::{
-    Handle, Threads,
+    Handle, Safeguard, Threads,
     engine::{
         Store,
         memory::{Disk, Fault},
@@ -24,11 +24,10 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use statemachine::{BatchItem, Entry, MeshId, NodeId, Revision, Unit, cluster::Incarnation, load::Scorers, seed};
 
 use super::{
-    Plant, Result,
+    Result,
     layout::{Host, Layout, Region},
     network::Network,
     process::{DriftingClock, Process},
-    step::Step,
 };
 use crate::{
     network::MESH,
@@ -39,14 +38,31 @@ use crate::{
 /// The time that a synced write takes. It is longer than a step, so a power loss can fall between any two writes.
 const SYNC: Duration = Duration::from_millis(6);
 
+/// A scenario's deviations from a production node.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Tuning {
+    /// Keeps logs short, so that restarted nodes often need a snapshot.
+    pub has_short_logs: bool,
+    /// A safeguard to disable, as a planted bug.
+    pub disabled: Option<Safeguard>,
+}
+
+/// A step of a cluster's seeding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SeedStep {
+    Begun,
+    Staged,
+    Finished,
+}
+
 /// The data that a process shares with the world.
 #[derive(Default)]
-pub(super) struct Instruments {
+pub(crate) struct Instruments {
     pub handle: Option<Handle>,
     /// The reason why the process ended by itself.
     pub failure: Option<String>,
     /// The seeding steps that the node has applied.
-    pub seed_steps: Vec<Step>,
+    pub seed_steps: Vec<SeedStep>,
     /// If set, the node finds a wrong digest on the replicated unit of this revision.
     pub wrong_digest_at: Option<Revision>,
 }
@@ -55,9 +71,9 @@ impl Instruments {
     fn before_apply(&mut self, entry: &mut Entry) {
         match entry {
             Entry::Seed(seed) => self.seed_steps.push(match seed.step {
-                seed::Step::Begin(_) => Step::SeedBegun,
-                seed::Step::Chunk { .. } => Step::SeedStaged,
-                seed::Step::Finish { .. } => Step::SeedFinished,
+                seed::Step::Begin(_) => SeedStep::Begun,
+                seed::Step::Chunk { .. } => SeedStep::Staged,
+                seed::Step::Finish { .. } => SeedStep::Finished,
             }),
             Entry::Batch(batch) => {
                 for item in &mut batch.entries {
@@ -73,7 +89,7 @@ impl Instruments {
     }
 }
 
-pub(super) struct Machine {
+pub(crate) struct Machine {
     pub host: Host,
     pub clock: Arc<DriftingClock>,
     pub process: Option<Process>,
@@ -117,7 +133,7 @@ impl Machine {
         Some(self.process.as_ref()?.enter(|| read(&handle)))
     }
 
-    pub fn boot(&mut self, network: &Network, layout: Layout, plant: Option<Plant>) -> Result {
+    pub fn boot(&mut self, network: &Network, layout: Layout, tuning: Tuning) -> Result {
         network.power_on(self.host);
         self.incarnation.boots += 1;
         self.incarnation.life += 1;
@@ -125,7 +141,13 @@ impl Machine {
         let program = match self.host {
             Host::Node(region, id) => {
                 let env = self.environment(network, region, id)?;
-                run_node(config(layout, region, id), env, plant, Arc::clone(&instruments)).boxed()
+                run_node(
+                    config(layout, region, id, tuning),
+                    env,
+                    tuning,
+                    Arc::clone(&instruments),
+                )
+                .boxed()
             }
             Host::Witness => {
                 let env = node::running::witness::Env {
@@ -138,7 +160,7 @@ impl Machine {
                 let serving = node::running::witness::serve(env, std::future::pending());
                 serving.map(|end| format!("{end:?}")).boxed()
             }
-            Host::Clients(_) | Host::Operator => {
+            Host::Clients(_) | Host::Process(..) | Host::Operator => {
                 return Err(format!("cannot boot {}: it is not a server", self.host).into());
             }
         };
@@ -197,21 +219,21 @@ impl Machine {
 }
 
 /// Runs a node. Returns only if it fails, with the reason.
-async fn run_node(config: Config, env: Env, plant: Option<Plant>, instruments: Arc<Mutex<Instruments>>) -> String {
+async fn run_node(config: Config, env: Env, tuning: Tuning, instruments: Arc<Mutex<Instruments>>) -> String {
     let node = match Node::start(config, env).await {
         Ok(node) => node,
         Err(failure) => return failure.message,
     };
-    if let Some(plant) = plant {
-        disable_safeguard(node.handle(), plant.safeguard());
+    if let Some(safeguard) = tuning.disabled {
+        disable_safeguard(node.handle(), safeguard);
     }
     instruments.lock().handle = Some(node.handle().clone());
     tamper(node.handle(), move |entry| instruments.lock().before_apply(entry));
     node.handle().fatal().await.to_string()
 }
 
-/// Returns production's timeouts, with short logs so that restarted nodes often need a snapshot.
-fn config(layout: Layout, region: Region, id: u64) -> Config {
+/// Returns a node's configuration, with production's timeouts.
+fn config(layout: Layout, region: Region, id: u64, tuning: Tuning) -> Config {
     let mut config = Config::default();
     config.node.id = id;
     config.mesh.id = MESH.to_owned();
@@ -224,9 +246,11 @@ fn config(layout: Layout, region: Region, id: u64) -> Config {
     config.mesh.members = Tables((1..).zip(layout.nodes(region)).map(member).collect());
     let own = Host::Node(region, id);
     (config.raft.advertise, config.api.advertise) = (Some(own.raft()), Some(own.api()));
-    config.raft.snapshot_entries = 50;
-    config.raft.log_entries_kept = 10;
-    config.raft.log_purge_entries_min = 5;
+    if tuning.has_short_logs {
+        config.raft.snapshot_entries = 50;
+        config.raft.log_entries_kept = 10;
+        config.raft.log_purge_entries_min = 5;
+    }
     if region != Region::East {
         config.replication.follow = Texts(layout.nodes(Region::East).into_iter().map(Host::api).collect());
     }
@@ -235,7 +259,7 @@ fn config(layout: Layout, region: Region, id: u64) -> Config {
 
 /// The witness's state file. A power loss during a save leaves the old content.
 #[derive(Default)]
-pub(super) struct WitnessFile(pub Mutex<Option<Vec<u8>>>);
+pub(crate) struct WitnessFile(pub Mutex<Option<Vec<u8>>>);
 
 impl replication::witness::Store for WitnessFile {
     fn load(&self) -> BoxFuture<'_, io::Result<Option<Vec<u8>>>> {

@@ -9,41 +9,48 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::task::JoinHandle;
 
 use super::{
-    Plant, Result,
+    Result,
     layout::{Host, Layout, Region},
-    machine::Machine,
+    machine::{Machine, Tuning},
     network::Network,
     observer::Observer,
     process::{DriftingClock, Pause, Process},
-    workload::Workload,
 };
 use crate::{clock, history::History, random::rng, sdk};
 
 /// The simulated time of one step. Data that is sent in a step arrives in the next at the earliest.
 const TICK: Duration = Duration::from_millis(5);
 /// Default timeout for a wait.
-pub(super) const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest error of a clock's rate that fencing has to tolerate.
 const DRIFT_PPM: i32 = 10_000;
 
-pub(super) struct World {
+/// The clients of a scenario.
+pub(crate) trait Workload: Sized {
+    /// Runs at the end of every step.
+    fn step(_: &mut World<Self>) -> Result {
+        Ok(())
+    }
+}
+
+pub(crate) struct World<W> {
     pub layout: Layout,
     pub machines: Vec<Machine>,
     pub network: Network,
     /// Runs the operator, the writers and the peers, on a clock without drift.
     pub clients: Process,
-    pub workload: Workload,
+    pub workload: W,
     pub observer: Observer,
     pub log: History,
     pub rng: StdRng,
     /// The number of times that each fault had its effect.
     pub fired: BTreeMap<String, usize>,
-    plant: Option<Plant>,
+    pub tuning: Tuning,
 }
 
-impl World {
+impl<W: Workload> World<W> {
     /// Returns a world whose machines are all off.
-    pub fn new(seed: u64, layout: Layout, plant: Option<Plant>) -> Result<Self> {
+    pub fn new(seed: u64, layout: Layout, tuning: Tuning, workload: impl FnOnce() -> W) -> Result<Self> {
         clock::set_stepped_time(Duration::ZERO);
         let mut rng = rng(seed, u64::from_be_bytes(*b"regions."));
         let machine = |host: Host| {
@@ -62,13 +69,13 @@ impl World {
             layout,
             machines,
             network: Network::new(latency_max, StdRng::from_rng(&mut rng)),
-            workload: clients.enter(Workload::new),
+            workload: clients.enter(workload),
             clients,
             observer: Observer::default(),
             log: History::default(),
             rng,
             fired: BTreeMap::new(),
-            plant,
+            tuning,
         })
     }
 
@@ -85,7 +92,8 @@ impl World {
             }
         }
         self.clients.step(clock::now());
-        self.observer.observe(&self.machines, &self.log)
+        self.observer.observe(&self.machines, &self.log)?;
+        W::step(self)
     }
 
     pub fn advance(&mut self, time: Duration) -> Result {
@@ -157,7 +165,7 @@ impl World {
         for machine in &mut self.machines {
             if hosts.contains(&machine.host) && machine.process.is_none() {
                 self.log.add_line(clock::now(), format!("{} starts", machine.host));
-                machine.boot(&self.network, self.layout, self.plant)?;
+                machine.boot(&self.network, self.layout, self.tuning)?;
             }
         }
         Ok(())

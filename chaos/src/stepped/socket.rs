@@ -17,7 +17,7 @@ use crate::clock;
 
 /// One direction of a connection.
 #[derive(Default)]
-pub(super) struct Pipe {
+pub(crate) struct Pipe {
     /// Segments with the time of their sending. `None` ends the stream.
     in_flight: VecDeque<(Duration, Option<Vec<u8>>)>,
     received: BytesMut,
@@ -58,7 +58,7 @@ impl Pipe {
     }
 }
 
-pub(super) struct Socket {
+pub(crate) struct Socket {
     incoming: Arc<Mutex<Pipe>>,
     pub outgoing: Arc<Mutex<Pipe>>,
 }

@@ -29,10 +29,10 @@ const SYN_RETRY: Duration = Duration::from_secs(1);
 const BACKLOG: usize = 1_024;
 
 /// A link in one direction: sender and receiver.
-pub(super) type Link = (Host, Host);
+pub(crate) type Link = (Host, Host);
 
 #[derive(Clone)]
-pub(super) struct Network(Arc<Mutex<NetworkState>>);
+pub(crate) struct Network(Arc<Mutex<NetworkState>>);
 
 struct NetworkState {
     /// The longest latency between two regions, each way. Inside a region, data takes one step.
@@ -157,7 +157,7 @@ impl Listen for Listener {
 }
 
 #[derive(Clone)]
-pub(super) struct Dialer {
+pub(crate) struct Dialer {
     network: Network,
     from: Host,
     uri: String,
@@ -220,6 +220,7 @@ fn socket_address(host: Host) -> SocketAddr {
     let (subnet, number) = match host {
         Host::Node(region, node) => (region as u8, node as u8),
         Host::Clients(region) => (region as u8, 100),
+        Host::Process(region, number) => (10 + region as u8, number),
         Host::Witness => (100, 1),
         Host::Operator => (100, 2),
     };

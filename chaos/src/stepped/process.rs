@@ -19,7 +19,7 @@ use crate::clock;
 
 /// A machine's clocks. The monotonic one keeps counting during a pause, as `CLOCK_BOOTTIME` does.
 #[derive(Debug)]
-pub(super) struct DriftingClock {
+pub(crate) struct DriftingClock {
     /// The error of the rate, in parts per million.
     pub drift_ppm: i32,
     /// The offset of the wall clock. That clock does not drift, as if NTP followed a wrong source.
@@ -38,14 +38,14 @@ impl Clock for DriftingClock {
 
 /// A way to stop a process without ending it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pause {
+pub(crate) enum Pause {
     /// `SIGSTOP`: overdue timers fire at once when the process wakes.
     Stop,
     /// A suspended machine: timers stand still, so only [`Clock::monotonic`] shows the lost time.
     Suspend,
 }
 
-pub(super) struct Process {
+pub(crate) struct Process {
     runtime: Runtime,
     /// The machine's monotonic time at the last step.
     stepped_ms: u64,

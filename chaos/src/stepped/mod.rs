@@ -1,0 +1,19 @@
+//! A world of whole nodes in one or more regions, whose processes advance in fixed steps.
+//!
+//! Each process has its own runtime, so it can be paused or run its timers at another rate. A scenario adds its clients
+//! as a [`world::Workload`].
+
+pub(crate) mod layout;
+pub(crate) mod machine;
+pub(crate) mod network;
+pub(crate) mod observer;
+pub(crate) mod operator;
+pub(crate) mod process;
+mod socket;
+pub(crate) mod world;
+
+pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+pub(crate) fn ensure(holds: bool, otherwise: &str) -> Result {
+    if holds { Ok(()) } else { Err(otherwise.into()) }
+}
