@@ -109,10 +109,14 @@ impl Layout {
         numbers.map(|node| Host::Node(region, node)).collect()
     }
 
-    /// Returns all nodes and the witness.
+    /// Returns all nodes, and the witness if there are several regions.
     pub fn servers(self) -> Vec<Host> {
         let nodes = Region::ALL.into_iter().flat_map(|region| self.nodes(region));
-        nodes.chain([Host::Witness]).collect()
+        nodes.chain(self.witness()).collect()
+    }
+
+    fn witness(self) -> Option<Host> {
+        (self.regions().len() > 1).then_some(Host::Witness)
     }
 
     /// Returns the hosts inside a region, and those outside it except the operator.
@@ -124,9 +128,9 @@ impl Layout {
 
 impl fmt::Display for Layout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for region in self.regions() {
-            write!(f, "{region} {}, ", self.nodes(region).len())?;
-        }
-        f.write_str("witness")
+        let clusters = self.regions().into_iter();
+        let clusters = clusters.map(|region| format!("{region} {}", self.nodes(region).len()));
+        let parts: Vec<_> = clusters.chain(self.witness().map(|host| host.to_string())).collect();
+        f.write_str(&parts.join(", "))
     }
 }

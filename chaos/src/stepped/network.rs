@@ -100,6 +100,15 @@ impl Network {
         self.0.lock().cuts.entry(link).or_default();
     }
 
+    /// Returns true if the link is cut, and the cut has held traffic back.
+    pub fn has_blocked(&self, link: Link) -> bool {
+        self.0.lock().cuts.get(&link) == Some(&true)
+    }
+
+    pub fn mend(&self, link: Link) {
+        self.0.lock().cuts.remove(&link);
+    }
+
     /// Heals all cuts. Returns the number of them that held traffic back.
     pub fn heal(&self) -> usize {
         let cuts = std::mem::take(&mut self.0.lock().cuts);

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use raft::env::Clock;
 use tokio::{
     runtime::{Builder, RngSeed, Runtime, UnhandledPanic},
@@ -78,6 +79,14 @@ impl Process {
     pub fn enter<T>(&self, run: impl FnOnce() -> T) -> T {
         let _entered = self.runtime.enter();
         run()
+    }
+
+    /// Ends a pause. The timers' clock catches up at once, but no task runs before the next step.
+    pub fn wake(&mut self) {
+        self.pause = None;
+        let overdue = std::mem::take(&mut self.overdue);
+        // The first poll moves the clock, and the rest would only yield.
+        self.enter(|| time::advance(overdue).now_or_never());
     }
 
     /// Runs the process up to this monotonic time of its machine.
