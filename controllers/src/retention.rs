@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use raft::{Error, View};
 use statemachine::{
-    CompactHistory, Conditions, Outcome, Request, Revision, plan::retention::oldest_kept, presence::Terms,
+    CompactHistory, Conditions, Outcome, Request, Revision,
+    plan::retention::{needed_for_pause_ms, oldest_kept},
     record::Settings,
 };
 use tokio::time::Instant;
@@ -109,12 +110,8 @@ fn oldest_needed(view: &View, settings: &Settings) -> Result<Revision, Error> {
     if target <= mesh.floor() {
         return Ok(target);
     }
-    let mut needed_ms = settings.idempotency_ulid_ttl_ms.max(settings.idempotency_key_ttl_ms);
-    if mesh.last_cut().is_some_and(|cut| cut.fork.next() >= mesh.floor()) {
-        // A new leader reads the pause of leases from the cut's revision.
-        needed_ms = needed_ms.max(Terms::of(settings).expiry_ms(Terms::lease_max_ms()));
-    }
-    let free_ms = now_ms.saturating_sub(needed_ms);
+    let retries_ms = settings.idempotency_ulid_ttl_ms.max(settings.idempotency_key_ttl_ms);
+    let free_ms = now_ms.saturating_sub(retries_ms.max(needed_for_pause_ms(mesh)));
     let in_use = view.first_since(free_ms.saturating_add(1))?;
     Ok(target.min(Revision(in_use.0.saturating_sub(1))))
 }

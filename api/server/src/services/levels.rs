@@ -3,7 +3,8 @@
 use proto::v1;
 use raft::View;
 use statemachine::{
-    ApprovalId, ClusterId, Command, CompactHistory, FinalizeUpgrade, Rejection, Revision, record::ClusterPhase,
+    ApprovalId, ClusterId, Command, CompactHistory, FinalizeUpgrade, MeshState, Rejection, Revision,
+    plan::retention::needed_for_pause_ms, record::ClusterPhase,
 };
 use tonic::{Request, Response, Status};
 
@@ -54,6 +55,7 @@ impl Api {
             (revision, keep_ms) => (Revision(revision), keep_ms),
         };
         let view = self.core.read_active(call.deadline).await?;
+        let state = view.state().mesh.clone();
         let read = move |_: &ReadCancellation| {
             let (to, keep_ms) = requested;
             if keep_ms == 0 {
@@ -73,7 +75,25 @@ impl Api {
             to,
             to_mesh_time_ms,
         };
+        self.check_lease_pause(&state, &command)?;
         Ok(command.into())
+    }
+
+    /// Refuses a compaction that could end a pause of leases early. Apply keeps history only for retries, which covers
+    /// that pause unless their retention is near its minimum.
+    fn check_lease_pause(&self, mesh: &MeshState, command: &CompactHistory) -> Result<(), Error> {
+        let (settings, needed_ms, to) = (mesh.settings(), needed_for_pause_ms(mesh), command.to);
+        let retries_ms = settings.idempotency_ulid_ttl_ms.max(settings.idempotency_key_ttl_ms);
+        let now_ms = self.core.handle.mesh_time_ms().unwrap_or(mesh.stamp().mesh_time_ms);
+        let age_ms = now_ms.saturating_sub(command.to_mesh_time_ms);
+        if age_ms.max(retries_ms) >= needed_ms || to <= mesh.floor() || to > mesh.position().revision {
+            return Ok(());
+        }
+        let detail = format!(
+            "cannot compact to revision {to}: it is {age_ms} ms old, and the pause of leases after a restore, a recovery \
+             or an emergency promotion needs the history of {needed_ms} ms"
+        );
+        Err(Error::from(Rejection::HistoryInUse { to, age_ms, needed_ms }).with(|problem| problem.detail = detail))
     }
 
     pub(super) fn upgrade_response(&self, view: &View) -> Response<v1::Upgrade> {

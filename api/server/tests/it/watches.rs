@@ -845,12 +845,7 @@ async fn future_and_diverged_tokens_get_distinct_errors() {
     let mut live = Events::of(&world, leader, "/meshkit/peers:watch").await;
     let old = live.next().await.unwrap().id.unwrap();
     let fork = head + 2;
-    let recovery = statemachine::RecoverMesh {
-        mesh: statemachine::MeshId::new("m1").unwrap(),
-        cluster: raft::testing::identity(1).cluster,
-        timeline: statemachine::TimelineId(8),
-    };
-    propose(&world, recovery.into()).await;
+    recover(&world).await;
     let next = label(&world, "p", "3").await;
     let unit = live.next_non_progress().await;
     assert_eq!(
@@ -866,6 +861,34 @@ async fn future_and_diverged_tokens_get_distinct_errors() {
         .await
         .refused(410, "diverged");
     assert_eq!(cut["revision"], fork);
+}
+
+/// Begins a new timeline, as a recovery does. Returns its first revision.
+async fn recover(world: &World) -> u64 {
+    let recovery = statemachine::RecoverMesh {
+        mesh: statemachine::MeshId::new("m1").unwrap(),
+        cluster: raft::testing::identity(1).cluster,
+        timeline: statemachine::TimelineId(8),
+    };
+    propose(world, recovery.into()).await
+}
+
+#[tokio::test]
+async fn compaction_keeps_the_history_that_a_pause_of_leases_needs() {
+    let world = World::one().await;
+    let shortest = statemachine::SetConfig {
+        set: [("retention.idempotency_key".to_owned(), 60_000)].into(),
+        reset: Vec::new(),
+    };
+    let needed = async |revision: u64| {
+        let body = Some(json!({ "revision": revision }));
+        let response = world.call(ADMIN, "POST", "/meshkit/history:compact", body).await;
+        response.refused(409, "history_in_use")["detail"].to_string()
+    };
+    let before = needed(propose(&world, shortest.into()).await).await;
+    assert!(before.contains("a retry may have to be answered"), "{before}");
+    let after = needed(recover(&world).await).await;
+    assert!(after.contains("the pause of leases"), "{after}");
 }
 
 #[tokio::test]
