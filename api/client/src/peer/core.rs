@@ -123,8 +123,8 @@ pub struct Core {
     /// The shards in `serving` that were started under affinity ownership.
     affinity: BTreeSet<ShardKey>,
     stopping: BTreeSet<ShardKey>,
-    /// Shards whose stop failed. They are never acknowledged as stopped, and are served again once the mesh cancels
-    /// their move.
+    /// Shards whose stop failed. Until they start again they are never acknowledged as stopped, even if they left the
+    /// view meanwhile.
     stop_failed: BTreeSet<ShardKey>,
     preparing: BTreeMap<ShardKey, (u64, Preparation)>,
     /// Shards with a running preparation, even an abandoned one. No other call starts on them.
@@ -230,7 +230,7 @@ impl Core {
         self.serving.is_empty() && self.stopping.is_empty()
     }
 
-    /// Returns true if the peer is idle, and no stop of a shard that it still owns has failed.
+    /// Returns true if the peer is idle, and every shard whose stop failed has started again since.
     pub(super) fn has_stopped_all(&self) -> bool {
         self.is_idle() && self.stop_failed.is_empty()
     }

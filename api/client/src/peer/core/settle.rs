@@ -54,7 +54,7 @@ impl Core {
 
     /// Returns every shard for which the core has any state.
     fn all_shards(&self) -> BTreeSet<ShardKey> {
-        let known = self.view.keys().chain(self.serving.keys()).chain(&self.stop_failed);
+        let known = self.view.keys().chain(self.serving.keys());
         known
             .chain(self.preparing.keys())
             .chain(self.acks.keys())
@@ -162,9 +162,6 @@ impl Core {
 
     fn acknowledge(&mut self, now: Duration, shards: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
         for shard in shards {
-            if !self.view.get(shard).is_some_and(|state| state.is_owner) {
-                self.stop_failed.remove(shard);
-            }
             let Some((begun, step, token, failed)) = self.required_ack(shard) else {
                 self.acks.remove(shard);
                 continue;

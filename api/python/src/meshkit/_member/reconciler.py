@@ -191,8 +191,6 @@ class Reconciler:
 
     def _acknowledge(self, now: float, shard: ShardKey) -> Iterator[Action]:
         view = self._view.get(shard)
-        if not view or not view.owned:
-            self._stop_failed.discard(shard)
         ack = self._owed_ack(shard, view) if view else None
         if ack is None:
             self._deliveries.pop(shard, None)
