@@ -6,8 +6,10 @@ mod hand_over;
 mod holds;
 mod member;
 mod meter;
+mod python;
 mod run;
 mod story;
+mod traced_member;
 mod vectors;
 
 use std::time::Duration;

@@ -33,7 +33,7 @@ fn update_of(kind: &str, event: &Value) -> Update {
     }
 }
 
-fn event_of(event: &Value) -> Event {
+pub(super) fn event_of(event: &Value) -> Event {
     let number = |name: &str| event[name].as_u64().unwrap();
     let text = |name: &str| event[name].as_str().unwrap();
     let time = |name: &str| Duration::from_millis(number(name));
@@ -67,6 +67,7 @@ fn event_of(event: &Value) -> Event {
             done: event["done"].as_bool().unwrap(),
         },
         "handOver" => Event::HandOver,
+        "handOverUnsupported" => Event::HandOverUnsupported,
         "leave" => Event::Leave,
         kind => Event::View(update_of(kind, event)),
     }
@@ -96,7 +97,7 @@ fn json_of(action: Action) -> Value {
     }
 }
 
-fn state_of(core: &Core) -> Value {
+pub(super) fn state_of(core: &Core) -> Value {
     let serving: Vec<u32> = core.serving().keys().map(|key| key.shard).collect();
     json!({
         "serving": serving,
@@ -107,22 +108,25 @@ fn state_of(core: &Core) -> Value {
     })
 }
 
+/// Passes a step's event to the core, and returns the actions.
+pub(super) fn play(core: &mut Core, step: &Value) -> Value {
+    let now = Duration::from_millis(step["at"].as_u64().unwrap());
+    if step["event"]["type"] == "diverged" {
+        core.forget_history(now);
+    }
+    core.on(now, event_of(&step["event"]))
+        .into_iter()
+        .map(json_of)
+        .collect()
+}
+
 #[test]
 fn core_passes_the_lease_vectors() {
     let vectors: Value = serde_json::from_str(include_str!("../../../../vectors/lease.json")).unwrap();
     for case in vectors["cases"].as_array().unwrap() {
         let mut core = Core::new("a");
         for step in case["steps"].as_array().unwrap() {
-            let now = Duration::from_millis(step["at"].as_u64().unwrap());
-            if step["event"]["type"] == "diverged" {
-                core.forget_history(now);
-            }
-            let actions: Value = core
-                .on(now, event_of(&step["event"]))
-                .into_iter()
-                .map(json_of)
-                .collect();
-            assert_eq!(actions, step["actions"], "{}: {step}", case["name"]);
+            assert_eq!(play(&mut core, step), step["actions"], "{}: {step}", case["name"]);
             for (name, expected) in step["expect"].as_object().into_iter().flatten() {
                 assert_eq!(state_of(&core).get(name), Some(expected), "{}: {step}", case["name"]);
             }
