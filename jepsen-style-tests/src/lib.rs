@@ -8,6 +8,8 @@
 //! - [`trail`] compares the history with the audit trail.
 //! - [`gates`] checks that the run did enough to count.
 //!
+//! The workloads [`watches`] and [`ownership`] have their own checkers.
+//!
 //! ```text
 //! meshkit-jepsen-style-tests run --seconds 600              run and check
 //! meshkit-jepsen-style-tests check HISTORY.jsonl            check a recorded history
@@ -25,6 +27,7 @@ pub mod history;
 pub mod keys;
 pub mod nemesis;
 pub mod operators;
+pub mod ownership;
 pub mod probe;
 pub mod recency;
 pub mod record;
@@ -35,6 +38,7 @@ pub mod report;
 pub mod run;
 pub mod testbed;
 pub mod trail;
+pub mod watches;
 pub mod workload;
 
 pub use error::{Error, Result};

@@ -16,7 +16,7 @@ use meshkit_jepsen_style_tests::{
     Error, failover,
     history::History,
     nemesis::Fault,
-    operators,
+    operators, ownership,
     record::{Record, Request},
     register_clients, relay, report, run,
 };
@@ -35,6 +35,9 @@ enum Command {
     /// Hold the bytes for one node of a run. `run` starts this itself.
     #[command(hide = true)]
     Relay { node: u64, address: String },
+    /// Serve as a peer of the ownership workload. `run` starts this itself.
+    #[command(hide = true)]
+    Peer(ownership::PeerArguments),
     /// Check a recorded history again.
     Check {
         /// `history.jsonl` of a run.
@@ -218,6 +221,7 @@ fn run_command(command: Command) -> Result<bool, Error> {
     match command {
         Command::Run(arguments) => arguments.run(),
         Command::Relay { node, address } => relay::serve(node, &address).map(|()| true).map_err(Error::Relay),
+        Command::Peer(arguments) => ownership::run_peer(&arguments).map(|()| true),
         Command::Check { history } => check(&history),
         Command::Operators(arguments) => arguments.run(),
         Command::Failover {

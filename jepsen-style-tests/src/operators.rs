@@ -19,7 +19,7 @@ mod drains;
 pub mod journal;
 mod phase;
 mod principals;
-mod sse;
+pub(crate) mod sse;
 mod stage;
 mod tracker;
 pub mod trail_index;

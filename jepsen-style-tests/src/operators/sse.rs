@@ -4,9 +4,12 @@ use std::{io::BufRead as _, sync::Arc, time::Duration};
 
 use api_client::{Connect as _, Endpoint, TlsConnect};
 use bytes::{Bytes, BytesMut};
+use harness::Mesh;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::{body::Incoming, client::conn::http2, client::conn::http2::SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+
+use crate::{Error, cluster::Cluster, error::Doing as _};
 
 /// Timeout for opening a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,6 +26,25 @@ pub struct Source {
     pub endpoints: Vec<Endpoint>,
     /// The token.
     pub bearer: String,
+    /// The watch's parameters, such as `snapshot=true`. It may be empty.
+    pub query: String,
+}
+
+impl Source {
+    /// Returns the source of an unfiltered watch.
+    ///
+    /// # Errors
+    /// The mesh's CA cannot be used.
+    pub fn new(mesh: &Mesh, cluster: &Cluster, token: &str) -> crate::Result<Self> {
+        let path = mesh.info().ca.clone();
+        let ca = std::fs::read(&path).map_err(|error| Error::File { path, error })?;
+        Ok(Self {
+            tls: Arc::new(TlsConnect::new(Some(&ca), None).doing("TLS")?),
+            endpoints: cluster.nodes().iter().map(|(_, endpoint)| endpoint.clone()).collect(),
+            bearer: format!("Bearer {}", token.trim()),
+            query: String::new(),
+        })
+    }
 }
 
 /// A stream of events that is open.
@@ -39,10 +61,10 @@ pub struct Event {
 }
 
 impl Events {
-    /// Opens a watch of all records at a node. It resumes after `token`, unless that is empty.
+    /// Opens a watch of records at a node. It resumes after `token`, unless that is empty.
     ///
     /// # Errors
-    /// The connection or the request fails.
+    /// The connection fails, or the node refuses the watch. The error is then its problem document.
     pub async fn open(source: &Source, index: usize, token: &str) -> Result<Self, String> {
         let endpoint = source.endpoints.get(index % source.endpoints.len().max(1));
         let endpoint = endpoint.ok_or("no endpoint")?.clone();
@@ -54,15 +76,20 @@ impl Events {
                 .handshake(TokioIo::new(stream));
             let (mut send, connection) = handshake.await.map_err(|error| error.to_string())?;
             tokio::spawn(connection);
-            let mut request = http::Request::get(format!("https://{}/meshkit/watch", endpoint.authority()))
-                .header("authorization", &source.bearer);
+            let uri = format!("https://{}/meshkit/watch?{}", endpoint.authority(), source.query);
+            let mut request = http::Request::get(uri).header("authorization", &source.bearer);
             if !token.is_empty() {
                 request = request.header("last-event-id", token);
             }
             let request = request.body(Empty::new()).map_err(|error| error.to_string())?;
             let response = send.send_request(request).await.map_err(|error| error.to_string())?;
             if response.status() != http::StatusCode::OK {
-                return Err(response.status().to_string());
+                let problem = response
+                    .into_body()
+                    .collect()
+                    .await
+                    .map_err(|error| error.to_string())?;
+                return Err(String::from_utf8_lossy(&problem.to_bytes()).into_owned());
             }
             Ok(Self {
                 body: response.into_body(),

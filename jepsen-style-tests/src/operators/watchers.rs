@@ -9,7 +9,7 @@ use std::{
 };
 
 use api_client::{
-    Client, TlsConnect,
+    Client,
     watch::{Event, Part, Watch, WatchAudit, WatchMesh, WatchMethod},
 };
 use harness::Mesh;
@@ -77,16 +77,7 @@ impl Watchers {
     pub async fn start(mesh: &Mesh, cluster: &Cluster, watch_all: bool) -> Result<Self> {
         let observer = principals::token_file(mesh, "observer", "mesh.observe")?;
         let token = std::fs::read_to_string(&observer).map_err(|error| Error::File { path: observer, error })?;
-        let ca = &mesh.info().ca;
-        let ca = std::fs::read(ca).map_err(|error| Error::File {
-            path: ca.clone(),
-            error,
-        })?;
-        let source = Source {
-            tls: Arc::new(TlsConnect::new(Some(&ca), None).doing("TLS")?),
-            endpoints: cluster.nodes().iter().map(|(_, endpoint)| endpoint.clone()).collect(),
-            bearer: format!("Bearer {}", token.trim()),
-        };
+        let source = Source::new(mesh, cluster, &token)?;
         let (until, target) = watch::channel(u64::MAX);
         let begun = Arc::new(AtomicU64::new(0));
         let (mut readers, mut listeners) = (Vec::new(), Vec::new());

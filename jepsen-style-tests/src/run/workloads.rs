@@ -6,8 +6,9 @@ use clap::ValueEnum;
 use harness::Mesh;
 
 use crate::{
-    Result,
+    Result, ownership,
     register_clients::{self, Load},
+    watches,
     workload::{Setup, Workload},
 };
 
@@ -16,6 +17,10 @@ use crate::{
 pub enum Kind {
     /// Clients read, write and compare-and-set registers, which must be linearizable.
     Registers,
+    /// Watchers move between the nodes, and must receive every revision once, whole and in order.
+    Watches,
+    /// Rust and Python peers hold claims, and every key must have one owner.
+    Ownership,
 }
 
 impl fmt::Display for Kind {
@@ -28,20 +33,24 @@ impl Kind {
     /// Returns the reason why it cannot run on this machine, if there is one.
     pub(super) fn missing(self) -> Option<String> {
         match self {
-            Self::Registers => None,
+            Self::Registers | Self::Watches => None,
+            Self::Ownership => ownership::missing(),
         }
     }
 
     /// Returns true if it has member processes.
     pub(super) fn has_members(self) -> bool {
         match self {
-            Self::Registers => false,
+            Self::Registers | Self::Watches => false,
+            Self::Ownership => true,
         }
     }
 
-    pub(super) fn start(self, setup: &Setup, _mesh: &Mesh, load: Load) -> Result<Box<dyn Workload>> {
+    pub(super) fn start(self, setup: &Setup, mesh: &Mesh, load: Load) -> Result<Box<dyn Workload>> {
         match self {
             Self::Registers => register_clients::start(setup, load),
+            Self::Watches => watches::start(setup, mesh),
+            Self::Ownership => ownership::start(setup, mesh),
         }
     }
 }

@@ -1,0 +1,253 @@
+//! The ownership workload: peers of both SDKs hold claims, and write to a store that records every token.
+//!
+//! Two services each have three processes of both SDKs, with the default settings of the mesh and the SDKs. An
+//! operator keeps moving their shards, and a supervisor restarts them. [`check`] then looks for two owners of one key.
+
+pub mod check;
+mod fleet;
+mod mover;
+mod peer;
+pub mod store;
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use api_client::{Client, shards::shard_of};
+use harness::{Mesh, Running};
+use proto::v1::CreateNamespaceRequest;
+use tokio::{sync::watch, task::JoinHandle};
+
+use self::{
+    check::Expectations,
+    fleet::{Fleet, Launcher, PEERS, peer_name},
+    store::{Store, Write},
+};
+use crate::{
+    Error, Result,
+    error::Doing as _,
+    record::Record,
+    workload::{Fork, Members, Setup, Workload},
+};
+
+pub use peer::{PeerArguments, run_peer};
+
+/// Number of shards of each service.
+const SHARDS: u32 = 6;
+
+/// Every shard must be served this soon after each fault. A dead owner is replaced after about 16 s.
+const SERVED_WITHIN: Duration = Duration::from_secs(60);
+
+/// One peer hands over and is started again after this many faults.
+const REDEPLOY_AFTER: usize = 3;
+
+/// A peer owns a key if it has served it this recently. Requests are much shorter.
+const RECENT_US: u64 = 1_000_000;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns the reason why this machine cannot run the workload, if there is one.
+pub fn missing() -> Option<String> {
+    fleet::python().err()
+}
+
+/// Creates the services, starts their peers, and waits until each of them has served a key.
+///
+/// # Errors
+/// A namespace cannot be created, or a peer does not start.
+pub fn start(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
+    let client = setup.runtime.block_on(async { setup.cluster.client_at(0) })?;
+    let services: BTreeSet<_> = PEERS.iter().map(|(service, _)| *service).collect();
+    let mut tokens = BTreeMap::new();
+    for &service in &services {
+        tokens.insert(service, create_service(setup, mesh, &client, service)?);
+    }
+    let path = setup.out.join("ownership.jsonl");
+    let store = Store::create(&path, setup.recorder.now_us())?;
+    let fleet = Fleet::start(Launcher {
+        setup: setup.clone(),
+        tokens,
+        rust: std::env::current_exe()
+            .map_err(|error| harness::Error::new(format!("cannot find this program: {error}")))?,
+        python: fleet::python().map_err(harness::Error::new)?,
+        store: path,
+    })?;
+    let (client, clients) = watch::channel(client);
+    let mut workload = Ownership {
+        keys: services.into_iter().flat_map(keys).collect(),
+        store: RefCell::new(store),
+        fleet,
+        mover: setup.runtime.spawn(mover::move_shards(clients, setup.seed)),
+        client,
+        faults: 0,
+    };
+    for peer in 0..PEERS.len() {
+        workload.wait_owner(peer, SERVED_WITHIN)?;
+    }
+    Ok(Box::new(workload))
+}
+
+/// Creates a service's exclusive namespace. Returns the file of its token.
+fn create_service(setup: &Setup, mesh: &Mesh, client: &Client, service: &str) -> Result<PathBuf> {
+    let creating = client.create_namespace(CreateNamespaceRequest {
+        id: service.to_owned(),
+        service: service.to_owned(),
+        shards: SHARDS,
+        reason: "the ownership workload".to_owned(),
+        ..CreateNamespaceRequest::default()
+    });
+    setup.runtime.block_on(creating).doing("creating a namespace")?;
+    let path = setup.scratch.join(format!("{service}.jwt"));
+    match std::fs::write(&path, mesh.service_token(service)?) {
+        Ok(()) => Ok(path),
+        Err(error) => Err(Error::File { path, error }),
+    }
+}
+
+/// Returns one key of each shard of a service.
+fn keys(service: &str) -> impl Iterator<Item = String> {
+    (0..SHARDS).filter_map(move |shard| {
+        let mut keys = (0..u32::MAX).map(|number| format!("{service}/{shard}/{number}"));
+        keys.find(|key| shard_of(key.as_bytes(), SHARDS) == shard)
+    })
+}
+
+struct Ownership {
+    keys: Vec<String>,
+    store: RefCell<Store>,
+    fleet: Fleet,
+    mover: JoinHandle<()>,
+    /// The mover's client.
+    client: watch::Sender<Client>,
+    /// Number of faults so far.
+    faults: usize,
+}
+
+/// Returns the writes whose claims were asked for at or after a time.
+fn since(writes: &[Write], time_us: u64) -> impl Iterator<Item = &Write> {
+    // The writes are nearly in order of time, and a poll must not scan the whole run.
+    let newest = writes.iter().rev().take(1_000);
+    newest.filter(move |write| write.asked_us >= time_us)
+}
+
+impl Ownership {
+    fn now_us(&self) -> u64 {
+        self.fleet.launcher.setup.recorder.now_us()
+    }
+
+    /// Supervises all peers but `except`, until `suffices` accepts the claims since this call. Returns false after
+    /// `within`.
+    fn wait(&mut self, except: Option<usize>, within: Duration, suffices: impl Fn(&[&Write]) -> bool) -> Result<bool> {
+        let (start, start_us) = (Instant::now(), self.now_us());
+        while start.elapsed() < within {
+            self.fleet.supervise(except)?;
+            if suffices(&since(self.store.get_mut().read()?, start_us).collect::<Vec<_>>()) {
+                return Ok(true);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(false)
+    }
+
+    /// Waits until peers other than `except` have served every key. Returns false after `within`.
+    fn wait_served(&mut self, except: Option<usize>, within: Duration) -> Result<bool> {
+        let (count, name) = (self.keys.len(), except.map(peer_name));
+        self.wait(except, within, |writes| {
+            let others = writes.iter().filter(|write| Some(&write.peer) != name.as_ref());
+            others.map(|write| &write.key).collect::<BTreeSet<_>>().len() == count
+        })
+    }
+
+    fn wait_owner(&mut self, peer: usize, within: Duration) -> Result<()> {
+        let name = peer_name(peer);
+        let is_owner = self.wait(None, within, |writes| writes.iter().any(|write| write.peer == name))?;
+        in_time(is_owner, &format!("{name} to serve a key; see {name}.log"), within)
+    }
+}
+
+fn in_time(has_happened: bool, what: &str, within: Duration) -> Result<()> {
+    has_happened.then_some(()).ok_or_else(|| Error::timeout(what, within))
+}
+
+impl Drop for Ownership {
+    fn drop(&mut self) {
+        self.mover.abort();
+    }
+}
+
+impl Workload for Ownership {
+    fn wait_progress(&mut self, within: Duration) -> Result<()> {
+        let within = within.min(SERVED_WITHIN);
+        in_time(self.wait_served(None, within)?, "every key to be served", within)?;
+        self.faults += 1;
+        if self.faults.is_multiple_of(REDEPLOY_AFTER) {
+            let peer = self.faults / REDEPLOY_AFTER % PEERS.len();
+            self.fleet.redeploy(peer)?;
+            self.wait_owner(peer, within)?;
+        }
+        Ok(())
+    }
+
+    fn members(&mut self) -> Option<&mut dyn Members> {
+        Some(self)
+    }
+
+    fn after_fork(&mut self, fork: &Fork) -> Result<()> {
+        let setup = &mut self.fleet.launcher.setup;
+        setup.cluster = fork.cluster.clone();
+        let client = setup.runtime.block_on(async { fork.cluster.client_at(0) })?;
+        self.client.send_replace(client);
+        Ok(())
+    }
+
+    fn finish(mut self: Box<Self>, record: &mut Record) -> Result<()> {
+        self.mover.abort();
+        let healed_us = self.now_us();
+        // The check reports the keys that stay unserved.
+        let waited = self.wait_served(None, SERVED_WITHIN);
+        let expected = Expectations {
+            keys: &self.keys,
+            peers: &(0..PEERS.len()).map(peer_name).collect::<Vec<_>>(),
+            healed_us,
+            ended_us: self.now_us(),
+        };
+        check::check(self.store.borrow_mut().read()?, &expected, record);
+        let exits = self.fleet.exits;
+        if exits > 0 {
+            record.checked.push(format!(
+                "ownership: {exits} peers exited by themselves, and were restarted"
+            ));
+        }
+        waited.map(drop)
+    }
+}
+
+impl Members for Ownership {
+    fn owners(&self) -> Vec<usize> {
+        let mut store = self.store.borrow_mut();
+        // The next wait reports an unreadable store.
+        let writes = store.read().unwrap_or_default();
+        let recent: BTreeSet<_> = since(writes, self.now_us().saturating_sub(RECENT_US))
+            .map(|write| &write.peer)
+            .collect();
+        (0..PEERS.len())
+            .filter(|peer| recent.contains(&peer_name(*peer)))
+            .collect()
+    }
+
+    fn process(&mut self, member: usize) -> &mut Running {
+        self.fleet.process(member)
+    }
+
+    fn restart(&mut self, member: usize) -> Result<()> {
+        self.fleet.restart(member)
+    }
+
+    fn wait_replaced(&mut self, member: usize, within: Duration) -> Result<()> {
+        let what = format!("other peers to serve the keys of {}", peer_name(member));
+        in_time(self.wait_served(Some(member), within)?, &what, within)
+    }
+}

@@ -1,0 +1,39 @@
+//! An operator that keeps moving shards, so that faults strike during hand-overs.
+
+use std::time::Duration;
+
+use api_client::{CallOptions, Client, methods::MoveShard};
+use proto::v1::MoveShardRequest;
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use tokio::sync::watch;
+
+use super::{
+    SHARDS,
+    fleet::{PEERS, peer_name},
+};
+
+/// The pause between two requests.
+const PAUSE: Duration = Duration::from_millis(400);
+
+/// Asks again and again for a random shard to move to a random peer of its service.
+pub(super) async fn move_shards(client: watch::Receiver<Client>, seed: u64) {
+    let mut rng = StdRng::seed_from_u64(seed);
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let to = rng.random_range(0..PEERS.len());
+        let request = MoveShardRequest {
+            namespace: PEERS[to].0.to_owned(),
+            shard: rng.random_range(0..SHARDS),
+            to: peer_name(to),
+            reason: "the ownership workload".to_owned(),
+            ..MoveShardRequest::default()
+        };
+        let options = CallOptions {
+            timeout: Some(Duration::from_secs(3)),
+            ..CallOptions::default()
+        };
+        let client = client.borrow().clone();
+        // Many are refused, as if the peer already owns the shard. A run without any move does not count.
+        drop(client.call::<MoveShard>(request, options).await);
+    }
+}

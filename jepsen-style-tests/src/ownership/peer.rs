@@ -1,0 +1,83 @@
+//! The Rust peer of the ownership workload. `ownership_peer.py` does the same with the Python SDK.
+
+use std::{convert::Infallible, fs::File, io::Write as _, path::PathBuf, time::Duration};
+
+use api_client::{Peer, peer::Member};
+use futures::future::try_join_all;
+
+use super::store::{Write, machine_time_us};
+use crate::{Error, Result, error::Doing as _};
+
+/// The pause after a refused claim.
+const RETRY_PAUSE: Duration = Duration::from_millis(40);
+
+/// The longest request, in milliseconds. Most outlast a hand-over that does not wait for them.
+const REQUEST_MS_MAX: u64 = 400;
+
+/// Arguments of the peer. It reads its context and its name from the environment.
+#[derive(Debug, clap::Args)]
+pub struct PeerArguments {
+    /// The service to join.
+    service: String,
+    /// The store's file.
+    store: PathBuf,
+    /// The keys to serve whenever this peer owns them.
+    keys: Vec<String>,
+}
+
+/// Joins with the SDK's defaults, and serves one request after another for each key that it owns. Hands its shards over
+/// once standard input ends.
+///
+/// # Errors
+/// The peer cannot join, has failed, or cannot write to the store.
+pub fn run_peer(arguments: &PeerArguments) -> Result<()> {
+    tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(std::io::stderr)
+        .init();
+    let (end_input, input_ended) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || end_input.send(std::io::copy(&mut std::io::stdin(), &mut std::io::sink())));
+    let failed = |error| Error::File {
+        path: arguments.store.clone(),
+        error,
+    };
+    let store = File::options().append(true).open(&arguments.store).map_err(failed)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(Error::Runtime)?.block_on(async {
+        // No router calls this endpoint.
+        let member = Peer::join(&arguments.service, "127.0.0.1:1").await.doing("joining")?;
+        let requests = try_join_all(arguments.keys.iter().map(|key| serve(&member, key, &store)));
+        let stop = async {
+            drop(input_ended.await);
+            member.stop().await
+        };
+        tokio::select! {
+            served = requests => served.map(drop).map_err(failed),
+            ended = member.wait() => ended.doing("serving"),
+            stopped = stop => stopped.doing("handing over"),
+        }
+    })
+}
+
+async fn serve(member: &Member, key: &str, mut store: &File) -> std::io::Result<Infallible> {
+    loop {
+        let asked_us = machine_time_us();
+        let Some(claim) = member.hold(key) else {
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        let granted_us = machine_time_us();
+        tokio::time::sleep(Duration::from_millis(rand::random_range(0..REQUEST_MS_MAX))).await;
+        let mut line = serde_json::to_vec(&Write {
+            peer: member.id().to_owned(),
+            process: std::process::id(),
+            key: key.to_owned(),
+            token: (claim.token.mesh_epoch, claim.token.shard_epoch),
+            asked_us,
+            granted_us,
+            written_us: machine_time_us(),
+        })?;
+        line.push(b'\n');
+        store.write_all(&line)?;
+    }
+}
