@@ -91,12 +91,16 @@ impl Instruments {
 
 pub(crate) struct Machine {
     pub host: Host,
+    /// The cluster of its node. Until a restore, that is the name of the host's region.
+    pub cluster: &'static str,
+    /// The id of its node. Until a recovery, that is the host's number.
+    pub node: u64,
     pub clock: Arc<DriftingClock>,
     pub process: Option<Process>,
     pub instruments: Arc<Mutex<Instruments>>,
     pub witness_file: Arc<WitnessFile>,
-    log: Disk,
-    state: Disk,
+    pub log: Disk,
+    pub state: Disk,
     incarnation: Incarnation,
     rng: StdRng,
 }
@@ -106,8 +110,14 @@ impl Machine {
         let log = Disk::new(Store::Log);
         log.inject(Fault::Slow, u64::MAX);
         log.set_delay(SYNC);
+        let (cluster, node) = match host {
+            Host::Node(region, node) => (region.name(), node),
+            _ => ("", 0),
+        };
         Self {
             host,
+            cluster,
+            node,
             clock,
             process: None,
             instruments: Arc::default(),
@@ -139,20 +149,14 @@ impl Machine {
         self.incarnation.life += 1;
         let instruments = Arc::clone(&self.instruments);
         let program = match self.host {
-            Host::Node(region, id) => {
-                let env = self.environment(network, region, id)?;
-                run_node(
-                    config(layout, region, id, tuning),
-                    env,
-                    tuning,
-                    Arc::clone(&instruments),
-                )
-                .boxed()
+            Host::Node(..) => {
+                let env = self.environment(network)?;
+                run_node(self.config(layout, tuning), env, tuning, Arc::clone(&instruments)).boxed()
             }
             Host::Witness => {
                 let env = node::running::witness::Env {
                     mesh: MeshId::new(MESH)?,
-                    listen: network.listen(self.host, self.host.api(), Transport::H2),
+                    listen: network.listen(self.host, self.host.uri(), self.host.api(), Transport::H2),
                     clock: self.clock.clone(),
                     store: self.witness_file.clone(),
                     attestation: Default::default(),
@@ -183,26 +187,52 @@ impl Machine {
         losses.iter().map(|lost| lost.logged + lost.unlogged).sum()
     }
 
-    fn environment(&mut self, network: &Network, region: Region, id: u64) -> Result<Env> {
-        let host = self.host;
+    /// Returns its node's configuration, with production's timeouts.
+    pub fn config(&self, layout: Layout, tuning: Tuning) -> Config {
+        let mut config = Config::default();
+        config.node.id = self.node;
+        config.mesh.id = MESH.to_owned();
+        config.mesh.cluster = self.cluster.to_owned();
+        let member = |(id, host): (u64, Host)| Member {
+            id,
+            raft: host.raft(),
+            api: host.api(),
+        };
+        let hosts = self.host.region().into_iter().flat_map(|region| layout.nodes(region));
+        config.mesh.members = Tables((1..).zip(hosts).map(member).collect());
+        (config.raft.advertise, config.api.advertise) = (Some(self.host.raft()), Some(self.host.api()));
+        if tuning.has_short_logs {
+            config.raft.snapshot_entries = 50;
+            config.raft.log_entries_kept = 10;
+            config.raft.log_purge_entries_min = 5;
+        }
+        if self.host.region() != Some(Region::East) {
+            config.replication.follow = Texts(layout.nodes(Region::East).into_iter().map(Host::api).collect());
+        }
+        config
+    }
+
+    fn environment(&mut self, network: &Network) -> Result<Env> {
+        let (host, id) = (self.host, self.node);
+        let uri = format!("spiffe://{MESH}/cluster/{}/node/{id}", self.cluster);
         let keys = Arc::new(SimKeys {
-            cluster: region.name(),
+            cluster: self.cluster,
             node: NodeId(id),
         });
         Ok(Env {
             log: self.log.open(),
             state: self.state.open(),
-            api: network.listen(host, host.api(), Transport::H2),
+            api: network.listen(host, uri.clone(), host.api(), Transport::H2),
             quic: None,
-            raft: network.listen(host, host.raft(), Transport::Raft),
-            dial: network.dialer(host, host.uri()),
+            raft: network.listen(host, uri.clone(), host.raft(), Transport::Raft),
+            dial: network.dialer(host, uri),
             clock: self.clock.clone(),
             rng: Box::new(StdRng::from_rng(&mut self.rng)),
             threads: Threads::Inline,
             scorers: Scorers::default(),
             signer: keys.clone(),
             keys,
-            auth: Arc::new(authenticator(region.name())?),
+            auth: Arc::new(authenticator(self.cluster)?),
             alarms: Arc::new(Vec::new),
             certificate_expiry: Arc::new(|| None),
             disk: Arc::new(Space::default()),
@@ -230,31 +260,6 @@ async fn run_node(config: Config, env: Env, tuning: Tuning, instruments: Arc<Mut
     instruments.lock().handle = Some(node.handle().clone());
     tamper(node.handle(), move |entry| instruments.lock().before_apply(entry));
     node.handle().fatal().await.to_string()
-}
-
-/// Returns a node's configuration, with production's timeouts.
-fn config(layout: Layout, region: Region, id: u64, tuning: Tuning) -> Config {
-    let mut config = Config::default();
-    config.node.id = id;
-    config.mesh.id = MESH.to_owned();
-    config.mesh.cluster = region.to_string();
-    let member = |(id, host): (u64, Host)| Member {
-        id,
-        raft: host.raft(),
-        api: host.api(),
-    };
-    config.mesh.members = Tables((1..).zip(layout.nodes(region)).map(member).collect());
-    let own = Host::Node(region, id);
-    (config.raft.advertise, config.api.advertise) = (Some(own.raft()), Some(own.api()));
-    if tuning.has_short_logs {
-        config.raft.snapshot_entries = 50;
-        config.raft.log_entries_kept = 10;
-        config.raft.log_purge_entries_min = 5;
-    }
-    if region != Region::East {
-        config.replication.follow = Texts(layout.nodes(Region::East).into_iter().map(Host::api).collect());
-    }
-    config
 }
 
 /// The witness's state file. A power loss during a save leaves the old content.

@@ -48,6 +48,7 @@ struct NetworkState {
 #[derive(Clone)]
 struct Binding {
     host: Host,
+    uri: String,
     transport: Transport,
     backlog: mpsc::Sender<(BoxStream, ConnInfo)>,
 }
@@ -127,10 +128,12 @@ impl Network {
         self.0.lock().unpowered.remove(&host);
     }
 
-    pub fn listen(&self, host: Host, address: String, transport: Transport) -> Box<dyn Listen> {
+    /// Returns a listener that presents this SPIFFE id.
+    pub fn listen(&self, host: Host, uri: String, address: String, transport: Transport) -> Box<dyn Listen> {
         let (backlog, connections) = mpsc::channel(BACKLOG);
         let binding = Binding {
             host,
+            uri,
             transport,
             backlog,
         };
@@ -181,7 +184,12 @@ impl Dialer {
         while !links.iter().all(|link| self.network.0.lock().try_send(*link)) {
             sleep(SYN_RETRY).await;
         }
-        let Binding { transport, backlog, .. } = self.network.binding(address)?;
+        let Binding {
+            uri,
+            transport,
+            backlog,
+            ..
+        } = self.network.binding(address)?;
         let info = |host, uri: &str| ConnInfo {
             peer: socket_address(host),
             identity: Some(PeerIdentity::without_certificate(uri)),
@@ -194,7 +202,7 @@ impl Dialer {
         backlog
             .try_send((Box::new(far), info(self.from, &self.uri)))
             .map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok((near, info(to, &to.uri())))
+        Ok((near, info(to, &uri)))
     }
 }
 

@@ -124,7 +124,7 @@ impl<W: Workload> World<W> {
     }
 }
 
-fn promote_request(to: Region, promotion: Promotion) -> v1::PromoteClusterRequest {
+pub(crate) fn promote_request(to: Region, promotion: Promotion) -> v1::PromoteClusterRequest {
     v1::PromoteClusterRequest {
         id: to.to_string(),
         confirm: to.to_string(),
