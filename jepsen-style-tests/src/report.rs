@@ -50,12 +50,14 @@ fn page(record: &Record) -> String {
         include_str!("report/style.css")
     );
     html += &format!(
-        "<div class=\"verdict {}\"><b>{verdict}</b>{} and {} in {}",
+        "<div class=\"verdict {}\"><b>{verdict}</b>{} in {}",
         if record.passed() { "good" } else { "bad" },
         counted(record.requests.len(), "request"),
-        counted(record.faults.len(), "fault"),
         duration(frame.length_us)
     );
+    if !record.faults.is_empty() {
+        html += &format!(", under {}", counted(record.faults.len(), "fault"));
+    }
     if !record.skipped.is_empty() {
         html += &format!("; {} of the nemeses could not run", record.skipped.len());
     }
@@ -73,7 +75,7 @@ fn page(record: &Record) -> String {
         list(record.error.as_slice())
     });
     section("Violations", !record.violations.is_empty(), &|| {
-        violations::draw(&record.violations)
+        violations::draw(&record.violations, &record.faults)
     });
     section("Unmet requirements", !record.missing.is_empty(), &|| {
         list(&record.missing)
@@ -81,7 +83,8 @@ fn page(record: &Record) -> String {
     section("Nemeses that could not run", !record.skipped.is_empty(), &|| {
         skipped(record)
     });
-    section("Timeline", true, &|| timelines(record, &frame));
+    let has_spans = record.faults.len() + record.leaders.len() + record.owners.len() > 0;
+    section("Timeline", has_spans, &|| timelines(record, &frame));
     section("Availability and latency", !record.requests.is_empty(), &|| {
         plots::draw(&frame, &record.requests)
     });
@@ -124,26 +127,29 @@ fn skipped(record: &Record) -> String {
     table(["nemesis", "reason", "effect"], rows, ITEMS_MAX)
 }
 
+/// Returns the timelines that have spans, under their legend.
 fn timelines(record: &Record, frame: &Frame) -> String {
-    let mut html = "<p class=\"note\">Times are minutes and seconds. Point at a bar for its details.\
-                    <span class=\"key\"><i class=\"during-fault\"></i>a fault is active</span>"
-        .to_owned();
-    if !record.violations.is_empty() {
-        html += "<span class=\"key\"><i class=\"at-violation\"></i>a violation</span>";
-    }
-    html += "<span class=\"key\"><i class=\"merged\"></i>several short spans</span></p>\n";
-    let mut part = |name: &str, spans: &[Span], colour_key: fn(&Span) -> &str| {
-        html += &format!("<h3>{name}</h3>\n");
-        if spans.is_empty() {
-            html += "<p class=\"note\">None were recorded.</p>\n";
-        } else {
-            html += &timeline::draw(frame, name, spans, colour_key);
+    let mut charts = String::new();
+    let mut part = |name: &str, note: &str, spans: &[Span], colour_key: fn(&Span) -> &str| {
+        if !spans.is_empty() {
+            charts += &format!("<h3>{name}<span class=\"key\">{note}</span></h3>\n");
+            charts += &timeline::draw(frame, name, spans, colour_key);
         }
     };
-    part("Faults", &record.faults, |span| &span.lane);
-    part("Leaders", &record.leaders, |span| &span.lane);
-    part("Owners", &record.owners, |span| &span.label);
-    html
+    part("Faults", "from injection to healing", &record.faults, |span| &span.lane);
+    let note = "as each node reports it; a deposed leader may not know of its successor yet";
+    part("Leaders", note, &record.leaders, |span| &span.lane);
+    part("Owners", "coloured by member", &record.owners, |span| &span.label);
+    let keys = [
+        ("during-fault", "a fault is active", !record.faults.is_empty()),
+        ("at-violation", "a violation", !record.violations.is_empty()),
+        ("merged", "several short spans", charts.contains("class=\"merged\"")),
+    ];
+    let mut legend = "Times are minutes and seconds. Point at a bar for its details.".to_owned();
+    for (class, meaning, _) in keys.into_iter().filter(|(.., is_used)| *is_used) {
+        legend += &format!("<span class=\"key\"><i class=\"{class}\"></i>{meaning}</span>");
+    }
+    format!("<p class=\"note\">{legend}</p>\n{charts}")
 }
 
 fn faults(record: &Record, frame: &Frame) -> String {

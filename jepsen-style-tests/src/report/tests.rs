@@ -70,8 +70,18 @@ fn verdict_names_the_gravest_reason() {
     assert!(page(&record).contains("bad\"><b>Failed: 1 unmet requirement</b>"));
     record.missing.clear();
     assert!(
-        page(&record).contains("good\"><b>Passed</b>1 request and 1 fault in 9.0 s; 1 of the nemeses could not run")
+        page(&record).contains("good\"><b>Passed</b>1 request in 9.0 s, under 1 fault; 1 of the nemeses could not run")
     );
+}
+
+#[test]
+fn violation_names_the_last_fault_before_its_end() {
+    let fault = |name, at| span(name, at * SECOND, (at + 1) * SECOND, "node 1");
+    let html = page(&Record {
+        faults: vec![fault("pause", 1), fault("kill", 5), fault("partition", 10)],
+        ..record_with("x")
+    });
+    assert!(html.contains("The last fault was kill (node 1), from 0:05.000 to 0:06.000."));
 }
 
 #[test]

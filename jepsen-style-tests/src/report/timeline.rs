@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
-    chart::{Frame, LEFT},
+    chart::{Frame, LEFT, WIDTH},
     markup::{clipped, clock, omitted},
 };
 use crate::record::Span;
@@ -43,7 +43,7 @@ pub(super) fn draw(frame: &Frame, name: &str, spans: &[Span], colour_key: fn(&Sp
     let (mut svg, mut y) = (String::new(), 0.0);
     for ((.., lane), rows) in &lanes {
         svg += &format!(
-            "<text class=\"lane\" x=\"{}\" y=\"{}\">{}</text>\n",
+            "<path class=\"grid\" d=\"M{LEFT} {y}h{WIDTH}\"/><text class=\"lane\" x=\"{}\" y=\"{}\">{}</text>\n",
             LEFT - 8.0,
             y + 14.0,
             clipped(lane, 24)
@@ -54,7 +54,8 @@ pub(super) fn draw(frame: &Frame, name: &str, spans: &[Span], colour_key: fn(&Sp
                 let limit = frame.x(first.from_us) + MERGE_WIDTH;
                 let is_merged = |span: &&&Span| frame.x(span.until_us) < limit;
                 let (group, later) = rest.split_at(rest.iter().take_while(is_merged).count().max(1));
-                svg += &bar(frame, group, colours[colour_key(first)], y);
+                let next_x = later.first().map_or(LEFT + WIDTH, |next| frame.x(next.from_us));
+                svg += &bar(frame, group, colours[colour_key(first)], y, next_x);
                 rest = later;
             }
             y += ROW_HEIGHT;
@@ -84,8 +85,8 @@ fn stack(mut spans: Vec<&Span>) -> Vec<Vec<&Span>> {
     rows
 }
 
-/// Returns the bar of one span, or of several short ones.
-fn bar(frame: &Frame, group: &[&Span], colour: usize, y: f64) -> String {
+/// Returns the bar of one span, or of several short ones. A label that does not fit follows it, up to `next_x`.
+fn bar(frame: &Frame, group: &[&Span], colour: usize, y: f64, next_x: f64) -> String {
     let (first, last) = (group[0], group[group.len() - 1]);
     let until_us = last.until_us.min(frame.length_us);
     let x = frame.x(first.from_us);
@@ -101,13 +102,17 @@ fn bar(frame: &Frame, group: &[&Span], colour: usize, y: f64) -> String {
         "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{}\" width=\"{width:.1}\" height=\"16\"><title>{times}: {title}</title></rect>",
         y + 2.0
     );
-    let room = ((width - 4.0) / CHAR_WIDTH) as usize;
-    let label = if full.chars().count() <= room {
-        full
-    } else {
-        &first.label
+    let room = |width: f64| ((width - 4.0) / CHAR_WIDTH) as usize;
+    let (inside, after) = (room(width), room(next_x - x - width - 8.0));
+    let length = first.label.chars().count();
+    let label = match group.len() {
+        2.. => None,
+        _ if full.chars().count() <= inside => Some((x, full, inside)),
+        _ if length <= inside => Some((x, &first.label, inside)),
+        _ if length <= after => Some((x + width, &first.label, after)),
+        _ => (inside >= 10).then_some((x, &first.label, inside)),
     };
-    if label.chars().count() <= room || room >= 10 {
+    if let Some((x, label, room)) = label {
         svg += &format!(
             "<text x=\"{:.1}\" y=\"{}\">{}</text>",
             x + 3.0,

@@ -11,7 +11,7 @@ const SHOWN_MAX: usize = 3;
 const STEPS_MAX: usize = 200;
 
 /// Returns the violations by guarantee. Those with the shortest histories come first.
-pub(super) fn draw(violations: &[Violation]) -> String {
+pub(super) fn draw(violations: &[Violation], faults: &[Span]) -> String {
     let mut guarantees: BTreeMap<&str, Vec<&Violation>> = BTreeMap::new();
     for violation in violations {
         guarantees.entry(&violation.guarantee).or_default().push(violation);
@@ -26,14 +26,32 @@ pub(super) fn draw(violations: &[Violation]) -> String {
         );
         for violation in violations.iter().take(SHOWN_MAX) {
             html += &format!(
-                "<div class=\"violation\"><p>{}</p>\n{}</div>\n",
+                "<div class=\"violation\"><p>{}</p>\n{}{}</div>\n",
                 text(&violation.problem),
-                history(&violation.history)
+                history(&violation.history),
+                last_fault(&violation.history, faults)
             );
         }
         html += &omitted(violations.len(), SHOWN_MAX, "violations");
     }
     html
+}
+
+/// Returns a note on the last fault that began before the history ended.
+fn last_fault(steps: &[Span], faults: &[Span]) -> String {
+    let end_us = steps.iter().map(|step| step.until_us).max();
+    let earlier = faults.iter().filter(|fault| Some(fault.from_us) <= end_us);
+    earlier
+        .max_by_key(|fault| fault.from_us)
+        .map_or_else(String::new, |fault| {
+            format!(
+                "<p class=\"note\">The last fault was {} ({}), from {} to {}.</p>\n",
+                clipped(&fault.lane, 80),
+                clipped(&fault.label, 200),
+                clock(fault.from_us, 3),
+                clock(fault.until_us, 3)
+            )
+        })
 }
 
 /// Returns a table of steps. Its bars show the order of all starts and ends, and are not to scale.
