@@ -1,4 +1,7 @@
-//! Connections between simulated nodes: plain streams with a stated identity, over links that can be cut and slowed down.
+//! Connections between simulated nodes: plain streams with a stated identity, over links that can be cut, slowed down
+//! and impaired.
+
+pub mod impairment;
 
 use std::{
     collections::BTreeMap,
@@ -22,6 +25,8 @@ use tokio::{
     time::{Sleep, sleep},
 };
 use turmoil::net::{TcpListener, TcpStream};
+
+use self::impairment::Impairments;
 
 /// The mesh that is simulated.
 pub const MESH: &str = "sim";
@@ -84,11 +89,22 @@ pub fn client_uri(client: &str) -> String {
 /// A directed link from one node to another.
 pub type Direction = (NodeId, NodeId);
 
-/// The state of the links between nodes: cut, or throttled for large messages.
+/// The sender or receiver on an impaired link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Party {
+    /// A node.
+    Node(NodeId),
+    /// All clients and peers that use the SDK. Only their requests are impaired.
+    Clients,
+}
+
+/// The state of the links between nodes: cut, impaired, or throttled for large messages.
 ///
 /// Turmoil drops traffic on a cut link. This type counts it, to prove that the cut had an effect.
 #[derive(Debug, Default)]
 pub struct Links {
+    /// Held messages, packet loss and resets.
+    pub impairments: Impairments<Party>,
     cut: Mutex<BTreeMap<Direction, u64>>,
     /// The bandwidth limit for large messages on each connection to a node, in bytes per second.
     bandwidth: Mutex<BTreeMap<NodeId, u64>>,
@@ -109,7 +125,10 @@ impl Links {
     #[must_use]
     pub fn connected(&self, a: NodeId, b: NodeId) -> bool {
         let cut = self.cut.lock();
-        !cut.contains_key(&(a, b)) && !cut.contains_key(&(b, a))
+        let works = |from, to| {
+            !cut.contains_key(&(from, to)) && self.impairments.is_healthy((Party::Node(from), Party::Node(to)))
+        };
+        works(a, b) && works(b, a)
     }
 
     /// Returns the number of writes and dials lost so far on the links that are currently cut.
@@ -190,7 +209,11 @@ impl Listen for SimListen {
             let info = info(peer, &name, self.transport);
             let stream: BoxStream = match node_of(&name) {
                 Some(remote) => self.links.wrap(stream, self.node, remote),
-                None => Box::new(stream),
+                None => Box::new(
+                    self.links
+                        .impairments
+                        .wrap((Party::Clients, Party::Node(self.node)), stream),
+                ),
             };
             Ok((stream, info))
         }
@@ -234,13 +257,14 @@ fn info(peer: SocketAddr, name: &str, transport: Transport) -> ConnInfo {
 
 impl Links {
     fn wrap(self: &Arc<Self>, stream: TcpStream, from: NodeId, to: NodeId) -> BoxStream {
-        Box::new(Link {
+        let link = Link {
             stream,
             links: self.clone(),
             from,
             to,
             busy: None,
-        })
+        };
+        Box::new(self.impairments.wrap((Party::Node(to), Party::Node(from)), link))
     }
 }
 
