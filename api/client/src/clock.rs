@@ -31,9 +31,27 @@ impl Add<Duration> for LeaseInstant {
     }
 }
 
+#[cfg(any(test, feature = "simulation"))]
+thread_local! {
+    static SIMULATED: std::cell::Cell<Duration> = const { std::cell::Cell::new(Duration::ZERO) };
+}
+
+/// Sets the total time of the simulated suspends of the process that this thread runs next.
+#[cfg(feature = "simulation")]
+pub fn set_suspended(total: Duration) {
+    SIMULATED.set(total);
+}
+
+fn suspended() -> Duration {
+    let total = machine_suspended();
+    #[cfg(any(test, feature = "simulation"))]
+    let total = total + SIMULATED.get();
+    total
+}
+
 /// Returns the time for which the machine was suspended since the first call.
 #[cfg(target_os = "linux")]
-fn suspended() -> Duration {
+fn machine_suspended() -> Duration {
     use rustix::time::{ClockId, clock_gettime};
 
     static GAP: std::sync::LazyLock<boot::Gap> = std::sync::LazyLock::new(|| boot::Gap::new(read));
@@ -43,14 +61,11 @@ fn suspended() -> Duration {
         time.tv_sec * 1_000_000_000 + time.tv_nsec
     }
 
-    let growth = GAP.growth(read);
-    #[cfg(test)]
-    let growth = growth + tests::SUSPENDED.get();
-    growth
+    GAP.growth(read)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn suspended() -> Duration {
+fn machine_suspended() -> Duration {
     Duration::ZERO
 }
 
@@ -99,13 +114,9 @@ pub(crate) mod tests {
 
     use super::*;
 
-    thread_local! {
-        pub(super) static SUSPENDED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    }
-
     /// Simulates a suspend for this thread: no timer advances.
     pub(crate) fn suspend(time: Duration) {
-        SUSPENDED.set(SUSPENDED.get() + time);
+        SIMULATED.set(SIMULATED.get() + time);
     }
 
     #[test]

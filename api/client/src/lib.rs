@@ -64,6 +64,8 @@ mod tls;
 pub mod watch;
 
 pub use client::{Builder, CallOptions, Client, Stream};
+#[cfg(feature = "simulation")]
+pub use clock::set_suspended;
 pub use code::exit_code;
 pub use connect::{BoxStream, ByteStream, Connect, ConnectError, QuicError, Stage};
 pub use consistency::Consistency;

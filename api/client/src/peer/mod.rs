@@ -42,6 +42,8 @@ use self::callbacks::{Callbacks, Inline};
 use crate::{Client, Error, shards::Token};
 
 pub use event::{Condition, Owner, ShardKey, Why};
+#[cfg(feature = "simulation")]
+pub use member::Simulator;
 pub use member::{Join, Member};
 pub use serving::{Claim, Hold, Serving};
 pub use wire::{ClientWire, Wire};

@@ -28,7 +28,7 @@ const CALLS_MAX: usize = 64;
 const THREADS_MAX: usize = 2 * CALLS_MAX;
 
 /// Runs a function that may block.
-pub(in crate::peer) type Spawn = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
+type Spawn = Arc<dyn Fn(Box<dyn FnOnce() + Send>) -> io::Result<()> + Send + Sync>;
 
 /// Uses a detached thread: a hung call in Tokio's blocking pool would keep the process from exiting.
 pub(super) fn spawn_thread(call: Box<dyn FnOnce() + Send>) -> io::Result<()> {
@@ -290,7 +290,7 @@ mod tests {
     fn isolated_duty() -> (Arc<GatedDuty>, IsolatedDuty) {
         let duty = Arc::new(GatedDuty::default());
         let failure = watch::Sender::new(None);
-        let isolated = IsolatedDuty::new(duty.clone(), Duration::from_secs(60), spawn_thread, failure);
+        let isolated = IsolatedDuty::new(duty.clone(), Duration::from_secs(60), Arc::new(spawn_thread), failure);
         (duty, isolated)
     }
 

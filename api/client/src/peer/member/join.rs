@@ -1,6 +1,6 @@
 //! The options of a join.
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
+use std::{future::IntoFuture, io, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use proto::v1::JoinPeerRequest;
@@ -8,7 +8,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{
     Member,
-    isolated::{IsolatedDuty, Spawn, spawn_thread},
+    isolated::{IsolatedDuty, spawn_thread},
     registrar::Registrar,
     supervisor::Supervisor,
     task_lost,
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// A join that has not begun yet. Await it to get the [`Member`].
 #[must_use = "a join does nothing until it is awaited"]
 pub struct Join {
-    request: JoinPeerRequest,
+    pub(super) request: JoinPeerRequest,
     client: Option<Client>,
     duty: Option<Arc<dyn Duty>>,
     report: Arc<dyn Fn() -> Report + Send + Sync>,
@@ -127,7 +127,7 @@ impl Join {
         mut self,
         registrar: Arc<dyn Registrar>,
         environment: &Environment,
-        spawn: Spawn,
+        spawn: impl Fn(Box<dyn FnOnce() + Send>) -> io::Result<()> + Send + Sync + 'static,
     ) -> Result<Member> {
         if self.timeout.is_zero() || self.callback_timeout.is_zero() {
             return Err(Error::invalid("cannot join: a timeout is 0", "give one such as 30s"));
@@ -141,7 +141,7 @@ impl Join {
         let (report_outcome, outcome) = watch::channel(None);
         let (report_join, joined) = oneshot::channel();
         let failure = watch::Sender::new(None);
-        let isolate = |duty| IsolatedDuty::new(duty, self.callback_timeout, spawn, failure.clone());
+        let isolate = |duty| IsolatedDuty::new(duty, self.callback_timeout, Arc::new(spawn), failure.clone());
         let supervisor = Supervisor {
             registrar,
             request: self.request,

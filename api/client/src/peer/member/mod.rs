@@ -3,6 +3,8 @@
 mod isolated;
 mod join;
 pub(super) mod registrar;
+#[cfg(feature = "simulation")]
+mod simulated;
 mod supervisor;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -13,6 +15,8 @@ use super::{Claim, Hold, Serving, ShardKey};
 use crate::{Error, Result, shards::Token};
 
 pub use join::Join;
+#[cfg(feature = "simulation")]
+pub use simulated::Simulator;
 
 /// A process that has joined a service; see [`Peer::join`](super::Peer::join). Cheap to clone.
 ///

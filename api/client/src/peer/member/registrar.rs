@@ -25,6 +25,11 @@ pub(in crate::peer) struct Admission {
 /// Joins peers with the shared credential of their service.
 pub(in crate::peer) trait Registrar: Send + Sync {
     fn join(&self, request: JoinPeerRequest, within: Duration) -> BoxFuture<'_, Result<Admission>>;
+
+    /// Returns a random pause before the next join, of at least half of `pause`.
+    fn jitter(&self, pause: Duration) -> Duration {
+        rand::random_range(pause / 2..=pause)
+    }
 }
 
 impl Registrar for Client {

@@ -85,7 +85,7 @@ impl Supervisor {
                 let hint = "end the process; its shards move once its lease has expired";
                 return Err(Error::local("internal", tonic::Code::Internal, detail, hint));
             }
-            if self.sleep_or_stop(jitter(BACKOFF_MAX)).await {
+            if self.sleep_or_stop(self.registrar.jitter(BACKOFF_MAX)).await {
                 break;
             }
             if self.pending_join.is_some() && Instant::now() >= deadline {
@@ -124,7 +124,7 @@ impl Supervisor {
                 Some(_) | None => error,
             };
             let retry_after = Duration::from_millis(error.problem().retry_after_ms.into());
-            let pause = jitter(backoff).max(retry_after.min(self.timeout));
+            let pause = self.registrar.jitter(backoff).max(retry_after.min(self.timeout));
             let pause = deadline.map_or(pause, |deadline| pause.min(deadline - Instant::now()));
             if self.sleep_or_stop(pause).await {
                 return Ok(None);
@@ -210,8 +210,4 @@ fn is_transient(error: &Error) -> bool {
             error.code(),
             "unavailable" | "deadline_exceeded" | "rate_limited" | "name_in_use"
         )
-}
-
-fn jitter(pause: Duration) -> Duration {
-    rand::random_range(pause / 2..=pause)
 }
