@@ -13,7 +13,7 @@
 //! depend on earlier ones.
 //!
 //! Start reading at [`run`], then [`invariants`]. [`run::rebalance`] is a second scenario, for the rebalancer.
-//! [`regions`] simulates several clusters and their failovers.
+//! [`regions`] simulates several clusters and their failovers, and [`services`] joined peers and routers.
 //!
 //! The simulated data-plane peers come from the crate [`fleet`].
 //!
@@ -39,6 +39,7 @@ pub mod run;
 pub mod schedule;
 pub mod sdk;
 pub mod seeds;
+pub mod services;
 pub mod session;
 mod signer;
 pub mod single;

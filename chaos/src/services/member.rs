@@ -1,0 +1,227 @@
+//! The processes of joined peers, and the supervisor that restarts them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Peer, peer::ShardKey, shards::Token};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use tokio::time::Instant;
+
+use super::{
+    World,
+    evidence::{Activity, Ownership, Recorder},
+    listener::{Grant, Program},
+    workload::ClientProcess,
+};
+use crate::{
+    clock,
+    stepped::{
+        Result,
+        layout::{Host, Region},
+    },
+};
+
+/// The time after which the supervisor restarts a process that has exited.
+pub(super) const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// The place of one peer, which a supervisor keeps filled.
+pub(super) struct Slot {
+    pub name: String,
+    pub service: String,
+    /// The machine of the slot's processes.
+    pub host: Host,
+    /// The machine of a second process under the same name.
+    pub rival_host: Host,
+    /// The running processes, oldest first. There are two during a takeover.
+    pub instances: Vec<Instance>,
+    /// The supervisor starts no process before this time.
+    pub down_until: Duration,
+    starts: usize,
+}
+
+/// One process of a peer.
+pub(super) struct Instance {
+    pub label: Arc<str>,
+    pub client: ClientProcess,
+    pub program: Program,
+    /// The end of the lease in simulated time.
+    lease_until: Duration,
+    /// The shards that were claimed under the present lease. Only these are safe from a second owner.
+    leased: BTreeSet<Grant>,
+    recorder: Recorder,
+}
+
+impl Slot {
+    /// Returns an empty slot. Every third one is in a distant region.
+    pub fn new(service: &str, number: u8) -> Self {
+        let region = if number % 3 == 2 { Region::South } else { Region::East };
+        Self {
+            name: format!("{service}-{number}"),
+            service: service.to_owned(),
+            host: Host::Process(region, number * 2),
+            rival_host: Host::Process(region, number * 2 + 1),
+            instances: Vec::new(),
+            down_until: Duration::ZERO,
+            starts: 0,
+        }
+    }
+
+    /// Returns the shards that the slot's processes serve now.
+    pub fn shards(&self) -> BTreeMap<ShardKey, Token> {
+        let shards = self.instances.iter().filter_map(|instance| {
+            let member = instance.program.0.lock().member.clone()?;
+            Some(instance.client.enter(|| member.shards()))
+        });
+        shards.flatten().collect()
+    }
+
+    /// Gives the next process a new name, as a replaced pod has.
+    pub fn rename(&mut self) {
+        let stem = self.name.split('.').next().unwrap_or_default();
+        self.name = format!("{stem}.{}", self.starts);
+    }
+}
+
+impl Instance {
+    /// Returns the reasons why the process counts as an owner now, and the number of requests since the last sample.
+    fn sample(&mut self, exists: impl Fn(&ShardKey) -> bool) -> (Vec<Ownership>, usize) {
+        let (now, mut state) = (clock::now(), self.program.0.lock());
+        let mut claims = std::mem::take(&mut state.granted);
+        let requests = claims.len();
+        let lease_before = self.lease_until;
+        if let Some(member) = state.member.as_ref().filter(|_| self.client.is_running()) {
+            self.client.enter(|| {
+                let serving = member.serving();
+                let granted = serving.tokens().into_keys().filter_map(|shard| serving.claim(&shard));
+                claims.extend(
+                    granted
+                        .filter(|claim| !claim.believed)
+                        .map(|claim| (claim.shard, claim.token)),
+                );
+                self.lease_until = now + serving.until().map_or(Duration::ZERO, |until| until - Instant::now());
+            });
+        }
+        if now >= lease_before.min(self.lease_until) {
+            self.leased.clear();
+        }
+        for claim in &claims {
+            if !self.leased.contains(claim) {
+                self.leased.insert(claim.clone());
+            }
+        }
+        let mut facts = Vec::with_capacity(self.leased.len());
+        self.leased.retain(|grant| {
+            let activity = if claims.contains(grant) {
+                Activity::Claim
+            } else if !exists(&grant.0) {
+                // A deletion waits for the leases of its time, but not for the end of a stop.
+                return false;
+            } else if state.held.contains(grant) {
+                Activity::Request
+            } else if state.started.contains(grant) {
+                Activity::Listener
+            } else {
+                return false;
+            };
+            facts.push(Ownership {
+                shard: grant.0.clone(),
+                token: grant.1,
+                process: Arc::clone(&self.label),
+                activity,
+            });
+            true
+        });
+        (facts, requests)
+    }
+}
+
+impl World {
+    /// Runs a slot's processes for one step, and acts as their supervisor.
+    pub(super) fn step_slot(&mut self, slot: usize) -> Result {
+        for index in (0..self.workload.members[slot].instances.len()).rev() {
+            let instance = &mut self.workload.members[slot].instances[index];
+            let _span = tracing::error_span!("host", name = %instance.label).entered();
+            instance.client.step();
+            let (exit, impaired_until) = {
+                let mut state = instance.program.0.lock();
+                (state.exit.take(), state.impaired_until)
+            };
+            self.workload.impaired_until = self.workload.impaired_until.max(impaired_until);
+            self.sample_instance(slot, index);
+            if let Some(exit) = exit {
+                self.end_instance(slot, index, &exit);
+            }
+        }
+        let Slot {
+            instances, down_until, ..
+        } = &self.workload.members[slot];
+        if instances.is_empty() && clock::now() >= *down_until {
+            self.start_instance(slot)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn sample_instance(&mut self, slot: usize, index: usize) {
+        let services = &mut self.workload;
+        let instance = &mut services.members[slot].instances[index];
+        let (facts, requests) = instance.sample(|shard| services.existing.contains(shard));
+        services.requests += requests;
+        let spans = &mut services.evidence.ownership;
+        instance.recorder.record(spans, facts, Some(&self.log));
+    }
+
+    /// Starts a process under the slot's name, on a machine that has none.
+    pub(super) fn start_instance(&mut self, index: usize) -> Result {
+        let slot = &mut self.workload.members[index];
+        slot.starts += 1;
+        let is_taken = slot.instances.iter().any(|other| other.client.host == slot.host);
+        let host = if is_taken { slot.rival_host } else { slot.host };
+        let (name, service) = (slot.name.clone(), slot.service.clone());
+        let label: Arc<str> = format!("{name}#{}", slot.starts).into();
+        self.log_line(format!("{label} starts"));
+
+        let (process, client) = self.start_client_process(host, &service)?;
+        let program = Program::new(StdRng::seed_from_u64(self.rng.random()));
+        let keys = self.workload.keys.iter().filter(|key| key.service == service);
+        let (keys, request_max) = (keys.cloned().collect(), self.workload.request_max);
+        let join = Peer::join(service, format!("{host}:443"))
+            .name(name)
+            .duty(Arc::new(program.clone()));
+        let own = program.clone();
+        process.spawn(async move {
+            let run = async {
+                let member = join.simulate(client, Arc::new(own.clone())).await?;
+                own.0.lock().member = Some(member.clone());
+                tokio::spawn(own.clone().serve_requests(member.clone(), keys, request_max));
+                member.wait().await
+            };
+            let exit = match run.await {
+                Ok(()) => "exits".to_owned(),
+                Err(error) => format!("exits with {}: {}", error.code(), error.detail()),
+            };
+            own.0.lock().exit = Some(exit);
+        });
+        self.workload.members[index].instances.push(Instance {
+            label,
+            client: process,
+            program,
+            lease_until: Duration::ZERO,
+            leased: BTreeSet::new(),
+            recorder: Recorder::default(),
+        });
+        Ok(())
+    }
+
+    /// Ends a process at once.
+    pub(super) fn end_instance(&mut self, slot: usize, index: usize, reason: &str) {
+        let slot = &mut self.workload.members[slot];
+        let mut instance = slot.instances.remove(index);
+        slot.down_until = clock::now() + RESTART_DELAY;
+        self.log.add_line(clock::now(), format!("{} {reason}", instance.label));
+        let spans = &mut self.workload.evidence.ownership;
+        instance.recorder.record(spans, Vec::new(), Some(&self.log));
+    }
+}

@@ -1,0 +1,87 @@
+//! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
+//!
+//! A seed draws the services and their faults (`plan`). A run starts them (`script`), injects the faults (`faults`), and
+//! waits for the recovery. The `invariants` then judge what peers and routers did (`evidence`).
+
+mod evidence;
+mod faults;
+mod invariants;
+mod listener;
+mod member;
+mod outcome;
+mod plan;
+mod router;
+mod script;
+mod workload;
+
+pub use self::outcome::Outcome;
+use self::{evidence::Activity, plan::Plan, workload::Services};
+use crate::{
+    clock,
+    invariants::Findings,
+    random::rng,
+    stepped::{Result, layout::Layout, machine::Tuning, world},
+};
+
+type World = world::World<Services>;
+
+/// A run with fewer served requests covers too little.
+const REQUESTS_MIN: usize = 300;
+/// A run in which fewer shards got a new token covers too little.
+const NEW_TOKENS_MIN: usize = 3;
+
+/// Runs one seed.
+///
+/// # Errors
+/// The simulation itself failed. Violations are in the outcome.
+pub fn run(seed: u64) -> Result<Outcome> {
+    let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")));
+    let layout = Layout([3, 0, 0]);
+    let mut world = World::new(seed, layout, Tuning::default(), || Services::new(&plan))?;
+    let played = world.set_up().and_then(|()| {
+        world.begin_faults(&plan)?;
+        world.end_faults(&plan)?;
+        world.recover()
+    });
+    let mut progress = Findings::default();
+    if let Err(error) = &played {
+        world.log_line(format!("FAILED: {error}"));
+    }
+    progress.check(played.is_ok(), || {
+        let error = played.err().map(|error| error.to_string()).unwrap_or_default();
+        format!("at {:?}: {error}", clock::now())
+    });
+
+    let Services { evidence, requests, .. } = &world.workload;
+    let mut findings = invariants::check(evidence);
+    findings.push(("progress", progress));
+    let new_tokens = evidence.new_tokens();
+    let waits = evidence.ownership.iter();
+    let waits = waits.filter(|span| span.fact.activity == Activity::Request).count();
+    let counts = [
+        (*requests, REQUESTS_MIN, "requests"),
+        (new_tokens, NEW_TOKENS_MIN, "new tokens"),
+    ];
+    let shortfalls = counts.into_iter().filter(|(count, min, _)| count < min);
+    let recovery = evidence
+        .recovery
+        .as_ref()
+        .map(|recovery| format!("recovery: {recovery}"));
+    let summary = [
+        format!("nodes: {layout}"),
+        format!("services: {plan}"),
+        format!("{requests} requests served, {new_tokens} new tokens, {waits} stops that waited for a request"),
+    ];
+    Ok(Outcome {
+        seed,
+        command: "services".to_owned(),
+        findings,
+        fired: world.fired.clone(),
+        shortfalls: shortfalls
+            .map(|(count, min, subject)| format!("only {count} {subject}, fewer than {min}"))
+            .collect(),
+        summary: summary.into_iter().chain(recovery).collect(),
+        simulated: clock::now(),
+        record: world.log.take(),
+    })
+}

@@ -1,0 +1,231 @@
+//! The services of a run, and their part of each step.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api_client::{Client, peer::ShardKey, shards::shard_of};
+use proto::v1::CreateNamespaceRequest;
+use rand::{Rng, seq::SliceRandom};
+use statemachine::{Position, record::ShardStatus};
+
+use super::{
+    World,
+    evidence::{Assignment, Evidence, Recorder},
+    faults::Schedule,
+    member::Slot,
+    plan::Plan,
+    router::RouterProcess,
+};
+use crate::{
+    clock,
+    network::MESH,
+    sdk,
+    stepped::{
+        Result,
+        layout::{Host, Region},
+        process::{Pause, Process},
+        world::Workload,
+    },
+};
+
+/// The default of `presence.lease`.
+const LEASE: Duration = Duration::from_secs(10);
+
+/// A key of one shard.
+#[derive(Debug, Clone)]
+pub(super) struct Key {
+    pub text: String,
+    pub shard: ShardKey,
+    pub service: String,
+}
+
+pub(super) struct Services {
+    pub namespaces: Vec<CreateNamespaceRequest>,
+    /// One key for each shard.
+    pub keys: Vec<Key>,
+    pub members: Vec<Slot>,
+    pub routers: Vec<RouterProcess>,
+    pub schedule: Schedule,
+    pub evidence: Evidence,
+    /// The number of requests that got a claim that was not `believed`.
+    pub requests: usize,
+    pub request_max: Duration,
+    /// The longest `presence.lease` so far.
+    pub lease_max: Duration,
+    /// The time until which the mesh grants no leases, as after a restore.
+    pub paused_until: Duration,
+    /// The time until which a listener's or a request's fault may keep a shard from being served.
+    pub impaired_until: Duration,
+    /// Keeps new faults away from the nodes.
+    pub spares_nodes: bool,
+    /// The shards that the mesh has now.
+    pub existing: BTreeSet<ShardKey>,
+    /// False until the namespaces exist.
+    pub has_started: bool,
+    assigned_at: Position,
+    assignments: Recorder,
+}
+
+impl Services {
+    pub fn new(plan: &Plan) -> Self {
+        let key = |namespace: &CreateNamespaceRequest, shard| {
+            let mut texts = (0_u32..).map(|number| format!("key-{number}"));
+            let text = texts.find(|text| shard_of(text.as_bytes(), namespace.shards) == shard);
+            Key {
+                text: text.unwrap_or_default(),
+                shard: ShardKey {
+                    namespace: namespace.id.as_str().into(),
+                    shard,
+                },
+                service: namespace.service.clone(),
+            }
+        };
+        let namespaces = plan.namespaces.iter();
+        let keys: Vec<_> = namespaces
+            .flat_map(|namespace| (0..namespace.shards).map(move |shard| key(namespace, shard)))
+            .collect();
+        let services = plan.services.iter();
+        let services = services.flat_map(|(service, peers)| std::iter::repeat_n(service, *peers));
+        Self {
+            namespaces: plan.namespaces.clone(),
+            members: services
+                .zip(0..)
+                .map(|(service, number)| Slot::new(service, number))
+                .collect(),
+            routers: Vec::new(),
+            schedule: Schedule::default(),
+            evidence: Evidence {
+                shards: keys.iter().map(|key| key.shard.clone()).collect(),
+                ..Evidence::default()
+            },
+            keys,
+            requests: 0,
+            request_max: plan.request_max,
+            lease_max: LEASE,
+            paused_until: Duration::ZERO,
+            impaired_until: Duration::ZERO,
+            spares_nodes: false,
+            existing: BTreeSet::new(),
+            has_started: false,
+            assigned_at: Position::default(),
+            assignments: Recorder::default(),
+        }
+    }
+}
+
+impl Workload for Services {
+    fn step(world: &mut World) -> Result {
+        if !world.workload.has_started {
+            return Ok(());
+        }
+        world.record_assignments();
+        for slot in 0..world.workload.members.len() {
+            world.step_slot(slot)?;
+        }
+        for router in 0..world.workload.routers.len() {
+            world.step_router(router);
+        }
+        world.step_faults()
+    }
+}
+
+impl World {
+    fn record_assignments(&mut self) {
+        let Some(state) = self.observer.state(self.observer.active()) else {
+            return;
+        };
+        let services = &mut self.workload;
+        if std::mem::replace(&mut services.assigned_at, state.mesh.position()) == state.mesh.position() {
+            return;
+        }
+        services.existing.clear();
+        let mut facts = Vec::new();
+        for shard in state.mesh.shards_after(None) {
+            let key = ShardKey {
+                namespace: shard.id.namespace.as_str().into(),
+                shard: shard.id.index,
+            };
+            services.existing.insert(key.clone());
+            let owner = shard.owner.as_ref().filter(|_| shard.status != ShardStatus::Disabled);
+            facts.extend(owner.map(|owner| Assignment {
+                shard: key,
+                peer: owner.to_string(),
+                shard_epoch: shard.epoch,
+            }));
+        }
+        let spans = &mut services.evidence.assignments;
+        services.assignments.record(spans, facts, None);
+    }
+
+    /// Returns a new process, and its client with the service's credential, east's endpoints and the SDK's defaults.
+    pub(super) fn start_client_process(&mut self, host: Host, service: &str) -> Result<(ClientProcess, Client)> {
+        self.network.power_on(host);
+        let mut nodes = self.layout.nodes(Region::East);
+        nodes.shuffle(&mut self.rng);
+        let endpoints = nodes.into_iter().map(Host::endpoint).collect::<Result<_>>()?;
+        let builder = Client::builder(
+            endpoints,
+            self.network.dialer(host, format!("spiffe://{MESH}/service/{service}")),
+        );
+        let builder = builder.entropy(sdk::entropy(&mut self.rng));
+        let process = ClientProcess {
+            host,
+            process: Process::new(self.rng.random(), clock::now())?,
+            suspended: Duration::ZERO,
+            paused_at: Duration::ZERO,
+        };
+        let client = process.enter(|| builder.build())?;
+        Ok((process, client))
+    }
+}
+
+/// A process that runs the SDK, whose lease clock counts suspends.
+pub(super) struct ClientProcess {
+    pub host: Host,
+    process: Process,
+    /// The total time of all past suspends.
+    suspended: Duration,
+    paused_at: Duration,
+}
+
+impl ClientProcess {
+    pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) {
+        self.process.spawn(task);
+    }
+
+    /// Runs a closure that reads the process's clocks.
+    pub fn enter<T>(&self, run: impl FnOnce() -> T) -> T {
+        with_suspends(self.suspended, || self.process.enter(run))
+    }
+
+    pub fn step(&mut self) {
+        with_suspends(self.suspended, || self.process.step(clock::now()));
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.process.pause.is_none()
+    }
+
+    /// Pauses the process. Returns false if it is paused already.
+    pub fn pause(&mut self, pause: Pause) -> bool {
+        let was_running = self.is_running();
+        if was_running {
+            (self.process.pause, self.paused_at) = (Some(pause), clock::now());
+        }
+        was_running
+    }
+
+    /// Ends a pause. The clocks then show the lost time, but no task has run yet.
+    pub fn wake(&mut self) {
+        if self.process.pause == Some(Pause::Suspend) {
+            self.suspended += clock::now() - self.paused_at;
+        }
+        self.process.wake();
+    }
+}
+
+fn with_suspends<T>(total: Duration, run: impl FnOnce() -> T) -> T {
+    api_client::set_suspended(total);
+    let result = run();
+    api_client::set_suspended(Duration::ZERO);
+    result
+}
