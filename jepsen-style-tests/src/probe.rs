@@ -58,34 +58,44 @@ impl Probe {
 
     /// Writes at one node. Returns the revision if the write is acknowledged.
     pub fn write(&self, node: u64) -> Option<u64> {
-        let recorder = &self.setup.recorder;
-        let to = recorder.next_value();
-        let op = recorder.invoke(PROCESS, node, &self.key, Call::Write { to });
-        let request = keys::patch(&self.key, to, String::new());
-        let call = self.client.call::<PatchPeer>(request, self.options(node));
-        let end = keys::outcome(&self.setup.runtime.block_on(call));
-        recorder.end(op, end.clone());
-        match end {
+        match self.wait(self.start_write(node))? {
             End::Ok { changed, .. } => Some(changed),
             End::Fail { .. } | End::Info { .. } => None,
         }
     }
 
+    /// Starts a write at one node. Pass the result to [`Probe::wait`].
+    pub fn start_write(&self, node: u64) -> JoinHandle<End> {
+        let to = self.setup.recorder.next_value();
+        self.start(node, Call::Write { to })
+    }
+
     /// Starts a read at one node. Pass the result to [`Probe::wait`].
-    pub fn start_read(&self, node: u64) -> JoinHandle<()> {
+    pub fn start_read(&self, node: u64) -> JoinHandle<End> {
+        self.start(node, Call::Read)
+    }
+
+    fn start(&self, node: u64, call: Call) -> JoinHandle<End> {
         let (recorder, client) = (self.setup.recorder.clone(), self.client.clone());
-        let (request, options) = (GetPeerRequest { id: self.key.clone() }, self.options(node));
-        let op = recorder.invoke(PROCESS, node, &self.key, Call::Read);
+        let (id, options) = (self.key.clone(), self.options(node));
+        let op = recorder.invoke(PROCESS, node, &id, call);
         self.setup.runtime.spawn(async move {
-            let response = client.call::<GetPeer>(request, options).await;
-            recorder.end(op, keys::outcome(&response));
+            let end = keys::outcome(&match call.written_value() {
+                Some(to) => {
+                    client
+                        .call::<PatchPeer>(keys::patch(&id, to, String::new()), options)
+                        .await
+                }
+                None => client.call::<GetPeer>(GetPeerRequest { id }, options).await,
+            });
+            recorder.end(op, end.clone());
+            end
         })
     }
 
-    /// Waits until a read has ended.
-    pub fn wait(&self, read: JoinHandle<()>) {
-        // After a panic, the operation stays open in the history.
-        let _ = self.setup.runtime.block_on(read);
+    /// Waits until an operation has ended. Returns `None` if it panicked, and so stays open in the history.
+    pub fn wait(&self, operation: JoinHandle<End>) -> Option<End> {
+        self.setup.runtime.block_on(operation).ok()
     }
 
     fn options(&self, node: u64) -> CallOptions {

@@ -76,6 +76,7 @@ impl Registers {
                 recorder: Arc::clone(&setup.recorder),
                 pause: load.pause,
                 stop: AtomicBool::new(false),
+                quiet: AtomicBool::new(false),
                 writes: AtomicU64::new(0),
             });
             Ok(Self {
@@ -129,6 +130,10 @@ impl Workload for Registers {
         let writes = || self.shared.writes.load(Ordering::Relaxed);
         let enough = writes() + PROGRESS_WRITES;
         Ok(wait_until(within, "writes to the registers", || writes() >= enough)?)
+    }
+
+    fn set_quiet(&mut self, is_quiet: bool) {
+        self.shared.quiet.store(is_quiet, Ordering::Relaxed);
     }
 
     /// No register is used across a fork, which may cut off its last writes.

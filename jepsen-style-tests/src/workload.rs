@@ -79,6 +79,10 @@ pub trait Workload {
         None
     }
 
+    /// Suspends or resumes the workload's requests. A busy leader hides some bugs, because later requests queue behind
+    /// earlier ones.
+    fn set_quiet(&mut self, _is_quiet: bool) {}
+
     /// Called after the active region is lost, and before another is promoted. No node acknowledges writes meanwhile.
     ///
     /// # Errors

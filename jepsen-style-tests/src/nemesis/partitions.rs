@@ -47,21 +47,28 @@ impl Nemesis<'_> {
         let reads = Vec::from_iter(others.iter().map(|node| probe.start_read(*node)));
         self.linger(3_000);
         pairs().try_for_each(|(one, other)| network.reconnect_pair(one, other))?;
-        reads.into_iter().for_each(|read| probe.wait(read));
+        for read in reads {
+            probe.wait(read);
+        }
         Ok(format!(
             "the halves reached only node {bridge}; node {leader} acknowledged revision {revision} meanwhile"
         ))
     }
 
-    /// Holds the followers' acknowledgements, and then the leader's messages. Once a successor has acknowledged a write,
-    /// a read begins at the old leader, and the old acknowledgements arrive one by one.
+    /// Holds the followers' acknowledgements of a write, and then the leader's messages. Once a successor has taken a
+    /// write, a read begins at the old leader, and the old acknowledgements arrive one by one.
     pub(super) fn hold_bytes(&mut self, leader: u64) -> Result<String> {
         let (probe, followers) = (self.probe()?, self.nodes_but(leader));
-        let gap = Duration::from_millis(self.rng.random_range(10..40));
+        let gap = Duration::from_millis(self.rng.random_range(15..40));
         let before = self.order(&[Order::Deliver(leader, followers[0])])?;
         let to_each = |order: &dyn Fn(u64) -> Order| Vec::from_iter(followers.iter().map(|node| order(*node)));
         self.strike(format!("node {leader}"));
+        let is_quiet = self.rng.random_bool(0.7);
+        self.set_quiet(is_quiet);
+        // Lets the requests that are in flight end.
+        sleep(5 * gap);
         self.order(&to_each(&|node| Order::Hold(node, leader)))?;
+        let held_write = probe.start_write(leader);
         sleep(gap);
         self.order(&to_each(&|node| Order::Hold(leader, node)))?;
         let write = self.write_without(leader, &probe)?;
@@ -71,13 +78,21 @@ impl Nemesis<'_> {
             self.order(&[Order::DeliverResponses(*node, leader)])?;
         }
         self.linger(1_000);
+        self.set_quiet(false);
         self.order(&to_each(&|node| Order::Deliver(node, leader)))?;
         let late = self.order(&to_each(&|node| Order::Deliver(leader, node)))? - before;
         probe.wait(read);
+        probe.wait(held_write);
         match late {
             0 => Err(Error::NoEffect("no byte was held".to_owned())),
             _ => Ok(format!("at least {late} bytes arrived late; {write}")),
         }
+    }
+
+    fn set_quiet(&mut self, is_quiet: bool) {
+        self.workloads
+            .iter_mut()
+            .for_each(|workload| workload.set_quiet(is_quiet));
     }
 
     /// Sends orders to all relays. Returns the number of bytes that they have delayed so far.

@@ -26,6 +26,9 @@ use crate::{
 /// A client forgets the leader after this many operations, so that it is redirected repeatedly.
 const OPERATIONS_PER_SDK: u32 = 25;
 
+/// Minimum pause of a client that cannot proceed.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
 /// Maximum number of registers whose value a client remembers.
 const SEEN_MAX: usize = 32;
 
@@ -42,6 +45,8 @@ pub struct Shared {
     pub pause: Duration,
     /// Set when the run is over.
     pub stop: AtomicBool,
+    /// Set while the clients send nothing.
+    pub quiet: AtomicBool,
     /// Number of acknowledged writes.
     pub writes: AtomicU64,
 }
@@ -93,6 +98,10 @@ impl Worker {
     async fn run(mut self) -> Result<()> {
         let mut operations = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
+            if self.shared.quiet.load(Ordering::Relaxed) {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
             if operations % OPERATIONS_PER_SDK == 0 {
                 self.sdk = self.shared.cluster.client_at(self.node)?;
             }
@@ -109,7 +118,7 @@ impl Worker {
             let pause = if succeeded {
                 mean.mul_f64(self.rng.random_range(0.0..2.0))
             } else {
-                mean.max(Duration::from_millis(50))
+                mean.max(RETRY_PAUSE)
             };
             tokio::time::sleep(pause).await;
         }
