@@ -1,5 +1,7 @@
 //! The seeded scenario: every fault, in a random order, with random victims and durations.
 
+mod links;
+
 use std::{sync::atomic::Ordering, time::Duration};
 
 use api_client::methods;
@@ -10,12 +12,15 @@ use rand::{
 use tokio::time::Instant;
 
 use super::{World, step::Step};
-use crate::stepped::{
-    Result, ensure,
-    layout::{Host, Layout, Region},
-    operator::Promotion,
-    process::Pause,
-    world::PHASE_TIMEOUT,
+use crate::{
+    network::impairment::faults::LinkFault,
+    stepped::{
+        Result, ensure,
+        layout::{Host, Layout, Region},
+        operator::Promotion,
+        process::Pause,
+        world::PHASE_TIMEOUT,
+    },
 };
 
 /// Longer than the active cluster's lease and the voters' promises.
@@ -34,6 +39,9 @@ pub(super) enum Fault {
     WallClocks,
     RivalPromotions,
     Storm,
+    HoldLeader,
+    HoldActive,
+    Links(LinkFault),
     PowerLoss(Step),
 }
 
@@ -51,8 +59,14 @@ impl Fault {
             Self::WallClocks,
             Self::RivalPromotions,
             Self::Storm,
+            Self::HoldLeader,
+            Self::HoldActive,
         ];
-        plain.into_iter().chain(Step::ALL.map(Self::PowerLoss)).collect()
+        plain
+            .into_iter()
+            .chain(LinkFault::ALL.map(Self::Links))
+            .chain(Step::ALL.map(Self::PowerLoss))
+            .collect()
     }
 
     fn name(self) -> String {
@@ -67,6 +81,9 @@ impl Fault {
             Self::WallClocks => "wall-clocks",
             Self::RivalPromotions => "rival-promotions",
             Self::Storm => "storm",
+            Self::HoldLeader => "hold-leader",
+            Self::HoldActive => "hold-active",
+            Self::Links(fault) => fault.name(),
             Self::PowerLoss(step) => return format!("power-loss@{}", step.name()),
         }
         .to_owned()
@@ -80,6 +97,8 @@ pub(super) fn layout(seed: u64) -> Layout {
 
 pub(super) fn play(world: &mut World, mut faults: Vec<Fault>) -> Result {
     world.start_moving_shards()?;
+    let has_followers = world.layout.0.iter().any(|nodes| *nodes > 1);
+    faults.retain(|fault| has_followers || !matches!(fault, Fault::HoldLeader));
     faults.shuffle(&mut world.rng);
     for fault in faults {
         let active = world.observer.active();
@@ -125,6 +144,9 @@ impl World {
             Fault::WallClocks => self.skew_wall_clocks(active, passive),
             Fault::RivalPromotions => self.promote_all(active),
             Fault::Storm => self.run_storm(passive),
+            Fault::HoldLeader => self.hold_leader(active),
+            Fault::HoldActive => self.hold_active(active, passive),
+            Fault::Links(fault) => self.impair(fault),
             Fault::PowerLoss(step) => self.lose_power_at(step, active, passive),
         }
     }

@@ -107,7 +107,17 @@ impl Ledger {
         });
     }
 
-    async fn write(&self, client: &Client, key: String, options: CallOptions) {
+    pub async fn read(&self, client: &Client, options: CallOptions) {
+        let (sent, id) = (clock::now(), PROBE_PEER.to_owned());
+        if let Ok(response) = client
+            .call::<methods::GetPeer>(v1::GetPeerRequest { id }, options)
+            .await
+        {
+            self.record(Service::LinearizableRead, sent, response.meta);
+        }
+    }
+
+    pub async fn write(&self, client: &Client, key: String, options: CallOptions) {
         if self.is_quiet.load(Ordering::Relaxed) {
             return;
         }
@@ -132,21 +142,10 @@ impl Ledger {
     }
 
     pub async fn run_prober(self: Arc<Self>, admin: Client, peer: Client, node: Endpoint) {
-        let options = CallOptions {
-            only: Some(node.clone()),
-            once: true,
-            timeout: Some(PROBE_TIMEOUT),
-            attempt_timeout: Some(PROBE_TIMEOUT),
-            ..CallOptions::default()
-        };
+        let options = probe_options(node.clone());
         for number in 1_u64.. {
             let (sent, id) = (clock::now(), PROBE_PEER.to_owned());
-            let read = async {
-                let request = v1::GetPeerRequest { id: id.clone() };
-                if let Ok(response) = admin.call::<methods::GetPeer>(request, options.clone()).await {
-                    self.record(Service::LinearizableRead, sent, response.meta);
-                }
-            };
+            let read = self.read(&admin, options.clone());
             let heartbeat = async {
                 let request = v1::HeartbeatRequest {
                     id: id.clone(),
@@ -185,6 +184,17 @@ impl Ledger {
                 client.move_shard(request).await.ok();
             }
         }
+    }
+}
+
+/// Returns the options for one attempt at one node.
+pub(super) fn probe_options(node: Endpoint) -> CallOptions {
+    CallOptions {
+        only: Some(node),
+        once: true,
+        timeout: Some(PROBE_TIMEOUT),
+        attempt_timeout: Some(PROBE_TIMEOUT),
+        ..CallOptions::default()
     }
 }
 

@@ -22,7 +22,10 @@ use super::{
     layout::Host,
     socket::{Pipe, Socket},
 };
-use crate::clock;
+use crate::{
+    clock,
+    network::impairment::{ImpairedStream, Impairments},
+};
 
 /// The time after which an unanswered connection request is sent again.
 const SYN_RETRY: Duration = Duration::from_secs(1);
@@ -32,7 +35,11 @@ const BACKLOG: usize = 1_024;
 pub(crate) type Link = (Host, Host);
 
 #[derive(Clone)]
-pub(crate) struct Network(Arc<Mutex<NetworkState>>);
+pub(crate) struct Network {
+    state: Arc<Mutex<NetworkState>>,
+    /// Held messages, packet loss and resets.
+    pub impairments: Arc<Impairments<Host>>,
+}
 
 struct NetworkState {
     /// The longest latency between two regions, each way. Inside a region, data takes one step.
@@ -73,19 +80,24 @@ impl NetworkState {
 
 impl Network {
     pub fn new(latency_max: Duration, rng: StdRng) -> Self {
-        Self(Arc::new(Mutex::new(NetworkState {
+        let state = NetworkState {
             latency_max,
             rng,
             listeners: BTreeMap::new(),
             pipes: Vec::new(),
             cuts: BTreeMap::new(),
             unpowered: BTreeSet::new(),
-        })))
+        };
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            impairments: Arc::default(),
+        }
     }
 
     /// Delivers all data that is due.
     pub fn step(&self) {
-        let mut wiring = self.0.lock();
+        self.impairments.step(clock::now());
+        let mut wiring = self.state.lock();
         let mut pipes = std::mem::take(&mut wiring.pipes);
         pipes.retain(|(link, pipe)| {
             let mut pipe = pipe.lock();
@@ -98,26 +110,27 @@ impl Network {
     }
 
     pub fn cut(&self, link: Link) {
-        self.0.lock().cuts.entry(link).or_default();
+        self.state.lock().cuts.entry(link).or_default();
     }
 
     /// Returns true if the link is cut, and the cut has held traffic back.
     pub fn has_blocked(&self, link: Link) -> bool {
-        self.0.lock().cuts.get(&link) == Some(&true)
+        self.state.lock().cuts.get(&link) == Some(&true)
     }
 
     pub fn mend(&self, link: Link) {
-        self.0.lock().cuts.remove(&link);
+        self.state.lock().cuts.remove(&link);
     }
 
-    /// Heals all cuts. Returns the number of them that held traffic back.
+    /// Heals all cuts and impairments. Returns the number of cuts that held traffic back.
     pub fn heal(&self) -> usize {
-        let cuts = std::mem::take(&mut self.0.lock().cuts);
+        self.impairments.heal_all();
+        let cuts = std::mem::take(&mut self.state.lock().cuts);
         cuts.into_values().filter(|had_effect| *had_effect).count()
     }
 
     pub fn power_off(&self, host: Host) {
-        let mut wiring = self.0.lock();
+        let mut wiring = self.state.lock();
         wiring.unpowered.insert(host);
         for (_, pipe) in wiring.pipes.iter().filter(|((from, _), _)| *from == host) {
             pipe.lock().lose_data();
@@ -125,7 +138,7 @@ impl Network {
     }
 
     pub fn power_on(&self, host: Host) {
-        self.0.lock().unpowered.remove(&host);
+        self.state.lock().unpowered.remove(&host);
     }
 
     /// Returns a listener that presents this SPIFFE id.
@@ -137,7 +150,7 @@ impl Network {
             transport,
             backlog,
         };
-        self.0.lock().listeners.insert(address, binding);
+        self.state.lock().listeners.insert(address, binding);
         Box::new(Listener { host, connections })
     }
 
@@ -148,7 +161,7 @@ impl Network {
     }
 
     fn binding(&self, address: &str) -> io::Result<Binding> {
-        let binding = self.0.lock().listeners.get(address).cloned();
+        let binding = self.state.lock().listeners.get(address).cloned();
         binding.ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
     }
 }
@@ -176,12 +189,12 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    async fn open(&self, address: &str) -> io::Result<(Socket, ConnInfo)> {
+    async fn open(&self, address: &str) -> io::Result<(ImpairedStream<Socket>, ConnInfo)> {
         let to = self.network.binding(address)?.host;
         let links = [(self.from, to), (to, self.from)];
-        let round_trip = self.network.0.lock().latency(links[0]) * 2;
+        let round_trip = self.network.state.lock().latency(links[0]) * 2;
         sleep(round_trip).await;
-        while !links.iter().all(|link| self.network.0.lock().try_send(*link)) {
+        while !links.iter().all(|link| self.network.state.lock().try_send(*link)) {
             sleep(SYN_RETRY).await;
         }
         let Binding {
@@ -198,7 +211,9 @@ impl Dialer {
         };
         let [near, far] = Socket::pair();
         let pipes = links.into_iter().zip([near.outgoing.clone(), far.outgoing.clone()]);
-        self.network.0.lock().pipes.extend(pipes);
+        self.network.state.lock().pipes.extend(pipes);
+        let impairments = &self.network.impairments;
+        let (far, near) = (impairments.wrap(links[0], far), impairments.wrap(links[1], near));
         backlog
             .try_send((Box::new(far), info(self.from, &self.uri)))
             .map_err(|_| io::ErrorKind::ConnectionRefused)?;
