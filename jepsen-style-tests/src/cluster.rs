@@ -60,6 +60,12 @@ impl Cluster {
         &self.nodes
     }
 
+    /// Returns the endpoints of the nodes, and then those of the other region.
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        let nodes = self.nodes.iter().map(|(_, endpoint)| endpoint);
+        nodes.chain(&self.standby).cloned().collect()
+    }
+
     /// Returns the endpoint of one node.
     pub fn endpoint(&self, node: u64) -> Option<&Endpoint> {
         let mut nodes = self.nodes.iter();

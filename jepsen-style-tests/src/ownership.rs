@@ -13,6 +13,10 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -76,11 +80,15 @@ pub fn start(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
         store: path,
     })?;
     let (client, clients) = watch::channel(client);
+    let is_quiet = Arc::default();
     let mut workload = Ownership {
         keys: services.into_iter().flat_map(keys).collect(),
         store: RefCell::new(store),
         fleet,
-        mover: setup.runtime.spawn(mover::move_shards(clients, setup.seed)),
+        mover: setup
+            .runtime
+            .spawn(mover::move_shards(clients, Arc::clone(&is_quiet), setup.seed)),
+        is_quiet,
         client,
         faults: 0,
     };
@@ -120,6 +128,8 @@ struct Ownership {
     store: RefCell<Store>,
     fleet: Fleet,
     mover: JoinHandle<()>,
+    /// Suspends the mover.
+    is_quiet: Arc<AtomicBool>,
     /// The mover's client.
     client: watch::Sender<Client>,
     /// Number of faults so far.
@@ -193,6 +203,10 @@ impl Workload for Ownership {
 
     fn members(&mut self) -> Option<&mut dyn Members> {
         Some(self)
+    }
+
+    fn set_quiet(&mut self, is_quiet: bool) {
+        self.is_quiet.store(is_quiet, Ordering::Relaxed);
     }
 
     fn after_fork(&mut self, fork: &Fork) -> Result<()> {

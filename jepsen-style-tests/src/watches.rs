@@ -12,7 +12,10 @@ mod filter;
 mod watcher;
 mod writer;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use api_client::Client;
 use harness::{Mesh, SOON, wait_for, wait_until};
@@ -26,7 +29,7 @@ use self::{
     check::{Trail, WatcherLog},
     filter::Filter,
     watcher::{Protocol, Watcher},
-    writer::Acknowledgement,
+    writer::Writer,
 };
 use crate::{
     Error, Result,
@@ -53,7 +56,7 @@ pub fn start(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
     let client = setup.runtime.block_on(async { setup.cluster.client_at(0) })?;
     setup.runtime.block_on(writer::register(&client))?;
     let (client, cluster) = (watch::Sender::new(client), watch::Sender::new(setup.cluster.clone()));
-    let (publish, acknowledged) = watch::channel(Acknowledgement::default());
+    let writer = Arc::new(Writer::default());
     let (mut tasks, mut watchers) = (JoinSet::new(), Vec::new());
     for (first, (protocol, filter)) in WATCHERS.into_iter().enumerate() {
         let watcher = Arc::new(Watcher {
@@ -71,15 +74,15 @@ pub fn start(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
         );
         watchers.push(watcher);
     }
-    let writer = setup
+    let writing = setup
         .runtime
-        .spawn(writer::write(setup.clone(), client.subscribe(), publish));
+        .spawn(writer::write(setup.clone(), client.subscribe(), Arc::clone(&writer)));
     let mut workload = Watches {
         setup: setup.clone(),
         client,
         cluster,
-        writer: writer.abort_handle(),
-        acknowledged,
+        writer,
+        writing: writing.abort_handle(),
         watchers,
         tasks,
     };
@@ -93,8 +96,8 @@ struct Watches {
     client: watch::Sender<Client>,
     /// The nodes that the watchers visit.
     cluster: watch::Sender<Cluster>,
-    writer: AbortHandle,
-    acknowledged: watch::Receiver<Acknowledgement>,
+    writer: Arc<Writer>,
+    writing: AbortHandle,
     watchers: Vec<Arc<Watcher>>,
     tasks: JoinSet<Result<()>>,
 }
@@ -117,7 +120,7 @@ impl Watches {
 
 impl Drop for Watches {
     fn drop(&mut self) {
-        self.writer.abort();
+        self.writing.abort();
     }
 }
 
@@ -125,9 +128,13 @@ impl Workload for Watches {
     fn wait_progress(&mut self, within: Duration) -> Result<()> {
         let start_us = self.setup.recorder.now_us();
         let change = wait_for(within, "a change for the watchers", || {
-            Some(*self.acknowledged.borrow()).filter(|change| change.sent_us >= start_us)
+            Some(*self.writer.last.lock()).filter(|change| change.sent_us >= start_us)
         })?;
         self.wait_reached(change.revision, start_us, within)
+    }
+
+    fn set_quiet(&mut self, is_quiet: bool) {
+        self.writer.is_quiet.store(is_quiet, Ordering::Relaxed);
     }
 
     fn after_fork(&mut self, fork: &Fork) -> Result<()> {
@@ -138,7 +145,8 @@ impl Workload for Watches {
     }
 
     fn finish(mut self: Box<Self>, record: &mut Record) -> Result<()> {
-        self.writer.abort();
+        self.writing.abort();
+        record.requests.append(&mut self.writer.requests.lock());
         let (client, mut trail) = (self.client.borrow().clone(), Trail::default());
         let reading = trail_index::read(&client, |record| trail.push(&record));
         self.setup.runtime.block_on(reading)?;

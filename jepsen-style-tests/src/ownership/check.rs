@@ -9,7 +9,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::store::Write;
-use crate::record::{Record, Span, Violation};
+use crate::record::{Outcome, Record, Request, Span, Violation};
 
 /// A hold does not extend the lease, but the mesh waits for `presence.drift` after the lease. On one machine no clock
 /// drifts, so a hold is exclusive for this long, even if its claim was granted at the lease's last instant.
@@ -31,7 +31,7 @@ pub struct Expectations<'a> {
     pub ended_us: u64,
 }
 
-/// Adds the owners, the violations and the unmet coverage of these writes to the record.
+/// Adds the requests, the owners, the violations and the unmet coverage of these writes to the record.
 pub fn check(writes: &[Write], expected: &Expectations<'_>, record: &mut Record) {
     let (mut changes, mut late, mut unserved_us) = (0, 0, 0);
     for key in expected.keys {
@@ -53,6 +53,12 @@ pub fn check(writes: &[Write], expected: &Expectations<'_>, record: &mut Record)
         unserved_us = pauses.fold(unserved_us, u64::max);
         record.owners.extend(tenures);
     }
+    record.requests.extend(writes.iter().map(|write| Request {
+        kind: "held claim",
+        began_us: write.asked_us,
+        ended_us: write.written_us,
+        outcome: Outcome::Served,
+    }));
     if changes == 0 {
         record.missing.push("ownership: no key changed its owner".to_owned());
     }

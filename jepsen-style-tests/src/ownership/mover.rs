@@ -1,6 +1,12 @@
 //! An operator that keeps moving shards, so that faults strike during hand-overs.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use api_client::{CallOptions, Client, methods::MoveShard};
 use proto::v1::MoveShardRequest;
@@ -16,10 +22,13 @@ use super::{
 const PAUSE: Duration = Duration::from_millis(400);
 
 /// Asks again and again for a random shard to move to a random peer of its service.
-pub(super) async fn move_shards(client: watch::Receiver<Client>, seed: u64) {
+pub(super) async fn move_shards(client: watch::Receiver<Client>, is_quiet: Arc<AtomicBool>, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     loop {
         tokio::time::sleep(PAUSE).await;
+        if is_quiet.load(Ordering::Relaxed) {
+            continue;
+        }
         let to = rng.random_range(0..PEERS.len());
         let request = MoveShardRequest {
             namespace: PEERS[to].0.to_owned(),
@@ -33,7 +42,7 @@ pub(super) async fn move_shards(client: watch::Receiver<Client>, seed: u64) {
             ..CallOptions::default()
         };
         let client = client.borrow().clone();
-        // Many are refused, as if the peer already owns the shard. A run without any move does not count.
+        // Many are refused, for example if the peer already owns the shard. A run without any move does not count.
         drop(client.call::<MoveShard>(request, options).await);
     }
 }

@@ -153,7 +153,7 @@ impl Watcher {
     async fn read_events(&self, cluster: &Cluster, turn: usize, token: &str) -> Result<Refusal> {
         let (filter, interval) = (self.filter.query(), PROGRESS_INTERVAL.as_secs_f32());
         let source = sse::Source {
-            endpoints: cluster.nodes().iter().map(|(_, endpoint)| endpoint.clone()).collect(),
+            endpoints: cluster.endpoints(),
             query: format!("{filter}&snapshot=true&progressInterval={interval}s"),
             ..self.source.clone()
         };

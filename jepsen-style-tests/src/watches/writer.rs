@@ -1,17 +1,29 @@
 //! A client whose changes exercise the filters. Its drains change several records in one revision.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use api_client::{
     CallOptions, Client,
     methods::{DrainPeer, PatchPeer, UndrainPeer},
 };
+use parking_lot::Mutex;
 use proto::v1::{DrainPeerRequest, PatchPeerRequest, RegisterPeerRequest, UndrainPeerRequest};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::sync::watch;
 
 use super::filter::{LABEL, PEERS};
-use crate::{Result, error::Doing as _, workload::Setup};
+use crate::{
+    Result,
+    error::Doing as _,
+    record::{Outcome, Request},
+    workload::Setup,
+};
 
 /// The pause between two changes.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -25,7 +37,15 @@ pub(super) struct Acknowledgement {
     pub(super) revision: u64,
 }
 
-/// Registers the peers that [`write`] changes.
+/// The state that the writer shares with its workload.
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    pub(super) is_quiet: AtomicBool,
+    pub(super) last: Mutex<Acknowledgement>,
+    pub(super) requests: Mutex<Vec<Request>>,
+}
+
+/// Registers the peers that [`write()`] changes.
 pub(super) async fn register(client: &Client) -> Result<()> {
     for id in PEERS {
         let request = RegisterPeerRequest {
@@ -39,23 +59,23 @@ pub(super) async fn register(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Changes the peers until it is aborted, and publishes its last acknowledged change.
-pub(super) async fn write(setup: Setup, client: watch::Receiver<Client>, last: watch::Sender<Acknowledgement>) {
+/// Changes the peers until it is aborted.
+pub(super) async fn write(setup: Setup, client: watch::Receiver<Client>, writer: Arc<Writer>) {
     let mut rng = StdRng::seed_from_u64(setup.seed);
     for round in 0_u64.. {
         tokio::time::sleep(PAUSE).await;
+        if writer.is_quiet.load(Ordering::Relaxed) {
+            continue;
+        }
         let (client, sent_us) = (client.borrow().clone(), setup.recorder.now_us());
         let options = CallOptions {
             timeout: Some(Duration::from_secs(3)),
             ..CallOptions::default()
         };
         let reason = REASON.to_owned();
-        let id = PEERS[if round % 5 == 0 {
-            0
-        } else {
-            rng.random_range(0..PEERS.len())
-        }]
-        .to_owned();
+        // The first peer is drained and undrained in turn.
+        let choices = if round % 5 == 0 { 1 } else { PEERS.len() };
+        let id = PEERS[rng.random_range(0..choices)].to_owned();
         let response = match round % 10 {
             0 => {
                 let request = DrainPeerRequest {
@@ -85,9 +105,18 @@ pub(super) async fn write(setup: Setup, client: watch::Receiver<Client>, last: w
                 client.call::<PatchPeer>(request, options).await
             }
         };
-        // The watchers are checked against the audit trail, so a failed change needs no record.
+        writer.requests.lock().push(Request {
+            kind: "watched write",
+            began_us: sent_us,
+            ended_us: setup.recorder.now_us(),
+            outcome: match &response {
+                Err(error) if error.outcome_unknown() => Outcome::Unknown,
+                Err(error) if error.retryable() || !error.is_remote() => Outcome::Failed,
+                Ok(_) | Err(_) => Outcome::Served,
+            },
+        });
         if let Some(revision) = response.ok().and_then(|response| response.meta.revision) {
-            last.send_replace(Acknowledgement { sent_us, revision });
+            *writer.last.lock() = Acknowledgement { sent_us, revision };
         }
     }
 }

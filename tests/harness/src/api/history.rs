@@ -417,9 +417,16 @@ impl Reader<'_> {
                 ));
             }
         }
-        if shown != self.held {
-            let differs = |key: &&Key| shown.get(*key) != self.held.get(*key);
-            let wrong: Vec<_> = shown.keys().chain(self.held.keys()).filter(differs).take(5).collect();
+        // The history has the mesh epoch of each shard's last change. A snapshot has the current one in all shards.
+        let mut due = self.held.clone();
+        let epoch = tokens(&mut shown)
+            .chain(tokens(&mut due))
+            .map(|token| token.mesh_epoch)
+            .max();
+        tokens(&mut due).for_each(|token| token.mesh_epoch = epoch.unwrap_or_default());
+        if shown != due {
+            let differs = |key: &&Key| shown.get(*key) != due.get(*key);
+            let wrong: Vec<_> = shown.keys().chain(due.keys()).filter(differs).take(5).collect();
             return Err(Mismatch::new(
                 "exact",
                 format!("the snapshot of {revision} is wrong in {wrong:?}"),
@@ -474,6 +481,14 @@ impl Reader<'_> {
             }
         }
     }
+}
+
+/// Returns the fencing tokens of the shards in a set.
+fn tokens(records: &mut RecordSet) -> impl Iterator<Item = &mut v1::FencingToken> {
+    records.values_mut().filter_map(|record| match &mut record.record {
+        Some(v1::audit_record::record::Record::Shard(shard)) => shard.token.as_mut(),
+        _ => None,
+    })
 }
 
 fn key(record: &Record) -> Key {

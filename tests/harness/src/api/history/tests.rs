@@ -97,6 +97,46 @@ fn checker_finds_every_planted_bug() {
     );
 }
 
+#[test]
+fn snapshot_shows_all_shards_with_one_epoch_that_has_not_fallen() {
+    let shard = |shard, mesh_epoch| {
+        let token = Some(v1::FencingToken {
+            mesh_epoch,
+            shard_epoch: 1,
+        });
+        let shard = v1::Shard {
+            shard,
+            token,
+            ..Default::default()
+        };
+        Record {
+            record: Some(v1::audit_record::record::Record::Shard(shard)),
+        }
+    };
+    let changes = [shard(0, 1), shard(1, 2)].map(|record| {
+        let (kind, id) = key(&record);
+        v1::audit_record::Change {
+            kind,
+            id,
+            before: None,
+            after: Some(record),
+        }
+    });
+    let mut history = History::default();
+    history.push(&AuditRecord {
+        revision: 1,
+        changes: changes.into(),
+        ..Default::default()
+    });
+    for (first, second, is_right) in [(2, 2, true), (3, 3, true), (1, 2, false), (1, 1, false)] {
+        let told = [
+            WatchEvent::Begun(1),
+            WatchEvent::Snapshot(1, vec![shard(0, first), shard(1, second)]),
+        ];
+        assert_eq!(history.check(&told, 1).is_ok(), is_right, "epochs {first} and {second}");
+    }
+}
+
 /// Returns a peer that differs in each revision.
 fn peer(id: &str, revision: u64) -> Record {
     let peer = v1::Peer {
