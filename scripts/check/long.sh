@@ -27,7 +27,7 @@ step_plants() { cargo_test --test simulation long::; }
 # The property tests, with other cases.
 step_properties() {
     choose_seed
-    PROPTEST_RNG_SEED=$seed cargo_test --lib --test it
+    PROPTEST_RNG_SEED=$seed cargo_test --lib --test it -- --skip "$SDK_COMPARISON"
 }
 
 step_fuzz() {
@@ -45,10 +45,20 @@ simulate() {
     limited "$PROGRAMS/meshkit-chaos" "$1" "$2" "$seed" --count "$3" --jobs "$(nproc)" "${@:4}"
 }
 
-# Checks the history of clients of real nodes, while leaders are killed.
-step_registers() {
+step_traces() {
     choose_seed
-    (cd "$log" && limited "$PROGRAMS/meshkit-jepsen-style-tests" run --seed "$seed")
+    MESHKIT_TRACE_SEED=$seed MESHKIT_TRACES=$((size * 300)) step_sdks
+}
+
+# Runs all workloads under all nemeses, on built programs. The run itself lists what it lacks a tool for.
+step_live() {
+    local out=$TARGET_DIR/live-faults code=0 name why
+    choose_seed
+    for name in namespaces released sdk; do have "$name" || true; done
+    rm -rf "$out"
+    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --seed "$seed" --seconds $((size * 60)) --out "$out" || code=$?
+    while IFS=$'\t' read -r name why; do skip "live $name" "$why"; done <"$out/skipped.tsv"
+    conclude "$code" $((code == 0)) $((code != 0))
 }
 
 # Sends generated requests to the REST API.

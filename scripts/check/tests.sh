@@ -2,6 +2,8 @@
 # The steps of ./check that build the programs and run the tests.
 
 PROGRAMS=$TARGET_DIR/debug
+# These unit tests need Python, so they have a step of their own.
+SDK_COMPARISON=peer::tests::python::
 
 step_build() {
     build_programs
@@ -13,7 +15,7 @@ step_compile() {
 }
 
 step_tidy() { cargo_test --test tidy; }
-step_test() { cargo_test --lib --bins --test it; }
+step_test() { cargo_test --lib --bins --test it -- --skip "$SDK_COMPARISON"; }
 step_doctests() { cargo_test --doc; }
 step_simulation() { cargo_test --test simulation -- --skip long::; }
 
@@ -55,6 +57,12 @@ step_pytest() {
     while read -r _ where why; do skip "$where" "$why"; done < <(grep '^SKIPPED ' "$output")
     grep -E '^(FAILED|ERROR) [^ ]*\.py' "$output" >>"$log/failures" || true
     conclude "$code" "$(grep -c '^PASSED ' "$output")" "$(grep -cE '^(FAILED|ERROR) [^ ]*\.py' "$output")"
+}
+
+# Plays generated traces in the Rust and the Python SDK, and compares their decisions.
+step_sdks() {
+    needs sdk
+    cargo_test --lib "$SDK_COMPARISON"
 }
 
 # The tests of the web console, in Chromium.
