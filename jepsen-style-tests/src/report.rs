@@ -17,10 +17,7 @@ use self::{
     chart::Frame,
     markup::{clipped, clock, counted, duration, omitted, table, text},
 };
-use crate::{
-    Error, Result,
-    record::{Record, Span},
-};
+use crate::{Error, Result, record::Record};
 
 /// Maximum number of items in a list or a table.
 const ITEMS_MAX: usize = 100;
@@ -53,7 +50,7 @@ fn page(record: &Record) -> String {
         "<div class=\"verdict {}\"><b>{verdict}</b>{} in {}",
         if record.passed() { "good" } else { "bad" },
         counted(record.requests.len(), "request"),
-        duration(frame.length_us)
+        duration(frame.end_us)
     );
     if !record.faults.is_empty() {
         html += &format!(", under {}", counted(record.faults.len(), "fault"));
@@ -75,7 +72,7 @@ fn page(record: &Record) -> String {
         list(record.error.as_slice())
     });
     section("Violations", !record.violations.is_empty(), &|| {
-        violations::draw(&record.violations, &record.faults)
+        violations::draw(record, &frame)
     });
     section("Unmet requirements", !record.missing.is_empty(), &|| {
         list(&record.missing)
@@ -84,7 +81,7 @@ fn page(record: &Record) -> String {
         skipped(record)
     });
     let has_spans = record.faults.len() + record.leaders.len() + record.owners.len() > 0;
-    section("Timeline", has_spans, &|| timelines(record, &frame));
+    section("Timeline", has_spans, &|| timeline::draw(record, &frame));
     section("Availability and latency", !record.requests.is_empty(), &|| {
         plots::draw(&frame, &record.requests)
     });
@@ -127,38 +124,13 @@ fn skipped(record: &Record) -> String {
     table(["nemesis", "reason", "effect"], rows, ITEMS_MAX)
 }
 
-/// Returns the timelines that have spans, under their legend.
-fn timelines(record: &Record, frame: &Frame) -> String {
-    let mut charts = String::new();
-    let mut part = |name: &str, note: &str, spans: &[Span], colour_key: fn(&Span) -> &str| {
-        if !spans.is_empty() {
-            charts += &format!("<h3>{name}<span class=\"key\">{note}</span></h3>\n");
-            charts += &timeline::draw(frame, name, spans, colour_key);
-        }
-    };
-    part("Faults", "from injection to healing", &record.faults, |span| &span.lane);
-    let note = "as each node reports it; a deposed leader may not know of its successor yet";
-    part("Leaders", note, &record.leaders, |span| &span.lane);
-    part("Owners", "coloured by member", &record.owners, |span| &span.label);
-    let keys = [
-        ("during-fault", "a fault is active", !record.faults.is_empty()),
-        ("at-violation", "a violation", !record.violations.is_empty()),
-        ("merged", "several short spans", charts.contains("class=\"merged\"")),
-    ];
-    let mut legend = "Times are minutes and seconds. Point at a bar for its details.".to_owned();
-    for (class, meaning, _) in keys.into_iter().filter(|(.., is_used)| *is_used) {
-        legend += &format!("<span class=\"key\"><i class=\"{class}\"></i>{meaning}</span>");
-    }
-    format!("<p class=\"note\">{legend}</p>\n{charts}")
-}
-
 fn faults(record: &Record, frame: &Frame) -> String {
     let mut faults: Vec<_> = record.faults.iter().collect();
     faults.sort_by_key(|fault| fault.from_us);
     let rows = faults.into_iter().map(|fault| {
         [
             clock(fault.from_us, 3),
-            duration(fault.until_us.min(frame.length_us).saturating_sub(fault.from_us)),
+            duration(fault.until_us.min(frame.end_us).saturating_sub(fault.from_us)),
             clipped(&fault.lane, 80),
             format!(
                 "{}<small>{}</small>",

@@ -52,6 +52,11 @@ pub(super) fn omitted(total: usize, shown: usize, things: &str) -> String {
     }
 }
 
+/// Returns an entry of a legend: the colour of a class, and its meaning as HTML.
+pub(super) fn key(class: &str, meaning: &str) -> String {
+    format!(" <span class=\"key\"><i class=\"{class}\"></i>{meaning}</span>")
+}
+
 /// Returns a count with its noun, such as `2 faults`.
 pub(super) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
@@ -69,6 +74,9 @@ pub(super) fn duration(us: u64) -> String {
 
 /// Formats a time of the run as minutes and seconds, with up to six decimals.
 pub(super) fn clock(us: u64, decimals: usize) -> String {
+    if us == u64::MAX {
+        return "the end".to_owned();
+    }
     let seconds = us / 1_000_000;
     let fraction = format!(".{:06}", us % 1_000_000);
     let length = if decimals == 0 { 0 } else { decimals + 1 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     chart::{Frame, LEFT, WIDTH},
-    markup::{duration, table, text},
+    markup::{duration, key, table, text},
 };
 use crate::record::{Outcome, Request};
 
@@ -41,8 +41,8 @@ pub(super) fn draw(frame: &Frame, requests: &[Request]) -> String {
     ];
     let rows = kinds.iter().map(|(kind, requests)| summary(kind, requests));
     let mut html = table(head, rows, kinds.len());
-    let count = (frame.length_us / INTERVAL_MIN_US).min(INTERVALS_MAX);
-    let interval_us = frame.length_us.div_ceil(count);
+    let count = (frame.end_us / INTERVAL_MIN_US).min(INTERVALS_MAX);
+    let interval_us = frame.end_us.div_ceil(count);
     html += &format!(
         "<p class=\"note\">Each step of a plot has the requests that ended within {}. Latencies are those of served requests.</p>\n",
         duration(interval_us)
@@ -118,7 +118,7 @@ fn summary(kind: &str, requests: &[&Request]) -> [String; 8] {
 }
 
 fn heading(name: &str, legend: [(&str, &str); 3]) -> String {
-    let keys = legend.map(|(class, label)| format!("<span class=\"key\"><i class=\"{class}\"></i>{label}</span>"));
+    let keys = legend.map(|(class, label)| key(class, label));
     format!("<h3>{name}{}</h3>\n", keys.concat())
 }
 

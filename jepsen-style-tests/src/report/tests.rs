@@ -1,5 +1,5 @@
 use super::*;
-use crate::record::{Outcome, Request, SkippedNemesis, Violation};
+use crate::record::{Outcome, Request, SkippedNemesis, Span, Violation};
 
 const SECOND: u64 = 1_000_000;
 
@@ -75,13 +75,37 @@ fn verdict_names_the_gravest_reason() {
 }
 
 #[test]
-fn violation_names_the_last_fault_before_its_end() {
+fn violation_names_the_last_fault_before_it() {
     let fault = |name, at| span(name, at * SECOND, (at + 1) * SECOND, "node 1");
     let html = page(&Record {
         faults: vec![fault("pause", 1), fault("kill", 5), fault("partition", 10)],
-        ..record_with("x")
+        violations: vec![Violation {
+            history: vec![fault("client", 8)],
+            ..Violation::new("recency", "stale")
+        }],
+        ..Record::default()
     });
     assert!(html.contains("The last fault was kill (node 1), from 0:05.000 to 0:06.000."));
+}
+
+#[test]
+fn violation_in_a_long_run_has_a_timeline_of_its_minute() {
+    let owner = |at: u64, name| span("key", at * SECOND, (at + 100) * SECOND, name);
+    let html = page(&Record {
+        faults: vec![span("kill", 0, SECOND, "node 1")],
+        owners: vec![owner(0, "early"), owner(1_900, "near"), owner(3_500, "late")],
+        violations: vec![Violation {
+            history: vec![owner(1_980, "step")],
+            ..Violation::new("ownership", "two owners")
+        }],
+        ..Record::default()
+    });
+    let close_up = html.split_once("<h2>Timeline").unwrap().0;
+    assert!(
+        close_up.contains(">32:15<") && close_up.contains(">33:15<"),
+        "{close_up}"
+    );
+    assert!(close_up.contains(">near, near<") && close_up.matches("<rect").count() == 1);
 }
 
 #[test]
@@ -164,6 +188,6 @@ fn report_of_a_busy_hour_stays_small() {
         violations: vec![violation; 20],
         ..Record::default()
     });
-    assert!(html.len() < 1_500_000, "{}", html.len());
+    assert!(html.len() < 2_500_000, "{}", html.len());
     assert!(html.contains("Only 3 of 20 violations are shown."));
 }

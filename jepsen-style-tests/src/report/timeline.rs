@@ -4,9 +4,9 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
     chart::{Frame, LEFT, WIDTH},
-    markup::{clipped, clock, omitted},
+    markup::{clipped, clock, key, omitted},
 };
-use crate::record::Span;
+use crate::record::{Record, Span};
 
 /// Maximum number of rows in a timeline.
 const ROWS_MAX: usize = 40;
@@ -14,20 +14,57 @@ const ROWS_MAX: usize = 40;
 const LANE_ROWS_MAX: usize = 4;
 const ROW_HEIGHT: f64 = 20.0;
 /// Spans that fit into this width together are drawn as one bar.
-const MERGE_WIDTH: f64 = 8.0;
+const MERGE_WIDTH: f64 = 4.0;
 /// An upper estimate of the mean width of a character on a bar.
 const CHAR_WIDTH: f64 = 6.4;
 /// The number of classes `c0`, `c1`, … in the style sheet.
 const COLOURS: usize = 10;
 
-/// Returns the timeline of `spans`. Spans with the same `colour_key` have the same colour.
-pub(super) fn draw(frame: &Frame, name: &str, spans: &[Span], colour_key: fn(&Span) -> &str) -> String {
+/// Returns the timelines of faults, leaders and owners that have spans in the frame, under their legend.
+pub(super) fn draw(record: &Record, frame: &Frame) -> String {
+    let deposed = "as each node reports it; a deposed leader may not know of its successor yet";
+    let charts = [
+        timeline(frame, "Faults", "from injection to healing", &record.faults, false),
+        timeline(frame, "Leaders", deposed, &record.leaders, false),
+        timeline(frame, "Owners", "of each key", &record.owners, true),
+    ]
+    .concat();
+    let keys = [
+        ("during-fault", "a fault is active", !record.faults.is_empty()),
+        ("at-violation", "a violation", !record.violations.is_empty()),
+        ("merged", "several short spans", charts.contains("class=\"merged\"")),
+    ];
+    let keys = keys.into_iter().filter(|(.., is_used)| *is_used);
+    let keys: String = keys.map(|(class, meaning, _)| key(class, meaning)).collect();
+    if charts.is_empty() {
+        return charts;
+    }
+    format!("<p class=\"note\">Times are minutes and seconds. Point at a bar for its details.{keys}</p>\n{charts}")
+}
+
+/// Returns one timeline. Its bars are coloured by their label, or else by their lane.
+fn timeline(frame: &Frame, name: &str, note: &str, spans: &[Span], by_label: bool) -> String {
+    fn colour_key(span: &Span, by_label: bool) -> &str {
+        if by_label { &span.label } else { &span.lane }
+    }
     let mut lanes: BTreeMap<_, Vec<&Span>> = BTreeMap::new();
     let mut colours = BTreeMap::new();
     for span in spans {
-        lanes.entry(natural_order(&span.lane)).or_default().push(span);
+        if frame.shows(span) {
+            lanes.entry(natural_order(&span.lane)).or_default().push(span);
+        }
         let next = colours.len() % COLOURS;
-        colours.entry(colour_key(span)).or_insert(next);
+        colours.entry(colour_key(span, by_label)).or_insert(next);
+    }
+    if lanes.is_empty() {
+        return String::new();
+    }
+    let mut heading = format!("<h3>{name}<span class=\"key\">{note}</span>");
+    if by_label && colours.len() <= COLOURS {
+        let keys = colours
+            .iter()
+            .map(|(label, colour)| key(&format!("c{colour}"), &clipped(label, 40)));
+        heading.extend(keys);
     }
     let total = lanes.len();
     // If there are too many lanes, those with overlaps are kept.
@@ -55,13 +92,13 @@ pub(super) fn draw(frame: &Frame, name: &str, spans: &[Span], colour_key: fn(&Sp
                 let is_merged = |span: &&&Span| frame.x(span.until_us) < limit;
                 let (group, later) = rest.split_at(rest.iter().take_while(is_merged).count().max(1));
                 let next_x = later.first().map_or(LEFT + WIDTH, |next| frame.x(next.from_us));
-                svg += &bar(frame, group, colours[colour_key(first)], y, next_x);
+                svg += &bar(frame, group, colours[colour_key(first, by_label)], y, next_x);
                 rest = later;
             }
             y += ROW_HEIGHT;
         }
     }
-    frame.chart(name, y, &svg) + &omitted(total, lanes.len(), "lanes")
+    heading + "</h3>\n" + &frame.chart(name, y, &svg) + &omitted(total, lanes.len(), "lanes")
 }
 
 /// Returns a sort key that puts `node 2` before `node 10`.
@@ -88,10 +125,9 @@ fn stack(mut spans: Vec<&Span>) -> Vec<Vec<&Span>> {
 /// Returns the bar of one span, or of several short ones. A label that does not fit follows it, up to `next_x`.
 fn bar(frame: &Frame, group: &[&Span], colour: usize, y: f64, next_x: f64) -> String {
     let (first, last) = (group[0], group[group.len() - 1]);
-    let until_us = last.until_us.min(frame.length_us);
     let x = frame.x(first.from_us);
-    let width = (frame.x(until_us) - x).max(2.0);
-    let times = format!("{} to {}", clock(first.from_us, 3), clock(until_us, 3));
+    let width = (frame.x(last.until_us) - x).max(2.0);
+    let times = format!("{} to {}", clock(first.from_us, 3), clock(last.until_us, 3));
     let both = format!("{}, {}", first.label, first.detail);
     let full = if first.detail.is_empty() { &first.label } else { &both };
     let (class, title) = match group.len() {

@@ -2,18 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use super::markup::{clipped, clock, counted, omitted, table, text};
-use crate::record::{Span, Violation};
+use super::{
+    chart::{Frame, time_of},
+    markup::{clipped, clock, counted, omitted, table, text},
+    timeline,
+};
+use crate::record::{Record, Span, Violation};
 
 /// Maximum number of violations shown for one guarantee. One bug often causes thousands.
 const SHOWN_MAX: usize = 3;
 /// Maximum number of steps shown for one violation.
 const STEPS_MAX: usize = 200;
+/// The time that a close-up shows before and after a violation.
+const BEFORE_US: u64 = 45_000_000;
+const AFTER_US: u64 = 15_000_000;
 
 /// Returns the violations by guarantee. Those with the shortest histories come first.
-pub(super) fn draw(violations: &[Violation], faults: &[Span]) -> String {
+///
+/// The timeline of a long run is too dense to read, so the first violation of each guarantee gets a close-up.
+pub(super) fn draw(record: &Record, run: &Frame) -> String {
     let mut guarantees: BTreeMap<&str, Vec<&Violation>> = BTreeMap::new();
-    for violation in violations {
+    for violation in &record.violations {
         guarantees.entry(&violation.guarantee).or_default().push(violation);
     }
     let mut html = String::new();
@@ -29,18 +38,26 @@ pub(super) fn draw(violations: &[Violation], faults: &[Span]) -> String {
                 "<div class=\"violation\"><p>{}</p>\n{}{}</div>\n",
                 text(&violation.problem),
                 history(&violation.history),
-                last_fault(&violation.history, faults)
+                last_fault(violation, &record.faults)
             );
         }
         html += &omitted(violations.len(), SHOWN_MAX, "violations");
+        if let Some(at_us) = violations.first().and_then(|first| time_of(first))
+            && !record.faults.is_empty()
+            && run.end_us > 2 * (BEFORE_US + AFTER_US)
+        {
+            let close_up = Frame::between(record, at_us.saturating_sub(BEFORE_US), at_us.saturating_add(AFTER_US));
+            html += &format!("<h3>The minute around {}</h3>\n", clock(at_us, 3));
+            html += &timeline::draw(record, &close_up);
+        }
     }
     html
 }
 
-/// Returns a note on the last fault that began before the history ended.
-fn last_fault(steps: &[Span], faults: &[Span]) -> String {
-    let end_us = steps.iter().map(|step| step.until_us).max();
-    let earlier = faults.iter().filter(|fault| Some(fault.from_us) <= end_us);
+/// Returns a note on the last fault that began before the violation.
+fn last_fault(violation: &Violation, faults: &[Span]) -> String {
+    let at_us = time_of(violation);
+    let earlier = faults.iter().filter(|fault| Some(fault.from_us) <= at_us);
     earlier
         .max_by_key(|fault| fault.from_us)
         .map_or_else(String::new, |fault| {
@@ -76,7 +93,6 @@ fn history(steps: &[Span]) -> String {
             ),
             clock(step.from_us, 6),
             match step.until_us {
-                u64::MAX => "never".to_owned(),
                 us if us == step.from_us => String::new(),
                 us => clock(us, 6),
             },
