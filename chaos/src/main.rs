@@ -10,10 +10,10 @@ use std::{
 use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_chaos::{
     clock,
-    plant::Plant,
+    plant::{self, Plant, hunt},
     regions, report,
     run::{self, rebalance},
-    seeds,
+    seeds, services,
 };
 use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
 
@@ -26,6 +26,9 @@ use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
 struct Arguments {
     #[command(subcommand)]
     command: Mode,
+    /// Turns on a planted bug, which an invariant has to catch. `meshkit-chaos plants` tries them all.
+    #[arg(long, global = true, value_name = "NAME", value_parser = Plant::named)]
+    plant: Option<Plant>,
 }
 
 #[derive(Subcommand)]
@@ -38,9 +41,6 @@ enum Mode {
         /// Shows every operation, fault and change of leader.
         #[arg(long)]
         trace: bool,
-        /// Plants a bug that an invariant has to find.
-        #[arg(long)]
-        plant: Option<Plant>,
         /// Shows the nodes' logs on stderr, such as `debug` or `meshkit_raft=debug,openraft=info`.
         #[arg(long)]
         log: Option<String>,
@@ -56,14 +56,47 @@ enum Mode {
         /// The number of seeds that run at once.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Plants a bug that an invariant has to find.
-        #[arg(long)]
-        plant: Option<Plant>,
     },
     /// Runs rebalance plans, and replaces the leader after every persisted step.
     Rebalance(RebalanceArguments),
     /// Runs two or three clusters and a witness through failovers and regional faults.
     Regions(RegionsArguments),
+    /// Runs services of joined peers and routers through faults and the work of an operator.
+    Services(ServicesArguments),
+    /// Runs seeds from 0 with each planted bug until an invariant catches it, and prints the table.
+    Plants(PlantsArguments),
+}
+
+#[derive(clap::Args)]
+struct ServicesArguments {
+    /// The seed; with --count, the first seed.
+    #[arg(long, visible_alias = "from", default_value_t = 0)]
+    seed: u64,
+    /// Runs this many seeds, each in its own process.
+    #[arg(long, conflicts_with_all = ["trace", "log"])]
+    count: Option<u64>,
+    /// The number of seeds that run at once.
+    #[arg(long, default_value_t = 2, requires = "count")]
+    jobs: usize,
+    /// Shows every commit, fault and change of owner.
+    #[arg(long)]
+    trace: bool,
+    /// Shows logs on stderr, such as `error,meshkit_api_client=debug`.
+    #[arg(long)]
+    log: Option<String>,
+}
+
+#[derive(clap::Args)]
+struct PlantsArguments {
+    /// The bugs to try; all by default.
+    #[arg(value_name = "NAME", value_parser = Plant::named)]
+    names: Vec<Plant>,
+    /// The number of seeds after which a bug counts as missed.
+    #[arg(long, default_value_t = 50)]
+    count: u64,
+    /// The number of seeds that run at once.
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
 }
 
 #[derive(clap::Args)]
@@ -86,9 +119,6 @@ struct RegionsArguments {
     /// Shows every commit, fault and change of role.
     #[arg(long)]
     trace: bool,
-    /// Plants a bug that an invariant has to find.
-    #[arg(long)]
-    plant: Option<regions::Plant>,
     /// Shows logs on stderr, such as `error,meshkit_replication=debug`.
     #[arg(long)]
     log: Option<String>,
@@ -111,30 +141,23 @@ struct RebalanceArguments {
     /// Shows every step and failover.
     #[arg(long)]
     trace: bool,
-    /// Plants a bug that an invariant has to find.
-    #[arg(long)]
-    plant: Option<rebalance::Plant>,
     /// Shows the logs of nodes and peers on stderr, such as `meshkit_controllers=debug`.
     #[arg(long)]
     log: Option<String>,
 }
 
 fn main() -> ExitCode {
-    let outcome = match Arguments::parse().command {
-        Mode::Run {
-            seed,
-            trace,
-            plant,
-            log,
-        } => run_seed(run::Options { seed, plant }, trace, log.as_deref()),
-        Mode::Seeds {
-            from,
-            count,
-            jobs,
-            plant,
-        } => run_seeds(from, count, jobs, &format!("run{}", report::plant_flag(plant))),
+    let Arguments { command, plant } = Arguments::parse();
+    if let Some(plant) = plant {
+        chaos_plants::switch_on(plant.name);
+    }
+    let outcome = match command {
+        Mode::Run { seed, trace, log } => run_seed(run::Options { seed }, trace, log.as_deref()),
+        Mode::Seeds { from, count, jobs } => run_seeds(from, count, jobs, "run"),
         Mode::Rebalance(arguments) => run_rebalance(&arguments),
         Mode::Regions(arguments) => run_regions(&arguments),
+        Mode::Services(arguments) => run_services(&arguments),
+        Mode::Plants(arguments) => run_plants(&arguments),
     };
     outcome.unwrap_or_else(|error| {
         writeln!(io::stderr(), "meshkit-chaos: {error}").ok();
@@ -164,37 +187,54 @@ fn run_seed(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
 }
 
 fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
-    let RebalanceArguments {
-        seed, shards, plant, ..
-    } = *arguments;
+    let RebalanceArguments { seed, shards, .. } = *arguments;
     if let Some(count) = arguments.count {
-        let command = format!("rebalance --shards {shards}{}", report::plant_flag(plant));
+        let command = format!("rebalance --shards {shards}");
         return run_seeds(seed, count, arguments.jobs, &command);
     }
     start_log(arguments.log.as_deref())?;
-    let outcome = rebalance::run(rebalance::Options { seed, shards, plant })?;
+    let outcome = rebalance::run(rebalance::Options { seed, shards })?;
     outcome.write(&mut io::stdout().lock(), arguments.trace)?;
     Ok(exit_code(outcome.passed(), &outcome.gaps()))
 }
 
 fn run_regions(arguments: &RegionsArguments) -> Outcome {
-    let RegionsArguments {
-        seed, scenario, plant, ..
-    } = *arguments;
+    let RegionsArguments { seed, scenario, .. } = *arguments;
     let Some(count) = arguments.count else {
         start_log(arguments.log.as_deref())?;
-        let outcome = regions::run(regions::Options { seed, scenario, plant })?;
+        let outcome = regions::run(regions::Options { seed, scenario })?;
         outcome.write(&mut io::stdout().lock(), arguments.trace)?;
         return Ok(exit_code(outcome.passed(), &outcome.gaps()));
     };
     let scripts = regions::Scenario::value_variants().iter().filter(|_| arguments.all);
     let mut passed = true;
     for scenario in scripts.copied().map(Some).chain([scenario]) {
-        let command = regions::Options { seed, scenario, plant }.command();
+        let command = regions::Options { seed, scenario }.command();
         writeln!(io::stdout(), "{command}")?;
         passed &= run_seeds(seed, count, arguments.jobs, &command)? == ExitCode::SUCCESS;
     }
     Ok(exit_code(passed, &[]))
+}
+
+fn run_services(arguments: &ServicesArguments) -> Outcome {
+    if let Some(count) = arguments.count {
+        return run_seeds(arguments.seed, count, arguments.jobs, "services");
+    }
+    start_log(arguments.log.as_deref())?;
+    let outcome = services::run(arguments.seed)?;
+    outcome.write(&mut io::stdout().lock(), arguments.trace)?;
+    Ok(exit_code(outcome.passed(), &outcome.gaps()))
+}
+
+fn run_plants(arguments: &PlantsArguments) -> Outcome {
+    let names = arguments.names.as_slice();
+    let rows = hunt::run(
+        if names.is_empty() { plant::ALL } else { names },
+        arguments.count,
+        arguments.jobs,
+    )?;
+    hunt::write_table(&mut io::stdout().lock(), &rows)?;
+    Ok(exit_code(rows.iter().all(|(_, catch)| catch.is_some()), &[]))
 }
 
 fn exit_code(passed: bool, gaps: &[String]) -> ExitCode {
@@ -207,6 +247,7 @@ fn exit_code(passed: bool, gaps: &[String]) -> ExitCode {
 
 fn run_seeds(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
     let started = Instant::now();
+    let command = format!("{command}{}", report::plant_flag());
     let arguments: Vec<_> = command.split(' ').collect();
     let mut failed = Vec::new();
     seeds::run(from, count, jobs, &arguments, |seed, output| {

@@ -37,7 +37,6 @@ use crate::{
         peer_port, peer_uri,
     },
     orders::{self, Orders},
-    plant::Plant,
     port,
     random::rng,
     signer::SimKeys,
@@ -65,7 +64,6 @@ pub struct Machine {
     peers: u16,
     topology: Topology,
     seed: u64,
-    plant: Option<Plant>,
     process_starts: AtomicU64,
     /// The number of disk replacements, and the number of process starts before the last one.
     replaced: Mutex<(u64, u64)>,
@@ -76,20 +74,10 @@ pub struct Machine {
 impl Machine {
     /// Creates a machine with empty disks.
     #[must_use]
-    pub fn new(
-        id: NodeId,
-        topology: Topology,
-        seed: u64,
-        links: Arc<Links>,
-        history: History,
-        plant: Option<Plant>,
-    ) -> Self {
+    pub fn new(id: NodeId, topology: Topology, seed: u64, links: Arc<Links>, history: History) -> Self {
         let (log, state) = (Disk::new(Store::Log), Disk::new(Store::State));
         // Every synced log write is delayed. The run changes the delay over time.
         log.inject(Fault::Slow, u64::MAX);
-        if let Some(plant) = plant {
-            plant.inject_into_disks(&log, &state);
-        }
         Self {
             id,
             log,
@@ -101,7 +89,6 @@ impl Machine {
             peers: 0,
             topology,
             seed,
-            plant,
             process_starts: AtomicU64::new(0),
             replaced: Mutex::default(),
             links,
@@ -119,9 +106,6 @@ impl Machine {
     pub fn replace_disks(&self) {
         self.log.replace();
         self.state.replace();
-        if let Some(plant) = self.plant {
-            plant.inject_into_disks(&self.log, &self.state);
-        }
         let mut replaced = self.replaced.lock();
         *replaced = (replaced.0 + 1, self.process_starts.load(Ordering::Relaxed));
     }
@@ -146,19 +130,11 @@ impl Machine {
         };
         let handle = node.handle().clone();
         self.orders.clear();
-        if let Some(plant) = self.plant {
-            plant.inject_into_node(&handle);
-        }
         *self.handle.lock() = Some(handle.clone());
         tokio::spawn(record_publications(handle.clone(), process, self.history.clone()));
         tokio::spawn(record_leadership(handle.clone(), self.history.clone()));
         tokio::spawn(port::serve(clients, handle.clone()));
-        tokio::spawn(orders::serve(
-            self.orders.clone(),
-            handle.clone(),
-            self.topology,
-            self.plant,
-        ));
+        tokio::spawn(orders::serve(self.orders.clone(), handle.clone(), self.topology));
         let fatal = handle.fatal().await;
         let removed = fatal.kind == FatalKind::Removed;
         self.history.record_stop(self.id, &fatal.to_string(), removed);
@@ -318,8 +294,13 @@ pub(crate) fn authenticator(cluster: &str) -> Result<Authenticator, Box<dyn Erro
         subject: String::new(),
         scopes: vec!["mesh.peer".to_owned()],
     };
+    let services = Binding {
+        matches: format!("spiffe://{MESH}/service/*"),
+        subject: String::new(),
+        scopes: vec!["mesh.join".to_owned()],
+    };
     let config = AuthConfig {
-        bindings: (1..=CLIENTS).map(binding).chain([peers]).collect(),
+        bindings: (1..=CLIENTS).map(binding).chain([peers, services]).collect(),
         ..AuthConfig::default()
     };
     Ok(Authenticator::new(

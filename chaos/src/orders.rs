@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep};
 use crate::{
     clock,
     network::{API_PORT, RAFT_PORT, host},
-    plant::Plant,
     topology::Topology,
 };
 
@@ -30,8 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETENTION_MS: u64 = 8_000;
 /// Maximum lag, in entries, at which a learner is promoted.
 const LAG_MAX: u64 = 200;
-/// The age of a backup under the `stale-backup` bug.
-const STALE_BY: Duration = Duration::from_millis(1_500);
 /// The join secret of an invited node.
 const SECRET: &[u8] = b"an invitation";
 
@@ -132,12 +129,12 @@ impl Orders {
 }
 
 /// Executes orders until the future is dropped.
-pub async fn serve(orders: Orders, handle: Handle, topology: Topology, plant: Option<Plant>) {
+pub async fn serve(orders: Orders, handle: Handle, topology: Topology) {
     loop {
         while let Some((number, order)) = orders.next() {
             let (orders, handle) = (orders.clone(), handle.clone());
             tokio::spawn(async move {
-                let result = perform(&handle, order, topology, plant).await;
+                let result = perform(&handle, order, topology).await;
                 orders.finish(number, result);
             });
         }
@@ -154,7 +151,7 @@ pub fn endpoint(node: NodeId) -> Endpoint {
     }
 }
 
-async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Option<Plant>) -> OrderResult {
+async fn perform(handle: &Handle, order: Order, topology: Topology) -> OrderResult {
     let deadline = Instant::now() + TIMEOUT;
     let describe = |error: Error| error.to_string();
     match order {
@@ -188,7 +185,7 @@ async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Optio
             handed.map(|()| OrderOutput::Changed).map_err(describe)
         }
         Order::Compact => compact(handle, deadline).await,
-        Order::Backup => back_up(handle, plant, deadline).await.map_err(describe),
+        Order::Backup => back_up(handle, deadline).await.map_err(describe),
     }
 }
 
@@ -245,21 +242,11 @@ async fn compact(handle: &Handle, deadline: Instant) -> OrderResult {
     }
 }
 
-async fn back_up(handle: &Handle, plant: Option<Plant>, deadline: Instant) -> Result<OrderOutput, Error> {
-    let stale = match plant {
-        Some(Plant::StaleBackup) => Some(handle.backup().await?),
-        _ => None,
-    };
-    if stale.is_some() {
-        sleep(STALE_BY).await;
-    }
+async fn back_up(handle: &Handle, deadline: Instant) -> Result<OrderOutput, Error> {
     let view = handle.read(Consistency::Linearizable, deadline).await?;
     let mesh = &view.state().mesh;
     let seen = (mesh.position().revision, mesh.chain());
-    let mut backup = match stale {
-        Some(stale) => stale,
-        None => handle.backup().await?,
-    };
+    let mut backup = handle.backup().await?;
     let mut bytes = Vec::new();
     while let Some(piece) = backup.next().await? {
         bytes.extend_from_slice(&piece);

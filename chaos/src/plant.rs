@@ -1,95 +1,81 @@
-//! Planted bugs, which show that the invariants detect real defects. They are off by default.
+//! The list of planted bugs, which show that the invariants detect real defects.
+//!
+//! Each bug is a call of `is_planted` at the shipped line that it breaks. No scenario, invariant or test knows a bug.
 
-use clap::ValueEnum;
-use raft::{
-    Handle, Safeguard,
-    engine::memory::{Disk, Fault},
-    testing::{disable_safeguard, ignore_rebuilds, tamper},
-};
-use statemachine::{Command, Entry, NodeId, Revision, cluster};
+pub mod hunt;
 
-/// A bug to plant.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Plant {
-    /// Every disk reports synced writes as durable without making them so, like a missing fsync.
-    LyingSync,
-    /// Like `lying-sync`, but only on the log's disks.
-    LyingLogSync,
-    /// One node applies compactions differently from the others.
-    UnevenFloor,
-    /// A removed node leaves the membership, but is not added to the list of removed nodes.
-    ForgottenRemoval,
-    /// A backup shows the mesh as it was before the backup was requested.
-    StaleBackup,
-    /// A log tail that a power cut has torn is treated as corruption.
-    RefusedTornLog,
-    /// A log is purged as if no node were being rebuilt.
-    HastyPurge,
-    /// A node that is recovered alone right after it installed a snapshot writes behind a gap in its log.
-    GapInLog,
-    /// Heartbeats, leases and elections ignore the round trips between the nodes, and a leader without a quorum does
-    /// not step down.
-    FixedTimeouts,
-    /// A leader without a quorum does not step down.
-    StubbornLeader,
-    /// Leadership is transferred without checking that the target can lead.
-    BlindHandover,
+/// A planted bug.
+#[derive(Debug, Clone, Copy)]
+pub struct Plant {
+    /// The subcommand whose seeds have to catch it.
+    pub scenario: &'static str,
+    /// Its name in the shipped code, and for `--plant`.
+    pub name: &'static str,
+    /// The wrong behaviour.
+    pub effect: &'static str,
 }
-
-/// The node whose compactions are wrong.
-const UNEVEN_NODE: NodeId = NodeId(2);
-/// A node that does not exist.
-const UNKNOWN_NODE: NodeId = NodeId(99);
 
 impl Plant {
-    /// Plants the bug in a machine's disks.
-    pub fn inject_into_disks(self, log: &Disk, state: &Disk) {
-        match self {
-            Self::LyingSync => {
-                log.inject(Fault::LyingSync, u64::MAX);
-                state.inject(Fault::LyingSync, u64::MAX);
-            }
-            Self::LyingLogSync => log.inject(Fault::LyingSync, u64::MAX),
-            Self::RefusedTornLog => log.refuse_torn(),
-            Self::UnevenFloor
-            | Self::ForgottenRemoval
-            | Self::StaleBackup
-            | Self::HastyPurge
-            | Self::GapInLog
-            | Self::FixedTimeouts
-            | Self::StubbornLeader
-            | Self::BlindHandover => {}
-        }
+    const fn new(scenario: &'static str, name: &'static str, effect: &'static str) -> Self {
+        Self { scenario, name, effect }
     }
 
-    /// Plants the bug in a node that has just started.
-    pub fn inject_into_node(self, handle: &Handle) {
-        match self {
-            Self::UnevenFloor if handle.node() == UNEVEN_NODE => tamper(handle, |entry| {
-                if let Entry::Command(proposal) = entry
-                    && let Command::CompactHistory(compact) = &mut proposal.command
-                {
-                    compact.to = Revision(compact.to.0 / 2);
-                }
-            }),
-            Self::ForgottenRemoval => tamper(handle, |entry| {
-                if let Entry::Cluster(cluster::Command::RemoveNode { node, .. }) = entry {
-                    *node = UNKNOWN_NODE;
-                }
-            }),
-            Self::HastyPurge => ignore_rebuilds(handle, true),
-            Self::FixedTimeouts => {
-                disable_safeguard(handle, Safeguard::LatencyTolerance);
-                disable_safeguard(handle, Safeguard::StepDown);
-            }
-            Self::StubbornLeader => disable_safeguard(handle, Safeguard::StepDown),
-            Self::BlindHandover => disable_safeguard(handle, Safeguard::ReadySuccessor),
-            Self::LyingSync
-            | Self::LyingLogSync
-            | Self::UnevenFloor
-            | Self::StaleBackup
-            | Self::RefusedTornLog
-            | Self::GapInLog => {}
-        }
+    /// Finds a bug by its name.
+    ///
+    /// # Errors
+    /// No bug has this name.
+    pub fn named(name: &str) -> Result<Self, String> {
+        let found = ALL.iter().find(|plant| plant.name == name);
+        found.copied().ok_or_else(|| {
+            let names: Vec<_> = ALL.iter().map(|plant| plant.name).collect();
+            format!("no planted bug has this name; the names are {}", names.join(", "))
+        })
     }
 }
+
+/// All planted bugs.
+#[rustfmt::skip]
+pub const ALL: &[Plant] = &[
+    Plant::new("run", "unsynced-append", "An append is acknowledged without a sync of the log."),
+    Plant::new("run", "unflushed-state", "The state is not flushed, so the log is purged beyond it."),
+    Plant::new("run", "refused-torn-log", "A torn log tail is treated as corruption."),
+    Plant::new("run", "gap-in-log", "A recovery right after a snapshot install leaves a gap in the log."),
+    Plant::new("run", "hasty-purge", "The log is purged as if no node were being rebuilt."),
+    Plant::new("run", "pruned-floor", "Compaction also removes the revision at the history's floor."),
+    Plant::new("run", "incomplete-backup", "A backup lacks the oldest revision of its history."),
+    Plant::new("run", "read-without-index", "A linearizable read does not ask for a read index."),
+    Plant::new("run", "unconfirmed-read", "A leader gives a read index without asking a majority."),
+    Plant::new("run", "late-acknowledgement", "A late acknowledgement of an older message confirms a deposed leader."),
+    Plant::new("run", "definite-timeout", "A write that timed out is reported as not applied."),
+    Plant::new("run", "ignored-idempotency-key", "A retry with a known idempotency key runs again."),
+    Plant::new("run", "skipped-etag", "`If-Match` always holds."),
+    Plant::new("run", "frozen-version", "A change does not raise the record's version."),
+    Plant::new("run", "unchained-rejection", "The audit chain omits rejected commands."),
+    Plant::new("run", "clock-in-apply", "Apply reads the node's own clock."),
+    Plant::new("run", "forgotten-removal", "A removed node is missing from the list of removed nodes."),
+    Plant::new("run", "fixed-timeouts", "Timeouts ignore the round trips between nodes, and no leader steps down."),
+    Plant::new("run", "stubborn-leader", "A leader without a majority does not step down."),
+    Plant::new("run", "blind-handover", "Leadership is transferred without checking that the target can lead."),
+    Plant::new("rebalance", "skipped-move", "A plan counts a move as done without beginning it."),
+    Plant::new("rebalance", "stray-move", "Every move of a plan goes to the target of its first move."),
+    Plant::new("rebalance", "stalled-plan", "A new leader does not resume a running plan."),
+    Plant::new("rebalance", "unfenced-move", "A move does not raise the shard's token."),
+    Plant::new("rebalance", "lingering-owner", "A peer still grants claims to a shard that it has stopped."),
+    Plant::new("regions", "hasty-promotion", "A voter votes while its promise to the active cluster lasts."),
+    Plant::new("regions", "forgotten-promise", "A restarted voter does not wait for its earlier promises."),
+    Plant::new("regions", "endless-mesh-lease", "The active cluster's lease never expires."),
+    Plant::new("regions", "dropped-tail", "A seeding cuts a tail off without exporting it."),
+    Plant::new("regions", "unlogged-hand-over", "A planned failover takes effect without a logged hand-over."),
+    Plant::new("regions", "passive-leases", "A passive cluster gives leases to peers."),
+    Plant::new("services", "reused-epoch", "A restored mesh derives its epoch from its own copy alone."),
+    Plant::new("services", "unpaused-leases", "A restored mesh does not wait for the leases of the lost history."),
+    Plant::new("services", "stale-view-lease", "A lease is renewed for a view that lacks the loss of a shard."),
+    Plant::new("services", "forgotten-longer-lease", "Waits ignore longer leases of an earlier `presence.lease`."),
+    Plant::new("services", "hasty-death", "A suspect peer is declared dead before its lease has expired."),
+    Plant::new("services", "unfenced-takeover", "A process that takes over a name keeps its predecessor's tokens."),
+    Plant::new("services", "leaderless-watch", "A node without a leader keeps confirming its watches."),
+    Plant::new("services", "confident-router", "A router never marks its routes as believed."),
+    Plant::new("services", "unheld-claim", "A hand-over does not wait for held claims."),
+    Plant::new("services", "uncounted-suspend", "The Rust SDK's lease clock does not count a suspend."),
+    Plant::new("services", "lease-by-timer", "A peer grants claims until its timer reports the end of the lease."),
+];

@@ -41,9 +41,23 @@ pub(crate) fn write_findings(out: &mut impl Write, all: &[(&str, Findings)], gap
     gaps.iter().try_for_each(|gap| writeln!(out, "  GAP: {gap}"))
 }
 
-/// Returns the flag that plants a bug, after a space; empty without a bug.
-pub fn plant_flag(plant: Option<impl ValueEnum>) -> String {
-    flag("plant", plant)
+/// Returns the invariants that a report of [`write_findings`] shows as violated.
+pub(crate) fn violated_invariants(report: &str) -> Vec<String> {
+    let name = |line: &str| {
+        Some(
+            line.strip_prefix("  invariant ")?
+                .split_once(": VIOLATED")?
+                .0
+                .to_owned(),
+        )
+    };
+    report.lines().filter_map(name).collect()
+}
+
+/// Returns the flag that plants this thread's bug, after a space; empty without a bug.
+#[must_use]
+pub fn plant_flag() -> String {
+    chaos_plants::active().map_or_else(String::new, |name| format!(" --plant {name}"))
 }
 
 /// Returns ` --name value`, or nothing without a value.

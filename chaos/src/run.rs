@@ -18,7 +18,6 @@ use crate::{
     evidence::{Evidence, Node},
     invariants::{self, Findings},
     majority::Interval,
-    plant::Plant,
     restored::check_restore,
     schedule::{Fault, Kind, Schedule},
 };
@@ -33,8 +32,6 @@ const STABLE_PERIOD: Duration = Duration::from_millis(500);
 pub struct Options {
     /// The seed that determines the whole run.
     pub seed: u64,
-    /// A bug to plant.
-    pub plant: Option<Plant>,
 }
 
 /// The result of a run.

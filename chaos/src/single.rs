@@ -14,7 +14,6 @@ use statemachine::{ClusterId, Epoch, MeshId, NodeId, Origin, TimelineId};
 use crate::{
     clock,
     network::{CLUSTER, MESH},
-    plant::Plant,
 };
 
 /// The result of recovering one copy.
@@ -41,8 +40,8 @@ pub fn copy_disks(log: &Disk, state: &Disk) -> [Disk; 2] {
 /// Recovers a node alone, and reads its disks as its next start would. Returns `None` if the node knows no other member
 /// yet.
 #[must_use]
-pub fn check_recovery(node: NodeId, at: Duration, copies: &[Disk; 2], plant: Option<Plant>) -> Option<RecoveryResult> {
-    let outcome = recover(node, copies, plant).transpose()?;
+pub fn check_recovery(node: NodeId, at: Duration, copies: &[Disk; 2]) -> Option<RecoveryResult> {
+    let outcome = recover(node, copies).transpose()?;
     Some(RecoveryResult {
         node,
         at,
@@ -50,7 +49,7 @@ pub fn check_recovery(node: NodeId, at: Duration, copies: &[Disk; 2], plant: Opt
     })
 }
 
-fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Result<Option<()>, String> {
+fn recover(node: NodeId, [log, state]: &[Disk; 2]) -> Result<Option<()>, String> {
     let identity = Identity {
         mesh: MeshId::new(MESH).map_err(|error| error.to_string())?,
         cluster: ClusterId::new(CLUSTER).map_err(|error| error.to_string())?,
@@ -58,12 +57,9 @@ fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Resu
     };
     let context = |doing: &'static str| move |error: EngineError| format!("{doing}: {error}");
     let (log, state) = (log.open(), state.open());
-    let mut offline = OfflineNode::read(&*log, &*state, &identity).map_err(context("before recovery"))?;
+    let offline = OfflineNode::read(&*log, &*state, &identity).map_err(context("before recovery"))?;
     if offline.members.len() < 2 || !offline.members.contains_key(&node) {
         return Ok(None);
-    }
-    if plant == Some(Plant::GapInLog) {
-        offline.leave_gap();
     }
     let request = RecoveryRequest {
         origin: Origin::default(),

@@ -309,7 +309,7 @@ impl Controller for Presence {
         };
         let outstanding = OutstandingLeases {
             longest_ms: self.leases.longest_ms(&view, now_ms)?,
-            has_lost: self.pause.update(&view)?,
+            has_lost: self.pause.update(&view)? && !statemachine::is_planted("unpaused-leases"),
         };
         let mut transitions = self.evaluate(mesh, terms, outstanding, now_ms).transitions;
         self.backoff.filter_transitions(&mut transitions, Instant::now());

@@ -224,7 +224,9 @@ impl Controller for Rebalancer {
         }
         let view = node.handle.view();
         let mesh = &view.state().mesh;
-        if is_dormant(mesh) {
+        if is_dormant(mesh)
+            || (statemachine::is_planted("stalled-plan") && self.versions.is_none() && mesh.executing_plan().is_some())
+        {
             return Ok(PassOutcome::Idle);
         }
         // Every write wakes this loop. Only changes to the rebalancer's own records trigger an early step.

@@ -68,7 +68,6 @@ pub use net::message::Vitals;
 pub use net::{Identity, JoinError, JoinRefusal, JoinRequest, RefusalCode, RefusalCounters};
 pub use node::boot::Boot;
 pub use runtime::blocking::Threads;
-pub use runtime::safeguards::Safeguard;
 pub use state::backup::Backup;
 pub use state::health::{DiskForecast, DiskSpace, Health, disqualifying_alarm};
 pub use state::history::RawUnit;

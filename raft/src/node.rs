@@ -27,7 +27,6 @@ use crate::log::writer::LogCounters;
 use crate::net::pins::PinnedNodes;
 use crate::net::pool::Pool;
 use crate::net::{Identity, RefusalCounters};
-use crate::runtime::safeguards::Safeguards;
 use crate::runtime::task::AbortOnDrop;
 use crate::state::health::Integrity;
 use crate::state::machine::StateMachine;
@@ -53,7 +52,6 @@ pub(crate) struct Node {
     pub integrity: Integrity,
     pub prober: Arc<HealthProber>,
     pub timing: Arc<Timing>,
-    pub safeguards: Arc<Safeguards>,
     pub campaign: Arc<Campaign>,
     pub lead: Arc<LeaderRole>,
     pub status: watch::Receiver<Status>,

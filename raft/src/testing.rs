@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
@@ -19,7 +18,7 @@ use tokio::sync::mpsc;
 use crate::engine::memory::Disk;
 use crate::engine::{Engine, Store};
 use crate::env::{BoxStream, Clock, ConnInfo, Dial, Listen, PeerIdentity, Target};
-use crate::{Boot, Config, Endpoint, Fatal, Handle, Identity, Safeguard, start};
+use crate::{Boot, Config, Endpoint, Fatal, Handle, Identity, start};
 
 pub use hooks::{WriteHooks, with_write_hooks};
 pub use suite::storage_suite;
@@ -366,17 +365,6 @@ pub async fn start_node_of(
 /// non-deterministic apply on one replica. The node's rows and memory stay consistent with each other.
 pub fn tamper(handle: &Handle, change: impl FnMut(&mut Entry) + Send + 'static) {
     handle.node.machine.shared.applier.lock().tamper = Some(Box::new(change));
-}
-
-/// Plants or removes a bug: this node purges its log as if no node were being rebuilt by snapshot.
-pub fn ignore_rebuilds(handle: &Handle, ignore: bool) {
-    let rebuilds = &handle.node.machine.shared.rebuilds;
-    rebuilds.ignored.store(ignore, Ordering::Relaxed);
-}
-
-/// Disables a safeguard until the node's process ends, which exposes the fault that it prevents.
-pub fn disable_safeguard(handle: &Handle, safeguard: Safeguard) {
-    handle.node.safeguards.disable(safeguard);
 }
 
 /// Starts a single-node cluster on simulated disks, and waits until the node leads.

@@ -114,7 +114,11 @@ impl<C: Clone + Eq> Ballot<C> {
             known,
             informed,
             promise: None,
-            quiet_until: now + PROMISE,
+            quiet_until: if statemachine::is_planted("forgotten-promise") {
+                now
+            } else {
+                now + PROMISE
+            },
         }
     }
 
@@ -176,7 +180,7 @@ impl<C: Clone + Eq> Ballot<C> {
         }
         let promise = self.conflicting_promise(&candidate.cluster, now);
         let until = promise.map_or(now, |promise| promise.until).max(self.quiet_until);
-        if until > now {
+        if until > now && !statemachine::is_planted("hasty-promotion") {
             return Err(Denial::Promised(until - now));
         }
         Ok(())

@@ -276,6 +276,7 @@ fn decide(view: &View<'_>, proposal: &Proposal, mode: RunMode<'_>) -> Result<Dec
             .classify(&view.origin.actor, given, view.stamp.mesh_time_ms, settings)
         {
             KeyLookup::New { .. } => {}
+            KeyLookup::Duplicate(_) if statemachine_rules::is_planted("ignored-idempotency-key") => {}
             KeyLookup::Duplicate(original) => return Ok(Decision::Replay(original)),
             KeyLookup::Refused(rejection) => return Err(rejection),
         }
@@ -354,6 +355,7 @@ fn check_conditions(view: &View<'_>, handler: &dyn Handler, conditions: &Conditi
     let current = view.mesh.meta(kind, &id).as_ref().map(Meta::etag);
     if let Some(given) = if_match {
         let matches = current.is_some_and(|current| given == "*" || *given == current.to_string());
+        let matches = matches || statemachine_rules::is_planted("skipped-etag");
         let mut given = given.clone();
         truncate(&mut given, 128);
         let measured = current.map_or_else(|| "no record".to_owned(), |etag| etag.to_string());
@@ -419,7 +421,9 @@ fn next_meta(view: &View<'_>, before: Option<&Meta>) -> Meta {
     };
     let before = before.copied().unwrap_or(first);
     Meta {
-        version: before.version.saturating_add(1),
+        version: before
+            .version
+            .saturating_add(u64::from(!statemachine_rules::is_planted("frozen-version"))),
         changed: view.position,
         changed_wall_ms: view.stamp.wall_ms,
         ..before

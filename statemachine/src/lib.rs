@@ -21,6 +21,9 @@ mod model;
 mod state;
 mod transfer;
 
+#[doc(hidden)]
+pub use statemachine_rules::is_planted;
+
 pub use self::{
     apply::{
         ApplyOutcome, ApplyOutput, Preview, apply, apply_offline, dry_run,

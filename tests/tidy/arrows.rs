@@ -7,7 +7,8 @@ use super::tree::File;
 /// The folders that each folder may depend on directly. Their own dependencies are allowed too.
 const ARROWS: &[(&str, &[&str])] = &[
     ("proto", &[]),
-    ("statemachine/rules", &[]),
+    // Only with the feature `plants`.
+    ("statemachine/rules", &["chaos/plants"]),
     ("statemachine", &["statemachine/rules"]),
     ("raft", &["statemachine", "proto"]),
     ("raft/rocksdb", &["raft"]),
@@ -33,6 +34,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("chaos", &["fleet", "raft", "statemachine", "tests/harness"]),
     // Any crate may use it, but only in tests.
     ("chaos/fuzz", &[]),
+    ("chaos/plants", &[]),
     ("jepsen-style-tests", &["api/client", "tests/harness"]),
     ("samples/scorer", &["node"]),
     ("samples/lease", &["api/meshkit"]),

@@ -12,6 +12,7 @@ mod dashboards;
 mod doc_paths;
 mod imports;
 mod plain_english;
+mod plants;
 mod promql;
 mod sdk_tree;
 mod skips;

@@ -1,4 +1,4 @@
-//! The dependencies that an application gets with the crate `meshkit`.
+//! The dependencies that an application gets with the crate `meshkit`, and those of the shipped programs.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -9,13 +9,14 @@ use super::{
 
 const AUDIT_ONLY: [&str; 4] = ["meshkit-statemachine", "meshkit-api-records", "bincode", "x509-parser"];
 
-/// Returns the names of the packages that `meshkit` needs if it is built alone.
-fn packages(features: &str) -> BTreeSet<String> {
+/// Returns the names of the packages that a package needs if it is built alone.
+fn packages(package: &str, features: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args([
             "tree",
             "--frozen",
-            "--package=meshkit",
+            "--package",
+            package,
             "--edges=no-dev",
             "--prefix=none",
             "--features",
@@ -33,10 +34,19 @@ fn packages(features: &str) -> BTreeSet<String> {
 
 #[test]
 fn only_the_audit_feature_brings_the_state_machine() {
-    let (plain, audit) = (packages(""), packages("audit"));
+    let (plain, audit) = (packages("meshkit", ""), packages("meshkit", "audit"));
     for name in AUDIT_ONLY {
         assert!(!plain.contains(name), "see `cargo tree -p meshkit -i {name}`");
         assert!(audit.contains(name), "{name}");
+    }
+}
+
+#[test]
+fn only_the_simulation_brings_the_planted_bugs() {
+    let has_switch = |package| packages(package, "").contains("meshkit-chaos-plants");
+    assert!(has_switch("meshkit-chaos"));
+    for package in ["meshkit", "meshkit-node", "meshkit-cli", "meshkit-bench"] {
+        assert!(!has_switch(package), "{package}");
     }
 }
 

@@ -43,6 +43,9 @@ pub fn set_suspended(total: Duration) {
 }
 
 fn suspended() -> Duration {
+    if statemachine_rules::is_planted("uncounted-suspend") {
+        return Duration::ZERO;
+    }
     let total = machine_suspended();
     #[cfg(any(test, feature = "simulation"))]
     let total = total + SIMULATED.get();

@@ -19,8 +19,7 @@ use std::{
     time::Duration,
 };
 
-use clap::ValueEnum;
-use raft::{Handle, Safeguard};
+use raft::Handle;
 use statemachine::Revision;
 
 pub use self::scenarios::Scenario;
@@ -29,36 +28,12 @@ use crate::{
     clock,
     history::Record,
     invariants::Findings,
-    report::{flag, write_findings, write_log},
+    report::{flag, plant_flag, write_findings, write_log},
     run::rebalance::checks::one_owner,
     stepped::{Result, layout::Layout, machine::Tuning, world},
 };
 
 type World = world::World<Workload>;
-
-/// A bug to plant in every node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Plant {
-    /// An emergency promotion does not wait for the old active cluster's lease.
-    HastyPromotion,
-    /// A seeding cuts a tail off without exporting it.
-    DroppedTail,
-    /// The target of a planned failover becomes active without a hand-over in the source's log.
-    UnloggedHandOver,
-    /// A passive cluster gives leases to peers.
-    PassiveLeases,
-}
-
-impl Plant {
-    fn safeguard(self) -> Safeguard {
-        match self {
-            Self::HastyPromotion => Safeguard::LeaseWait,
-            Self::DroppedTail => Safeguard::TailExport,
-            Self::UnloggedHandOver => Safeguard::LoggedHandOver,
-            Self::PassiveLeases => Safeguard::ActiveOnlyLeases,
-        }
-    }
-}
 
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
@@ -67,19 +42,13 @@ pub struct Options {
     pub seed: u64,
     /// A script to play instead of the seed's faults.
     pub scenario: Option<Scenario>,
-    /// A bug to plant.
-    pub plant: Option<Plant>,
 }
 
 impl Options {
     /// Returns the command line of such a run, without the seed.
     #[must_use]
     pub fn command(self) -> String {
-        format!(
-            "regions{}{}",
-            flag("scenario", self.scenario),
-            flag("plant", self.plant)
-        )
+        format!("regions{}", flag("scenario", self.scenario))
     }
 
     fn layout(self) -> Layout {
@@ -104,10 +73,7 @@ pub struct Outcome {
 /// # Errors
 /// The simulation itself failed. Violations are in the outcome.
 pub fn run(options: Options) -> Result<Outcome> {
-    let tuning = Tuning {
-        has_short_logs: true,
-        disabled: options.plant.map(Plant::safeguard),
-    };
+    let tuning = Tuning { has_short_logs: true };
     let mut world = World::new(options.seed, options.layout(), tuning, Workload::new)?;
     let played = world.set_up().and_then(|()| match options.scenario {
         Some(scenario) => scenario.play(&mut world, options.seed),
@@ -206,7 +172,7 @@ impl Outcome {
         }
         write_findings(out, &self.findings, &gaps)?;
         if failed {
-            let command = self.options.command();
+            let command = self.options.command() + &plant_flag();
             writeln!(
                 out,
                 "replay: cargo run --bin meshkit-chaos -- {command} --seed {seed} --trace"

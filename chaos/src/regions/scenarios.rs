@@ -1,4 +1,4 @@
-//! Scripted failovers from east to west: one for each row of the crash table, and those that expose the planted bugs.
+//! Scripted failovers from east to west: one for each row of the crash table, and a few more.
 
 use std::time::Duration;
 

@@ -4,7 +4,6 @@
 
 pub mod checks;
 mod failover;
-mod plant;
 mod report;
 mod script;
 mod step;
@@ -17,7 +16,6 @@ use statemachine::{Revision, record::RebalancerState};
 use self::script::{Script, ScriptResult};
 pub use self::{
     failover::{Failover, LeaderFault},
-    plant::Plant,
     step::{Step, Transition},
 };
 use super::world::{Layout, World};
@@ -43,8 +41,6 @@ pub struct Options {
     pub seed: u64,
     /// The number of shards. A run moves about a third of them.
     pub shards: u32,
-    /// A bug to plant. The run then ends after its first plan.
-    pub plant: Option<Plant>,
 }
 
 impl Options {
@@ -112,7 +108,7 @@ pub fn run(options: Options) -> Result<Outcome, Box<dyn Error>> {
         peers: script::PEERS,
         tick: TICK,
     };
-    let mut world = World::without_clients(options.seed, layout, None);
+    let mut world = World::without_clients(options.seed, layout);
     let result = Arc::new(Mutex::new(ScriptResult::default()));
     world
         .sim

@@ -62,7 +62,7 @@ impl RunResult {
             writeln!(
                 out,
                 "replay: cargo run --bin meshkit-chaos -- run --seed {seed}{} --trace",
-                plant_flag(self.options.plant)
+                plant_flag()
             )?;
         }
         Ok(())

@@ -15,7 +15,6 @@ use crate::{
     network::{Links, host},
     node::Machine,
     orders::TakenBackup,
-    plant::Plant,
     random::rng,
     schedule::Target,
     single::{self, RecoveryResult},
@@ -70,12 +69,11 @@ pub(super) struct World {
     pub(super) survivors: Vec<RecoveryResult>,
     /// Number of log pages lost in power cuts.
     pub(super) pages_lost: u64,
-    plant: Option<Plant>,
 }
 
 impl World {
     pub(super) fn new(options: Options) -> Self {
-        let Options { seed, plant } = options;
+        let Options { seed } = options;
         let topology = Topology::of(seed);
         let layout = Layout {
             topology,
@@ -83,7 +81,7 @@ impl World {
             peers: 0,
             tick: Duration::from_millis(1),
         };
-        let mut world = Self::without_clients(seed, layout, plant);
+        let mut world = Self::without_clients(seed, layout);
         for number in 1..=CLIENTS {
             let client = Client::new(number, topology, seed, world.history.clone(), world.signals.clone());
             world
@@ -93,7 +91,7 @@ impl World {
         world
     }
 
-    pub(super) fn without_clients(seed: u64, layout: Layout, plant: Option<Plant>) -> Self {
+    pub(super) fn without_clients(seed: u64, layout: Layout) -> Self {
         let Layout {
             topology,
             nodes,
@@ -114,8 +112,7 @@ impl World {
             .enable_random_order()
             .build();
         let (history, links, signals) = (History::default(), Arc::new(Links::default()), Signals::default());
-        let machine =
-            |id| Arc::new(Machine::new(id, topology, seed, links.clone(), history.clone(), plant).with_peers(peers));
+        let machine = |id| Arc::new(Machine::new(id, topology, seed, links.clone(), history.clone()).with_peers(peers));
         let machines: Vec<_> = nodes.into_iter().map(machine).collect();
         for machine in &machines {
             let software = machine.clone();
@@ -149,7 +146,6 @@ impl World {
             next_check: Duration::ZERO,
             survivors: Vec::new(),
             pages_lost: 0,
-            plant,
         }
     }
 
@@ -212,7 +208,7 @@ impl World {
             *applied = index;
             if installed_snapshot {
                 let copies = single::copy_disks(&machine.log, &machine.state);
-                let survivor = single::check_recovery(machine.id, self.sim.elapsed(), &copies, self.plant);
+                let survivor = single::check_recovery(machine.id, self.sim.elapsed(), &copies);
                 self.survivors.extend(survivor);
             }
         }

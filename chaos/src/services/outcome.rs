@@ -9,7 +9,7 @@ use std::{
 use crate::{
     history::Record,
     invariants::Findings,
-    report::{write_findings, write_log},
+    report::{plant_flag, write_findings, write_log},
 };
 
 /// The record and the verdict of a run.
@@ -69,7 +69,7 @@ impl Outcome {
         }
         write_findings(out, &self.findings, &gaps)?;
         if !self.passed() || !gaps.is_empty() {
-            let command = &self.command;
+            let command = format!("{}{}", self.command, plant_flag());
             writeln!(
                 out,
                 "replay: cargo run --bin meshkit-chaos -- {command} --seed {seed} --trace"

@@ -12,13 +12,13 @@ use node::{
 };
 use parking_lot::Mutex;
 use raft::{
-    Handle, Safeguard, Threads,
+    Handle, Threads,
     engine::{
         Store,
         memory::{Disk, Fault},
     },
     env::{Clock, Transport},
-    testing::{disable_safeguard, tamper},
+    testing::tamper,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use statemachine::{BatchItem, Entry, MeshId, NodeId, Revision, Unit, cluster::Incarnation, load::Scorers, seed};
@@ -43,8 +43,6 @@ const SYNC: Duration = Duration::from_millis(6);
 pub(crate) struct Tuning {
     /// Keeps logs short, so that restarted nodes often need a snapshot.
     pub has_short_logs: bool,
-    /// A safeguard to disable, as a planted bug.
-    pub disabled: Option<Safeguard>,
 }
 
 /// A step of a cluster's seeding.
@@ -151,7 +149,7 @@ impl Machine {
         let program = match self.host {
             Host::Node(..) => {
                 let env = self.environment(network)?;
-                run_node(self.config(layout, tuning), env, tuning, Arc::clone(&instruments)).boxed()
+                run_node(self.config(layout, tuning), env, Arc::clone(&instruments)).boxed()
             }
             Host::Witness => {
                 let env = node::running::witness::Env {
@@ -249,14 +247,11 @@ impl Machine {
 }
 
 /// Runs a node. Returns only if it fails, with the reason.
-async fn run_node(config: Config, env: Env, tuning: Tuning, instruments: Arc<Mutex<Instruments>>) -> String {
+async fn run_node(config: Config, env: Env, instruments: Arc<Mutex<Instruments>>) -> String {
     let node = match Node::start(config, env).await {
         Ok(node) => node,
         Err(failure) => return failure.message,
     };
-    if let Some(safeguard) = tuning.disabled {
-        disable_safeguard(node.handle(), safeguard);
-    }
     instruments.lock().handle = Some(node.handle().clone());
     tamper(node.handle(), move |entry| instruments.lock().before_apply(entry));
     node.handle().fatal().await.to_string()

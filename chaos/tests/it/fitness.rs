@@ -91,14 +91,7 @@ impl World {
     }
 
     fn machine(&self, id: NodeId) -> Machine {
-        Machine::new(
-            id,
-            Topology::SMALL,
-            self.seed,
-            self.links.clone(),
-            self.history.clone(),
-            None,
-        )
+        Machine::new(id, Topology::SMALL, self.seed, self.links.clone(), self.history.clone())
     }
 
     fn pass(&mut self, time: Duration) {

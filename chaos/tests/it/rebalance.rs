@@ -1,4 +1,4 @@
-//! The rebalancer under a failover at every step, and planted bugs that its invariants have to find.
+//! The rebalancer under a failover at every step, and tampered records that its invariants have to reject.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -42,31 +42,8 @@ fn concurrent_moves_survive_mixed_faults_and_the_seed_replays_exactly() {
 }
 
 #[test]
-fn bugs_planted_in_nodes_and_peers_are_found() {
-    for (plant, invariant) in [
-        ("skipped-move", "no-lost-move"),
-        ("stray-move", "approved-moves"),
-        ("stalled-plan", "resumption"),
-        ("lingering-owner", "one-owner"),
-    ] {
-        let output = chaos(&["rebalance", "--seed", "1", "--plant", plant]);
-        let log = text(&output);
-        assert_eq!(output.status.code(), Some(1), "{plant}:\n{log}");
-        assert!(
-            log.contains(&format!("invariant {invariant}: VIOLATED")),
-            "{plant}:\n{log}"
-        );
-    }
-}
-
-#[test]
 fn plans_survive_a_power_loss_at_every_step_and_bugs_planted_in_the_record_are_found() {
-    let mut outcome = rebalance::run(Options {
-        seed: 0,
-        shards: 32,
-        plant: None,
-    })
-    .unwrap();
+    let mut outcome = rebalance::run(Options { seed: 0, shards: 32 }).unwrap();
     let mut log = Vec::new();
     outcome.write(&mut log, true).unwrap();
     assert!(

@@ -1,4 +1,4 @@
-//! Failovers between regions: every row of the crash table, seeded faults, and planted bugs.
+//! Failovers between regions: every row of the crash table, and seeded faults.
 
 use crate::{chaos, text};
 
@@ -98,28 +98,4 @@ fn three_clusters_survive_every_fault() {
 #[test]
 fn clusters_of_three_nodes_survive_every_fault() {
     assert!(holds("--seed", "3").contains("east 3, west 3"));
-}
-
-#[test]
-fn planted_bugs_are_found_by_scripted_scenarios() {
-    for (plant, scenario, invariants) in [
-        (
-            "hasty-promotion",
-            "emergency",
-            &["one-active", "one-history", "no-loss", "fresh-reads"][..],
-        ),
-        ("dropped-tail", "emergency", &["tail-complete"]),
-        ("unlogged-hand-over", "planned", &["logged-hand-over"]),
-        ("passive-leases", "emergency", &["peer-leases"]),
-    ] {
-        let output = chaos(&["regions", "--scenario", scenario, "--plant", plant]);
-        let log = text(&output);
-        assert_eq!(output.status.code(), Some(1), "{plant}:\n{log}");
-        for invariant in invariants {
-            assert!(
-                log.contains(&format!("invariant {invariant}: VIOLATED")),
-                "{plant}:\n{log}"
-            );
-        }
-    }
 }

@@ -47,6 +47,9 @@ impl Leases {
     /// History could not be read.
     pub fn longest_ms(&mut self, view: &View, now_ms: u64) -> Result<u64, Error> {
         let mesh = &view.state().mesh;
+        if statemachine::is_planted("forgotten-longer-lease") {
+            return Ok(mesh.settings().presence_lease_ms);
+        }
         let version = mesh.config().map_or(0, |config| config.meta.version);
         if self
             .valid_for

@@ -18,7 +18,6 @@ use crate::consensus::contacts::Contacts;
 use crate::consensus::raft::Raft;
 use crate::consensus::timing::Timing;
 use crate::error::format_ids;
-use crate::runtime::safeguards::{Safeguard, Safeguards};
 use crate::state::publish::Publisher;
 use crate::types::{NUMBER_MAX, TypeConfig, Vote, log_id};
 
@@ -41,7 +40,6 @@ pub(crate) struct LeaderRole {
     pub raft: Raft,
     pub contacts: Arc<Contacts>,
     pub timing: Arc<Timing>,
-    pub safeguards: Arc<Safeguards>,
     pub publisher: Publisher,
     /// The term in which this node started a leadership transfer. openraft accepts no more proposals in that term.
     transfer_term: AtomicU64,
@@ -62,7 +60,6 @@ impl LeaderRole {
             own,
             raft,
             contacts: timing.contacts.clone(),
-            safeguards: timing.safeguards.clone(),
             timing,
             publisher,
             transfer_term: AtomicU64::new(0),
@@ -165,7 +162,7 @@ impl LeaderRole {
     /// Returns true if stepping down may help. A voter that is being rebuilt cannot vote until a leader has caught it
     /// up. If an election needs that vote, this node must remain leader, or the cluster would never have one again.
     fn may_step_down(&self, leadership: &LeaderState) -> bool {
-        if !self.safeguards.has(Safeguard::StepDown) {
+        if statemachine::is_planted("stubborn-leader") || statemachine::is_planted("fixed-timeouts") {
             return false;
         }
         if self.has_started_transfer(leadership) {

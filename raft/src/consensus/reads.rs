@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, join};
 use openraft::ReadPolicy;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use statemachine::Rejection;
@@ -111,6 +112,9 @@ impl Reads {
 
     /// Returns the read index, from the local or a remote leader.
     pub(crate) async fn index(&self, deadline: Instant) -> Result<u64, Error> {
+        if statemachine::is_planted("read-without-index") {
+            return Ok(0);
+        }
         await_round(&self.via_leader, deadline).await
     }
 
@@ -197,6 +201,14 @@ struct Leader {
 impl Leader {
     /// Returns the read index once both openraft and this node's own record show a majority's confirmation.
     async fn index(&self) -> Result<u64, Error> {
+        if statemachine::is_planted("unconfirmed-read") && self.raft.as_leader().is_ok() {
+            return Ok(self
+                .raft
+                .metrics()
+                .borrow_watched()
+                .last_applied
+                .map_or(0, |id| id.index));
+        }
         let acknowledgements = &self.timing.acknowledgements;
         if self.mode == ReadMode::Lease
             && let Ok(LogIdRow { term, index }) = self.read_log_id(self.lease_option()).await
@@ -208,7 +220,9 @@ impl Leader {
         // An expired lease fails immediately, although this node may still be the leader.
         let at = Instant::now();
         let LogIdRow { term, index } = self.read_log_id(ReadPolicy::ReadIndex.into()).await?;
-        acknowledgements.wait(&self.raft, SendStamp { term, at }).await?;
+        if !statemachine::is_planted("late-acknowledgement") {
+            acknowledgements.wait(&self.raft, SendStamp { term, at }).await?;
+        }
         Ok(index)
     }
 

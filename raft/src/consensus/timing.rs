@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use crate::consensus::acknowledgements::Acknowledgements;
 use crate::consensus::contacts::Contacts;
-use crate::runtime::safeguards::{Safeguard, Safeguards};
 use crate::types::Runtime;
 
 /// Round trips above this do not extend time-outs any further.
@@ -35,22 +34,20 @@ pub(crate) struct Timing {
     pub configured: ConfiguredTimeouts,
     pub contacts: Arc<Contacts>,
     pub acknowledgements: Acknowledgements,
-    pub safeguards: Arc<Safeguards>,
 }
 
 impl Timing {
-    pub(crate) fn new(configured: ConfiguredTimeouts, safeguards: Arc<Safeguards>) -> Self {
+    pub(crate) fn new(configured: ConfiguredTimeouts) -> Self {
         Self {
             configured,
             contacts: Arc::default(),
             acknowledgements: Acknowledgements::default(),
-            safeguards,
         }
     }
 
     /// Returns the round trip that timeouts allow for.
     fn round_trip(&self) -> Duration {
-        if !self.safeguards.has(Safeguard::LatencyTolerance) {
+        if statemachine::is_planted("fixed-timeouts") {
             return Duration::ZERO;
         }
         self.contacts.round_trip().min(ROUND_TRIP_MAX)
@@ -124,10 +121,10 @@ impl Timing {
 
     /// Returns the timeout of a heartbeat, including the time to connect.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
-        match self.safeguards.has(Safeguard::LatencyTolerance) {
-            true => self.request_timeout() * 2,
-            false => self.heartbeat_interval(),
+        if statemachine::is_planted("fixed-timeouts") {
+            return self.heartbeat_interval();
         }
+        self.request_timeout() * 2
     }
 }
 

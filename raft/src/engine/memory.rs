@@ -72,11 +72,6 @@ impl Disk {
         device.restart_torn()
     }
 
-    /// Plants a bug: a torn journal is treated as corrupt, and the engine fails to open.
-    pub fn refuse_torn(&self) {
-        self.device.lock().journal.refuse_torn();
-    }
-
     /// Returns a copy of this disk, including unsynced writes.
     pub fn fork(&self) -> Self {
         self.with_device(self.device.lock().clone())

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 use crate::consensus::mesh_lease::{MeshLease, ServingPeriod};
 use crate::error::Error;
 use crate::handle::{Committed, Consistency, Handle};
-use crate::runtime::safeguards::Safeguard;
 use crate::state::view::View;
 
 impl Handle {
@@ -93,10 +92,5 @@ impl Handle {
     pub async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let outcome = self.node.config.threads.run(work).await;
         outcome.map_err(|error| Error::unavailable(error.to_string()))
-    }
-
-    /// Returns true unless a simulation has disabled the safeguard.
-    pub fn has_safeguard(&self, safeguard: Safeguard) -> bool {
-        self.node.safeguards.has(safeguard)
     }
 }

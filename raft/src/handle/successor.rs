@@ -17,7 +17,6 @@ use crate::handle::Handle;
 use crate::handle::membership::not_a_member;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
-use crate::runtime::safeguards::Safeguard;
 use crate::state::health::disqualifying_alarm;
 use crate::status::{Member, Role, Status};
 use crate::types::VoteRow;
@@ -127,7 +126,7 @@ impl Handle {
     /// Returns the reason if a voter cannot lead immediately. The text follows the voter's name in a message.
     async fn unready_reason(&self, member: &Member, deadline: Instant) -> Option<String> {
         let node = &self.node;
-        if !node.safeguards.has(Safeguard::ReadySuccessor) {
+        if statemachine::is_planted("blind-handover") {
             return None;
         }
         if member
@@ -158,7 +157,7 @@ impl Handle {
     /// Returns the reason if no other node could be elected now. Assumes that this node votes for it.
     async fn vote_shortfall(&self, status: &Status, deadline: Instant) -> Option<String> {
         let node = &self.node;
-        if !node.safeguards.has(Safeguard::ReadySuccessor) || node.integrity.corruption().is_some() {
+        if statemachine::is_planted("blind-handover") || node.integrity.corruption().is_some() {
             return None;
         }
         let (needed, voters) = (status.quorum.needed, status.quorum.voters);

@@ -56,17 +56,14 @@ impl LogEnd {
         }
     }
 
-    /// Plants a bug: entries are written after a gap.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn leave_gap(&mut self) {
-        self.is_behind = false;
-    }
-
     /// Returns the batch that appends entries, all in `term`. A log that ends before the state is first purged up to
     /// it, as on a normal start. Otherwise there would be a gap, and the next start would reject the log.
     pub(crate) fn append(&self, term: u64, payloads: Vec<Payload>) -> Batch {
         let mut batch = Batch::new();
-        if let Some(applied) = self.last.filter(|_| self.is_behind) {
+        if let Some(applied) = self
+            .last
+            .filter(|_| self.is_behind && !statemachine::is_planted("gap-in-log"))
+        {
             let purged = codec::encode(Format::Raft, &LogIdRow::from(applied));
             batch.delete_range(Table::Log, key(0), key(applied.index + 1));
             batch.put(Table::LogMeta, meta::PURGED, append_checksum(purged));

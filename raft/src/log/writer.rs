@@ -81,7 +81,7 @@ impl Group {
         match operation {
             Operation::Append { rows, committed, done } => {
                 self.committed = self.committed.max(committed);
-                self.synced = true;
+                self.synced |= !statemachine::is_planted("unsynced-append");
                 self.entries += rows.len() as u64;
                 for (index, row) in rows {
                     self.batch.put(Table::Log, key(index), row);

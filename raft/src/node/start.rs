@@ -52,8 +52,7 @@ impl Node {
 
         let pool = Pool::new(dialer(&boot, &recovery, &publisher));
         let soundness = Integrity::new(own, publisher.clone());
-        let safeguards = machine.shared.applier.lock().safeguards.clone();
-        let timing = Arc::new(Timing::new(config.into(), safeguards));
+        let timing = Arc::new(Timing::new(config.into()));
         let factory = Factory {
             pool: pool.clone(),
             integrity: soundness.clone(),
@@ -81,7 +80,6 @@ impl Node {
                 recovery: recovery.clone(),
             }),
             lead: proposer.lead.clone(),
-            safeguards: timing.safeguards.clone(),
             raft,
             machine,
             publisher,

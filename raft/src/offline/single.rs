@@ -118,12 +118,6 @@ impl OfflineNode {
         &self.state.mesh
     }
 
-    /// Plants a bug: entries are appended at the log's end even if the state is ahead of it.
-    #[cfg(feature = "simulation")]
-    pub fn leave_gap(&mut self) {
-        self.end.leave_gap();
-    }
-
     /// Makes `own` the only member, in one synced write. Returns the epoch after the next start. Blocks.
     ///
     /// # Errors

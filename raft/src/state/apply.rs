@@ -14,7 +14,6 @@ use statemachine::{ApplyOutcome, Entry, FEATURE_LEVEL, RecordedUnit, Role, State
 use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::env::Clock;
-use crate::runtime::safeguards::Safeguards;
 use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
 use crate::state::publish::Publisher;
@@ -42,7 +41,6 @@ pub(crate) struct Applier {
     pub staging: Option<Arc<Generation>>,
     /// Generations that the pending batch stops using. Their rows must stay until it is written.
     pub replaced: Vec<Arc<Generation>>,
-    pub safeguards: Arc<Safeguards>,
     /// Bytes written since the last flush began.
     pub unflushed_bytes: usize,
     /// When the last flush began.
@@ -170,8 +168,13 @@ impl Applier {
                 Ok(None)
             }
             EntryPayload::Normal(command) => {
-                let decoded: Entry = codec::decode(Format::Entry, &command.0)
+                let mut decoded: Entry = codec::decode(Format::Entry, &command.0)
                     .map_err(|error| EngineError::undecodable(format!("table log, entry {}", log_id.index), &error))?;
+                if statemachine::is_planted("clock-in-apply")
+                    && let Entry::Command(proposal) = &mut decoded
+                {
+                    proposal.stamp.wall_ms = self.clock.wall_ms();
+                }
                 #[cfg(feature = "simulation")]
                 let decoded = self.apply_tamper_hook(decoded);
                 let level = decoded.level();

@@ -142,7 +142,11 @@ impl Source {
         };
         // Held until the end, so that installing a snapshot does not remove the rows.
         let generation = applier.generation.clone();
-        let floor = header.floor;
+        let floor = if statemachine::is_planted("incomplete-backup") {
+            header.floor.next()
+        } else {
+            header.floor
+        };
         let mut applier = Some(applier);
         let (mut encoder, first) = Encoder::begin(header.clone());
         let mut beginning = Some((header, Bytes::from(first)));

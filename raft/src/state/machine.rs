@@ -73,7 +73,6 @@ impl StateMachine {
             seed_metadata: annex,
             staging: staging.map(|number| Arc::new(Generation::new(number))),
             replaced: Vec::new(),
-            safeguards: Arc::default(),
             unflushed_bytes: 0,
             flushed_at: clock.monotonic(),
             #[cfg(feature = "simulation")]

@@ -20,6 +20,11 @@ pub(super) fn prune(
     generation: &Generation,
     floor: Revision,
 ) -> Result<(u64, usize), EngineError> {
+    let floor = if statemachine::is_planted("pruned-floor") {
+        floor.next()
+    } else {
+        floor
+    };
     let key = |bytes: &[u8]| full_key(generation.0, bytes);
     let done = Revision(generation.1.done.load(Ordering::Relaxed));
     let (from, to) = (key(&history_key(done)), key(&history_key(floor)));

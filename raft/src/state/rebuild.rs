@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -36,8 +35,6 @@ struct Transfer {
 #[derive(Debug, Default)]
 pub(crate) struct Rebuilds {
     transfers: Mutex<(u64, BTreeMap<u64, Transfer>)>,
-    /// A planted bug: the log is purged as if no node were being rebuilt.
-    pub(crate) ignored: AtomicBool,
 }
 
 /// Progress of a receiver that has installed its snapshot.
@@ -92,7 +89,7 @@ impl Rebuilds {
     /// Returns the entry after which the log must be kept, or `None` if no rebuild needs it. `excess` returns a reason
     /// if the entries after an index can no longer be kept.
     pub(crate) fn kept_after(&self, excess: impl Fn(u64) -> Option<String>) -> Option<u64> {
-        if self.ignored.load(Ordering::Relaxed) {
+        if statemachine::is_planted("hasty-purge") {
             return None;
         }
         let mut transfers = self.transfers.lock();

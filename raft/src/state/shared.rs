@@ -86,7 +86,9 @@ impl StateStore {
             applier.flushed_at = applier.clock.monotonic();
             applier.applied
         };
-        self.engine.flush()?;
+        if !statemachine::is_planted("unflushed-state") {
+            self.engine.flush()?;
+        }
         self.advance_durable(applied);
         Ok(())
     }

@@ -260,33 +260,22 @@ async fn torn_journal_is_cut_and_loses_nothing_that_was_acknowledged() {
             (Vec::new(), Some(3)),
         ])
         .collect();
-    for refuses in [false, true] {
-        for (lost, keep) in &tears {
-            let disks = disks.fork();
-            if refuses {
-                disks.log.refuse_torn();
+    for (lost, keep) in &tears {
+        let disks = disks.fork();
+        disks.log.power_loss_torn(|tail| {
+            lost.iter().for_each(|page| tail.lose_page(*page));
+            if let Some(keep) = keep {
+                tail.cut(*keep);
             }
-            disks.log.power_loss_torn(|tail| {
-                lost.iter().for_each(|page| tail.lose_page(*page));
-                if let Some(keep) = keep {
-                    tail.cut(*keep);
-                }
-            });
-            disks.state.power_loss(|_| 0);
-            let started = reboot(&disks).await;
-            if refuses {
-                let fatal = started.expect_err("a planted bug");
-                assert_eq!(fatal.kind, FatalKind::Corrupt, "{fatal}");
-                continue;
-            }
-            let node = started.unwrap();
-            node.wait_recovered(soon()).await.unwrap();
-            assert_eq!(
-                node.view().state().mesh.peer_count(),
-                5,
-                "pages {lost:?}, {keep:?} bytes"
-            );
-            node.shutdown(Duration::from_secs(10)).await.unwrap();
-        }
+        });
+        disks.state.power_loss(|_| 0);
+        let node = reboot(&disks).await.unwrap();
+        node.wait_recovered(soon()).await.unwrap();
+        assert_eq!(
+            node.view().state().mesh.peer_count(),
+            5,
+            "pages {lost:?}, {keep:?} bytes"
+        );
+        node.shutdown(Duration::from_secs(10)).await.unwrap();
     }
 }

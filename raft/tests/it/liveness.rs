@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use meshkit_raft::testing::{self, Disks, Network, config, endpoint};
-use meshkit_raft::{Config, Consistency, Error, Handle, Role, Safeguard, Status};
+use meshkit_raft::testing::{Disks, Network, config, endpoint};
+use meshkit_raft::{Config, Consistency, Error, Handle, Role, Status, Threads};
 use statemachine::NodeId;
 use tokio::time::Instant;
 
@@ -49,29 +49,30 @@ async fn distant_voters_write_and_read_with_default_settings() {
     assert!(round_trip.unwrap() >= DISTANT * 2, "{round_trip:?}");
 }
 
-/// Repeats the test above without its safeguard. The followers get heartbeats, but detect that the leader cannot serve.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_latency_tolerance_distant_voters_report_unconfirmed_leader() {
-    let network = Network::with_wires();
-    let world = World::start_on(network.clone(), 3, defaults()).await;
+/// The follower gets heartbeats, but detects that the leader cannot serve.
+#[tokio::test(start_paused = true)]
+async fn follower_reports_a_leader_that_no_majority_confirms() {
+    // With this lease, the leader steps down only after the follower has noticed.
+    let config = Config {
+        election_timeout_max: Duration::from_secs(4),
+        threads: Threads::Inline,
+        ..defaults()
+    };
+    let mut world = World::start(5, config).await;
     let leader = world.leader().await;
-    for node in world.nodes.values() {
-        testing::disable_safeguard(node, Safeguard::LatencyTolerance);
-        testing::disable_safeguard(node, Safeguard::StepDown);
-    }
-    network.slow_down(DISTANT, JITTER);
     let followers = world.followers(&leader);
-    until("the followers to say what is wrong", || {
-        followers.iter().all(|node| node.status().trouble.is_some())
+    for node in &followers[1..] {
+        world.stop(node.node().0).await;
+    }
+    let expected = format!("node {} leads, and no majority confirms it", leader.node());
+    until("the follower to name the leader's trouble", || {
+        followers[0]
+            .status()
+            .trouble
+            .is_some_and(|trouble| trouble.reason.contains(&expected))
     })
     .await;
-    let said = followers[0].status().trouble.unwrap().reason;
-    assert!(
-        said.contains(&format!("node {} leads, and no majority confirms it", leader.node())),
-        "{said}"
-    );
-    let soon = Instant::now() + Duration::from_secs(2);
-    leader.propose(register(1), soon).await.unwrap_err();
+    leader.propose(register(1), soon()).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -119,14 +120,11 @@ async fn a_change_of_latency_is_followed_both_ways() {
 }
 
 /// Partitions five voters. The leader reaches one follower, which reaches two more. The fifth voter is down.
-async fn partially_partitioned(safeguard: Option<Safeguard>) -> (World, Handle, Vec<u64>) {
+async fn partially_partitioned() -> (World, Handle, Vec<u64>) {
     let network = Network::with_wires();
     let mut world = World::start_on(network.clone(), 5, defaults()).await;
     world.propose(register(1)).await;
     let leader = world.leader().await;
-    if let Some(safeguard) = safeguard {
-        testing::disable_safeguard(&leader, safeguard);
-    }
     let others: Vec<u64> = world.followers(&leader).iter().map(|node| node.node().0).collect();
     world.stop(others[3]).await;
     for other in &others[1..3] {
@@ -137,7 +135,7 @@ async fn partially_partitioned(safeguard: Option<Safeguard>) -> (World, Handle, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connected_majority_elects_a_leader_although_the_old_one_reaches_part_of_it() {
-    let (world, old, others) = partially_partitioned(None).await;
+    let (world, old, others) = partially_partitioned().await;
     let elected = |status: Status| status.is_leader() && status.quorum.ok;
     until("another leader", || {
         others[..3].iter().any(|node| elected(world.nodes[node].status()))
@@ -149,15 +147,6 @@ async fn a_connected_majority_elects_a_leader_although_the_old_one_reaches_part_
         .map(|node| &world.nodes[node])
         .find(|node| elected(node.status()));
     leader.unwrap().propose(register(2), soon()).await.unwrap();
-}
-
-/// Repeats the test above without its safeguard.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_stepping_down_a_connected_majority_has_no_leader() {
-    let (world, old, others) = partially_partitioned(Some(Safeguard::StepDown)).await;
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    assert!(old.status().is_leader());
-    assert!(others[..3].iter().all(|node| !world.nodes[node].status().is_leader()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -249,14 +238,27 @@ async fn leadership_is_not_offered_if_too_few_voters_could_elect_another_leader(
     leader.propose(register(100), soon()).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn failed_leadership_transfer_does_not_block_writes() {
-    let mut world = World::start(3, config()).await;
+    let (network, latency) = (Network::with_wires(), Duration::from_millis(20));
+    network.slow_down(latency, Duration::ZERO);
+    let config = Config {
+        threads: Threads::Inline,
+        ..config()
+    };
+    let world = World::start_on(network.clone(), 3, config).await;
     let leader = world.leader().await;
-    testing::disable_safeguard(&leader, Safeguard::ReadySuccessor);
-    let gone = world.followers(&leader)[0].node();
-    world.stop(gone.0).await;
-    let deadline = Instant::now() + Duration::from_millis(300);
-    leader.transfer_leadership(Some(gone), deadline).await.unwrap_err();
+    let target = world.followers(&leader)[0].node();
+    // The leader probes the target and the voters for two round trips. The link is cut before the offer arrives.
+    let cut = async {
+        tokio::time::sleep(latency * 4).await;
+        network.partition(leader.node().0, target.0);
+    };
+    let (result, ()) = tokio::join!(
+        leader.transfer_leadership(Some(target), Instant::now() + latency * 15),
+        cut
+    );
+    let error = result.unwrap_err();
+    assert!(error.maybe_applied(), "the transfer did not begin: {error}");
     world.propose(register(1)).await;
 }

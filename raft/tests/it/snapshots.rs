@@ -193,17 +193,13 @@ async fn log_is_kept_for_a_node_that_is_rebuilt_while_more_is_written_than_the_l
     purged(&world).await;
     let leader = world.leader().await;
     let wiped = world.followers(&leader)[0].node().0;
-    for planted in [true, false] {
-        world.stop(wiped).await;
-        world.disks[wiped as usize - 1] = testing::Disks::default();
-        testing::ignore_rebuilds(&leader, planted);
-        world.boot(wiped).await;
-        let done = rebuild_under_writes(&world, wiped, 2).await;
-        assert_eq!(
-            done, !planted,
-            "with the log purged as if there were no rebuild: {planted}"
-        );
-    }
+    world.stop(wiped).await;
+    world.disks[wiped as usize - 1] = testing::Disks::default();
+    world.boot(wiped).await;
+    assert!(
+        rebuild_under_writes(&world, wiped, 2).await,
+        "it needed more than two snapshots"
+    );
     world.agree().await;
     // It is an ordinary follower again, and the log is purged as before.
     let mut status = leader.watch_status();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft::{Error, Safeguard};
+use raft::Error;
 use statemachine::record::{Voter, VoterConfig};
 use statemachine::{
     ClusterId, Command, Conditions, Epoch, Inactivity, Origin, Rejection, Request, Role, Seize, TimelineId, next_epoch,
@@ -141,12 +141,6 @@ impl Failover {
             return Ok(Err(rejection));
         }
         let mut assessment = Assessment::new(self.ctx.cluster_id(), &self.ctx.raft.view().state().mesh);
-        if !request.dry_run && !self.ctx.raft.has_safeguard(Safeguard::LeaseWait) {
-            return self
-                .seize_unchecked(request.origin, deadline)
-                .await
-                .map(|()| Ok(assessment));
-        }
         let candidacy = match self.wait_for_promises(&request, deadline).await? {
             Ok(candidacy) => candidacy,
             Err(rejection) => {
@@ -328,7 +322,7 @@ impl Failover {
         }
     }
 
-    /// Takes over without a vote. Only reached in a simulation that disables a safeguard.
+    /// Takes over without a vote. Only a planted bug calls it.
     pub(super) async fn seize_unchecked(&self, origin: Origin, deadline: Instant) -> Result<(), Error> {
         let view = self.ctx.raft.view();
         let epoch = next_epoch(

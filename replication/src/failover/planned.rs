@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft::{Error, Safeguard, View};
+use raft::{Error, View};
 use statemachine::record::{self, FailoverStep, Voter};
 use statemachine::{
     AbortFailover, ClusterId, Command, FinishFailover, Freeze, HandOver, Hash, Position, Role, TimelineId,
@@ -85,7 +85,7 @@ impl Failover {
             }
         };
         let why = match next {
-            Ok(Command::HandOver(_)) if !self.ctx.raft.has_safeguard(Safeguard::LoggedHandOver) => {
+            Ok(Command::HandOver(_)) if statemachine::is_planted("unlogged-hand-over") => {
                 "the hand-over was not logged".to_owned()
             }
             Ok(command) => match rejection_of(&self.ctx.propose(ACTOR, command, step_deadline()).await?.outcome) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all, join3};
-use raft::{Error, Safeguard};
+use raft::Error;
 use statemachine::record::Voter;
 use statemachine::{ClusterId, Origin, Position, Revision};
 use tokio::time::{Instant, timeout_at};
@@ -71,7 +71,7 @@ impl Failover {
         {}
         let view = raft.view();
         let (mesh, role) = (&view.state().mesh, view.state().role());
-        if mesh.is_frozen() && !raft.has_safeguard(Safeguard::LoggedHandOver) {
+        if mesh.is_frozen() && statemachine::is_planted("unlogged-hand-over") {
             self.seize_unchecked(
                 Origin::system("failover", raft.node(), self.ctx.clock.wall_ms()),
                 deadline,

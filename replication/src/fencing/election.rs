@@ -103,7 +103,8 @@ impl Fencing {
             .map(|reply| reply.voter.known.highest_epoch())
             .max();
         // A promotion without the voters, or a restore, may have used an epoch that no responder knows.
-        let floor = (bid == Bid::Seize).then(|| Epoch(self.ctx.clock.wall_ms()));
+        let floor =
+            (bid == Bid::Seize && !statemachine::is_planted("reused-epoch")).then(|| Epoch(self.ctx.clock.wall_ms()));
         let epoch = next_epoch(
             highest.max(floor).unwrap_or_default(),
             view.state().mesh.slot_of(self.ctx.cluster_id()),

@@ -123,6 +123,11 @@ fn fork_at_next_epoch(
             id: id.to_string(),
         });
     }
+    let floor = if statemachine_rules::is_planted("reused-epoch") {
+        Epoch(0)
+    } else {
+        floor
+    };
     let above = before.epoch().max(floor);
     let epoch = match view.mesh.topology() {
         Some(_) => next_epoch(above, view.mesh.slot_of(cluster)),

@@ -425,7 +425,7 @@ impl Table {
         stored.health == Health::Suspect
             && !self.outstanding.has_lost
             && self.is_silent(peer, stored, now_ms)
-            && self.leases_expired(stored.since_ms, now_ms)
+            && (self.leases_expired(stored.since_ms, now_ms) || statemachine_rules::is_planted("hasty-death"))
     }
 
     /// Marks the proposals about these peers as resolved, so that the replicated state decides their health again.

@@ -109,9 +109,15 @@ impl<'a> Chooser<'a, '_> {
             let checked = self.check(index, planned);
             let execution = &mut self.step.plan.execution;
             match checked {
+                Ok(_) if index == 1 && statemachine_rules::is_planted("skipped-move") => {}
                 Ok(shard) => {
-                    self.running.add(shard, &planned.to);
-                    self.step.begin.push((index, shard, &planned.to));
+                    let to = if statemachine_rules::is_planted("stray-move") {
+                        &self.body.moves.first()?.to
+                    } else {
+                        &planned.to
+                    };
+                    self.running.add(shard, to);
+                    self.step.begin.push((index, shard, to));
                     execution.running.insert(index);
                 }
                 Err(Obstacle::Skip(reason)) => drop(execution.skipped.insert(index, reason)),

@@ -22,7 +22,9 @@ impl MeshState {
         }
         self.position = unit.position;
         self.stamp = unit.stamp;
-        self.chain = audit::extend(self.chain, &bytes);
+        if !(statemachine_rules::is_planted("unchained-rejection") && matches!(unit.outcome, Outcome::Rejected(_))) {
+            self.chain = audit::extend(self.chain, &bytes);
+        }
         self.update_version_vector();
         let digest = self.digest();
         if self.recent.len() == RECENT_MAX {

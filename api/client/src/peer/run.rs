@@ -256,7 +256,9 @@ impl PeerTask {
                 callbacks.start(&shard, token, &self.peer.serving);
             }
             Action::Stop { shard, token, why } => {
-                let holds = held.remove(&shard);
+                let holds = held
+                    .remove(&shard)
+                    .filter(|_| !statemachine_rules::is_planted("unheld-claim"));
                 self.stop(shard, token, why, holds);
             }
             Action::Acknowledge(acknowledgement) => self.acknowledge(acknowledgement),

@@ -77,7 +77,8 @@ impl Entry {
 impl Table {
     /// Reads the clock, so that a process with late timers does not serve beyond its lease.
     fn is_confirmed_now(&self) -> bool {
-        self.is_confirmed && self.lease_until.is_some_and(|until| LeaseInstant::now() < until)
+        let is_running = |until| LeaseInstant::now() < until || statemachine_rules::is_planted("lease-by-timer");
+        self.is_confirmed && self.lease_until.is_some_and(is_running)
     }
 
     fn claim(&self, shard: ShardKey) -> Option<(Claim, &Entry)> {
@@ -191,6 +192,7 @@ impl Serving {
                         table.shard_counts.insert(Arc::clone(&shard.namespace), count);
                     }
                 }
+                Action::Stop { .. } if statemachine_rules::is_planted("lingering-owner") => {}
                 Action::Stop { shard, .. } => {
                     if let Some(entry) = table.shards.remove(shard).filter(|entry| !entry.holds.is_closed()) {
                         held.insert(shard.clone(), entry.holds);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft::{Consistency, Safeguard, View};
+use raft::{Consistency, View};
 use statemachine::{Role, State};
 use tokio::time::{Instant, timeout_at};
 
@@ -24,7 +24,7 @@ impl Core {
     pub(crate) fn is_standby(&self) -> bool {
         match self.handle.view().state().role() {
             Role::Active => false,
-            Role::Passive | Role::Fenced => self.handle.has_safeguard(Safeguard::ActiveOnlyLeases),
+            Role::Passive | Role::Fenced => !statemachine::is_planted("passive-leases"),
             // A node of the founding cluster is also empty while it is rebuilt.
             Role::Empty => !self.replication.follows().is_empty(),
         }

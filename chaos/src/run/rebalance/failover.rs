@@ -87,8 +87,6 @@ impl Scenario {
 
     fn choose_fault(&mut self) -> LeaderFault {
         match self.options.seed % 3 {
-            // A restarted node would apply entries without the planted bug, and diverge.
-            _ if self.options.plant.is_some() => LeaderFault::Partition,
             0 => LeaderFault::PowerLoss,
             2 if self.world.rng.random() => LeaderFault::PowerLoss,
             _ => LeaderFault::Partition,

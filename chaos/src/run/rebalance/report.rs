@@ -14,7 +14,7 @@ impl Outcome {
     /// # Errors
     /// The output could not be written.
     pub fn write(&self, out: &mut impl Write, trace: bool) -> io::Result<()> {
-        let Options { seed, shards, plant } = self.options;
+        let Options { seed, shards } = self.options;
         let gaps = self.gaps();
         let failed = !self.passed() || !gaps.is_empty();
         write_log(out, &self.record.lines, trace, failed)?;
@@ -53,7 +53,7 @@ impl Outcome {
         }
         write_findings(out, &self.findings, &gaps)?;
         if failed {
-            let arguments = format!("rebalance --seed {seed} --shards {shards}{}", plant_flag(plant));
+            let arguments = format!("rebalance --seed {seed} --shards {shards}{}", plant_flag());
             writeln!(out, "replay: cargo run --bin meshkit-chaos -- {arguments} --trace")?;
         }
         Ok(())

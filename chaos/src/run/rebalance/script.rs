@@ -23,7 +23,7 @@ use statemachine::{
     record::{Health, Plan, PlanPurpose, PlanState, RebalancerState},
 };
 
-use super::{IDLE_MAX, Options, Plant};
+use super::{IDLE_MAX, Options};
 use crate::{
     history::Record,
     invariants::Findings,
@@ -111,10 +111,6 @@ impl Script {
                 Arc::clone(&traffic),
             ));
         }
-        peers[0]
-            .behaviour
-            .keeps_serving
-            .store(options.plant == Some(Plant::LingeringOwner), Ordering::Relaxed);
         let operator = sdk::builder(&mut rng, &nodes, API_PORT)
             .timeout(IDLE_MAX)
             .attempt_timeout(Duration::from_secs(1))
@@ -132,18 +128,16 @@ impl Script {
     async fn play(&mut self) -> Result {
         self.set_up().await?;
         let relief = self.relieve_hot_peer().await?;
-        if self.options.plant.is_none() {
-            let is_steady = |mesh: &MeshState| {
-                mesh.rebalancer()
-                    .is_some_and(|record| record.state == RebalancerState::Steady)
-            };
-            self.wait_until("the rebalancer to be steady", is_steady).await;
-            // A rollback makes the first peer hot again, and a second proposal would compete with the script.
-            self.configure(&[("rebalance.mode", "off")]).await?;
-            self.fail_rollback(&relief).await?;
-            self.cancel_rollback(&relief).await?;
-            self.fill_newcomer().await?;
-        }
+        let is_steady = |mesh: &MeshState| {
+            mesh.rebalancer()
+                .is_some_and(|record| record.state == RebalancerState::Steady)
+        };
+        self.wait_until("the rebalancer to be steady", is_steady).await;
+        // A rollback makes the first peer hot again, and a second proposal would compete with the script.
+        self.configure(&[("rebalance.mode", "off")]).await?;
+        self.fail_rollback(&relief).await?;
+        self.cancel_rollback(&relief).await?;
+        self.fill_newcomer().await?;
         self.wait_served().await;
         Ok(())
     }
@@ -180,15 +174,8 @@ impl Script {
 
     /// Approves the controller's proposal for the hot peer, and pauses it once.
     async fn relieve_hot_peer(&self) -> Result<PlanId> {
-        let proposal = |mesh: &MeshState| {
-            let id = &mesh.pending_plans().next()?.id;
-            Some((id.clone(), mesh.plan_body(id)?.moves.clone()))
-        };
-        let (id, moves) = self.poll_state("a proposal", proposal).await;
-        if let Some(plant) = self.options.plant {
-            self.handles()
-                .for_each(|handle| plant.inject_into_node(&handle, &moves));
-        }
+        let proposal = |mesh: &MeshState| Some(mesh.pending_plans().next()?.id.clone());
+        let id = self.poll_state("a proposal", proposal).await;
         let pause = async {
             self.wait_for_plan(&id, "the first move", |plan| plan.execution.cursor > 0)
                 .await;

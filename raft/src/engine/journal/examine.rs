@@ -96,7 +96,7 @@ impl Examiner {
             let (at, what) = (fault.start, fault.description);
             let was_synced = self.kind == Kind::Manifest && at == 0;
             let has_hole = has_hole(bytes, &fault);
-            if was_synced || !(has_hole || fault.is_truncated) {
+            if was_synced || !(has_hole || fault.is_truncated) || statemachine::is_planted("refused-torn-log") {
                 return Err(Damage {
                     file,
                     at,

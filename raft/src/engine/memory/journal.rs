@@ -18,7 +18,6 @@ pub(super) struct Journal {
     last: u64,
     /// The last change that the disk reported as synced.
     durable: u64,
-    refuses_torn: bool,
 }
 
 impl Journal {
@@ -69,10 +68,6 @@ impl Journal {
         }
     }
 
-    pub(super) fn refuse_torn(&mut self) {
-        self.refuses_torn = true;
-    }
-
     /// Returns the offset at which the whole records end.
     ///
     /// # Errors
@@ -83,11 +78,7 @@ impl Journal {
         examiner
             .read(&self.file)
             .map_err(|damage| damaged(damage.at, damage.description))?;
-        match examiner.finish() {
-            Some(cut) if self.refuses_torn => Err(damaged(cut.at, cut.description)),
-            Some(cut) => Ok(cut.at),
-            None => Ok(self.file.len()),
-        }
+        Ok(examiner.finish().map_or(self.file.len(), |cut| cut.at))
     }
 
     /// Starts a new journal, as an engine does after replaying the old one.

@@ -9,7 +9,6 @@ use statemachine::{LoadError, Loader, MeshState, RECENT_MAX, Revision};
 
 use super::StepError;
 use crate::engine::{Batch, Durability, EngineError, KeyRange, Row, Table};
-use crate::runtime::safeguards::Safeguard;
 use crate::state::apply::Applier;
 use crate::state::blocks;
 use crate::state::generation::Generation;
@@ -32,7 +31,7 @@ impl Applier {
         let mesh = self.load_seed(progress, staging.0)?;
         seed::check_replaces(&self.state, &mesh)?;
         let fork = self.find_fork(&mesh, &staging)?;
-        let tail = Tail::after(fork, &self.state, wall_ms).filter(|_| self.safeguards.has(Safeguard::TailExport));
+        let tail = Tail::after(fork, &self.state, wall_ms).filter(|_| !statemachine::is_planted("dropped-tail"));
         let (tails, evicted) = self.copy_tails(tail.as_ref(), staging.0)?;
         let partition = generation_range(Table::Cluster, self.generation.0);
         self.copy(partition, Table::Cluster, |key| full_key(staging.0, key))?;

@@ -1,7 +1,7 @@
 //! Writes and linearizable reads succeed only while the leader may serve the mesh.
 
+use meshkit_raft::Error;
 use meshkit_raft::testing::config;
-use meshkit_raft::{Error, Safeguard};
 use statemachine::{ChangeVoters, Inactivity, RecordBackup, RecordProgress, Rejection, SettleVoters};
 
 use super::*;
@@ -205,10 +205,8 @@ async fn manual_fencing_needs_contact_after_a_full_restart_but_not_after_a_leade
 #[tokio::test(start_paused = true)]
 async fn promotion_opens_the_gate_and_continues_mesh_time_from_the_last_unit() {
     let old = Region::active(1, config()).await.leader().await;
-    let (new, planted) = (passive_of(&old).await, passive_of(&old).await);
+    let new = passive_of(&old).await;
     assert_refused(&new, &[], Inactivity::Passive).await;
-    testing::disable_safeguard(&planted, Safeguard::ActiveOnlyLeases);
-    planted.confirm_active(soon()).await.unwrap().unwrap();
 
     let mesh_time = || new.view().state().mesh.stamp().mesh_time_ms;
     let last = mesh_time();

@@ -1,7 +1,7 @@
 //! Tails hold exactly the units that a seeding cuts off. History can be read as bytes.
 
+use meshkit_raft::Error;
 use meshkit_raft::testing::config;
-use meshkit_raft::{Error, Safeguard};
 use statemachine::seed::TAILS_MAX;
 use statemachine::{CheckpointAudit, CompactHistory, RECENT_MAX, RecordProgress, Revision};
 
@@ -134,6 +134,4 @@ async fn tail_over_the_limit_evicts_the_oldest_and_reports_it() {
     assert_eq!(split().await.evicted.as_ref(), Some(&oldest));
     assert_eq!(loser.view().tails().len(), TAILS_MAX);
     assert!(loser.view().tail_units(oldest.id, Revision(0), 9).unwrap().is_empty());
-    testing::disable_safeguard(&loser, Safeguard::TailExport);
-    assert_eq!(split().await.tail, None);
 }

@@ -37,7 +37,9 @@ impl Handler for FenceShards {
 pub(super) fn fence_batch(view: &View<'_>, mut peer: Peer, mut joined: JoinedProcess) -> Effects {
     let owned = view.mesh.owned_after(&peer.id, joined.fenced_through.as_ref());
     let fenced = owned.take(BATCH_MAX).map(|shard| Shard {
-        epoch: shard.epoch.saturating_add(1),
+        epoch: shard
+            .epoch
+            .saturating_add(u64::from(!statemachine_rules::is_planted("unfenced-takeover"))),
         ..Shard::clone(shard)
     });
     let fenced: Vec<Shard> = fenced.collect();

@@ -210,7 +210,9 @@ impl Shard {
             owner,
             replicas,
             status: ShardStatus::Active,
-            epoch: self.epoch.saturating_add(1),
+            epoch: self
+                .epoch
+                .saturating_add(u64::from(!statemachine_rules::is_planted("unfenced-move"))),
             moving: None,
             ..self.clone()
         }

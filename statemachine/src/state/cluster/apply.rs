@@ -95,7 +95,7 @@ impl ClusterState {
     }
 
     fn remove_node(&mut self, node: NodeId, rows: &mut Vec<RowChange>) -> Outcome {
-        if self.removed.insert(node).is_some() {
+        if statemachine_rules::is_planted("forgotten-removal") || self.removed.insert(node).is_some() {
             return Outcome::Unchanged;
         }
         self.nodes.remove(&node);

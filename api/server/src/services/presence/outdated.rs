@@ -29,6 +29,9 @@ impl Api {
         peer: &Peer,
         seen: Revision,
     ) -> Result<PeerView, Error> {
+        if statemachine::is_planted("stale-view-lease") {
+            return Ok(PeerView::Current);
+        }
         let mesh = &view.state().mesh;
         if seen == Revision(0) || seen > mesh.position().revision {
             return Ok(PeerView::Unreported);
