@@ -220,6 +220,11 @@ impl Core {
         &self.known
     }
 
+    /// Returns true if a snapshot has arrived, and no other history has voided it since.
+    pub(super) fn has_view(&self) -> bool {
+        self.view_position.is_some()
+    }
+
     /// Returns the shards being served, with their tokens.
     pub fn serving(&self) -> &BTreeMap<ShardKey, Token> {
         &self.serving

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     Error,
     clock::LeaseInstant,
-    shards::{Heard, Known, Token, Update, is_diverged},
+    shards::{Heard, Known, Token, is_diverged},
 };
 
 /// Maximum number of acknowledgements in flight.
@@ -227,10 +227,11 @@ impl PeerTask {
         let must_leave = self.is_member && event == Event::Refused && !self.core.is_leaving();
         if let Event::Answered { .. } = event {
             self.contact.send_modify(|contact| contact.has_heartbeat = true);
-        } else if let Event::View(Update::Whole { .. }) = event {
-            self.contact.send_modify(|contact| contact.has_view = true);
         }
         let actions = self.core.on(self.started.elapsed(), event);
+        let has_view = self.core.has_view();
+        self.contact
+            .send_if_modified(|contact| std::mem::replace(&mut contact.has_view, has_view) != has_view);
         // Requests must be refused before the program is asked to stop a shard.
         let mut held = self.peer.serving.update(&self.core, self.started, &actions);
         actions.into_iter().for_each(|action| self.execute(action, &mut held));

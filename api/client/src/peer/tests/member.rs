@@ -92,6 +92,22 @@ async fn join_without_a_heartbeat_or_a_view_fails_and_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn join_waits_for_a_new_view_if_the_first_one_was_voided() {
+    let mesh = FakeMesh::with([shard("a", 1)]);
+    mesh.state().heartbeat_error = Some("unavailable");
+    let joining = tokio::spawn(mesh.member());
+    sleep(s(1)).await;
+    mesh.send(Heard::Broken(error("diverged")));
+    sleep(s(1)).await;
+    mesh.state().heartbeat_error = None;
+    sleep(s(5)).await;
+    assert!(!joining.is_finished());
+    mesh.show(whole(2, vec![shard("a", 1)]));
+    let _member = joining.await.unwrap().unwrap();
+    assert_eq!(mesh.log_after(1).await, ["start 0"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_join_leaves_if_it_was_registered() {
     // During the backoff, during `JoinPeer`, and during the wait for the view.
     for (join_error, after_ms, log) in [
