@@ -13,9 +13,13 @@ use meshkit_chaos::{
     plant::{self, Plant, hunt},
     regions, report,
     run::{self, rebalance},
-    seeds, services,
+    seeds::{self, campaign},
+    services,
 };
 use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Deterministic simulation of a cluster under faults.
 ///
@@ -65,6 +69,8 @@ enum Mode {
     Services(ServicesArguments),
     /// Runs seeds from 0 with each planted bug until an invariant catches it, and prints the table.
     Plants(PlantsArguments),
+    /// Runs seeds of all scenarios up to a count or a time limit, and resumes where it stopped.
+    Campaign(campaign::Options),
 }
 
 #[derive(clap::Args)]
@@ -158,6 +164,8 @@ fn main() -> ExitCode {
         Mode::Regions(arguments) => run_regions(&arguments),
         Mode::Services(arguments) => run_services(&arguments),
         Mode::Plants(arguments) => run_plants(&arguments),
+        Mode::Campaign(_) if plant.is_some() => Err("cannot run a campaign with a planted bug: use `plants`".into()),
+        Mode::Campaign(options) => run_campaign(&options),
     };
     outcome.unwrap_or_else(|error| {
         writeln!(io::stderr(), "meshkit-chaos: {error}").ok();
@@ -237,6 +245,10 @@ fn run_plants(arguments: &PlantsArguments) -> Outcome {
     Ok(exit_code(rows.iter().all(|(_, catch)| catch.is_some()), &[]))
 }
 
+fn run_campaign(options: &campaign::Options) -> Outcome {
+    Ok(exit_code(campaign::run(options, &mut io::stdout())?, &[]))
+}
+
 fn exit_code(passed: bool, gaps: &[String]) -> ExitCode {
     ExitCode::from(match (passed, gaps.is_empty()) {
         (false, _) => 1,
@@ -252,13 +264,7 @@ fn run_seeds(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
     let mut failed = Vec::new();
     seeds::run(from, count, jobs, &arguments, |seed, output| {
         let out = &mut io::stdout().lock();
-        let verdict = match output.status.code() {
-            Some(0) => "held",
-            Some(3) => "insufficient coverage",
-            Some(1) => "VIOLATED",
-            _ => "DIED",
-        };
-        writeln!(out, "seed {seed}: {verdict}").ok();
+        writeln!(out, "seed {seed}: {}", seeds::verdict(output)).ok();
         if !output.status.success() {
             failed.push(seed);
             out.write_all(&output.stdout)

@@ -1,14 +1,19 @@
 //! Runs many seeds in parallel, each in its own process.
 
+pub mod campaign;
+
 use std::{
-    io,
+    io::{self, Read},
     process::{Command, Output, Stdio},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::mpsc::{self, RecvTimeoutError},
     thread,
+    time::Duration,
 };
+
+use parking_lot::Mutex;
+
+/// A seed that runs for longer in real time is killed, because a task may loop without advancing simulated time.
+const SEED_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// Runs this program with `arguments` for `count` seeds from `first`, `jobs` at a time. Calls `on_output` with each output.
 ///
@@ -21,32 +26,69 @@ pub fn run(
     arguments: &[&str],
     on_output: impl FnMut(u64, &Output) + Send,
 ) -> io::Result<()> {
-    let program = std::env::current_exe()?;
-    let next = AtomicU64::new(0);
-    let on_output = Mutex::new(on_output);
-    let work = || -> io::Result<()> {
+    let (seeds, on_output) = (Mutex::new(first..first.saturating_add(count)), Mutex::new(on_output));
+    in_parallel(jobs, || {
         loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            if at >= count {
-                return Ok(());
-            }
-            let seed = first + at;
-            let mut command = Command::new(&program);
-            command
-                .args(arguments)
-                .args(["--seed", &seed.to_string()])
-                .stdin(Stdio::null());
-            let output = command.output()?;
-            on_output.lock().unwrap_or_else(PoisonError::into_inner)(seed, &output);
+            let Some(seed) = seeds.lock().next() else { return Ok(()) };
+            let output = run_one(arguments, seed)?;
+            on_output.lock()(seed, &output);
         }
-    };
+    })
+}
+
+/// Returns the result of a seed's process in words.
+#[must_use]
+pub fn verdict(output: &Output) -> &'static str {
+    match output.status.code() {
+        Some(0) => "held",
+        Some(3) => "insufficient coverage",
+        Some(1) => "VIOLATED",
+        _ => "DIED",
+    }
+}
+
+/// Runs `work` on `jobs` threads, until it has ended on all.
+pub(crate) fn in_parallel(jobs: usize, work: impl Fn() -> io::Result<()> + Sync) -> io::Result<()> {
     thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
-        let join = |thread: thread::ScopedJoinHandle<'_, io::Result<()>>| {
-            thread
-                .join()
-                .unwrap_or_else(|_| Err(io::Error::other("a runner panicked")))
-        };
+        let threads: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(&work)).collect();
         threads.into_iter().try_for_each(join)
     })
+}
+
+/// Runs this program with `arguments` for one seed.
+fn run_one(arguments: &[&str], seed: u64) -> io::Result<Output> {
+    let mut child = Command::new(std::env::current_exe()?)
+        .args(arguments)
+        .args(["--seed", &seed.to_string()])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let (open, closed) = mpsc::channel::<()>();
+    thread::scope(|scope| {
+        let stderr = scope.spawn(|| read_all(stderr));
+        let stdout = scope.spawn(|| {
+            let _open = open;
+            read_all(stdout)
+        });
+        if closed.recv_timeout(SEED_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            child.kill()?;
+        }
+        Ok(Output {
+            status: child.wait()?,
+            stdout: join(stdout)?,
+            stderr: join(stderr)?,
+        })
+    })
+}
+
+fn read_all(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    pipe.ok_or(io::ErrorKind::BrokenPipe)?.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn join<T>(thread: thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
+    thread.join().map_err(|_| io::Error::other("a runner panicked"))?
 }
