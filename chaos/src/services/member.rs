@@ -86,12 +86,10 @@ impl Slot {
 }
 
 impl Instance {
-    /// Returns the reasons why the process counts as an owner now, and the number of requests since the last sample.
-    fn sample(&mut self, exists: impl Fn(&ShardKey) -> bool) -> (Vec<Ownership>, usize) {
-        let (now, mut state) = (clock::now(), self.program.0.lock());
-        let mut claims = std::mem::take(&mut state.granted);
-        let requests = claims.len();
-        let lease_before = self.lease_until;
+    /// Returns the claims that the SDK grants now and that are not `believed`. Also follows the lease.
+    fn claims(&mut self) -> Vec<Grant> {
+        let (now, lease_before, mut claims) = (clock::now(), self.lease_until, Vec::new());
+        let state = self.program.0.lock();
         if let Some(member) = state.member.as_ref().filter(|_| self.client.is_running()) {
             self.client.enter(|| {
                 let serving = member.serving();
@@ -107,16 +105,18 @@ impl Instance {
         if now >= lease_before.min(self.lease_until) {
             self.leased.clear();
         }
-        for claim in &claims {
-            if !self.leased.contains(claim) {
-                self.leased.insert(claim.clone());
-            }
-        }
+        claims
+    }
+
+    /// Returns the reasons why a process with these claims counts as an owner.
+    fn ownership(&mut self, claims: &[Grant], existing: &BTreeSet<ShardKey>) -> Vec<Ownership> {
+        let state = self.program.0.lock();
+        self.leased.extend(claims.iter().cloned());
         let mut facts = Vec::with_capacity(self.leased.len());
         self.leased.retain(|grant| {
             let activity = if claims.contains(grant) {
                 Activity::Claim
-            } else if !exists(&grant.0) {
+            } else if !existing.contains(&grant.0) {
                 // A deletion waits for the leases of its time, but not for the end of a stop.
                 return false;
             } else if state.held.contains(grant) {
@@ -134,7 +134,7 @@ impl Instance {
             });
             true
         });
-        (facts, requests)
+        facts
     }
 }
 
@@ -144,7 +144,9 @@ impl World {
         for index in (0..self.workload.members[slot].instances.len()).rev() {
             let instance = &mut self.workload.members[slot].instances[index];
             let _span = tracing::error_span!("host", name = %instance.label).entered();
-            instance.client.step();
+            if !instance.client.step() {
+                continue;
+            }
             let (exit, impaired_until) = {
                 let mut state = instance.program.0.lock();
                 (state.exit.take(), state.impaired_until)
@@ -167,10 +169,17 @@ impl World {
     pub(super) fn sample_instance(&mut self, slot: usize, index: usize) {
         let services = &mut self.workload;
         let instance = &mut services.members[slot].instances[index];
-        let (facts, requests) = instance.sample(|shard| services.existing.contains(shard));
-        services.requests += requests;
-        let spans = &mut services.evidence.ownership;
-        instance.recorder.record(spans, facts, Some(&self.log));
+        let mut granted = std::mem::take(&mut instance.program.0.lock().granted);
+        services.requests += granted.len();
+        let claims = instance.claims();
+        // A claim that a request got, and that has ended since, counts for this instant.
+        granted.retain(|grant| !claims.contains(grant));
+        let fleeting = (!granted.is_empty()).then(|| [&claims[..], &granted].concat());
+        for claims in fleeting.into_iter().chain([claims]) {
+            let facts = instance.ownership(&claims, &services.existing);
+            let spans = &mut services.evidence.ownership;
+            instance.recorder.record(spans, facts, Some(&self.log));
+        }
     }
 
     /// Starts a process under the slot's name, on a machine that has none.

@@ -72,8 +72,7 @@ impl World {
     pub(super) fn step_router(&mut self, index: usize) {
         let process = &mut self.workload.routers[index];
         let _span = tracing::error_span!("router", namespace = process.namespace).entered();
-        process.client.step();
-        if clock::now() >= process.next_lookup {
+        if process.client.step() && clock::now() >= process.next_lookup {
             self.sample_router(index);
         }
     }

@@ -30,6 +30,9 @@ use crate::{
 /// The default of `presence.lease`.
 const LEASE: Duration = Duration::from_secs(10);
 
+/// A peer or a router without input runs only this often, which saves most of its processor time.
+const IDLE_STEP: Duration = Duration::from_millis(40);
+
 /// A key of one shard.
 #[derive(Debug, Clone)]
 pub(super) struct Key {
@@ -171,7 +174,7 @@ impl World {
             host,
             process: Process::new(self.rng.random(), clock::now())?,
             suspended: Duration::ZERO,
-            paused_at: Duration::ZERO,
+            stepped_at: clock::now(),
         };
         let client = process.enter(|| builder.build())?;
         Ok((process, client))
@@ -182,9 +185,9 @@ impl World {
 pub(super) struct ClientProcess {
     pub host: Host,
     process: Process,
-    /// The total time of all past suspends.
+    /// The total time of all suspends.
     suspended: Duration,
-    paused_at: Duration,
+    stepped_at: Duration,
 }
 
 impl ClientProcess {
@@ -197,7 +200,20 @@ impl ClientProcess {
         with_suspends(self.suspended, || self.process.enter(run))
     }
 
-    pub fn step(&mut self) {
+    /// Runs the process if it has input, or its timers may be due. Returns false if it was left out.
+    pub fn step(&mut self) -> bool {
+        let is_due = clock::now() >= self.stepped_at + IDLE_STEP || (self.is_running() && self.process.is_woken());
+        if is_due {
+            self.catch_up();
+        }
+        is_due
+    }
+
+    fn catch_up(&mut self) {
+        let elapsed = clock::now() - std::mem::replace(&mut self.stepped_at, clock::now());
+        if self.process.pause == Some(Pause::Suspend) {
+            self.suspended += elapsed;
+        }
         with_suspends(self.suspended, || self.process.step(clock::now()));
     }
 
@@ -209,16 +225,14 @@ impl ClientProcess {
     pub fn pause(&mut self, pause: Pause) -> bool {
         let was_running = self.is_running();
         if was_running {
-            (self.process.pause, self.paused_at) = (Some(pause), clock::now());
+            self.process.pause = Some(pause);
         }
         was_running
     }
 
     /// Ends a pause. The clocks then show the lost time, but no task has run yet.
     pub fn wake(&mut self) {
-        if self.process.pause == Some(Pause::Suspend) {
-            self.suspended += clock::now() - self.paused_at;
-        }
+        self.catch_up();
         self.process.wake();
     }
 }

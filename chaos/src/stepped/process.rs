@@ -81,6 +81,11 @@ impl Process {
         run()
     }
 
+    /// Returns true if data or a new task has arrived since the last step.
+    pub fn is_woken(&self) -> bool {
+        self.runtime.metrics().global_queue_depth() > 0
+    }
+
     /// Ends a pause. The timers' clock catches up at once, but no task runs before the next step.
     pub fn wake(&mut self) {
         self.pause = None;
