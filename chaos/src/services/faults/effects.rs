@@ -7,6 +7,7 @@ use rand::{Rng, seq::IndexedRandom};
 use super::{Fault, Running};
 use crate::{
     clock,
+    network::impairment::faults::LinkFault,
     services::{World, listener::Program},
     stepped::{
         Result,
@@ -35,6 +36,8 @@ pub(super) enum Effect {
     RouterPaused(usize),
     NodesOff(Vec<Host>),
     NodePaused(Host),
+    /// Links are impaired. Includes the number of hits before the fault.
+    Impaired(LinkFault, u64),
 }
 
 impl Running {
@@ -43,6 +46,7 @@ impl Running {
             Effect::Rival(program) => program.0.lock().member.is_some(),
             Effect::Inside(fault, program) => program.0.lock().hits.contains(fault),
             Effect::Cut(links) => links.iter().any(|link| network.has_blocked(*link)),
+            Effect::Impaired(fault, before) => fault.hits(&network.impairments) > *before,
             Effect::Down(_)
             | Effect::Stopping
             | Effect::Paused(..)
@@ -62,6 +66,8 @@ impl World {
                 .first()
                 .map(|first| first.label.to_string());
             (label.unwrap_or_default(), self.hit_peer(fault, slot, length)?)
+        } else if fault.hits_links() {
+            ("the network".to_owned(), Vec::from_iter(self.hit_links(fault, length)))
         } else if fault.hits_nodes() {
             let node = self.pick_node();
             (node.to_string(), Vec::from_iter(self.hit_node(fault, node)))
@@ -233,6 +239,7 @@ impl World {
                 state.hits.remove(&fault);
             }
             Effect::Cut(links) => links.into_iter().for_each(|link| self.network.mend(link)),
+            Effect::Impaired(..) => self.network.impairments.heal_all(),
             Effect::RouterPaused(index) => {
                 self.workload.routers[index].client.wake();
                 self.sample_router(index);

@@ -1,6 +1,7 @@
 //! The faults of services, and their schedule. It runs inside each step, so faults overlap with the operator's work.
 
 mod effects;
+mod links;
 
 use std::time::Duration;
 
@@ -53,6 +54,12 @@ pub(super) enum Fault {
     /// A node is cut off from the other servers. Clients still reach it.
     NodeIsolation,
     ClusterLoss,
+    /// The leader's messages are held for about one election, and then released in parts.
+    HoldLeader,
+    /// Random links between servers, peers and routers hold their messages, again and again.
+    Hold,
+    Loss,
+    Reset,
 }
 
 impl Fault {
@@ -75,6 +82,10 @@ impl Fault {
         Self::NodeFreeze,
         Self::NodeIsolation,
         Self::ClusterLoss,
+        Self::HoldLeader,
+        Self::Hold,
+        Self::Loss,
+        Self::Reset,
     ];
 
     fn name(self) -> &'static str {
@@ -97,11 +108,19 @@ impl Fault {
             Self::NodeFreeze => "node-freeze",
             Self::NodeIsolation => "node-isolation",
             Self::ClusterLoss => "cluster-loss",
+            Self::HoldLeader => "hold-leader",
+            Self::Hold => "hold",
+            Self::Loss => "loss",
+            Self::Reset => "reset",
         }
     }
 
     fn hits_nodes(self) -> bool {
         self >= Self::NodeLoss
+    }
+
+    fn hits_links(self) -> bool {
+        self >= Self::HoldLeader
     }
 
     fn hits_peer(self) -> bool {
