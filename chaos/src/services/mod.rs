@@ -1,13 +1,14 @@
 //! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
 //!
-//! A seed draws the services and their faults (`plan`). A run starts them (`script`), injects the faults (`faults`), and
-//! waits for the recovery. The `invariants` then judge what peers and routers did (`evidence`).
+//! A seed draws the services and their faults (`plan`). A run starts them (`script`), injects the faults (`faults`) while
+//! the `operator` acts, and waits for the recovery. The `invariants` then judge what peers and routers did (`evidence`).
 
 mod evidence;
 mod faults;
 mod invariants;
 mod listener;
 mod member;
+mod operator;
 mod outcome;
 mod plan;
 mod router;
@@ -15,12 +16,12 @@ mod script;
 mod workload;
 
 pub use self::outcome::Outcome;
-use self::{evidence::Activity, plan::Plan, workload::Services};
+use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
 use crate::{
     clock,
     invariants::Findings,
     random::rng,
-    stepped::{Result, layout::Layout, machine::Tuning, world},
+    stepped::{Result, machine::Tuning, world},
 };
 
 type World = world::World<Services>;
@@ -36,10 +37,12 @@ const NEW_TOKENS_MIN: usize = 3;
 /// The simulation itself failed. Violations are in the outcome.
 pub fn run(seed: u64) -> Result<Outcome> {
     let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")));
-    let layout = Layout([3, 0, 0]);
+    let script = Script::draw(&mut rng(seed, u64::from_be_bytes(*b"operator")));
+    let layout = script.layout;
     let mut world = World::new(seed, layout, Tuning::default(), || Services::new(&plan))?;
     let played = world.set_up().and_then(|()| {
         world.begin_faults(&plan)?;
+        script.play(&mut world)?;
         world.end_faults(&plan)?;
         world.recover()
     });
@@ -70,6 +73,7 @@ pub fn run(seed: u64) -> Result<Outcome> {
     let summary = [
         format!("nodes: {layout}"),
         format!("services: {plan}"),
+        format!("operator: {script}"),
         format!("{requests} requests served, {new_tokens} new tokens, {waits} stops that waited for a request"),
     ];
     Ok(Outcome {

@@ -7,6 +7,7 @@ pub(crate) mod layout;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod observer;
+mod offline;
 pub(crate) mod operator;
 pub(crate) mod process;
 mod socket;

@@ -1,0 +1,83 @@
+//! The operator's calls and waits, which have to outlast the faults of the nodes.
+
+use std::time::Duration;
+
+use api_client::{CallOptions, Method, peer::ShardKey};
+use rand::Rng;
+use statemachine::{MeshState, record::ShardId};
+
+use super::EFFECT_TIMEOUT;
+use crate::{
+    clock,
+    services::World,
+    stepped::{Result, layout::Host},
+};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Sends a request until the mesh accepts or refuses it. All attempts share one idempotency key.
+pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Result<api_client::Result<M::Response>> {
+    let end = clock::now() + EFFECT_TIMEOUT;
+    let mut request = request.clone();
+    if let Some(key) = M::key(&mut request) {
+        *key = format!("operator-{:x}", world.rng.random::<u64>());
+    }
+    loop {
+        let client = world.client(Host::Operator, Host::Operator.uri(), world.observer.active())?;
+        let (request, options) = (request.clone(), CallOptions::default());
+        let call = world
+            .clients
+            .spawn(async move { client.call::<M>(request, options).await });
+        let error = match world.join(call)? {
+            Ok(response) => return Ok(Ok(response.message)),
+            Err(error) => error,
+        };
+        world.log_line(format!("{} fails: {}: {}", M::PATH, error.code(), error.detail()));
+        if !error.retryable() && !error.outcome_unknown() {
+            return Ok(Err(error));
+        }
+        if clock::now() >= end {
+            return Err(format!("{} keeps failing: {error}", M::PATH).into());
+        }
+        world.advance(RETRY_PAUSE)?;
+    }
+}
+
+/// Sends a request until the mesh accepts it. A refusal has to be temporary, such as that for a moving shard.
+pub(super) fn insist<M: Method>(world: &mut World, request: &M::Request) -> Result<M::Response> {
+    let end = clock::now() + world.workload.lease_max + EFFECT_TIMEOUT;
+    loop {
+        match submit::<M>(world, request)? {
+            Err(_) if clock::now() < end => world.advance(RETRY_PAUSE)?,
+            response => return Ok(response?),
+        }
+    }
+}
+
+/// Advances time until the active cluster's state meets a condition. Returns false if `limit` passes first.
+pub(super) fn wait_for(world: &mut World, limit: Duration, holds: impl Fn(&MeshState) -> bool) -> Result<bool> {
+    let end = clock::now() + limit;
+    let is_met = |world: &World| mesh(world).is_ok_and(&holds);
+    world.run_until(Duration::MAX - end, "a change of the mesh", |world| {
+        is_met(world) || clock::now() >= end
+    })?;
+    Ok(is_met(world))
+}
+
+/// Returns the newest state of the active cluster.
+pub(super) fn mesh(world: &World) -> Result<&MeshState> {
+    let state = world.observer.state(world.observer.active());
+    Ok(&state.ok_or("the active cluster has no state")?.mesh)
+}
+
+/// Returns the setting `presence.lease`.
+pub(super) fn lease(world: &World) -> Result<Duration> {
+    Ok(Duration::from_millis(mesh(world)?.settings().presence_lease_ms))
+}
+
+pub(super) fn shard_id(key: &ShardKey) -> Result<ShardId> {
+    Ok(ShardId {
+        namespace: key.namespace.parse()?,
+        index: key.shard,
+    })
+}

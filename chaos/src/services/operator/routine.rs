@@ -1,0 +1,132 @@
+//! Everyday actions: drains, disabled shards, deleted namespaces and changes of the lease.
+
+use std::time::Duration;
+
+use api_client::methods;
+use proto::v1;
+use rand::Rng;
+use statemachine::{
+    MeshState,
+    record::{NamespacePhase, PeerStatus, ShardId, ShardStatus},
+};
+
+use super::{
+    EFFECT_TIMEOUT, Step,
+    calls::{self, insist, mesh, shard_id, submit, wait_for},
+};
+use crate::{
+    services::World,
+    stepped::{Result, ensure},
+};
+
+/// The time after which the operator gives up a drain, on top of the longest lease.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) fn set_lease(world: &mut World, label: &str, lease: Duration) -> Result {
+    world.workload.lease_max = world.workload.lease_max.max(lease);
+    let value = format!("{}s", lease.as_secs());
+    let request = v1::PatchConfigRequest {
+        settings: [("presence.lease".to_owned(), value.into())].into_iter().collect(),
+        ..Default::default()
+    };
+    submit::<methods::PatchConfig>(world, &request)??;
+    let has_changed = calls::lease(world)? == lease;
+    world.count_fault(label, has_changed);
+    Ok(())
+}
+
+/// Drains a shard's owner, and undrains it. Returns true if the drain took that shard from it.
+pub(super) fn drain(world: &mut World, step: Step) -> Result<bool> {
+    let shard = shard_id(&step.prepare(world)?)?;
+    let owner_in = |mesh: &MeshState| mesh.shard(&shard).and_then(|shard| shard.owner.clone());
+    let Some(peer) = owner_in(mesh(world)?) else {
+        return Ok(false);
+    };
+    let request = v1::DrainPeerRequest {
+        id: peer.to_string(),
+        ..Default::default()
+    };
+    if submit::<methods::DrainPeer>(world, &request)?.is_err() {
+        world.advance(DRAIN_TIMEOUT)?;
+        return Ok(false);
+    }
+    let status_in = |mesh: &MeshState| mesh.peer(&peer).map(|peer| peer.status);
+    let limit = world.workload.lease_max + DRAIN_TIMEOUT;
+    wait_for(world, limit, |mesh| status_in(mesh) != Some(PeerStatus::Draining))?;
+    let has_moved = owner_in(mesh(world)?).as_ref() != Some(&peer);
+    world.advance_up_to(3)?;
+    let request = v1::UndrainPeerRequest {
+        id: peer.to_string(),
+        ..Default::default()
+    };
+    // The peer may have left meanwhile.
+    if submit::<methods::UndrainPeer>(world, &request)?.is_ok() && status_in(mesh(world)?) == Some(PeerStatus::Active) {
+        world.count_fault("undrain", true);
+    }
+    let is_drained = matches!(
+        status_in(mesh(world)?),
+        Some(PeerStatus::Draining | PeerStatus::Drained)
+    );
+    ensure(!is_drained, &format!("{peer} is still drained after the undrain"))?;
+    Ok(has_moved)
+}
+
+/// Disables a served shard for up to two leases, and enables it. Returns true if its status followed.
+pub(super) fn disable(world: &mut World, step: Step) -> Result<bool> {
+    let shard = shard_id(&step.prepare(world)?)?;
+    let is_disabled = |world: &World| {
+        mesh(world).map(|mesh| {
+            mesh.shard(&shard)
+                .is_some_and(|shard| shard.status == ShardStatus::Disabled)
+        })
+    };
+    disable_shard(world, &shard)?;
+    let was_disabled = is_disabled(world)?;
+    world.advance_up_to(2 * calls::lease(world)?.as_secs().min(10))?;
+    let request = v1::EnableShardRequest {
+        namespace: shard.namespace.to_string(),
+        shard: shard.index,
+        ..Default::default()
+    };
+    submit::<methods::EnableShard>(world, &request)??;
+    let is_enabled = !is_disabled(world)?;
+    world.count_fault("enable", was_disabled && is_enabled);
+    Ok(was_disabled)
+}
+
+fn disable_shard(world: &mut World, shard: &ShardId) -> Result {
+    let request = v1::DisableShardRequest {
+        namespace: shard.namespace.to_string(),
+        shard: shard.index,
+        confirm: shard.to_string(),
+        ..Default::default()
+    };
+    insist::<methods::DisableShard>(world, &request).map(drop)
+}
+
+/// Deletes a served namespace, by force or after disabling its shards, and creates it again as soon as its name is free.
+pub(super) fn recreate(world: &mut World, step: Step) -> Result<bool> {
+    let id = shard_id(&step.prepare(world)?)?.namespace;
+    let force: bool = world.rng.random();
+    if !force {
+        let shards: Vec<_> = mesh(world)?.shards_of(&id).map(|shard| shard.id.clone()).collect();
+        shards.iter().try_for_each(|shard| disable_shard(world, shard))?;
+    }
+    let request = v1::DeleteNamespaceRequest {
+        id: id.to_string(),
+        force,
+        confirm: id.to_string(),
+        ..Default::default()
+    };
+    insist::<methods::DeleteNamespace>(world, &request)?;
+    let limit = 2 * world.workload.lease_max + EFFECT_TIMEOUT;
+    let is_deleted = wait_for(world, limit, |mesh| mesh.namespace(&id).is_none())?;
+    ensure(is_deleted, &format!("the deletion of {id} does not end"))?;
+    let mut namespaces = world.workload.namespaces.iter();
+    let request = namespaces.find(|request| request.id == id.as_str()).cloned();
+    insist::<methods::CreateNamespace>(world, &request.ok_or("an unknown namespace was served")?)?;
+    wait_for(world, EFFECT_TIMEOUT, |mesh| {
+        mesh.namespace(&id)
+            .is_some_and(|namespace| namespace.phase == NamespacePhase::Active)
+    })
+}
