@@ -2,6 +2,7 @@
 
 mod changes;
 mod faults;
+mod link_faults;
 pub mod rebalance;
 mod rebuild;
 mod report;
@@ -19,7 +20,7 @@ use crate::{
     invariants::{self, Findings},
     majority::Interval,
     restored::check_restore,
-    schedule::{Fault, Kind, Schedule},
+    schedule::{Fault, Kind, Schedule, Target},
 };
 
 /// Timeout for each phase of a run, in simulated time.
@@ -77,6 +78,7 @@ pub fn run(options: Options) -> Result<RunResult, Box<dyn Error>> {
     }
     let majorities = world.majority.end(world.sim.elapsed());
     world.signals.stop.store(true, Ordering::Relaxed);
+    world.probes = None;
     let ended = world.run_until(PHASE_TIMEOUT, |world| world.clients_ended)?;
     let agreed = world.wait_converged()?;
     let mut evidence = world.evidence(majorities);
@@ -128,7 +130,8 @@ impl World {
             Kind::Kill(target) | Kind::PowerLoss(target) | Kind::Partition(target) | Kind::OneWay(target, _) => {
                 self.resolve(target)?
             }
-            Kind::PowerLossOfAll | Kind::Partial | Kind::Change(..) => None,
+            Kind::HoldLeader => self.resolve(Target::Leader)?,
+            Kind::PowerLossOfAll | Kind::Partial | Kind::Links(_) | Kind::Change(..) => None,
         };
         let from = self.sim.elapsed();
         let name = target_node.map_or_else(String::new, |node| format!(" (n{node})"));
@@ -136,6 +139,8 @@ impl World {
         let (fired, effect) = match (kind, target_node) {
             (Kind::PowerLossOfAll, _) => self.power_loss(self.members(), duration)?,
             (Kind::Partial, _) => self.partition_partly(duration)?,
+            (Kind::Links(fault), _) => self.impair(fault)?,
+            (Kind::HoldLeader, Some(node)) => self.hold_leader(node)?,
             (Kind::Change(change, concurrent), _) => self.make_change(change, concurrent, duration)?,
             (Kind::PowerLoss(_), Some(node)) => self.power_loss(vec![node], duration)?,
             (Kind::Kill(_), Some(node)) => self.kill(node, duration)?,

@@ -2,10 +2,14 @@
 
 use std::{fmt, time::Duration};
 
-use rand::{Rng, rngs::StdRng, seq::SliceRandom};
+use rand::{
+    Rng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
 use statemachine::NodeId;
 
-use crate::{invariants::write_timeout, random::rng, topology::Topology};
+use crate::{invariants::write_timeout, network::impairment::faults::LinkFault, random::rng, topology::Topology};
 
 /// The node that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,6 +100,10 @@ pub enum Kind {
     OneWay(Target, CutDirection),
     /// A majority of the voters stay connected; other links are cut at random, in one direction or both.
     Partial,
+    /// The leader's messages are held during the election of a successor, and released while it has a read queued.
+    HoldLeader,
+    /// Random links hold or lose messages, or reset their connections.
+    Links(LinkFault),
     /// An operator makes a change, possibly with a concurrent fault.
     Change(Change, Option<ConcurrentFault>),
 }
@@ -115,6 +123,8 @@ impl Kind {
             Self::OneWay(_, CutDirection::Out) => "partition-outgoing",
             Self::OneWay(_, CutDirection::In) => "partition-incoming",
             Self::Partial => "partition-partial",
+            Self::HoldLeader => "hold-leader",
+            Self::Links(fault) => fault.name(),
             Self::Change(Change::Join, _) => "join",
             Self::Change(Change::Promote, _) => "promote",
             Self::Change(Change::Remove(_), _) => "remove",
@@ -135,7 +145,9 @@ impl Kind {
             | Self::PowerLossOfAll
             | Self::Partition(_)
             | Self::OneWay(..)
-            | Self::Partial => None,
+            | Self::Partial
+            | Self::HoldLeader
+            | Self::Links(_) => None,
         }
     }
 
@@ -156,6 +168,8 @@ impl Kind {
                 ))
             }
             Self::PowerLossOfAll => 300..longest(false),
+            // These draw the time of each link themselves.
+            Self::HoldLeader | Self::Links(_) => 0..1,
             // Long enough to check that the majority makes progress.
             Self::OneWay(..) | Self::Partial => {
                 let within = write_timeout(topology.latency_max).as_millis();
@@ -190,6 +204,8 @@ impl fmt::Display for Kind {
             | Self::PowerLossOfAll
             | Self::Partition(Target::Leader)
             | Self::Partial
+            | Self::HoldLeader
+            | Self::Links(_)
             | Self::Change(Change::Join | Change::Promote | Change::Transfer | Change::Compact, _) => Ok(()),
         }?;
         self.concurrent_fault()
@@ -249,17 +265,21 @@ impl Schedule {
             };
             kinds.push(more);
         }
+        kinds.push(Kind::HoldLeader);
+        let impairments = [[Kind::HoldLeader].as_slice(), &LinkFault::ALL.map(Kind::Links)].concat();
+        kinds.extend(impairments.choose_multiple(&mut rng, 2));
         kinds.shuffle(&mut rng);
         interleave(&mut kinds, changes(seed, voters), &mut rng);
         let faults = kinds.into_iter().map(|kind| {
             let calm = match kind {
-                Kind::Change(..) => 200..1_000,
+                Kind::Change(..) | Kind::Links(_) => 200..1_000,
                 Kind::Kill(_)
                 | Kind::PowerLoss(_)
                 | Kind::PowerLossOfAll
                 | Kind::Partition(_)
                 | Kind::OneWay(..)
-                | Kind::Partial => 1_000..2_500,
+                | Kind::Partial
+                | Kind::HoldLeader => 1_000..2_500,
             };
             Fault {
                 delay: Duration::from_millis(rng.random_range(calm)),
@@ -379,7 +399,14 @@ mod tests {
                 .iter()
                 .map(|fault| fault.kind.name())
                 .collect();
-            for required in ["kill", "kill-leader", "power-loss-all", "partition", "partition-leader"] {
+            for required in [
+                "kill",
+                "kill-leader",
+                "power-loss-all",
+                "partition",
+                "partition-leader",
+                "hold-leader",
+            ] {
                 assert!(words.contains(&required), "seed {seed} lacks {required}: {words:?}");
             }
             let lasting = ["partition-partial", "partition-outgoing", "partition-incoming"];

@@ -25,6 +25,8 @@ const BACKOFF_MS: u64 = 20;
 pub struct Session {
     streams: BTreeMap<NodeId, TcpStream>,
     leader: NodeId,
+    /// The node that gets every attempt, if there is one.
+    pinned: Option<NodeId>,
     topology: Topology,
     rng: StdRng,
 }
@@ -46,9 +48,16 @@ impl Session {
         Self {
             streams: BTreeMap::new(),
             leader: NodeId(1),
+            pinned: None,
             topology,
             rng,
         }
+    }
+
+    /// Sends all further attempts to one node, on a new connection. `None` lifts that.
+    pub fn pin(&mut self, node: Option<NodeId>) {
+        self.streams.clear();
+        self.pinned = node;
     }
 
     /// Commits a command, retrying until the operation's timeout.
@@ -83,7 +92,7 @@ impl Session {
         let mut last;
         loop {
             attempts += 1;
-            let node = choose_node(self);
+            let node = self.pinned.unwrap_or_else(|| choose_node(self));
             let attempt = timeout_at(
                 deadline.min(Instant::now() + ATTEMPT_TIMEOUT + ATTEMPT_TIMEOUT / 4),
                 self.attempt(node, request),

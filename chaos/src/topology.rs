@@ -50,6 +50,12 @@ impl Topology {
         self.latency_max > Duration::from_millis(*NEAR_MS.end())
     }
 
+    /// Maximum latency between a client and a node.
+    #[must_use]
+    pub fn client_latency_max(self) -> Duration {
+        self.latency_max.min(Duration::from_millis(*NEAR_MS.end()))
+    }
+
     /// The shortest and the longest latency of one link between distant nodes.
     #[must_use]
     pub fn far_link(self, rng: &mut StdRng) -> (Duration, Duration) {

@@ -2,7 +2,7 @@
 //!
 //! A few peers serve as registers, which all clients write and read. Each other peer belongs to one client, which
 //! registers, cordons, drains and deregisters it. Every command has an idempotency key that stays the same across
-//! retries.
+//! retries. One more client is idle until a fault asks it for a [`Probe`].
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +19,10 @@ use statemachine::{
     PatchPeer, PeerId, RegisterPeer, UncordonPeer, UndrainPeer, audit,
     record::{Attributes, PeerSpec, WEIGHT_DEFAULT},
 };
-use tokio::time::sleep;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep,
+};
 
 use crate::{
     clock,
@@ -34,6 +37,8 @@ use crate::{
 
 /// Number of clients.
 pub const CLIENTS: u64 = 4;
+/// The number of the client that performs probes. It is odd, so that client does not use the SDK.
+pub const PROBER: u64 = CLIENTS + 1;
 /// The peers that all clients write and read.
 pub const REGISTERS: [&str; 5] = ["r0", "r1", "r2", "r3", "r4"];
 /// Maximum number of peers that one client owns at a time.
@@ -44,8 +49,21 @@ const OWN_MAX: usize = 4;
 pub struct Signals {
     /// Set once the registers exist.
     pub ready: Arc<AtomicBool>,
+    /// While it is set, the clients begin no operation, except probes.
+    pub quiet: Arc<AtomicBool>,
     /// Set to make the clients write once more and stop.
     pub stop: Arc<AtomicBool>,
+}
+
+/// An order to write at a new leader, and then to read the same register at the old one.
+#[derive(Debug)]
+pub struct Probe {
+    /// The node that gets the write.
+    pub new_leader: NodeId,
+    /// The node that gets the linearizable read.
+    pub old_leader: NodeId,
+    /// Notified between the write's end and the read's start.
+    pub written: oneshot::Sender<()>,
 }
 
 /// A client's access path to the cluster.
@@ -101,6 +119,12 @@ impl Client {
         })
     }
 
+    /// Returns true if it calls the API through the SDK.
+    #[must_use]
+    pub fn uses_sdk(&self) -> bool {
+        matches!(self.access, Access::Api(_))
+    }
+
     /// Runs until the stop signal. The first client creates the registers, and the others wait for them.
     ///
     /// # Errors
@@ -120,16 +144,42 @@ impl Client {
             sleep(Duration::from_millis(5)).await;
         }
         while !self.signals.stop.load(Ordering::Relaxed) {
-            let call = self.choose();
-            self.perform(call).await?;
+            if !self.signals.quiet.load(Ordering::Relaxed) {
+                let call = self.choose();
+                self.perform(call).await?;
+            }
             sleep(Duration::from_millis(self.rng.random_range(1..40))).await;
         }
-        let last = Call::Write {
-            peer: self.random_register(),
-            if_match: None,
-        };
-        self.perform(last).await?;
-        Ok(())
+        let last = self.random_register();
+        self.write(last).await
+    }
+
+    /// Performs probes until their channel closes. The client must be one that does not use the SDK.
+    ///
+    /// # Errors
+    /// A generated id is invalid, which is a bug in the simulation.
+    pub async fn run_probes(mut self, mut probes: mpsc::Receiver<Probe>) -> Result<(), InvalidId> {
+        while let Some(probe) = probes.recv().await {
+            let register = self.random_register();
+            self.pin(Some(probe.new_leader));
+            self.write(register.clone()).await?;
+            probe.written.send(()).ok();
+            self.pin(Some(probe.old_leader));
+            self.perform(Call::Read(register)).await?;
+        }
+        self.pin(None);
+        let last = self.random_register();
+        self.write(last).await
+    }
+
+    fn pin(&mut self, node: Option<NodeId>) {
+        if let Access::Direct(session) = &mut self.access {
+            session.pin(node);
+        }
+    }
+
+    async fn write(&mut self, peer: String) -> Result<(), InvalidId> {
+        self.perform(Call::Write { peer, if_match: None }).await.map(drop)
     }
 
     fn random_register(&mut self) -> String {

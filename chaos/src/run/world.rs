@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeSet, error::Error, sync::Arc, sync::atomic::Ordering, time::Duration};
 
+use futures::future::{try_join, try_join_all};
 use rand::{Rng, rngs::StdRng};
 use statemachine::NodeId;
+use tokio::sync::mpsc;
 use turmoil::Sim;
 
 use super::{Options, PHASE_TIMEOUT, rebuild::Transfers};
@@ -19,9 +21,11 @@ use crate::{
     schedule::Target,
     single::{self, RecoveryResult},
     topology::Topology,
-    workload::{CLIENTS, Client, Signals},
+    workload::{CLIENTS, Client, PROBER, Probe, Signals},
 };
 
+/// The simulated time of one step. Inside a step, a host's timers still fire at their own millisecond.
+const TICK: Duration = Duration::from_millis(2);
 /// Interval at which the disks' latency changes.
 const DISK_CHANGE_INTERVAL: Duration = Duration::from_millis(400);
 /// Interval between checks for a majority.
@@ -30,6 +34,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
 /// A node whose applied index jumps by this much has installed a snapshot.
 const SNAPSHOT_JUMP: u64 = 100;
+
+/// More probes than one run has.
+const PROBES_QUEUED_MAX: usize = 8;
 
 /// The machines of a world.
 pub(super) struct Layout {
@@ -50,6 +57,8 @@ pub(super) struct World {
     pub(super) links: Arc<Links>,
     pub(super) history: History,
     pub(super) signals: Signals,
+    /// Orders for the probing client. Dropping the sender stops it.
+    pub(super) probes: Option<mpsc::Sender<Probe>>,
     pub(super) rng: StdRng,
     pub(super) clients_ended: bool,
     pub(super) next_disk_change: Duration,
@@ -79,15 +88,30 @@ impl World {
             topology,
             nodes: topology.nodes().collect(),
             peers: 0,
-            tick: Duration::from_millis(1),
+            tick: TICK,
         };
         let mut world = Self::without_clients(seed, layout);
+        let (sender, probes) = mpsc::channel(PROBES_QUEUED_MAX);
+        world.probes = Some(sender);
+        let client = |number| Client::new(number, topology, seed, world.history.clone(), world.signals.clone());
+        // Every host costs time in every step. Only SDK clients need their own, because it gives them their identity.
+        let (prober, mut direct) = (client(PROBER), Vec::new());
         for number in 1..=CLIENTS {
-            let client = Client::new(number, topology, seed, world.history.clone(), world.signals.clone());
-            world
-                .sim
-                .client(format!("c{number}"), async move { Ok(client?.run().await?) });
+            let client = client(number);
+            if client.as_ref().is_ok_and(Client::uses_sdk) {
+                world
+                    .sim
+                    .client(format!("c{number}"), async move { Ok(client?.run().await?) });
+            } else {
+                direct.push(client);
+            }
         }
+        world.sim.client("direct", async move {
+            let direct = direct.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let direct = try_join_all(direct.into_iter().map(Client::run));
+            try_join(direct, prober?.run_probes(probes)).await?;
+            Ok(())
+        });
         world
     }
 
@@ -99,15 +123,13 @@ impl World {
             tick,
         } = layout;
         let mut rng = rng(seed, u64::from_be_bytes(*b"network."));
-        // Clients are near all nodes.
-        let near = topology.latency_max.min(Topology::SMALL.latency_max * 2);
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
             .epoch(std::time::UNIX_EPOCH + Duration::from_millis(clock::EPOCH_MS))
             .simulation_duration(Duration::from_secs(86_400))
             .tick_duration(tick)
             .min_message_latency(Duration::from_millis(1))
-            .max_message_latency(near)
+            .max_message_latency(topology.client_latency_max())
             .tcp_capacity(4096)
             .enable_random_order()
             .build();
@@ -133,6 +155,7 @@ impl World {
             links,
             history,
             signals,
+            probes: None,
             rng,
             clients_ended: false,
             next_disk_change: Duration::ZERO,
@@ -154,6 +177,7 @@ impl World {
             self.next_disk_change = self.sim.elapsed() + DISK_CHANGE_INTERVAL;
             self.vary_disk_latency();
         }
+        self.links.impairments.step(self.sim.elapsed());
         self.clients_ended = self.sim.step()?;
         if self.sim.elapsed() >= self.next_check {
             self.next_check = self.sim.elapsed() + CHECK_INTERVAL;
@@ -255,10 +279,7 @@ impl World {
 
     /// Returns the node that considers itself leader in the highest term.
     pub(super) fn leader(&self) -> Option<NodeId> {
-        let leads = |machine: &Arc<Machine>| {
-            let status = machine.handle.lock().as_ref()?.status();
-            status.is_leader().then_some((status.term, machine.id))
-        };
+        let leads = |machine: &Arc<Machine>| Some((machine.handle.lock().as_ref()?.leader_term()?, machine.id));
         self.machines.iter().filter_map(leads).max().map(|(_, node)| node)
     }
 

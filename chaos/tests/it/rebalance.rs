@@ -34,10 +34,9 @@ fn plans_survive_a_partition_of_the_leader_at_every_step() {
 #[test]
 fn concurrent_moves_survive_mixed_faults_and_the_seed_replays_exactly() {
     let (first, second) = (holds("5"), holds("5"));
-    assert!(
-        first.contains("power loss of") && first.contains("partition of"),
-        "{first}"
-    );
+    for fault in ["power loss of", "partition of", "hold on", "loss on", "reset on"] {
+        assert!(first.contains(fault), "`{fault}` is missing:\n{first}");
+    }
     assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
 }
 

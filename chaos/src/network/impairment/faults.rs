@@ -122,7 +122,7 @@ impl<H: Copy + Ord> HeldLeader<H> {
             rng,
         };
         plan.spread(&incoming, 0, |_, time| Action::Hold(time));
-        plan.pause(30..200);
+        plan.pause(30..120);
         plan.spread(&outgoing, 0, |_, time| Action::Hold(time));
         Self {
             incoming,

@@ -1,12 +1,21 @@
-//! Crashes or isolates the leader until another node leads.
+//! Crashes the leader, or cuts or impairs its links, until another node leads.
 
-use std::{error::Error, fmt};
+use std::{error::Error, fmt, sync::Arc};
 
 use rand::Rng;
 use statemachine::{NodeId, Revision};
 
 use super::Scenario;
-use crate::{network::host, run::PHASE_TIMEOUT};
+use crate::{
+    network::{
+        Party, host,
+        impairment::{Action, faults::LinkFault},
+    },
+    run::PHASE_TIMEOUT,
+};
+
+/// The packet loss that ends a leadership.
+const LOSS_PERCENT: u32 = 90;
 
 /// The fault that ends a leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,6 +24,29 @@ pub enum LeaderFault {
     PowerLoss,
     /// The leader is cut off from the other nodes. It keeps running, and peers still reach it.
     Partition,
+    /// The leader's links hold or lose messages. With [`LinkFault::Reset`], a reset then discards the held ones.
+    Links(LinkFault),
+}
+
+impl LeaderFault {
+    /// Every fault.
+    pub const ALL: [Self; 5] = [
+        Self::PowerLoss,
+        Self::Partition,
+        Self::Links(LinkFault::Hold),
+        Self::Links(LinkFault::Loss),
+        Self::Links(LinkFault::Reset),
+    ];
+
+    /// Its name in reports.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::PowerLoss => "power-loss",
+            Self::Partition => "partition",
+            Self::Links(fault) => fault.name(),
+        }
+    }
 }
 
 /// One forced change of leader.
@@ -28,12 +60,12 @@ pub struct Failover {
     pub leader: NodeId,
     /// The node that won a later term while the fault lasted.
     pub successor: Option<NodeId>,
-    /// The number of writes or sends that were lost.
+    /// The number of writes, messages or connections that it hit.
     pub lost: u64,
 }
 
 impl Failover {
-    /// Returns true if the fault changed the leader. A partition must also have dropped a message.
+    /// Returns true if the fault changed the leader. A fault of the network must also have hit something.
     #[must_use]
     pub fn fired(&self) -> bool {
         self.successor.is_some() && (self.fault == LeaderFault::PowerLoss || self.lost > 0)
@@ -46,6 +78,12 @@ impl fmt::Display for Failover {
         match self.fault {
             LeaderFault::PowerLoss => write!(f, "power loss of n{leader} lost {lost} writes")?,
             LeaderFault::Partition => write!(f, "partition of n{leader} lost {lost} sends")?,
+            LeaderFault::Links(fault) => write!(
+                f,
+                "{} on the links of n{leader}: {lost} {}",
+                fault.name(),
+                fault.effect()
+            )?,
         }
         match self.successor {
             Some(node) => write!(f, "; n{node} took over"),
@@ -72,6 +110,7 @@ impl Scenario {
                 let successor = self.await_successor(leader, term)?;
                 (self.world.heal(&links), successor)
             }
+            LeaderFault::Links(fault) => self.impair_until_successor(fault, leader, term)?,
         };
         let failover = Failover {
             revisions,
@@ -88,9 +127,38 @@ impl Scenario {
     fn choose_fault(&mut self) -> LeaderFault {
         match self.options.seed % 3 {
             0 => LeaderFault::PowerLoss,
-            2 if self.world.rng.random() => LeaderFault::PowerLoss,
-            _ => LeaderFault::Partition,
+            1 => LeaderFault::Partition,
+            _ => LeaderFault::ALL[self.world.rng.random_range(0..LeaderFault::ALL.len())],
         }
+    }
+
+    /// Returns the number of messages or connections that were hit, and the successor.
+    fn impair_until_successor(
+        &mut self,
+        fault: LinkFault,
+        leader: NodeId,
+        term: Option<u64>,
+    ) -> Result<(u64, Option<NodeId>), Box<dyn Error>> {
+        let network = Arc::clone(&self.world.links);
+        let impairments = &network.impairments;
+        let links = self.world.links_of(leader).into_iter();
+        let links: Vec<_> = links.map(|(from, to)| (Party::Node(from), Party::Node(to))).collect();
+        let before = fault.hits(impairments);
+        for link in &links {
+            let action = match fault {
+                LinkFault::Hold | LinkFault::Reset => Action::Hold(self.world.sim.elapsed()),
+                LinkFault::Loss => Action::Lose(LOSS_PERCENT, self.world.rng.random()),
+            };
+            impairments.apply(*link, action);
+        }
+        let successor = self.await_successor(leader, term)?;
+        if fault == LinkFault::Reset {
+            links.iter().for_each(|link| impairments.apply(*link, Action::Reset));
+            impairments.apply((Party::Clients, Party::Node(leader)), Action::Reset);
+        }
+        impairments.heal_all();
+        self.tick()?;
+        Ok((fault.hits(impairments) - before, successor))
     }
 
     fn await_successor(&mut self, old: NodeId, term: Option<u64>) -> Result<Option<NodeId>, Box<dyn Error>> {

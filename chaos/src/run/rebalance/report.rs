@@ -24,17 +24,14 @@ impl Outcome {
             self.simulated.as_secs_f64(),
             self.record.hash()
         )?;
-        let [power_losses, partitions] = [LeaderFault::PowerLoss, LeaderFault::Partition].map(|fault| {
-            self.failovers
+        let fired = LeaderFault::ALL.map(|fault| {
+            let fired = self
+                .failovers
                 .iter()
-                .filter(|failover| failover.fault == fault && failover.fired())
-                .count()
+                .filter(|failover| failover.fault == fault && failover.fired());
+            format!("{} {}", fault.name(), fired.count())
         });
-        writeln!(
-            out,
-            "  {} steps; fired: power-loss {power_losses}, partition {partitions}",
-            self.steps.len()
-        )?;
+        writeln!(out, "  {} steps; fired: {}", self.steps.len(), fired.join(", "))?;
         let mut counts = BTreeMap::new();
         for transition in self.steps.iter().flat_map(Step::transitions) {
             *counts.entry(transition).or_insert(0) += 1;
