@@ -4,24 +4,23 @@
 //! the `operator` acts, and waits for the recovery. The `invariants` then judge what peers and routers did (`evidence`).
 
 mod evidence;
+mod fault_effects;
 mod faults;
 mod invariants;
+mod link_faults;
 mod listener;
 mod member;
 mod operator;
-mod outcome;
 mod plan;
 mod router;
 mod script;
 mod workload;
 
-pub use self::outcome::Outcome;
 use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
 use crate::{
     clock,
-    invariants::Findings,
     random::rng,
-    stepped::{Result, machine::Tuning, world},
+    stepped::{Result, machine::Tuning, outcome::Outcome, world},
 };
 
 type World = world::World<Services>;
@@ -46,14 +45,7 @@ pub fn run(seed: u64) -> Result<Outcome> {
         world.end_faults(&plan)?;
         world.recover()
     });
-    let mut progress = Findings::default();
-    if let Err(error) = &played {
-        world.log_line(format!("FAILED: {error}"));
-    }
-    progress.check(played.is_ok(), || {
-        let error = played.err().map(|error| error.to_string()).unwrap_or_default();
-        format!("at {:?}: {error}", clock::now())
-    });
+    let progress = world.verdict(&played);
 
     let Services { evidence, requests, .. } = &world.workload;
     let mut findings = invariants::check(evidence);

@@ -9,6 +9,7 @@ pub(crate) mod network;
 pub(crate) mod observer;
 mod offline;
 pub(crate) mod operator;
+pub(crate) mod outcome;
 pub(crate) mod process;
 mod socket;
 pub(crate) mod world;

@@ -6,7 +6,12 @@ use std::{
     time::Duration,
 };
 
+use super::{
+    Result,
+    world::{Workload, World},
+};
 use crate::{
+    clock,
     history::Record,
     invariants::Findings,
     report::{plant_flag, write_findings, write_log},
@@ -25,6 +30,24 @@ pub struct Outcome {
     pub(crate) summary: Vec<String>,
     pub(crate) simulated: Duration,
     pub(crate) record: Record,
+}
+
+impl<W: Workload> World<W> {
+    /// Returns the result of a phase as the findings of an invariant, and logs a failure.
+    pub fn verdict<T>(&self, result: &Result<T>) -> Findings {
+        let violation = result
+            .as_ref()
+            .err()
+            .map(|error| format!("at {:?}: {error}", clock::now()));
+        violation
+            .iter()
+            .for_each(|text| self.log_line(format!("FAILED {text}")));
+        Findings {
+            checked: 1,
+            violations: violation.into_iter().collect(),
+            suppressed: 0,
+        }
+    }
 }
 
 impl Outcome {

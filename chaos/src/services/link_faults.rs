@@ -4,11 +4,10 @@ use std::{ops::Range, time::Duration};
 
 use rand::Rng;
 
-use super::{Fault, effects::Effect};
+use super::{World, fault_effects::Effect, faults::Fault};
 use crate::{
     clock,
     network::impairment::faults::{HeldLeader, LinkFault},
-    services::World,
 };
 
 /// The time from a leader's isolation to the release: around the end of the election, and of its requests' timeout.

@@ -1,8 +1,5 @@
 //! The faults of services, and their schedule. It runs inside each step, so faults overlap with the operator's work.
 
-mod effects;
-mod links;
-
 use std::time::Duration;
 
 use api_client::{Client, peer::ShardKey};
@@ -12,9 +9,9 @@ use rand::{
     seq::{IndexedRandom, IteratorRandom},
 };
 
-use self::effects::Effect;
 use super::{
     World,
+    fault_effects::Effect,
     plan::{Plan, Strength},
 };
 use crate::{
@@ -23,7 +20,7 @@ use crate::{
 };
 
 /// The longest extension of the faults' phase for kinds that have not fired yet.
-const OVERTIME_MAX: Duration = Duration::from_secs(120);
+const OVERTIME_MAX: Duration = Duration::from_secs(180);
 /// The pause before a kind that has not fired is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The time for which a new fault settles before a move meets it.
@@ -88,7 +85,7 @@ impl Fault {
         Self::Reset,
     ];
 
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Crash => "crash",
             Self::Restart => "restart",
@@ -115,15 +112,15 @@ impl Fault {
         }
     }
 
-    fn hits_nodes(self) -> bool {
+    pub fn hits_nodes(self) -> bool {
         self >= Self::NodeLoss
     }
 
-    fn hits_links(self) -> bool {
+    pub fn hits_links(self) -> bool {
         self >= Self::HoldLeader
     }
 
-    fn hits_peer(self) -> bool {
+    pub fn hits_peer(self) -> bool {
         self < Self::RouterFreeze
     }
 }
@@ -132,17 +129,17 @@ impl Fault {
 pub(super) struct Schedule {
     /// The kinds that are on, each with the time of its next beginning.
     kinds: Vec<(Fault, Strength, Duration)>,
-    running: Vec<Running>,
+    pub running: Vec<Running>,
     began: Duration,
     /// The slot of the latest victim, which is likely to be hit again.
     victim: usize,
     mover: Option<Mover>,
 }
 
-struct Running {
-    fault: Fault,
+pub(super) struct Running {
+    pub fault: Fault,
     until: Duration,
-    effects: Vec<Effect>,
+    pub effects: Vec<Effect>,
 }
 
 /// An operator who keeps moving shards.
@@ -218,7 +215,11 @@ impl World {
                 self.workload.schedule.victim = self.rng.random_range(0..self.workload.members.len());
             }
             let slot = self.workload.schedule.victim;
-            let length = self.rng.random_range(strength.length_max / 4..=strength.length_max);
+            let mut length = self.rng.random_range(strength.length_max / 4..=strength.length_max);
+            if fault == Fault::Takeover {
+                // The name is free only after the lease.
+                length += self.workload.lease_max;
+            }
             self.inject(fault, slot, length)?;
             let provokes = fault.hits_peer() && self.rng.random_bool(0.7);
             if let Some(mover) = self.workload.schedule.mover.as_mut().filter(|_| provokes) {
@@ -290,7 +291,7 @@ impl World {
         self.clients.spawn(async move { client.move_shard(request).await.ok() });
     }
 
-    fn up_to(&mut self, max: Duration) -> Duration {
+    pub(super) fn up_to(&mut self, max: Duration) -> Duration {
         self.rng.random_range(Duration::ZERO..=max)
     }
 }

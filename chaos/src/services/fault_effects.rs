@@ -4,11 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use rand::{Rng, seq::IndexedRandom};
 
-use super::{Fault, Running};
+use super::{
+    World,
+    faults::{Fault, Running},
+    listener::Program,
+};
 use crate::{
     clock,
     network::impairment::faults::LinkFault,
-    services::{World, listener::Program},
     stepped::{
         Result,
         layout::Host,
