@@ -27,6 +27,9 @@ use crate::{
 /// The time after which the supervisor restarts a process that has exited.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(2);
 
+/// The time for which a join outwaits a lease. With the default lease, that is the default timeout.
+const JOIN_MARGIN: Duration = Duration::from_secs(20);
+
 /// The place of one peer, which a supervisor keeps filled.
 pub(super) struct Slot {
     pub name: String,
@@ -198,6 +201,7 @@ impl World {
         let (keys, request_max) = (keys.cloned().collect(), self.workload.request_max);
         let join = Peer::join(service, format!("{host}:443"))
             .name(name)
+            .timeout(self.workload.lease_max + JOIN_MARGIN)
             .duty(Arc::new(program.clone()));
         let own = program.clone();
         process.spawn(async move {
