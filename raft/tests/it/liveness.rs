@@ -248,14 +248,16 @@ async fn failed_leadership_transfer_does_not_block_writes() {
     };
     let world = World::start_on(network.clone(), 3, config).await;
     let leader = world.leader().await;
-    let target = world.followers(&leader)[0].node();
+    // A node that has just started cannot vote. The search also opens the connection for the probes.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let target = leader.find_fit_successor(soon()).await.unwrap();
     // The leader probes the target and the voters for two round trips. The link is cut before the offer arrives.
     let cut = async {
         tokio::time::sleep(latency * 4).await;
         network.partition(leader.node().0, target.0);
     };
     let (result, ()) = tokio::join!(
-        leader.transfer_leadership(Some(target), Instant::now() + latency * 15),
+        leader.transfer_leadership(Some(target), Instant::now() + latency * 25),
         cut
     );
     let error = result.unwrap_err();
