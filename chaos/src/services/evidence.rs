@@ -79,6 +79,24 @@ impl Evidence {
         spans.filter(|span| span.fact.activity == Activity::Claim)
     }
 
+    /// Returns the longest time by which an assignment was out of date while it was in use; `None` if the mesh had never
+    /// made it.
+    pub fn lag(&self, used: &Assignment, from: Duration, until: Duration) -> Option<Duration> {
+        let end = self.recovery.map_or(from, |recovery| recovery.until);
+        let mut until = if until == OPEN { end } else { until };
+        let mut longest = None;
+        for commit in self.assignments.iter().rev() {
+            if commit.fact == *used && commit.from <= until {
+                longest = longest.max(Some(until.saturating_sub(commit.until)));
+                if commit.from <= from {
+                    break;
+                }
+                until = commit.from;
+            }
+        }
+        longest
+    }
+
     /// Returns the number of claimed tokens, without each shard's first.
     pub fn new_tokens(&self) -> usize {
         let tokens: BTreeSet<_> = self.claims().map(|span| (&span.fact.shard, span.fact.token)).collect();

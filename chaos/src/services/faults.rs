@@ -23,6 +23,10 @@ use crate::{
 const OVERTIME_MAX: Duration = Duration::from_secs(180);
 /// The pause before a kind that has not fired is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The time beyond a lease after which a silent peer's name is free, and its rival has asked again.
+const TAKEOVER_MARGIN: Duration = Duration::from_secs(8);
+/// The number of shards that each peer gives away before the first fault.
+const SHUFFLE_ROUNDS: usize = 2;
 /// The time for which a new fault settles before a move meets it.
 const PROVOKE_AFTER: Duration = Duration::from_millis(200);
 
@@ -131,6 +135,8 @@ pub(super) struct Schedule {
     kinds: Vec<(Fault, Strength, Duration)>,
     pub running: Vec<Running>,
     began: Duration,
+    /// The number of new tokens before the first fault.
+    pub tokens_before: usize,
     /// The slot of the latest victim, which is likely to be hit again.
     victim: usize,
     mover: Option<Mover>,
@@ -153,13 +159,23 @@ struct Mover {
 
 impl World {
     pub(super) fn begin_faults(&mut self, plan: &Plan) -> Result {
+        let client = self.client(Host::Operator, Host::Operator.uri(), self.observer.active())?;
+        // A recreated namespace gives each shard to its preferred peer again, which should differ from its last owner.
+        for _ in 0..SHUFFLE_ROUNDS {
+            for slot in 0..self.workload.members.len() {
+                if let Some(other) = self.pick_sibling(slot) {
+                    self.request_move(&client, slot, other);
+                }
+            }
+            self.advance(RETRY_PAUSE)?;
+        }
+        self.workload.schedule.tokens_before = self.workload.evidence.new_tokens();
         let now = clock::now();
         for (fault, strength) in &plan.faults {
             self.count_fault(fault.name(), false);
             let first = self.up_to(strength.pause_max.min(plan.storm / 2));
             self.workload.schedule.kinds.push((*fault, *strength, now + first));
         }
-        let client = self.client(Host::Operator, Host::Operator.uri(), self.observer.active())?;
         self.workload.schedule.began = now;
         self.workload.schedule.mover = Some(Mover {
             client,
@@ -217,8 +233,7 @@ impl World {
             let slot = self.workload.schedule.victim;
             let mut length = self.rng.random_range(strength.length_max / 4..=strength.length_max);
             if fault == Fault::Takeover {
-                // The name is free only after the lease.
-                length += self.workload.lease_max;
+                length += self.workload.lease_max + TAKEOVER_MARGIN;
             }
             self.inject(fault, slot, length)?;
             let provokes = fault.hits_peer() && self.rng.random_bool(0.7);
@@ -264,15 +279,21 @@ impl World {
         let slots = self.workload.members.len();
         let target = mover.target.take();
         let slot = target.unwrap_or_else(|| self.rng.random_range(0..slots));
-        let members = &self.workload.members;
-        let siblings = (0..slots).filter(|other| *other != slot && members[*other].service == members[slot].service);
-        if let Some(other) = siblings.choose(&mut self.rng) {
+        if let Some(other) = self.pick_sibling(slot) {
             self.request_move(&mover.client, other, slot);
             if target.is_some() {
                 self.request_move(&mover.client, slot, other);
             }
         }
         self.workload.schedule.mover = Some(mover);
+    }
+
+    /// Returns another slot of the same service.
+    fn pick_sibling(&mut self, slot: usize) -> Option<usize> {
+        let members = &self.workload.members;
+        let others =
+            (0..members.len()).filter(|other| *other != slot && members[*other].service == members[slot].service);
+        others.choose(&mut self.rng)
     }
 
     fn request_move(&mut self, client: &Client, from: usize, to: usize) {

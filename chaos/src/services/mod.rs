@@ -50,7 +50,7 @@ pub fn run(seed: u64) -> Result<Outcome> {
     let Services { evidence, requests, .. } = &world.workload;
     let mut findings = invariants::check(evidence);
     findings.push(("progress", progress));
-    let new_tokens = evidence.new_tokens();
+    let new_tokens = evidence.new_tokens() - world.workload.schedule.tokens_before;
     let waits = evidence.ownership.iter();
     let waits = waits.filter(|span| span.fact.activity == Activity::Request).count();
     let counts = [

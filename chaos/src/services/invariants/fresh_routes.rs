@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{
-    invariants::Findings,
-    services::evidence::{Evidence, OPEN},
-};
+use crate::{invariants::Findings, services::evidence::Evidence};
 
 /// A node without a leader ends its watches within 7 s, and a router trusts a silent watch for 3 s.
 const LAG_MAX: Duration = Duration::from_secs(10);
@@ -15,14 +12,10 @@ const PASSIVE_LAG_MAX: Duration = Duration::from_secs(10);
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     let lag_max = LAG_MAX + PASSIVE_LAG_MAX * u32::from(evidence.has_passives);
-    let end = evidence.recovery.map(|recovery| recovery.until);
     for route in &evidence.routes {
-        let until = end.filter(|_| route.until == OPEN).unwrap_or(route.until);
-        let mut commits = evidence.assignments.iter().rev();
-        let commit = commits.find(|commit| commit.fact == route.fact && commit.from <= until);
-        let lag = commit.map(|commit| if until == OPEN { route.from } else { until }.saturating_sub(commit.until));
-        findings.check(lag.is_some_and(|lag| lag <= lag_max), || match commit {
-            Some(commit) => format!("a router confirmed {route}, but the mesh had {commit}"),
+        let lag = evidence.lag(&route.fact, route.from, route.until);
+        findings.check(lag.is_some_and(|lag| lag <= lag_max), || match lag {
+            Some(lag) => format!("a router confirmed {route}, which was {lag:?} out of date"),
             None => format!("a router confirmed {route}, which the mesh never had"),
         });
     }
@@ -32,6 +25,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
 #[cfg(test)]
 mod tests {
     use super::{super::hand_over, *};
+    use crate::services::evidence::OPEN;
 
     #[test]
     fn confirmed_route_may_lag_by_ten_seconds_or_twenty_with_passives() {

@@ -1,5 +1,6 @@
 //! The invariants of services. They use only the evidence, and know nothing of faults.
 
+mod fresh_claims;
 mod fresh_routes;
 mod one_owner;
 mod served_again;
@@ -12,6 +13,7 @@ pub(super) fn check(evidence: &Evidence) -> Vec<(&'static str, Findings)> {
     vec![
         ("one-owner", one_owner::check(evidence)),
         ("tokens", tokens::check(evidence)),
+        ("fresh-claims", fresh_claims::check(evidence)),
         ("fresh-routes", fresh_routes::check(evidence)),
         ("served-again", served_again::check(evidence)),
     ]

@@ -1,0 +1,64 @@
+//! A claim that is not `believed` was committed, and ends within one lease after the peer has lost the shard.
+
+use std::time::Duration;
+
+use crate::{
+    invariants::Findings,
+    services::evidence::{Assignment, Evidence},
+};
+
+/// The default of `presence.drift`, and the time by which the wall clocks of two leaders may differ.
+const CLOCK_ERROR: Duration = Duration::from_millis(1_400);
+
+pub(super) fn check(evidence: &Evidence) -> Findings {
+    let mut findings = Findings::default();
+    let Some(recovery) = evidence.recovery else {
+        return findings;
+    };
+    for claim in evidence.claims() {
+        let used = Assignment {
+            shard: claim.fact.shard.clone(),
+            peer: claim.fact.process.split('#').next().unwrap_or_default().to_owned(),
+            shard_epoch: claim.fact.token.shard_epoch,
+        };
+        let lag = evidence.lag(&used, claim.from, claim.until);
+        findings.check(
+            lag.is_some_and(|lag| lag <= recovery.lease + CLOCK_ERROR),
+            || match lag {
+                Some(lag) => format!("{claim}, for {lag:?} after it had lost the shard"),
+                None => format!("{claim}, which the mesh never gave it"),
+            },
+        );
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::hand_over, *};
+
+    #[test]
+    fn claim_may_outlast_its_assignment_by_one_lease() {
+        for (until, holds) in [(21, true), (22, false)] {
+            let mut evidence = hand_over();
+            evidence.ownership[0].until = Duration::from_secs(until);
+            assert_eq!(check(&evidence).violations.is_empty(), holds, "{until}");
+        }
+    }
+
+    #[test]
+    fn claim_that_lasts_through_a_long_disabling_is_found() {
+        let mut evidence = hand_over();
+        let mut enabled = evidence.assignments[1].clone();
+        (evidence.assignments[1].until, enabled.from) = (Duration::from_secs(15), Duration::from_secs(30));
+        evidence.assignments.push(enabled);
+        assert!(check(&evidence).violations[0].contains("for 15s after"));
+    }
+
+    #[test]
+    fn claim_of_another_peer_than_the_owner_is_found() {
+        let mut evidence = hand_over();
+        evidence.ownership[2].fact.process = "c#1".into();
+        assert!(check(&evidence).violations[0].ends_with("never gave it"));
+    }
+}
