@@ -6,6 +6,7 @@ mod rebalance;
 mod regions;
 mod replay;
 mod seeds;
+mod services;
 
 use std::{
     process::{Command, Output, Stdio},
