@@ -20,7 +20,7 @@ use serde_json::json;
 /// Random requests per operation, in addition to those that cover each schema keyword. `MESHKIT_CONTRACT_EXAMPLES`
 /// overrides it, as `scripts/soak.sh` does.
 const EXAMPLES: u32 = 10;
-/// Time limit per example, with a margin for a busy machine. Ten examples take about 20 s on an idle one.
+/// Time limit per example, with a margin for a busy machine. Ten examples take about 80 s on an idle one.
 const PER_EXAMPLE: Duration = Duration::from_secs(60);
 /// The seed makes a run repeatable. `MESHKIT_CONTRACT_SEED` overrides it.
 const SEED: &str = "20261121";

@@ -51,7 +51,6 @@ on_one_mesh! {
     garbage_on_the_port_costs_little,
     unfinished_handshakes_release_their_slot_quickly,
     streams_are_bounded,
-    too_many_incomplete_requests_close_the_connection,
     headers_over_the_limit_are_refused,
     requests_that_were_cut_off_do_nothing,
     client_that_does_not_read_is_disconnected,
@@ -416,7 +415,10 @@ fn streams_are_bounded(mesh: &Mesh) {
     others_are_served(mesh, node);
 }
 
-fn too_many_incomplete_requests_close_the_connection(mesh: &Mesh) {
+/// Has a mesh of its own, because the short idle timeout of `tight_limits` could close the connection first.
+#[test]
+fn too_many_incomplete_requests_close_the_connection() {
+    let mesh = &Mesh::start(stable_leader()).unwrap();
     let node = follower(mesh);
     let before = connections_cut(mesh, node, "faults");
     let closed = runtime().block_on(async {
