@@ -117,7 +117,7 @@ impl World {
         let observed = self.observed.lock();
         let nodes: Vec<_> = self
             .handles()
-            .map(|(node, handle)| format!("{node}: {:?}", handle.status()))
+            .map(|(node, handle)| format!("{node}: {:?}", status_of(&handle)))
             .collect();
         format!(
             "last write {}, reads {:?}\n{}",
@@ -139,7 +139,7 @@ impl World {
 
     fn leader(&self) -> Option<NodeId> {
         let leads = |(node, handle): (NodeId, raft::Handle)| {
-            let status = handle.status();
+            let status = status_of(&handle);
             (status.is_leader() && status.quorum.ok).then_some((status.term, node))
         };
         self.handles().filter_map(leads).max().map(|(_, node)| node)
@@ -188,6 +188,11 @@ impl World {
     fn read_of(&self, node: NodeId) -> String {
         self.observed.lock().reads.get(&node).cloned().unwrap_or_default()
     }
+}
+
+/// Returns the status that a node last published. Outside the simulation, `Handle::status` would read the real clock.
+fn status_of(handle: &raft::Handle) -> raft::Status {
+    handle.watch_status().borrow().clone()
 }
 
 async fn work(mut session: Session, observed: Arc<Mutex<Observed>>) {
