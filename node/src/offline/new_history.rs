@@ -44,8 +44,7 @@ impl NewHistory {
     /// Chooses the bounds. A cluster that starts fenced gets only the operator's floor: its promotion reads the clock.
     ///
     /// # Errors
-    /// Exit 2 if the copy proves the clock wrong and the operator has named no floor, or if the operator has named a
-    /// shorter lease than the copy's own.
+    /// Exit 2 if the copy proves the clock wrong and no floor is named. Also exit 2 for a shorter lease than the copy's.
     pub fn choose(copy: &MeshState, is_fenced: bool, lost: LostHistory, now_ms: u64) -> Result<Self, Failure> {
         let named = match lost.epoch_above {
             Some(named) => named,

@@ -22,6 +22,7 @@ const FOREIGN_FLAGS: &[(&str, &[&str])] = &[
 ];
 /// Documents about other programs of the workspace. Their commands are checked, but not their single flags.
 const OTHER_PROGRAMS: &[&str] = &[
+    "docs/live-faults",
     "docs/performance",
     "docs/simulation",
     "docs/testing-",
