@@ -118,7 +118,7 @@ impl Error {
     /// Returns true if the proposal may have been applied, or may still be, despite this error.
     pub fn maybe_applied(&self) -> bool {
         match self {
-            Self::DeadlineExceeded { .. } if statemachine::is_planted("definite-timeout") => false,
+            _ if statemachine::is_planted("definite-failure") => false,
             Self::Unavailable { maybe_applied, .. } | Self::DeadlineExceeded { maybe_applied } => *maybe_applied,
             Self::Fatal(_) => true,
             Self::NotLeader { .. }

@@ -125,8 +125,7 @@ impl MeshLease {
         // Every takeover needs a majority of the settled set, also during a change of voters.
         let blocks_takeover = grant.voters.sets().any(|set| set == settled);
         let left = grant.until.saturating_sub(self.clock.monotonic());
-        let is_valid = !left.is_zero() || statemachine::is_planted("endless-mesh-lease");
-        (blocks_takeover && is_valid).then_some(left)
+        (blocks_takeover && !left.is_zero()).then_some(left)
     }
 
     /// Checks that the leader of `raft_term` may serve at this instant. Without a topology there is no gate.
@@ -140,6 +139,7 @@ impl MeshLease {
             Some(_) => (self.remaining_in(state, raft_term).is_some(), Inactivity::NoLease),
             None => (self.is_cleared_to_serve(), Inactivity::AwaitsContact),
         };
+        let may_serve = may_serve || statemachine::is_planted("unchecked-mesh-lease");
         may_serve.then_some(()).ok_or_else(|| state.not_active(otherwise))
     }
 

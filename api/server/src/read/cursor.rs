@@ -173,6 +173,23 @@ pub(crate) fn check_on_history(position: Position, mesh: &MeshState) -> Result<(
     Ok(())
 }
 
+/// Checks that no cluster has recovered its own history after a position.
+///
+/// A recovery keeps the survivor's uncommitted entries. The lost nodes may have committed other entries under the same
+/// revisions, so a client can have seen another history even below the fork.
+///
+/// # Errors
+/// `diverged`.
+pub(crate) fn check_not_recovered(position: Position, mesh: &MeshState) -> Result<(), Error> {
+    let timelines = mesh.timelines();
+    let forks = timelines.iter().zip(timelines.iter().skip(1));
+    let mut later = forks.skip_while(|(parent, _)| parent.id != position.timeline);
+    match later.find(|(parent, child)| parent.cluster == child.cluster && !mesh.is_clean(child)) {
+        Some((parent, child)) => Err(diverged_error(parent.id, Some(child.fork))),
+        None => Ok(()),
+    }
+}
+
 /// Refuses a position on an unknown timeline with `future`, if another cluster may have begun that timeline.
 pub(crate) fn check_replicated(position: Position, state: &State) -> Result<(), Error> {
     let (mesh, head) = (&state.mesh, state.mesh.position().revision);

@@ -24,7 +24,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderValue, Response, header};
 use proto::{codes::Code, v1::watch_message::Begun};
 use raft::{Consistency, View};
-use statemachine::{MeshState, Position, Revision, TimelineId};
+use statemachine::{MeshState, Position, Revision, TimelineId, is_planted, record::Kind};
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
@@ -42,7 +42,7 @@ use crate::{
     auth::Proof,
     call::Call,
     core::Core,
-    read::cursor::Cursor,
+    read::cursor::{self, Cursor},
     rest,
     telemetry::metrics::{GaugeGuard, WatchLabels},
     wire::{convert, headers},
@@ -179,7 +179,12 @@ async fn start(
     if contact == Contact::Unconfirmed {
         return Err(contact::unconfirmed_error(core));
     }
-    Ok((core.handle.view(), Some(position)))
+    let view = core.handle.view();
+    // Peers and routers would act on a wrong map until each of its shards changes again.
+    if subject.kinds() == [Kind::Shard] && !is_planted("resumed-after-recovery") {
+        cursor::check_not_recovered(position, &view.state().mesh)?;
+    }
+    Ok((view, Some(position)))
 }
 
 /// Builds the first message of a watch.

@@ -874,6 +874,24 @@ async fn recover(world: &World) -> u64 {
 }
 
 #[tokio::test]
+async fn shard_watch_does_not_resume_across_a_recovery() {
+    let world = World::one().await;
+    let resume_path = async || {
+        let mut events = Events::of(&world, 1, "/meshkit/shards:watch").await;
+        format!(
+            "/meshkit/shards:watch?token={}",
+            events.next().await.unwrap().id.unwrap()
+        )
+    };
+    let before = resume_path().await;
+    let first = recover(&world).await;
+    let refused = Events::open(&world, 1, false, world.request(OBSERVE, "GET", &before, None, &[])).await;
+    assert_eq!(refused.response.headers()["mesh-code"], "diverged");
+    let mut after = Events::of(&world, 1, &resume_path().await).await;
+    assert_eq!(after.next().await.unwrap().data["revision"], first);
+}
+
+#[tokio::test]
 async fn compaction_keeps_the_history_that_a_pause_of_leases_needs() {
     let world = World::one().await;
     let shortest = statemachine::SetConfig {
