@@ -134,6 +134,8 @@ pub(super) struct Schedule {
     /// The kinds that are on, each with the time of its next beginning.
     kinds: Vec<(Fault, Strength, Duration)>,
     pub running: Vec<Running>,
+    /// True while no fault may begin, and no shard is moved.
+    pub is_paused: bool,
     began: Duration,
     /// The number of new tokens before the first fault.
     pub tokens_before: usize,
@@ -218,7 +220,16 @@ impl World {
         self.end_running(|running| running.fault.hits_nodes())
     }
 
+    /// Ends all faults, and begins none until `is_paused` is reset.
+    pub(super) fn pause_faults(&mut self) -> Result {
+        self.workload.schedule.is_paused = true;
+        self.end_running(|_| true)
+    }
+
     pub(super) fn step_faults(&mut self) -> Result {
+        if self.workload.schedule.is_paused {
+            return Ok(());
+        }
         let now = clock::now();
         self.end_running(|running| running.until <= now)?;
         for index in 0..self.workload.schedule.kinds.len() {

@@ -21,13 +21,10 @@ use self::{
     disasters::Backups,
 };
 use super::{World, faults::Fault};
-use crate::{
-    clock,
-    stepped::{Result, layout::Layout},
-};
+use crate::stepped::{Result, layout::Layout};
 
-/// The number of attempts at an action, which a concurrent fault can spoil.
-const ATTEMPTS_MAX: usize = 3;
+/// The number of attempts at an action among faults, which can spoil it.
+const ATTEMPTS_MAX: usize = 2;
 /// Timeout for an effect that the faults of members and nodes can delay, on top of any wait for leases.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The values that `presence.lease` is set to, in seconds. The default is 10.
@@ -95,12 +92,13 @@ impl Script {
             Fault::LostWatch,
             Fault::Isolation,
             Fault::Isolation,
+            Fault::Isolation,
             Fault::Freeze,
             Fault::Crash,
         ];
         let step = |action| Step {
             action,
-            lease: rng.random_bool(0.4).then(|| Duration::from_secs(pick(rng, &LEASES_S))),
+            lease: rng.random_bool(0.5).then(|| Duration::from_secs(pick(rng, &LEASES_S))),
             fault: rng.random_bool(0.7).then(|| pick(rng, &faults)),
         };
         Self {
@@ -124,6 +122,7 @@ impl Script {
                     break;
                 }
             }
+            has_fired = has_fired || step.perform_in_calm(world, &mut backups)?;
             world.count_fault(step.action.name(), has_fired);
         }
         Ok(())
@@ -144,20 +143,34 @@ impl Step {
         }
     }
 
-    /// Picks a served shard, changes the lease, and starts the fault. The owner meets the fault with the longer lease.
+    /// Makes a last attempt while all faults pause. Returns true if the action had its effect.
+    fn perform_in_calm(self, world: &mut World, backups: &mut Backups) -> Result<bool> {
+        world.log_line(format!("the faults pause, and the operator begins: {self}"));
+        world.pause_faults()?;
+        world.recover()?;
+        let has_fired = Self { fault: None, ..self }.perform(world, backups)?;
+        world.workload.schedule.is_paused = false;
+        Ok(has_fired)
+    }
+
+    /// Picks a served shard, moves it, changes the lease, and starts the fault. The owner meets it with the longer lease.
+    ///
+    /// After the move, neither a backup nor a new placement gives the shard to the victim, so a rival owner can appear.
     fn prepare(self, world: &mut World) -> Result<ShardKey> {
         let before = calls::lease(world)?;
         if let Some(lease) = self.lease.filter(|lease| *lease > before) {
             routine::set_lease(world, "longer-lease", lease)?;
             world.advance(before / 2)?;
         }
-        let limit = world.workload.paused_until.saturating_sub(clock::now()) + EFFECT_TIMEOUT;
-        world.run_until(limit, "a shard to be served", |world| !self.targets(world).is_empty())?;
+        calls::expect(world, before, "a shard to be served", |world| {
+            !self.targets(world).is_empty()
+        })?;
         let (member, shard) = self
             .targets(world)
             .choose(&mut world.rng)
             .cloned()
             .ok_or("no shard is served")?;
+        let member = routine::move_away(world, member, &shard)?;
         if let Some(fault) = self.fault {
             let lease = calls::lease(world)?;
             let duration = world.rng.random_range(lease..=lease + Duration::from_secs(20));

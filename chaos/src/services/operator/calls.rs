@@ -14,6 +14,8 @@ use crate::{
 };
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The delay of an effect after which the faults of the nodes stop.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Sends a request until the mesh accepts or refuses it. All attempts share one idempotency key.
 pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Result<api_client::Result<M::Response>> {
@@ -54,14 +56,24 @@ pub(super) fn insist<M: Method>(world: &mut World, request: &M::Request) -> Resu
     }
 }
 
-/// Advances time until the active cluster's state meets a condition. Returns false if `limit` passes first.
-pub(super) fn wait_for(world: &mut World, limit: Duration, holds: impl Fn(&MeshState) -> bool) -> Result<bool> {
+/// Advances time until a condition holds. Returns false if `limit` passes first.
+pub(super) fn wait_for(world: &mut World, limit: Duration, holds: impl Fn(&World) -> bool) -> Result<bool> {
     let end = clock::now() + limit;
-    let is_met = |world: &World| mesh(world).is_ok_and(&holds);
-    world.run_until(Duration::MAX - end, "a change of the mesh", |world| {
-        is_met(world) || clock::now() >= end
-    })?;
-    Ok(is_met(world))
+    world.run_until(2 * limit, "a time limit", |world| holds(world) || clock::now() >= end)?;
+    Ok(holds(world))
+}
+
+/// Waits for an effect that takes up to `time` under one leader. Each new leader may begin that time again, so the
+/// faults of the nodes stop if they delay the effect.
+pub(super) fn expect(world: &mut World, time: Duration, label: &str, holds: impl Fn(&World) -> bool) -> Result {
+    if wait_for(world, time + PATIENCE, &holds)? {
+        return Ok(());
+    }
+    let spares_nodes = world.workload.spares_nodes;
+    world.calm_nodes()?;
+    world.run_until(time + EFFECT_TIMEOUT, label, holds)?;
+    world.workload.spares_nodes = spares_nodes;
+    Ok(())
 }
 
 /// Returns the newest state of the active cluster.

@@ -11,7 +11,7 @@ use statemachine::{Epoch, Role, presence::Terms};
 
 use super::{
     EFFECT_TIMEOUT, Step,
-    calls::{insist, mesh, submit, wait_for},
+    calls::{expect, insist, mesh, submit, wait_for},
     pick,
 };
 use crate::{
@@ -102,19 +102,20 @@ pub(super) fn recover(world: &mut World, step: Step) -> Result<bool> {
     let (before, is_cut_off) = (mesh(world)?.epoch(), world.rng.random_bool(0.8));
     if is_cut_off {
         world.cut(&[survivor], &others);
-        send_moves(world, survivor, 20)?;
+        send_moves(world, survivor, 40)?;
+        world.run_until(PHASE_TIMEOUT, "the others to have a leader", |world| {
+            world.leader(East).is_ok_and(|(leader, _)| leader != survivor)
+        })?;
     }
     step.prepare(world)?;
-    for other in &others {
-        send_moves(world, *other, 2)?;
-    }
-    world.advance_up_to(5)?;
+    send_moves(world, world.leader(East)?.0, 3)?;
+    world.advance_up_to(3)?;
     world.lose_region(East);
     mend(world, &[survivor], &others);
-    let (head, lost) = (mesh(world)?.position(), lost_history(world));
+    let (head, lost) = (mesh(world)?.clone(), lost_history(world));
     let epoch = world.force_single(survivor, lost)?;
     wait_for_leader(world, epoch)?;
-    if !mesh(world)?.contains(head) {
+    if mesh(world)?.chain_at(head.position().revision) != Some(head.chain()) {
         world.count_fault("recover-with-loss", true);
     }
     others.into_iter().try_for_each(|host| add_node(world, host))?;
@@ -177,7 +178,9 @@ pub(super) fn hand_over(world: &mut World, step: Step) -> Result<bool> {
     world.wait_for_preflight(to)?;
     step.prepare(world)?;
     let is_begun = world.promote(to, Promotion::Planned)?.is_ok();
-    let has_ended = wait_for(world, PHASE_TIMEOUT, |mesh| mesh.failover().is_none())?;
+    let has_ended = wait_for(world, PHASE_TIMEOUT, |world| {
+        mesh(world).is_ok_and(|mesh| mesh.failover().is_none())
+    })?;
     world.workload.spares_nodes = false;
     Ok(is_begun && has_ended && world.observer.active() == to)
 }
@@ -263,17 +266,13 @@ fn resume_service(world: &mut World, epoch: Epoch, lost: LostHistory) -> Result 
     let lease_ms = lost.longest_lease_ms.unwrap_or_else(Terms::lease_max_ms);
     let pause = Duration::from_millis(Terms::default().expiry_ms(lease_ms));
     world.workload.paused_until = clock::now() + pause + PAUSE_PER_ELECTION;
-    world.run_until(
-        pause + EFFECT_TIMEOUT,
-        "a shard to be served in the new epoch",
-        |world| {
-            let mut tokens = world
-                .workload
-                .members
-                .iter()
-                .flat_map(|member| member.shards().into_values());
-            tokens.any(|token| token.mesh_epoch == epoch.0)
-        },
-    )?;
+    expect(world, pause, "a shard to be served in the new epoch", |world| {
+        let mut tokens = world
+            .workload
+            .members
+            .iter()
+            .flat_map(|member| member.shards().into_values());
+        tokens.any(|token| token.mesh_epoch == epoch.0)
+    })?;
     world.advance_up_to(8)
 }

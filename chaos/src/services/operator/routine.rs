@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use api_client::methods;
+use api_client::{methods, peer::ShardKey};
 use proto::v1;
-use rand::Rng;
+use rand::{Rng, seq::IteratorRandom};
 use statemachine::{
     MeshState,
     record::{NamespacePhase, PeerStatus, ShardId, ShardStatus},
 };
 
 use super::{
-    EFFECT_TIMEOUT, Step,
-    calls::{self, insist, mesh, shard_id, submit, wait_for},
+    Step,
+    calls::{self, expect, insist, mesh, shard_id, submit, wait_for},
 };
 use crate::{
     services::World,
@@ -21,6 +21,26 @@ use crate::{
 
 /// The time after which the operator gives up a drain, on top of the longest lease.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Tries to move a shard to another member of its service. Returns the index of the member that serves it then.
+pub(super) fn move_away(world: &mut World, from: usize, shard: &ShardKey) -> Result<usize> {
+    let members = &world.workload.members;
+    let siblings =
+        (0..members.len()).filter(|other| *other != from && members[*other].service == members[from].service);
+    let Some(to) = siblings.choose(&mut world.rng) else {
+        return Ok(from);
+    };
+    let request = v1::MoveShardRequest {
+        namespace: shard.namespace.to_string(),
+        shard: shard.shard,
+        to: members[to].name.clone(),
+        ..Default::default()
+    };
+    let is_served = |world: &World| world.workload.members[to].shards().contains_key(shard);
+    let has_moved = submit::<methods::MoveShard>(world, &request)?.is_ok() && wait_for(world, MOVE_TIMEOUT, is_served)?;
+    Ok(if has_moved { to } else { from })
+}
 
 pub(super) fn set_lease(world: &mut World, label: &str, lease: Duration) -> Result {
     world.workload.lease_max = world.workload.lease_max.max(lease);
@@ -52,7 +72,9 @@ pub(super) fn drain(world: &mut World, step: Step) -> Result<bool> {
     }
     let status_in = |mesh: &MeshState| mesh.peer(&peer).map(|peer| peer.status);
     let limit = world.workload.lease_max + DRAIN_TIMEOUT;
-    wait_for(world, limit, |mesh| status_in(mesh) != Some(PeerStatus::Draining))?;
+    wait_for(world, limit, |world| {
+        mesh(world).map(status_in).ok() != Some(Some(PeerStatus::Draining))
+    })?;
     let has_moved = owner_in(mesh(world)?).as_ref() != Some(&peer);
     world.advance_up_to(3)?;
     let request = v1::UndrainPeerRequest {
@@ -119,14 +141,14 @@ pub(super) fn recreate(world: &mut World, step: Step) -> Result<bool> {
         ..Default::default()
     };
     insist::<methods::DeleteNamespace>(world, &request)?;
-    let limit = 2 * world.workload.lease_max + EFFECT_TIMEOUT;
-    let is_deleted = wait_for(world, limit, |mesh| mesh.namespace(&id).is_none())?;
-    ensure(is_deleted, &format!("the deletion of {id} does not end"))?;
+    let phase = |world: &World| Some(mesh(world).ok()?.namespace(&id)?.phase);
+    let lease_max = world.workload.lease_max;
+    expect(world, lease_max, "the deletion to end", |world| phase(world).is_none())?;
     let mut namespaces = world.workload.namespaces.iter();
     let request = namespaces.find(|request| request.id == id.as_str()).cloned();
     insist::<methods::CreateNamespace>(world, &request.ok_or("an unknown namespace was served")?)?;
-    wait_for(world, EFFECT_TIMEOUT, |mesh| {
-        mesh.namespace(&id)
-            .is_some_and(|namespace| namespace.phase == NamespacePhase::Active)
-    })
+    expect(world, Duration::ZERO, "the creation to end", |world| {
+        phase(world) == Some(NamespacePhase::Active)
+    })?;
+    Ok(true)
 }
