@@ -110,6 +110,14 @@ impl Session {
                 }
             };
             match outcome {
+                // The client could have given up before this attempt, so the invariants judge what it was told until then.
+                Ok(Outcome::Replayed { .. }) if !maybe_applied => {
+                    last = (
+                        "no attempt before its replay was reported as possibly applied".to_owned(),
+                        node,
+                    );
+                    break;
+                }
                 Ok(outcome) => {
                     return CallResult {
                         outcome,
