@@ -28,7 +28,7 @@ use crate::{
     workload::{Fork, Setup, Workload},
 };
 
-/// Number of acknowledged writes that count as progress.
+/// Number of acknowledged writes that count as progress, if a compare-and-set is among them.
 const PROGRESS_WRITES: u64 = 10;
 
 /// The load of the register workload.
@@ -78,6 +78,7 @@ impl Registers {
                 stop: AtomicBool::new(false),
                 quiet: AtomicBool::new(false),
                 writes: AtomicU64::new(0),
+                swaps: AtomicU64::new(0),
             });
             Ok(Self {
                 tasks: worker::start(&shared, load.clients, setup.seed)?,
@@ -127,9 +128,12 @@ impl Registers {
 
 impl Workload for Registers {
     fn wait_progress(&mut self, within: Duration) -> Result<()> {
-        let writes = || self.shared.writes.load(Ordering::Relaxed);
-        let enough = writes() + PROGRESS_WRITES;
-        Ok(wait_until(within, "writes to the registers", || writes() >= enough)?)
+        let counts = || [&self.shared.writes, &self.shared.swaps].map(|count| count.load(Ordering::Relaxed));
+        let [writes_before, swaps_before] = counts();
+        Ok(wait_until(within, "writes to the registers", || {
+            let [writes, swaps] = counts();
+            writes >= writes_before + PROGRESS_WRITES && swaps > swaps_before
+        })?)
     }
 
     fn set_quiet(&mut self, is_quiet: bool) {

@@ -61,6 +61,11 @@ pub struct Plan {
 /// The programs are missing, or the results cannot be written. Other errors are in the record.
 pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
     std::fs::create_dir_all(&plan.out).map_err(file_error(&plan.out))?;
+    let [verdict, skipped, page] = ["verdict.txt", "skipped.tsv", "report.html"].map(|name| plan.out.join(name));
+    // An interrupted run must not leave the results of an earlier one.
+    for path in [&verdict, &skipped, &page].into_iter().filter(|path| path.exists()) {
+        std::fs::remove_file(path).map_err(file_error(path))?;
+    }
     let mut record = Record {
         title: "Live faults".to_owned(),
         ..Record::default()
@@ -84,11 +89,10 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
     }
     let skips = record.skipped.iter();
     let skips = skips.map(|skip| format!("{}\t{}\n", skip.name, skip.reason)).collect();
-    for (name, text) in [("verdict.txt", summary(&record)), ("skipped.tsv", skips)] {
-        let path = plan.out.join(name);
+    for (path, text) in [(verdict, summary(&record)), (skipped, skips)] {
         std::fs::write(&path, text).map_err(file_error(&path))?;
     }
-    report::write(&record, &plan.out.join("report.html"))?;
+    report::write(&record, &page)?;
     Ok(record)
 }
 

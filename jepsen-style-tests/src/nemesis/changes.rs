@@ -41,6 +41,7 @@ impl Nemesis<'_> {
         nodes.shuffle(&mut self.rng);
         let (first, last) = (nodes[0], nodes[nodes.len() - 1]);
         let before = wait_for(DEADLINE, "the status of a released node", || self.status(first))?;
+        let probe = self.probe()?;
         self.strike(format!("nodes {nodes:?}"));
         for node in nodes {
             self.testbed.mesh_mut().signal(node, Signal::TERM)?;
@@ -49,7 +50,7 @@ impl Nemesis<'_> {
             self.wait_recovered()?;
             for leader in [node, last] {
                 self.make_leader(leader)?;
-                self.wait_progress()?;
+                self.write_among(&self.setup.cluster, &probe)?;
             }
         }
         self.retry(0, "upgrade finalize --yes")?;

@@ -3,6 +3,7 @@
 use std::{thread::sleep, time::Duration};
 
 use harness::wait_for;
+use proto::v1::{ListAuditRecordsRequest, Status};
 
 use super::{DEADLINE, Nemesis};
 use crate::{
@@ -40,15 +41,15 @@ impl Nemesis<'_> {
             let status = cluster::status(self.client, standby.endpoint(1)?.clone());
             self.setup.runtime.block_on(status).ok()
         })?;
-        let fork = Fork {
-            revision: status.revision,
-            cluster: self.setup.cluster.with_standby(&standby),
-        };
-        self.setup.recorder.record_fork(fork.revision);
         self.retry(
             1,
             &format!("clusters promote {promoted} --emergency --allow-data-loss --confirm {promoted}"),
         )?;
+        let fork = Fork {
+            revision: self.last_kept(&standby, &status)?,
+            cluster: self.setup.cluster.with_standby(&standby),
+        };
+        self.setup.recorder.record_fork(fork.revision);
         self.workloads
             .iter_mut()
             .try_for_each(|workload| workload.after_fork(&fork))?;
@@ -67,5 +68,24 @@ impl Nemesis<'_> {
             "cluster {promoted} served the workloads from revision {}, and handed back",
             fork.revision
         ))
+    }
+
+    /// Returns the last revision of the old timeline. The standby may have applied a backlog since its status `before`.
+    fn last_kept(&self, standby: &Cluster, before: &Status) -> Result<u64> {
+        let client = self.setup.runtime.block_on(async { standby.client_at(1) })?;
+        let mut request = ListAuditRecordsRequest {
+            after_revision: before.revision,
+            ..Default::default()
+        };
+        Ok(wait_for(DEADLINE, "a new timeline in the audit trail", || {
+            let page = self.setup.runtime.block_on(client.list_audit_records(request.clone()));
+            for record in page.ok()?.message.items {
+                if record.timeline != before.timeline {
+                    return Some(request.after_revision);
+                }
+                request.after_revision = record.revision;
+            }
+            None
+        })?)
     }
 }

@@ -49,6 +49,8 @@ pub struct Shared {
     pub quiet: AtomicBool,
     /// Number of acknowledged writes.
     pub writes: AtomicU64,
+    /// Number of those that were a compare-and-set.
+    pub swaps: AtomicU64,
 }
 
 /// One client. Reads go only to its home node, and writes follow the leader.
@@ -153,7 +155,9 @@ impl Worker {
             return self.read(key).await;
         };
         let to = self.shared.recorder.next_value();
-        self.patch(key, Call::Cas { from, to }, to, etag).await
+        let swapped = self.patch(key, Call::Cas { from, to }, to, etag).await;
+        self.shared.swaps.fetch_add(swapped.into(), Ordering::Relaxed);
+        swapped
     }
 
     async fn patch(&mut self, key: &Key, call: Call, to: u64, if_match: String) -> bool {
