@@ -5,6 +5,7 @@
 # - MESHKIT_LONG_SIZE: multiplies the amount of work (10).
 
 size=${MESHKIT_LONG_SIZE:-10}
+PROGRESS=$TARGET_DIR/long
 
 first_seed() {
     local commit
@@ -21,8 +22,34 @@ choose_seed() {
     echo "repeat: MESHKIT_LONG_SEED=$seed MESHKIT_LONG_SIZE=$size ./check $step"
 }
 
-# The simulation's planted bugs, and its other fixed seeds.
-step_plants() { cargo_test --test simulation long::; }
+# Prints a name for the working files: the commit, and a checksum of the uncommitted changes.
+code_name() {
+    local commit changes
+    commit=$(git rev-parse --short=12 HEAD)
+    changes=$({ git diff HEAD && git ls-files -z --others --exclude-standard | xargs -0r cat; } | cksum)
+    echo "$commit-${changes%% *}"
+}
+
+# resume STEP...: runs the steps that have not yet passed with this code, seed and size. The others count as they did.
+resume() {
+    local name passed
+    mkdir -p "$PROGRESS"
+    passed=$PROGRESS/passed-$(code_name)-$(first_seed)-$size
+    for name in "$@"; do
+        if grep -s "^$name"$'\t' "$passed" >>"$log/results"; then
+            printf '\n== %s\npassed in an earlier run: delete %s to repeat it\n' "$name" "$passed"
+        else
+            run "$name"
+            grep "^$name"$'\t'ok "$log/results" >>"$passed" || true
+        fi
+    done
+}
+
+# Fails unless an invariant catches every planted bug.
+step_plants() { limited "$PROGRAMS/meshkit-chaos" plants --jobs "$(nproc)"; }
+
+# The simulation's other fixed seeds.
+step_seeds() { cargo_test --test simulation long::; }
 
 # The property tests, with other cases.
 step_properties() {
@@ -35,14 +62,12 @@ step_fuzz() {
     limited scripts/fuzz.sh $((size * 100000)) "$seed"
 }
 
-step_seeds() { simulate seeds --from $((size * 10)); }
-step_rebalances() { simulate rebalance --seed "$size"; }
-step_regions() { simulate regions --seed $(((size + 4) / 5)) --all; }
-
-# simulate SCENARIO SEED_FLAG COUNT [FLAG...]
-simulate() {
+# Runs new seeds of all scenarios. Its record lets it continue after an interruption.
+step_campaign() {
     choose_seed
-    limited "$PROGRAMS/meshkit-chaos" "$1" "$2" "$seed" --count "$3" --jobs "$(nproc)" "${@:4}"
+    mkdir -p "$PROGRESS"
+    "$PROGRAMS/meshkit-chaos" campaign --record "$PROGRESS/seeds-$seed.tsv" --commit "$(code_name)" --from "$seed" \
+        --count $((size * 50)) --minutes $((size * 10)) --jobs "$(nproc)"
 }
 
 step_traces() {
