@@ -105,7 +105,7 @@ pub fn check(counts: &Counts, nodes: &[u64], per_fault: usize) -> Vec<String> {
         require(
             format!("successful operations of kind {kind}"),
             counts.ok.get(kind).copied().unwrap_or(0),
-            faults.max(1),
+            per_fault * faults,
         );
     }
     for node in nodes {

@@ -28,7 +28,7 @@ use crate::{
     workload::{Fork, Setup, Workload},
 };
 
-/// Number of acknowledged writes that count as progress, if a compare-and-set is among them.
+/// Number of acknowledged writes that count as progress, if enough compare-and-sets are among them.
 const PROGRESS_WRITES: u64 = 10;
 
 /// The load of the register workload.
@@ -132,7 +132,7 @@ impl Workload for Registers {
         let [writes_before, swaps_before] = counts();
         Ok(wait_until(within, "writes to the registers", || {
             let [writes, swaps] = counts();
-            writes >= writes_before + PROGRESS_WRITES && swaps > swaps_before
+            writes >= writes_before + PROGRESS_WRITES && swaps >= swaps_before + gates::PER_FAULT as u64
         })?)
     }
 
