@@ -67,6 +67,8 @@ pub(super) struct Evidence {
     pub assignments: Vec<Span<Assignment>>,
     /// The routes that were not `believed`. Each namespace has one router.
     pub routes: Vec<Span<Assignment>>,
+    /// The times at which a node began to serve as a leader.
+    pub elections: Vec<Duration>,
     /// True if a router may watch a passive cluster.
     pub has_passives: bool,
     /// `None` if the run failed earlier.

@@ -46,6 +46,7 @@ pub fn run(seed: u64) -> Result<Outcome> {
         world.recover()
     });
     let progress = world.verdict(&played);
+    world.workload.evidence.elections = world.observer.elections.clone();
 
     let Services { evidence, requests, .. } = &world.workload;
     let mut findings = invariants::check(evidence);

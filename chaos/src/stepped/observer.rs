@@ -41,6 +41,9 @@ pub(crate) struct Observer {
     pub one_active: Findings,
     /// Positions at which two nodes differ.
     pub agreement: Findings,
+    /// The times at which a node began to serve as a leader.
+    pub elections: Vec<Duration>,
+    leaders: BTreeSet<Host>,
     /// The newest state that any node of a cluster has applied. It outlives the node.
     newest: BTreeMap<Region, View>,
     applied: BTreeMap<Host, Option<u64>>,
@@ -83,7 +86,7 @@ impl Observer {
     }
 
     pub fn observe(&mut self, machines: &[Machine], log: &History) -> Result {
-        let mut serving = BTreeSet::new();
+        let mut leaders = BTreeSet::new();
         for machine in machines {
             let (Some(region), Some(view)) = (machine.host.region(), machine.inspect(Handle::view)) else {
                 continue;
@@ -92,8 +95,12 @@ impl Observer {
                 self.record_units(region, &view, log)?;
                 self.record_state(region, view, log);
             }
-            serving.extend((machine.inspect(Handle::may_serve) == Some(true)).then_some(region));
+            leaders.extend((machine.inspect(Handle::may_serve) == Some(true)).then_some(machine.host));
         }
+        self.elections
+            .extend((!leaders.is_subset(&self.leaders)).then(clock::now));
+        let mut serving: BTreeSet<_> = leaders.iter().filter_map(|host| host.region()).collect();
+        self.leaders = leaders;
         // A deposed leader may not know of its cluster's hand-over, but it cannot commit either.
         serving.retain(|region| self.role(*region) == Role::Active);
         if serving != self.serving {

@@ -1,4 +1,6 @@
 //! A claim that is not `believed` was committed, and ends within one lease after the peer has lost the shard.
+//!
+//! A new leader continues from the last committed mesh time, so an election can begin that lease again.
 
 use std::time::Duration;
 
@@ -22,8 +24,11 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
             shard_epoch: claim.fact.token.shard_epoch,
         };
         let lag = evidence.lag(&used, claim.from, claim.until);
+        let until = claim.until.min(recovery.until);
+        let election = evidence.elections.iter().rfind(|election| **election <= until);
+        let under_one_leader = until - election.copied().unwrap_or_default();
         findings.check(
-            lag.is_some_and(|lag| lag <= recovery.lease + CLOCK_ERROR),
+            lag.is_some_and(|lag| lag.min(under_one_leader) <= recovery.lease + CLOCK_ERROR),
             || match lag {
                 Some(lag) => format!("{claim}, for {lag:?} after it had lost the shard"),
                 None => format!("{claim}, which the mesh never gave it"),
@@ -38,9 +43,10 @@ mod tests {
     use super::{super::hand_over, *};
 
     #[test]
-    fn claim_may_outlast_its_assignment_by_one_lease() {
-        for (until, holds) in [(21, true), (22, false)] {
+    fn claim_may_outlast_its_assignment_or_a_later_election_by_one_lease() {
+        for (election, until, holds) in [(0, 21, true), (0, 22, false), (15, 26, true), (15, 27, false)] {
             let mut evidence = hand_over();
+            evidence.elections.push(Duration::from_secs(election));
             evidence.ownership[0].until = Duration::from_secs(until);
             assert_eq!(check(&evidence).violations.is_empty(), holds, "{until}");
         }

@@ -60,6 +60,7 @@ fn hand_over() -> Evidence {
         ],
         assignments: vec![span(at("a", 1), 0, Some(10)), span(at("b", 2), 10, None)],
         routes: vec![span(at("a", 1), 1, Some(11)), span(at("b", 2), 30, None)],
+        elections: Vec::new(),
         has_passives: false,
         recovery: Some(Recovery {
             from: Duration::from_secs(20),
