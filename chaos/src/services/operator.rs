@@ -148,6 +148,8 @@ impl Step {
         world.log_line(format!("the faults pause, and the operator begins: {self}"));
         world.pause_faults()?;
         world.recover()?;
+        // A peer may still be stopping or restarting, and a drain needs one that takes the shards.
+        calls::wait_for(world, EFFECT_TIMEOUT, calls::are_all_peers_alive)?;
         let has_fired = Self { fault: None, ..self }.perform(world, backups)?;
         world.workload.schedule.is_paused = false;
         Ok(has_fired)

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use api_client::{CallOptions, Method, peer::ShardKey};
 use rand::Rng;
-use statemachine::{MeshState, record::ShardId};
+use statemachine::{
+    MeshState,
+    record::{Health, ShardId},
+};
 
 use super::EFFECT_TIMEOUT;
 use crate::{
@@ -80,6 +83,14 @@ pub(super) fn expect(world: &mut World, time: Duration, label: &str, holds: impl
 pub(super) fn mesh(world: &World) -> Result<&MeshState> {
     let state = world.observer.state(world.observer.active());
     Ok(&state.ok_or("the active cluster has no state")?.mesh)
+}
+
+pub(super) fn are_all_peers_alive(world: &World) -> bool {
+    world.workload.members.iter().all(|member| {
+        let peer = mesh(world).ok().zip(member.name.parse().ok());
+        let peer = peer.and_then(|(mesh, id)| mesh.peer(&id));
+        peer.is_some_and(|peer| peer.health == Health::Alive)
+    })
 }
 
 /// Returns the setting `presence.lease`.
