@@ -63,6 +63,7 @@ pub fn run(options: Options) -> Result<Outcome> {
     let tails = world
         .settle()
         .and_then(|()| world.wait_served())
+        .and_then(|()| world.wait_probed())
         .and_then(|()| world.list_tails());
     let convergence = world.verdict(&tails);
     let tails = tails.unwrap_or_default();

@@ -9,7 +9,7 @@ use statemachine::{FEATURE_LEVEL, record::Health};
 
 use super::{
     World,
-    workload::{NAMESPACE, PROBE_PEER, SHARDS, peer_in, writer_in},
+    workload::{NAMESPACE, PROBE_PEER, SHARDS, Service, peer_in, writer_in},
 };
 use crate::{
     network::peer_uri,
@@ -113,6 +113,14 @@ impl World {
     pub fn wait_served(&mut self) -> Result {
         self.run_until(PHASE_TIMEOUT, "every shard to be served", |world| {
             world.workload.checker.observations().served == SHARDS
+        })
+    }
+
+    /// Waits until a prober has had a lease. A short script may end in the pause of leases, or just after it.
+    pub fn wait_probed(&mut self) -> Result {
+        self.run_until(PHASE_TIMEOUT, "a prober to get a lease", |world| {
+            let acks = world.workload.ledger.acks.lock();
+            acks.iter().any(|ack| ack.service == Service::PeerLease)
         })
     }
 }

@@ -19,8 +19,8 @@ use crate::{
     stepped::{Result, layout::Host},
 };
 
-/// The longest extension of the faults' phase for kinds that have not fired yet.
-const OVERTIME_MAX: Duration = Duration::from_secs(180);
+/// The longest extension of the faults' phase for kinds that have not fired yet, in leases. A takeover outlasts one.
+const OVERTIME_LEASES: u32 = 40;
 /// The pause before a kind that has not fired is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The time beyond a lease after which a silent peer's name is free, and its rival has asked again.
@@ -192,7 +192,7 @@ impl World {
     pub(super) fn end_faults(&mut self, plan: &Plan) -> Result {
         self.workload.spares_nodes = false;
         self.advance((self.workload.schedule.began + plan.storm).saturating_sub(clock::now()))?;
-        let end = clock::now() + OVERTIME_MAX;
+        let end = clock::now() + self.workload.lease_max * OVERTIME_LEASES;
         while !self.workload.schedule.kinds.is_empty() && clock::now() < end {
             let now = clock::now();
             let Schedule { kinds, running, .. } = &mut self.workload.schedule;
