@@ -209,7 +209,7 @@ write_local_config() {
 keep_rocksdb() {
     local key library tmp
     [[ -z ${ROCKSDB_LIB_DIR:-}${ROCKSDB_COMPILE:-} ]] && key=$(rocksdb_key) || return 0
-    say "compiling RocksDB (C++), once on this machine: about 7 minutes on two cores"
+    say "compiling RocksDB (C++), once on this machine: about 8 minutes on two cores"
     # Only RocksDB's build reads this spelling of CXX. With plain CXX, aws-lc and its dependants would be built twice.
     (cd "$ROOT" && env "MESHKIT_CXX=${CXX:-c++}" "CXX_$(rustc --print host-tuple)=$ROOT/scripts/unity-cxx.sh" \
         cargo build --locked -p librocksdb-sys) || return 1
