@@ -4,3 +4,14 @@ crate::seeds::seeds! {
     seed_6 6, seed_7 7, seed_8 8, seed_9 9, seed_10 10, seed_11 11, seed_12 12, seed_13 13, seed_14 14, seed_15 15,
     seed_16 16, seed_17 17, seed_18 18, seed_19 19,
 }
+
+/// These seeds have a quorum recovery, an election during a stuck watch, or actions and faults that are hard to fire.
+#[test]
+fn rare_seeds_hold_with_enough_coverage() {
+    let services = [8, 12, 64, 125, 327].map(|seed| format!("services --seed {seed}"));
+    let script = "regions --scenario handed-over-source-lost --seed 249".to_owned();
+    for command in services.iter().chain([&script]) {
+        let output = crate::chaos(&command.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{}", crate::text(&output));
+    }
+}
