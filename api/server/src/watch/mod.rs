@@ -180,8 +180,9 @@ async fn start(
         return Err(contact::unconfirmed_error(core));
     }
     let view = core.handle.view();
-    // Peers and routers would act on a wrong map until each of its shards changes again.
-    if subject.kinds() == [Kind::Shard] && !is_planted("resumed-after-recovery") {
+    // A client that asks for a snapshot keeps a map. It would stay wrong until each of its shards changes again.
+    let keeps_map = watch_options.snapshot && subject.kinds() == [Kind::Shard];
+    if keeps_map && !is_planted("resumed-after-recovery") {
         cursor::check_not_recovered(position, &view.state().mesh)?;
     }
     Ok((view, Some(position)))
