@@ -28,6 +28,16 @@ def test_answer_is_believed_after_a_suspend(node: FakeNode, monkeypatch: pytest.
         assert router.owner("key").believed
 
 
+def test_message_that_waited_during_a_pause_confirms_nothing(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = node.reply("WatchShards", begun(), snapshot(5, shard("a")))
+    node.reply("WatchShards")
+    with Router.connect("orders", context=node.context()) as router:
+        monkeypatch.setattr("meshkit._clock.LEASE_CLOCK", lambda: LEASE_CLOCK() + 15)
+        first.messages.put(change(6, shard("b", 2)))
+        wait_for(lambda: router.error)
+        assert router.owner("key") == Owner("a", ("a:80",), 0, Token(1, 1), believed=True)
+
+
 def test_answer_is_believed_while_the_watch_is_broken(node: FakeNode) -> None:
     first = node.reply("WatchShards", begun(), snapshot(5, shard("a")))
     second = node.reply("WatchShards", begun())

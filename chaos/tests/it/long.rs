@@ -5,10 +5,10 @@ crate::seeds::seeds! {
     seed_16 16, seed_17 17, seed_18 18, seed_19 19,
 }
 
-/// These seeds have a quorum recovery, an election during a stuck watch, or actions and faults that are hard to fire.
+/// These seeds have a quorum recovery, an election during a stuck watch, a paused router, or faults that are hard to fire.
 #[test]
 fn rare_seeds_hold_with_enough_coverage() {
-    let services = [8, 12, 64, 125, 327].map(|seed| format!("services --seed {seed}"));
+    let services = [8, 12, 64, 125, 327, 519].map(|seed| format!("services --seed {seed}"));
     let script = "regions --scenario handed-over-source-lost --seed 249".to_owned();
     for command in services.iter().chain([&script]) {
         let output = crate::chaos(&command.split(' ').collect::<Vec<_>>());

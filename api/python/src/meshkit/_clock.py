@@ -1,5 +1,6 @@
-"""The clock of leases."""
+"""The clock of leases, and the pauses of this process that it shows."""
 
+import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
@@ -10,3 +11,22 @@ Clock = Callable[[], float]
 LEASE_CLOCK: Clock = (
     partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
 )
+
+
+class PauseDetector:
+    """Measures the longest time for which the current event loop has not run. The result is up to a second too long."""
+
+    def __init__(self) -> None:
+        self._awake = LEASE_CLOCK()
+        self._longest = 0.0
+        self._tick()
+
+    def longest_pause(self) -> float:
+        return max(self._longest, LEASE_CLOCK() - self._awake)
+
+    def close(self) -> None:
+        self._timer.cancel()
+
+    def _tick(self) -> None:
+        self._longest, self._awake = self.longest_pause(), LEASE_CLOCK()
+        self._timer = asyncio.get_running_loop().call_later(1.0, self._tick)

@@ -2,17 +2,20 @@
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from dataclasses import dataclass, field
 
 from meshkit import v1
 from meshkit._client import AsyncClient
+from meshkit._clock import PauseDetector
 from meshkit._errors import MeshError
 from meshkit._generated.methods import WATCH_SHARDS
 from meshkit._transport.rpc import Options, copy_of
 from meshkit._transport.watch import Watch
 
 _PAUSE = 0.5
+# After a longer pause of the process, the messages that wait in the connection may be too old to confirm anything.
+_STALL_MAX = 4.0
 
 
 @dataclass(frozen=True)
@@ -132,14 +135,19 @@ async def shard_feed(
         request.token = feed.resume_token
         watch = Watch(client._session, WATCH_SHARDS, request, Options())
         try:
-            async with aclosing(watch.events()) as messages:
-                async for message in messages:
-                    if isinstance(message, MeshError):
-                        feed.fail(message.code)
-                        yield Broken(message)
-                    else:
-                        for event in feed.take(message):
-                            yield event
+            with closing(PauseDetector()) as process:
+                async with aclosing(watch.events()) as messages:
+                    async for message in messages:
+                        if isinstance(message, MeshError):
+                            feed.fail(message.code)
+                            yield Broken(message)
+                        elif process.longest_pause() > _STALL_MAX:
+                            raise MeshError(
+                                "unavailable", "this process was paused, so its watch is opened again", retryable=True
+                            )
+                        else:
+                            for event in feed.take(message):
+                                yield event
         except MeshError as error:
             if error.code == "closed":
                 raise
