@@ -18,6 +18,8 @@
 
 mod census;
 mod replaced;
+mod report;
+mod terms;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,153 +27,10 @@ use std::{
 };
 
 pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
+pub use report::{Condition, HOTTEST_MAX, HotShard, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX};
+pub use terms::Terms;
 
-pub use statemachine_rules::HOTTEST_MAX;
-
-use crate::{
-    ClusterId, PeerId, Revision,
-    clock::SLEW_MS_PER_S,
-    record::{Health, Settings, ShardId, definition},
-};
-
-/// Maximum number of telemetry values in a report.
-pub const TELEMETRY_MAX: usize = 32;
-/// Maximum length of a telemetry name, in bytes.
-pub const TELEMETRY_NAME_BYTES_MAX: usize = 64;
-
-/// The parameters of failure detection. All durations are in ms of mesh time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
-    /// Lease duration, measured from when the peer sent a heartbeat that got a response.
-    pub lease_ms: u64,
-    /// Duration of silence after which a peer is suspected.
-    pub suspect_after_ms: u64,
-    /// Maximum clock drift during a lease.
-    pub drift_ms: u64,
-    /// Number of consecutive timely heartbeats that make a suspect or dead peer alive again.
-    pub steady_beats: u32,
-    /// The mass-silence threshold, in percent of the alive and suspect peers. Above it, only draining and leaving peers
-    /// are declared dead.
-    pub silent_percent_max: u64,
-}
-
-impl Terms {
-    /// Reads the parameters from the mesh's settings.
-    #[must_use]
-    pub fn of(settings: &Settings) -> Self {
-        Self {
-            lease_ms: settings.presence_lease_ms,
-            suspect_after_ms: settings.presence_suspect_after_ms,
-            drift_ms: settings.presence_drift_ms,
-            steady_beats: u32::try_from(settings.presence_steady_beats).unwrap_or(u32::MAX),
-            silent_percent_max: settings.presence_silent_percent_max,
-        }
-    }
-
-    /// Returns the mesh time, in ms, after which a lease of `lease_ms` has certainly expired. It allows for clock
-    /// drift, and for mesh time running ahead by the slew.
-    #[must_use]
-    pub fn expiry_ms(&self, lease_ms: u64) -> u64 {
-        let real_ms = lease_ms.saturating_add(self.drift_ms);
-        real_ms.saturating_add(real_ms.saturating_mul(SLEW_MS_PER_S).div_ceil(1_000))
-    }
-
-    /// Returns the maximum of the setting `presence.lease`.
-    #[must_use]
-    pub fn lease_max_ms() -> u64 {
-        definition("presence.lease").map_or(u64::MAX, |lease| lease.max)
-    }
-
-    /// Returns the longest [`Terms::expiry_ms`] that any settings allow.
-    #[must_use]
-    pub fn expiry_max_ms() -> u64 {
-        let terms = Self {
-            drift_ms: definition("presence.drift").map_or(u64::MAX, |drift| drift.max),
-            ..Self::default()
-        };
-        terms.expiry_ms(Self::lease_max_ms())
-    }
-
-    /// Returns the time for which waits still allow for a longer lease after the setting is lowered: twice the maximum
-    /// validity of a lease. Mesh time may run ahead of the peers' clocks, and old terms apply until the leader's next pass.
-    #[must_use]
-    pub fn lookback_ms(&self) -> u64 {
-        Self::lease_max_ms().saturating_add(self.drift_ms).saturating_mul(2)
-    }
-
-    /// Returns the heartbeat interval. Several intervals fit into a lease, and into the suspicion timeout.
-    #[must_use]
-    pub fn heartbeat_interval_ms(&self) -> u64 {
-        (self.lease_ms / 4).min(self.suspect_after_ms / 3).max(1)
-    }
-
-    /// Returns the shorter heartbeat interval for a peer that is not alive yet, so that it becomes alive quickly.
-    #[must_use]
-    pub fn fast_interval_ms(&self) -> u64 {
-        (self.heartbeat_interval_ms() / 4).max(1)
-    }
-}
-
-impl Default for Terms {
-    fn default() -> Self {
-        Self::of(&Settings::default())
-    }
-}
-
-/// A peer's self-reported condition.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Condition {
-    /// It is serving.
-    #[default]
-    Ready,
-    /// It requests no additional shards.
-    Busy,
-    /// It is about to stop, so its lease is not renewed.
-    Leaving,
-    /// It is about to stop, and asks for its shards to be moved first. It keeps its lease meanwhile.
-    HandingOver,
-}
-
-impl Condition {
-    /// Returns true if the peer is about to stop.
-    #[must_use]
-    pub const fn is_stopping(self) -> bool {
-        match self {
-            Self::Leaving | Self::HandingOver => true,
-            Self::Ready | Self::Busy => false,
-        }
-    }
-}
-
-/// One shard's part of its owner's load.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HotShard {
-    /// The shard.
-    pub id: ShardId,
-    /// Its load, in the unit of [`Report::load`].
-    pub load: u64,
-}
-
-/// The data that a peer reports with a heartbeat.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Report {
-    /// Its condition.
-    pub condition: Condition,
-    /// Its capacity, in a unit of its choice.
-    pub capacity: u64,
-    /// Its load, in the same unit.
-    pub load: u64,
-    /// Its heaviest shards; at most [`HOTTEST_MAX`].
-    pub hottest: Vec<HotShard>,
-    /// At most [`TELEMETRY_MAX`] values.
-    pub telemetry: BTreeMap<String, u64>,
-    /// The revision of the peer's view of its shards.
-    pub seen_revision: Revision,
-    /// The clusters that it can connect to.
-    pub reachable_clusters: Vec<ClusterId>,
-    /// The clusters that it cannot connect to.
-    pub unreachable_clusters: Vec<ClusterId>,
-}
+use crate::{PeerId, Revision, record::Health};
 
 /// The result of evaluating all peers.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
