@@ -1,9 +1,9 @@
-//! Finishes takeovers and forgets dead joined peers.
+//! Finishes takeovers, ends waits for a successor, and forgets dead joined peers.
 
 use std::time::Duration;
 
 use raft::Error;
-use statemachine::{Command, FenceShards, ForgetPeers, PeerId};
+use statemachine::{Command, EndRestartWaits, FenceShards, ForgetPeers, PeerId};
 
 use crate::controller::{Controller, Node, PassOutcome, Throttle};
 
@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Maximum number of peers fenced per pass.
 const FENCES_MAX: usize = 4;
 
-/// Proposes [`FenceShards`] and [`ForgetPeers`] while they have work.
+/// Proposes [`FenceShards`], [`EndRestartWaits`] and [`ForgetPeers`] while they have work.
 pub(crate) struct Joins {
     pace: Throttle,
 }
@@ -40,13 +40,23 @@ impl Controller for Joins {
         let mesh = &view.state().mesh;
         let fence = |id: &PeerId| FenceShards { id: id.clone() }.into();
         let mut commands: Vec<Command> = mesh.peers_to_fence().take(FENCES_MAX).map(fence).collect();
-        if mesh.peers_to_forget(node.handle.mesh_time_ms()?).next().is_some() {
+        let now_ms = node.handle.mesh_time_ms()?;
+        let wait_left_ms = mesh
+            .restart_waits()
+            .next()
+            .map(|(until_ms, _)| until_ms.saturating_sub(now_ms));
+        if wait_left_ms == Some(0) {
+            commands.push(EndRestartWaits {}.into());
+        }
+        if mesh.peers_to_forget(now_ms).next().is_some() {
             commands.push(ForgetPeers {}.into());
         }
         if node.propose_all("joins", commands).await? > 0 {
             return Ok(PassOutcome::Again(Duration::ZERO));
         }
         self.pace.pause(PAUSE);
-        Ok(PassOutcome::Idle)
+        Ok(wait_left_ms.map_or(PassOutcome::Idle, |left_ms| {
+            PassOutcome::Again(Duration::from_millis(left_ms))
+        }))
     }
 }

@@ -19,7 +19,7 @@ use statemachine::{
         shards::Layout,
         targets::Readiness,
     },
-    record::{Namespace, NamespacePhase, Operation, OperationKind},
+    record::{Namespace, NamespacePhase, Operation, OperationKind, Shard},
 };
 use tokio::time::Instant;
 
@@ -322,7 +322,10 @@ fn admit_moves(mesh: &MeshState, wanted: Vec<MoveStart>, (avoid, now_ms): (&Move
         if avoided.contains(&to) || tried.contains(&to) {
             continue;
         }
-        let shard = mesh.shard(&id).filter(|shard| running.can_move_to(mesh, shard, &to));
+        let may_begin = |shard: &&Shard| {
+            running.can_move_to(mesh, shard, &to) && !avoid.shards.must_wait(mesh, shard, true, now_ms)
+        };
+        let shard = mesh.shard(&id).filter(may_begin);
         let Some(shard) = shard else { continue };
         running.add(shard, &to);
         if avoid.needs_trial(&to) {
@@ -459,22 +462,23 @@ mod tests {
         }
         let seen = (0..4).map(|n| (peer(n), Health::Unknown, Health::Alive)).collect();
         assert!(world.run(ObservePeers { seen }.into()));
-        // A move from peer 1 to peer 2 is cancelled.
-        let refused: Vec<MoveStart> = moves(&world, 0, 1, 2).into_iter().take(1).collect();
-        let id = refused[0].0.clone();
-        begin(&mut world, refused);
+        // Three moves from peer 1 to peer 2 are cancelled.
+        let refused: Vec<MoveStart> = moves(&world, 0, 1, 2).into_iter().take(3).collect();
+        begin(&mut world, refused.clone());
         let mut avoid = MoveBackoff::default();
         avoid.update_backoffs(world.mesh(), 0);
-        let begun = world.mesh().shard(&id).unwrap().moving.as_ref().unwrap().begun;
-        let (step, end, by) = (MoveStep::Preparing, StepEnd::Cancelled, None);
-        let end = EndMoveStep {
-            id,
-            begun,
-            step,
-            end,
-            by,
-        };
-        assert!(world.run(end.into()));
+        for (id, ..) in refused {
+            let begun = world.mesh().shard(&id).unwrap().moving.as_ref().unwrap().begun;
+            let (step, end, by) = (MoveStep::Preparing, StepEnd::Cancelled, None);
+            let end = EndMoveStep {
+                id,
+                begun,
+                step,
+                end,
+                by,
+            };
+            assert!(world.run(end.into()));
+        }
         avoid.update_backoffs(world.mesh(), 0);
         assert!(avoid.peers_in_backoff(world.mesh(), 0).contains(&peer(2)));
         // Meanwhile peer 0 reaches its limit of concurrent moves.

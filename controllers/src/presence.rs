@@ -10,11 +10,11 @@ mod pause;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use raft::Error;
+use raft::{Error, ServingPeriod};
 use statemachine::{
     Change, ClusterId, Conditions, MeshState, ObservePeers, Outcome, PeerId, Request,
     load::Loads,
-    plan::hand_over,
+    plan::{hand_over, shard_troubles::Trouble},
     presence::{
         Findings, HeartbeatState, MassSilence, OutstandingLeases, ReplicatedHealth, Report, Reports, Table, Terms,
     },
@@ -31,6 +31,8 @@ use crate::controller::{Controller, Node, PassOutcome};
 
 /// Minimum interval between health checks. Every commit wakes this loop, and liveness needs no millisecond precision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// After a longer gap between two checks, this node has stalled and may have missed heartbeats.
+const STALL_MIN: Duration = Duration::from_millis(1_200);
 /// Maximum number of commands per pass.
 const BATCHES_MAX: usize = 4;
 
@@ -43,6 +45,8 @@ struct Inner {
     /// `Some` while this node leads.
     table: Option<Table>,
     mass_silence: Option<MassSilence>,
+    /// The latest list of the shards loop.
+    troubles: Vec<Trouble>,
     /// Number of transitions into each health state since the process started.
     transitions: BTreeMap<Health, u64>,
     peer_condition_signal: Arc<Notify>,
@@ -72,14 +76,18 @@ impl HeartbeatTracker {
     ) -> Option<HeartbeatResponse> {
         let mut inner = self.0.lock();
         let table = inner.table.as_mut()?;
-        let previous = table.state_of(peer).map(|state| state.report.condition);
-        let changed = previous.unwrap_or_default() != report.condition;
+        let summary = |report: &Report| (report.condition, report.failures.len());
+        let changed = table
+            .state_of(peer)
+            .map(|state| summary(&state.report))
+            .unwrap_or_default()
+            != summary(&report);
         let lease_ms = table.record_heartbeat(peer, stored, received_ms, report);
-        let every_ms = table.terms().heartbeat_interval_ms();
+        let terms = table.terms().with_lease(stored.lease_ms);
         // A peer that is not alive yet gets the shortest interval, so that it gets its lease soon.
         let next_ms = match stored.health {
-            Health::Alive => every_ms,
-            Health::Unknown | Health::Suspect | Health::Dead => table.terms().fast_interval_ms(),
+            Health::Alive => terms.heartbeat_interval_ms(),
+            Health::Unknown | Health::Suspect | Health::Dead => terms.fast_interval_ms(),
         };
         let longest_expiry_ms = table.longest_expiry_ms();
         if changed {
@@ -148,7 +156,7 @@ impl HeartbeatTracker {
         })
     }
 
-    /// Returns the signal that wakes the shards loop when a peer reports another condition.
+    /// Returns the signal that wakes the shards loop when a peer reports another condition or failure.
     pub(crate) fn peer_condition_signal(&self) -> Arc<Notify> {
         Arc::clone(&self.0.lock().peer_condition_signal)
     }
@@ -167,19 +175,33 @@ impl HeartbeatTracker {
         self.0.lock().mass_silence
     }
 
+    /// Returns the latest heartbeats that report a failing shard.
+    pub(crate) fn reports_with_failures(&self) -> Reports {
+        let inner = self.0.lock();
+        let reports = inner.table.iter().flat_map(Table::reports);
+        let failing = reports.filter(|(_, state)| !state.report.failures.is_empty());
+        failing.map(|(peer, state)| (peer.clone(), Arc::clone(state))).collect()
+    }
+
+    /// Returns the shards that fail on their peers or crash them. Empty unless this node leads.
+    #[must_use]
+    pub fn troubles(&self) -> Vec<Trouble> {
+        self.0.lock().troubles.clone()
+    }
+
+    pub(crate) fn set_troubles(&self, troubles: Vec<Trouble>) {
+        self.0.lock().troubles = troubles;
+    }
+
     /// Returns the number of transitions into each health state since the process started.
     #[must_use]
     pub fn transitions(&self) -> BTreeMap<Health, u64> {
         self.0.lock().transitions.clone()
     }
 
-    /// Records that the proposed transitions were applied, and counts the actual changes. Apply skips a peer whose
-    /// health changed meanwhile.
-    fn record_applied(&self, proposed: &[Transition], changes: &[Change]) {
+    /// Counts the applied transitions. Apply skips a peer whose health changed meanwhile.
+    fn record_applied(&self, changes: &[Change]) {
         let mut inner = self.0.lock();
-        if let Some(table) = inner.table.as_mut() {
-            table.clear_pending(proposed.iter().map(|(peer, ..)| peer));
-        }
         for change in changes {
             if let Some(Record::Peer(peer)) = &change.after {
                 *inner.transitions.entry(peer.health).or_default() += 1;
@@ -194,6 +216,8 @@ pub(crate) struct Presence {
     next: Instant,
     /// True if the local state includes all commits of earlier leaders and all proposals of this one.
     is_current: bool,
+    /// The leadership in which the table began, and the time of the last check.
+    checked: Option<(Option<ServingPeriod>, Instant)>,
     leases: Leases,
     pause: LeasePause,
     backoff: RejectionBackoff,
@@ -205,6 +229,7 @@ impl Presence {
             heartbeats,
             next: Instant::now(),
             is_current: false,
+            checked: None,
             leases: Leases::default(),
             pause: LeasePause::default(),
             backoff: RejectionBackoff::default(),
@@ -212,9 +237,21 @@ impl Presence {
     }
 
     /// Derives health transitions from the heartbeats received so far.
-    fn evaluate(&self, mesh: &MeshState, terms: Terms, outstanding: OutstandingLeases, now_ms: u64) -> Findings {
+    fn evaluate(
+        &mut self,
+        mesh: &MeshState,
+        period: Option<ServingPeriod>,
+        terms: Terms,
+        outstanding: OutstandingLeases,
+        now_ms: u64,
+    ) -> Findings {
         let mut inner = self.heartbeats.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
+        // Between two leaderships, another leader may have granted leases that this table does not know.
+        let checked = self.checked.replace((period, Instant::now()));
+        if checked.is_some_and(|(before, at)| before != period || at.elapsed() > STALL_MIN) {
+            table.restart_timers(now_ms);
+        }
         table.set_terms(terms, outstanding);
         // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
         if mesh.is_frozen() {
@@ -227,7 +264,7 @@ impl Presence {
             (None, Some(MassSilence { silent, total: of })) => tracing::warn!(
                 silent,
                 of,
-                "too many peers are silent at once: suspecting the network or this node, so only leaving peers are declared dead"
+                "too many peers of a service are silent at once: suspecting the network or this node, so their shards wait"
             ),
             (Some(_), None) => tracing::info!("mass silence ended"),
             (None, None) | (Some(_), Some(_)) => {}
@@ -248,7 +285,7 @@ impl Presence {
         let committed = node.handle.propose(request, node.deadline()).await?;
         let why = match committed.unit().map(|recorded| &recorded.unit.outcome) {
             Some(Outcome::Applied { changes, events: _ }) => {
-                self.heartbeats.record_applied(transitions, changes);
+                self.heartbeats.record_applied(changes);
                 return Ok(true);
             }
             Some(Outcome::Rejected(rejection)) => rejection.detail(),
@@ -311,7 +348,15 @@ impl Controller for Presence {
             longest_ms: self.leases.longest_ms(&view, now_ms)?,
             has_lost: self.pause.update(&view)? && !statemachine::is_planted("unpaused-leases"),
         };
-        let mut transitions = self.evaluate(mesh, terms, outstanding, now_ms).transitions;
+        // Read after the view, so that the view is not from a later leadership.
+        let period = *node.handle.watch_serving().borrow();
+        let findings = self.evaluate(mesh, period, terms, outstanding, now_ms);
+        if let Some(expiry_ms) = findings.next_expiry_ms {
+            self.next = self
+                .next
+                .min(Instant::now() + Duration::from_millis(expiry_ms - now_ms).max(CHECK_INTERVAL / 10));
+        }
+        let mut transitions = findings.transitions;
         self.backoff.filter_transitions(&mut transitions, Instant::now());
         let (mut remaining, mut refused) = (transitions.as_slice(), false);
         for _ in 0..BATCHES_MAX {
@@ -411,34 +456,11 @@ mod tests {
     #[test]
     fn only_applied_transitions_are_counted() {
         let heartbeats = HeartbeatTracker::default();
-        let terms = Terms::default();
-        let known = ReplicatedHealth {
-            health: Health::Alive,
-            since_ms: 0,
-            departing: false,
-            joined: None,
-            may_serve: true,
-        };
-        let mut table = Table::new(terms, 0);
-        let ids = [id(0), id(1)];
-        let proposed = table
-            .evaluate(terms.suspect_after_ms, ids.iter().map(|id| (id, known)))
-            .transitions;
-        assert_eq!(proposed.len(), 2);
-        heartbeats.0.lock().table = Some(table);
-        let lease_ms = || {
-            let now_ms = terms.suspect_after_ms + 1;
-            let answer = heartbeats.record_heartbeat(&id(0), known, now_ms, Report::default());
-            answer.unwrap().lease_ms
-        };
-        assert_eq!(lease_ms(), 0, "no lease while the transition is pending");
-        // The other peer's health had changed meanwhile, so apply skipped it.
         let change = Change {
             before: Some(record(id(0), Health::Alive)),
             after: Some(record(id(0), Health::Suspect)),
         };
-        heartbeats.record_applied(&proposed, &[change]);
+        heartbeats.record_applied(&[change]);
         assert_eq!(heartbeats.transitions(), BTreeMap::from([(Health::Suspect, 1)]));
-        assert_eq!(lease_ms(), terms.lease_ms);
     }
 }

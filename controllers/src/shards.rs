@@ -31,7 +31,7 @@ pub(crate) struct Shards {
     threads: raft::Threads,
     tracker: LoadTracker,
     pace: Throttle,
-    /// Backoff for peers to which earlier moves have failed.
+    /// Backoff after failed moves.
     avoid: MoveBackoff,
 }
 
@@ -49,6 +49,7 @@ impl Shards {
 impl Drop for Shards {
     fn drop(&mut self) {
         self.tracker.reset();
+        self.tracker.heartbeats().set_troubles(Vec::new());
     }
 }
 
@@ -76,8 +77,11 @@ impl Controller for Shards {
         let began = Instant::now();
         // Every commit wakes this loop, and most passes have nothing to place.
         let (snapshot, heartbeats) = (view.clone(), self.tracker.heartbeats().clone());
+        let failures = heartbeats.reports_with_failures();
+        let has_failures = !failures.is_empty();
         let needs_loads = move || {
-            heartbeats.has_stopping_owner(&snapshot.state().mesh)
+            has_failures
+                || heartbeats.has_stopping_owner(&snapshot.state().mesh)
                 || reconcile::has_shards_to_place(&snapshot.state().mesh)
         };
         let (view, loads) = match node.compute(self.threads, needs_loads).await? {
@@ -87,6 +91,10 @@ impl Controller for Shards {
         let now_ms = node.handle.mesh_time_ms()?;
         let mesh = &view.state().mesh;
         self.avoid.update_backoffs(mesh, now_ms);
+        self.avoid.shards.read_reports(mesh, &failures, now_ms);
+        self.tracker
+            .heartbeats()
+            .set_troubles(self.avoid.shards.list(mesh, now_ms));
         let (snapshot, avoid) = (view.clone(), self.avoid.clone());
         let round = node
             .compute(self.threads, move || {

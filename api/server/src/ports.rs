@@ -15,6 +15,7 @@ use raft::env::ConnInfo;
 use statemachine::{
     MeshState, NamespaceId, NodeId, PeerId, Refusal, Rejection,
     load::{Loads, Snapshots},
+    plan::shard_troubles::Trouble,
     presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report},
     rebalance::control::Explanation,
     record::PlanBody,
@@ -84,6 +85,9 @@ pub trait Presence: Send + Sync + 'static {
 
     /// Returns the mass silence, if one currently keeps this node from declaring undrained peers dead.
     fn mass_silence(&self) -> Option<MassSilence>;
+
+    /// Returns the shards that fail on their peers or crash them. Empty unless this node leads.
+    fn troubles(&self) -> Vec<Trouble>;
 }
 
 /// The result of a heartbeat.

@@ -20,6 +20,15 @@ groups:
           summary: So many peers are silent that the mesh does not reassign their shards.
           description: Run `mesh presence list`, and find what the silent peers have in common.
           runbook: docs/runbooks/read-the-status.md#meshkitmasssilence
+      - alert: MeshKitServiceFails
+        expr: max by (job, name) (max_over_time(meshkit_finding{name=~"SHARDS_FAILING|CRASH_LOOP|ENDPOINT_SHARED"}[30s]))
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A service's own code fails for some shards, its processes keep dying, or two of them share an endpoint.
+          description: Run `mesh status` to see the shards, the peers and the service's error.
+          runbook: docs/runbooks/read-the-status.md#meshkitservicefails
       - alert: MeshKitShardsUnconfirmed
         expr: max by (job) (meshkit_finding{name="SHARDS_UNCONFIRMED"})
         for: 10m

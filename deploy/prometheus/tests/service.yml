@@ -39,6 +39,22 @@ tests:
         eval_time: 90s
         exp_samples: []
 
+  - name: a failing shard fires after a minute, across a gap between two attempts
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="SHARDS_FAILING", severity="critical"}'
+        values: 1 1 stale 1 1 1 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MeshKitServiceFails", job="mesh", name="SHARDS_FAILING"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+
   - name: shards of peers without heartbeats fire after 10 minutes
     interval: 15s
     input_series:

@@ -3,7 +3,7 @@
 use api_server::ports::{self, HeartbeatLease};
 use controllers::HeartbeatTracker;
 use statemachine::presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report};
-use statemachine::{MeshState, PeerId, load::Loads};
+use statemachine::{MeshState, PeerId, load::Loads, plan::shard_troubles::Trouble};
 
 /// The API's port to this node's view of peer heartbeats.
 pub struct Presence(pub HeartbeatTracker);
@@ -32,5 +32,9 @@ impl ports::Presence for Presence {
 
     fn mass_silence(&self) -> Option<MassSilence> {
         self.0.mass_silence()
+    }
+
+    fn troubles(&self) -> Vec<Trouble> {
+        self.0.troubles()
     }
 }

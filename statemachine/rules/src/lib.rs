@@ -7,6 +7,16 @@ pub mod selector;
 
 /// Maximum number of shards whose load one heartbeat reports.
 pub const HOTTEST_MAX: usize = 16;
+/// Maximum number of failing shards that one heartbeat reports.
+pub const FAILURES_MAX: usize = 16;
+/// Maximum length of a failing shard's error in a heartbeat, in characters.
+pub const FAILURE_CHARS_MAX: usize = 200;
+/// The capacity that the SDKs report for a peer that records costs and states no capacity. The leader scales it by weight.
+pub const CAPACITY_DEFAULT: u64 = 1_000_000;
+/// The shortest lease that a process may ask for, in ms.
+pub const LEASE_MIN_MS: u64 = 1_000;
+/// The longest time for which a crashed peer keeps its shards for a successor, in ms.
+pub const RESTART_WAIT_MAX_MS: u64 = 600_000;
 
 /// Returns true if a simulation has turned this planted bug on. `chaos/src/plant.rs` lists the bugs.
 #[cfg(feature = "plants")]

@@ -114,15 +114,20 @@ pub(super) enum Figure {
 impl Figure {
     /// Returns the figures of all peers.
     pub fn all(scorer: &dyn Scorer, peers: &[PeerInput<'_>], pools: &Pools) -> Vec<Self> {
-        let read = |report| {
-            scorer
-                .load(report)
-                .map_or(Self::Missing, |(load, capacity)| Self::Valid { load, capacity })
+        let read = |peer: &Peer, report| match scorer.load(report) {
+            None => Self::Missing,
+            // The program has stated no capacity, so its weight stands for one.
+            Some((load, statemachine_rules::CAPACITY_DEFAULT)) => {
+                let capacity = statemachine_rules::CAPACITY_DEFAULT / 100 * u64::from(peer.spec.weight);
+                Self::Valid { load, capacity }
+            }
+            Some((load, capacity)) => Self::Valid { load, capacity },
         };
         let mut figures = vec![Self::NoReport; peers.len()];
         for members in &pools.members {
             for peer in members {
-                figures[*peer] = peers[*peer].report().map_or(Self::NoReport, read);
+                let input = &peers[*peer];
+                figures[*peer] = input.report().map_or(Self::NoReport, |report| read(input.peer, report));
             }
             let sharing = members.iter().filter(|peer| peers[**peer].has_share);
             let (loads, capacities) = sharing.filter_map(|peer| figures[*peer].valid()).unzip();

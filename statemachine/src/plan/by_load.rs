@@ -1,6 +1,6 @@
 //! Layouts of whole namespaces that respect the peers' reports. Without reports they equal the strategy's own.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use super::{
     shards::{Layout, LayoutGoal, PlacementPeers, compute_layout, compute_layout_while, has_serving_owner},
@@ -9,7 +9,7 @@ use super::{
 use crate::{
     MeshState, PeerId,
     load::Loads,
-    record::{Namespace, NamespaceSpec, Shard, ShardStatus},
+    record::{Namespace, NamespaceSpec, Shard, ShardStatus, StrategyKind},
 };
 
 /// Returns the members with busy, unfit and stopping peers marked as accepting no shards.
@@ -38,7 +38,29 @@ pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> L
     } else {
         all.accepting_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping)
     };
+    let members = close_fuller_peers(mesh, namespace, members);
     compute_layout(mesh, &namespace.id, spec, members, LayoutGoal::Repair)
+}
+
+/// Leaves only the emptiest peers open, if a service has more peers than the namespace has shards and copies.
+fn close_fuller_peers(mesh: &MeshState, namespace: &Namespace, members: PlacementPeers) -> PlacementPeers {
+    let spec = &namespace.spec;
+    if spec.strategy == StrategyKind::Locality || mesh.joined_count(namespace.service_name()) == 0 {
+        return members;
+    }
+    let open = members
+        .ids
+        .iter()
+        .zip(&members.members)
+        .filter(|(_, member)| member.accepts_shards);
+    let fullness = |id: &PeerId, weight: u32| (mesh.owned_count(id) << 20) / u64::from(weight.max(1));
+    let mut open: Vec<_> = open
+        .map(|(id, member)| (fullness(id, member.weight), id.clone()))
+        .collect();
+    open.sort_unstable();
+    let needed = spec.shards.max(spec.replicas + 1) as usize;
+    let fuller: BTreeSet<&PeerId> = open.iter().skip(needed).map(|(_, id)| id).collect();
+    members.close_to_new_shards(&fuller)
 }
 
 /// Places a namespace's shards under `spec`, and adds the moves to `projection`. Returns `None` once no longer `wanted`.

@@ -10,6 +10,7 @@ pub mod move_limits;
 pub mod reconcile;
 pub mod reshape;
 pub mod retention;
+pub mod shard_troubles;
 pub mod shards;
 pub mod simulate;
 pub mod targets;

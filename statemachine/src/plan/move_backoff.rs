@@ -1,18 +1,20 @@
-//! Backoff for peers to which moves have failed.
+//! Backoff after failed moves: for the shard, and for a target that refuses several shards.
 //!
 //! A target that cannot prepare either refuses at once or never responds. In both cases it remains the best placement
 //! for the shard, and the state does not record the attempt. The leader therefore tracks failures as soft state,
-//! bounded by the number of peers and running moves. A new leader starts without it, and may repeat a few failed moves.
+//! bounded by the number of peers and shards. A new leader starts without it, and may repeat a few failed moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{move_limits::MoveStart, shards::may_keep_shards};
+use super::{move_limits::MoveStart, shard_troubles::ShardTroubles, shards::may_receive};
 use crate::{
     MeshState, PeerId, Revision,
-    record::{MoveStep, Shard, ShardId},
+    record::{MoveCause, MoveStep, Shard, ShardId},
 };
 
-/// The backoff after the first failed move to a peer, in ms of mesh time. It doubles with each further failure.
+/// A peer that refuses this many different shards in a row is avoided. With fewer, the shards are the likelier cause.
+const REFUSED_MAX: usize = 3;
+/// The first backoff of a peer, in ms of mesh time. It doubles with each further failure.
 const BACKOFF_MIN_MS: u64 = 5_000;
 /// Maximum backoff, in ms of mesh time.
 const BACKOFF_MAX_MS: u64 = 300_000;
@@ -21,7 +23,11 @@ const BACKOFF_MAX_MS: u64 = 300_000;
 #[derive(Debug, Default, Clone)]
 pub struct MoveBackoff {
     tracked: BTreeMap<ShardId, TrackedMove>,
+    /// The shards that each peer has refused since its last successful move; at most [`REFUSED_MAX`].
+    refused: BTreeMap<PeerId, BTreeSet<ShardId>>,
     backoffs: BTreeMap<PeerId, Backoff>,
+    /// The shards that fail, or crash their owners.
+    pub shards: ShardTroubles,
 }
 
 /// A move that was planned or observed.
@@ -30,6 +36,7 @@ struct TrackedMove {
     to: PeerId,
     /// The shard's epoch when the move was observed. A different epoch means that another command changed the shard.
     epoch: u64,
+    cause: MoveCause,
     progress: MoveProgress,
 }
 
@@ -56,6 +63,8 @@ enum MoveOutcome {
     /// The move was aborted before the target was ready. This includes manual cancellation, so that a cancelled move
     /// does not restart at once.
     Refused,
+    /// The move was aborted while it waited for the source to stop.
+    Unstopped,
     /// The move is running, never began, or ended for a reason unrelated to its target.
     Other,
 }
@@ -71,15 +80,15 @@ impl TrackedMove {
                 shard.meta.version > version.saturating_add(1),
                 shard.moving.as_ref().is_some_and(|moving| moving.to == self.to),
             ),
-            MoveProgress::Step(begun, step) => (
-                step == MoveStep::Preparing,
-                shard.moving.as_ref().is_some_and(|moving| moving.begun == begun),
-            ),
+            MoveProgress::Step(begun, _) => (true, shard.moving.as_ref().is_some_and(|moving| moving.begun == begun)),
         };
         // Moves to a draining or dead target are cancelled. That does not count as a refusal.
-        match is_aborted && !is_running && may_keep_shards(mesh, &self.to) && shard.epoch == self.epoch {
-            true => MoveOutcome::Refused,
-            false => MoveOutcome::Other,
+        match self.progress {
+            _ if !is_aborted || is_running || !may_receive(mesh, &self.to) || shard.epoch != self.epoch => {
+                MoveOutcome::Other
+            }
+            MoveProgress::Step(_, MoveStep::Stopping) => MoveOutcome::Unstopped,
+            MoveProgress::Step(_, MoveStep::Preparing) | MoveProgress::Planned(_) => MoveOutcome::Refused,
         }
     }
 }
@@ -87,31 +96,37 @@ impl TrackedMove {
 impl MoveBackoff {
     /// Updates the backoffs from the outcomes of tracked moves, and tracks the moves that are running now.
     pub fn update_backoffs(&mut self, mesh: &MeshState, now_ms: u64) {
-        let tracked = std::mem::take(&mut self.tracked);
-        let outcomes: Vec<(PeerId, MoveOutcome)> = tracked
-            .into_iter()
-            .filter_map(|(id, tracked)| {
-                let outcome = tracked.outcome(mesh, mesh.shard(&id)?);
-                Some((tracked.to, outcome))
-            })
-            .collect();
-        // Handle successes first, so that a peer that accepts one shard and refuses another is avoided.
-        for (peer, outcome) in &outcomes {
-            if *outcome == MoveOutcome::Succeeded {
-                self.backoffs.remove(peer);
+        for (id, tracked) in std::mem::take(&mut self.tracked) {
+            let Some(shard) = mesh.shard(&id) else { continue };
+            match tracked.outcome(mesh, shard) {
+                MoveOutcome::Succeeded => {
+                    self.refused.remove(&tracked.to);
+                    self.backoffs.remove(&tracked.to);
+                    self.shards.record_move(shard, tracked.cause, now_ms);
+                }
+                MoveOutcome::Refused => {
+                    self.shards.record_failure(&id, Some(&tracked.to), now_ms);
+                    let refused = self.refused.entry(tracked.to.clone()).or_default();
+                    if refused.len() < REFUSED_MAX {
+                        refused.insert(id);
+                    }
+                    if refused.len() >= REFUSED_MAX {
+                        self.record_failure(tracked.to, now_ms);
+                    }
+                }
+                MoveOutcome::Unstopped => self.shards.record_failure(&id, None, now_ms),
+                MoveOutcome::Other => {}
             }
         }
-        for (peer, outcome) in outcomes {
-            if outcome == MoveOutcome::Refused {
-                self.record_failure(peer, now_ms);
-            }
-        }
+        self.shards.update(mesh, now_ms);
+        self.refused.retain(|peer, _| mesh.peer(peer).is_some());
         self.backoffs.retain(|peer, _| mesh.peer(peer).is_some());
         for shard in mesh.moving_shards() {
             let Some(moving) = &shard.moving else { continue };
             let tracked = TrackedMove {
                 to: moving.to.clone(),
                 epoch: shard.epoch,
+                cause: moving.cause,
                 progress: MoveProgress::Step(moving.begun, moving.step),
             };
             self.tracked.insert(shard.id.clone(), tracked);
@@ -120,11 +135,12 @@ impl MoveBackoff {
 
     /// Tracks moves that are about to begin, because they may end before the next [`MoveBackoff::update_backoffs`].
     pub fn track_planned(&mut self, mesh: &MeshState, moves: &[MoveStart]) {
-        for (id, epoch, to, _) in moves {
+        for (id, epoch, to, cause) in moves {
             let Some(shard) = mesh.shard(id) else { continue };
             let tracked = TrackedMove {
                 to: to.clone(),
                 epoch: *epoch,
+                cause: *cause,
                 progress: MoveProgress::Planned(shard.meta.version),
             };
             self.tracked.insert(id.clone(), tracked);
@@ -160,7 +176,7 @@ impl MoveBackoff {
         self.backoffs.contains_key(peer)
     }
 
-    /// Returns the time until the next backoff ends, in ms, or `None` if none is running.
+    /// Returns the time until the next backoff of a peer ends, in ms, or `None` if none is running.
     #[must_use]
     pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
         let left = self

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     MeshState, NamespaceId, PeerId, Rule, check,
-    record::{Guardrail, GuardrailRule, MoveCause, Shard, ShardId},
+    record::{Guardrail, GuardrailRule, Health, MoveCause, Shard, ShardId},
 };
 
 /// A move that could begin: the shard, its epoch, the target and the cause.
@@ -84,8 +84,14 @@ impl RunningMoves {
     }
 
     /// Returns true if the limits allow moving the shard, ignoring the target's limit.
+    ///
+    /// A dead owner does no work, and its shards are unserved. From feature level 4, only the mesh's limit applies to them.
     #[must_use]
     pub fn can_move_from_owner(&self, mesh: &MeshState, shard: &Shard) -> bool {
+        let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
+        if mesh.feature_level() >= 4 && owner.is_some_and(|owner| owner.health == Health::Dead) {
+            return self.all < mesh.settings().moves_max;
+        }
         let (now, limit) = self.namespace_usage(mesh, &shard.id.namespace);
         let owner = shard
             .owner

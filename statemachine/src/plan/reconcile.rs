@@ -11,22 +11,24 @@ use super::{
     hand_over::is_handing_over,
     move_backoff::MoveBackoff,
     move_limits::{MoveStart, RunningMoves},
+    shard_troubles::ShardTroubles,
     shards::{
         LayoutGoal, PlacementPeers, PlacementStatus, can_assign_without_move, compute_layout, has_serving_owner,
-        may_keep_shards, placement_status,
+        may_keep_shards, may_receive, placement_status,
     },
     targets::{LoadProjection, Readiness, Targets},
 };
 use crate::{
     BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
     load::Loads,
+    presence::ShardCall,
     record::{Move, MoveCause, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
     state::PeerFilterKey,
 };
 
 /// Maximum number of actions of each kind per round.
 pub const ROUND_MAX: usize = 500;
-/// Maximum time that shards without an owner wait for starting peers. Otherwise the fastest peer would get all.
+/// Maximum time that unserved shards wait for a service's other peers to start. Otherwise the fastest peer would get all.
 const START_UP_MS: u64 = 2_000;
 
 /// The actions of one round.
@@ -109,14 +111,17 @@ fn is_repairable(namespace: &Namespace) -> bool {
 pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) -> Round {
     let ends = mesh
         .moving_shards()
-        .filter_map(|shard| step_to_end(mesh, loads, shard, now_ms));
+        .filter_map(|shard| step_to_end(mesh, loads, &avoid.shards, shard, now_ms));
     let mut round = Round {
         end: ends.take(ROUND_MAX).collect(),
         ..Round::default()
     };
     let handing_over = loads.peers().iter().filter(|peer| is_handing_over(loads, &peer.id));
     let handed_over = handing_over.flat_map(|peer| mesh.owned_by(&peer.id));
-    let to_place: BTreeSet<&ShardId> = shards_to_place(mesh).chain(handed_over).collect();
+    let to_place: BTreeSet<&ShardId> = shards_to_place(mesh)
+        .chain(handed_over)
+        .chain(avoid.shards.unstarted())
+        .collect();
     if to_place.is_empty() {
         return round;
     }
@@ -129,6 +134,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         blocked: false,
         avoid,
         tried: BTreeSet::new(),
+        now_ms,
     };
     let avoided = avoid.peers_in_backoff(mesh, now_ms);
     // Shard ids sort by namespace, so each namespace is one chunk.
@@ -147,8 +153,8 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
             (key, Candidates::new(members, &avoided, loads))
         });
         let mut shards: Vec<&Shard> = to_place.iter().filter_map(|id| mesh.shard(id)).collect();
-        if mesh.joined_count(namespace.service_name()) > 0 && is_starting_up(mesh, &candidates.all, now_ms) {
-            round.waiting += shards.extract_if(.., |shard| shard.owner.is_none()).count() as u64;
+        if is_starting_up(mesh, namespace.service_name(), &candidates.all, now_ms) {
+            round.waiting += shards.extract_if(.., |shard| !has_serving_owner(mesh, shard)).count() as u64;
         }
         sort_heaviest_first(&mut shards, loads);
         scheduler.blocked = false;
@@ -165,16 +171,22 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     round
 }
 
-/// Returns true if a service's first peers have just come alive, and more are starting.
-fn is_starting_up(mesh: &MeshState, members: &PlacementPeers, now_ms: u64) -> bool {
+/// Returns true if a service's first peers have just come alive, and more are starting or may return to their shards.
+fn is_starting_up(mesh: &MeshState, service: &str, members: &PlacementPeers, now_ms: u64) -> bool {
     let peers = || members.ids.iter().filter_map(|id| mesh.peer(id));
-    peers().all(|peer| peer.is_starting() || now_ms.saturating_sub(peer.health_since_ms) < START_UP_MS)
-        && peers().any(Peer::is_starting)
+    let is_new = |peer: &Peer| peer.is_starting() || now_ms.saturating_sub(peer.health_since_ms) < START_UP_MS;
+    let first_ms = peers().map(|peer| peer.health_since_ms).min().unwrap_or_default();
+    let may_return =
+        |id: &PeerId| mesh.owned_count(id) > 0 && mesh.peer(id).is_some_and(|peer| peer.health_since_ms < first_ms);
+    mesh.joined_count(service) > 0
+        && peers().all(is_new)
+        && (peers().any(Peer::is_starting) || mesh.dead_peers(service).any(may_return))
 }
 
 /// The peers that may hold a namespace's shards. Consecutive namespaces with the same peer filter reuse this list.
 struct Candidates {
-    /// Targets for a shard that has no serving owner. Even busy and unfit peers accept such a shard.
+    /// Targets for a shard that has no serving owner. Even busy and unfit peers accept such a shard, and so do
+    /// avoided ones if there is no other.
     all: PlacementPeers,
     /// Targets for a shard whose owner still serves it. Busy and unfit peers are listed, but accept no shards.
     ready: PlacementPeers,
@@ -186,17 +198,24 @@ impl Candidates {
     fn new(members: PlacementPeers, avoided: &BTreeSet<&PeerId>, loads: &Loads) -> Self {
         let members = members.accepting_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping);
         let may_accept = members.members.iter().any(|member| member.accepts_shards);
-        let all = members.close_to_new_shards(avoided);
+        let preferred = members.clone().close_to_new_shards(avoided);
+        let has_preferred = preferred.members.iter().any(|member| member.accepts_shards);
         Self {
-            ready: close_unready_peers(all.clone(), loads),
-            all,
+            ready: close_unready_peers(preferred.clone(), loads),
+            all: if has_preferred { preferred } else { members },
             may_accept,
         }
     }
 }
 
 /// Returns the command that ends a move's current step, if the step must end.
-fn step_to_end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<EndMoveStep> {
+fn step_to_end(
+    mesh: &MeshState,
+    loads: &Loads,
+    troubles: &ShardTroubles,
+    shard: &Shard,
+    now_ms: u64,
+) -> Option<EndMoveStep> {
     let Move {
         begun,
         to,
@@ -205,8 +224,9 @@ fn step_to_end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> O
         ..
     } = shard.moving.as_ref()?;
     let end = match step {
-        _ if !may_keep_shards(mesh, to) || Readiness::of(loads, to) == Readiness::Stopping => StepEnd::Cancelled,
+        _ if !may_receive(mesh, to) || Readiness::of(loads, to) == Readiness::Stopping => StepEnd::Cancelled,
         MoveStep::Stopping if !has_serving_owner(mesh, shard) => StepEnd::LeaseOver,
+        MoveStep::Stopping if troubles.reported(&shard.id) == Some(ShardCall::Stop) => StepEnd::Cancelled,
         MoveStep::Preparing | MoveStep::Stopping if *deadline_ms <= now_ms => StepEnd::TimedOut,
         MoveStep::Preparing | MoveStep::Stopping => return None,
     };
@@ -231,6 +251,7 @@ struct MoveScheduler<'a> {
     avoid: &'a MoveBackoff,
     /// Peers that got a trial move in this round.
     tried: BTreeSet<PeerId>,
+    now_ms: u64,
 }
 
 impl MoveScheduler<'_> {
@@ -274,10 +295,13 @@ fn placement_need(
     round: &mut Round,
 ) -> Option<Need> {
     let may_keep_shards = |peer: &PeerId| may_keep_shards(mesh, peer);
-    let stays = shard
-        .owner
-        .as_ref()
-        .is_some_and(|owner| may_keep_shards(owner) && !is_handing_over(loads, owner));
+    let troubles = &scheduler.avoid.shards;
+    let is_unstarted = troubles.reported(&shard.id) == Some(ShardCall::Start);
+    let stays = !is_unstarted
+        && shard
+            .owner
+            .as_ref()
+            .is_some_and(|owner| may_keep_shards(owner) && !is_handing_over(loads, owner));
     match shard.status {
         ShardStatus::Active => {}
         ShardStatus::Moving => return None,
@@ -298,6 +322,10 @@ fn placement_need(
         .iter()
         .zip(&members.ids)
         .filter(|(member, _)| member.accepts_shards);
+    if !stays && troubles.must_wait(mesh, shard, false, scheduler.now_ms) {
+        round.waiting += 1;
+        return None;
+    }
     if !stays {
         let has_target = accepting.next().is_some();
         let can_begin = has_target && !scheduler.blocked && scheduler.running.can_move_from_owner(mesh, shard);
@@ -337,17 +365,42 @@ fn place(
         match need {
             Need::Owner if scheduler.blocked => round.waiting += 1,
             Need::Owner => {
+                let (avoid, is_served) = (scheduler.avoid, has_serving_owner(mesh, shard));
+                let (owner, failed) = (shard.owner.as_ref(), avoid.shards.last_failed(&shard.id));
+                let is_fresh = |peer: &PeerId| Some(peer) != owner && Some(peer) != failed;
+                // A replica of a joined peer may be a warm standby, which serves sooner than a better placed peer.
+                let standby = || {
+                    let is_joined = owner.and_then(|owner| mesh.peer(owner)?.service()).is_some();
+                    let is_standby = |peer: &PeerId| is_fresh(peer) && shard.replicas.contains(peer);
+                    (is_joined && !is_served && !shard.replicas.is_empty())
+                        .then(|| targets.choose_among(shard, false, is_standby))?
+                };
                 // The strategy never moves a shard off an eligible owner, and an owner that is handing over is still
-                // eligible.
-                let by_strategy = !targets.has_load_reports
-                    && !shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner));
-                let proposed = by_strategy
-                    .then(|| *layout.map.owners.get(shard.id.index as usize)?)
-                    .flatten();
-                let Some(to) = proposed.or_else(|| targets.choose(shard, has_serving_owner(mesh, shard))) else {
+                // eligible. It also ignores other namespaces, which matters if a service has fewer shards than peers.
+                let proposed = || {
+                    let is_small = (spec.shards as usize) < candidates.all.ids.len()
+                        && mesh.joined_count(namespace.service_name()) > 0;
+                    if targets.has_load_reports || is_small || owner.is_some_and(|owner| may_keep_shards(mesh, owner)) {
+                        return None;
+                    }
+                    layout
+                        .map
+                        .owners
+                        .get(shard.id.index as usize)?
+                        .filter(|to| is_fresh(&candidates.all.ids[*to]))
+                };
+                let fresh = standby()
+                    .or_else(proposed)
+                    .or_else(|| targets.choose_among(shard, is_served, is_fresh));
+                let Some(to) = fresh.or_else(|| targets.choose_among(shard, is_served, |peer| Some(peer) != owner))
+                else {
                     round.stuck += 1;
                     continue;
                 };
+                if fresh.is_none() && avoid.shards.must_wait(mesh, shard, true, scheduler.now_ms) {
+                    round.waiting += 1;
+                    continue;
+                }
                 targets.add_move(shard, to);
                 begin_move(mesh, shard, &candidates.all.ids[to], scheduler, round);
             }
@@ -364,7 +417,7 @@ fn place(
 /// Begins a shard's move, or counts it as waiting.
 fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut MoveScheduler<'_>, round: &mut Round) {
     // A peer that refused earlier moves gets one trial move. Later shards go elsewhere or wait.
-    if scheduler.tried.contains(to) {
+    if scheduler.tried.contains(to) && has_serving_owner(mesh, shard) {
         round.waiting += 1;
         return;
     }
@@ -379,13 +432,15 @@ fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut Move
             .push((shard.id.clone(), shard.epoch, to.clone(), MoveCause::Placed));
         return;
     }
-    let cause = if has_serving_owner(mesh, shard) {
-        MoveCause::Drained
-    } else {
-        MoveCause::Died
+    let cause = match scheduler.avoid.shards.reported(&shard.id) {
+        _ if !has_serving_owner(mesh, shard) => MoveCause::Died,
+        Some(ShardCall::Start) if shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner)) => {
+            MoveCause::Placed
+        }
+        Some(_) | None => MoveCause::Drained,
     };
     scheduler.running.add(shard, to);
-    if scheduler.avoid.needs_trial(to) {
+    if cause != MoveCause::Died && scheduler.avoid.needs_trial(to) {
         scheduler.tried.insert(to.clone());
     }
     round.begin.push((shard.id.clone(), shard.epoch, to.clone(), cause));

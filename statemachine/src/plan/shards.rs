@@ -117,7 +117,9 @@ pub enum PlacementStatus {
 #[must_use]
 pub fn placement_status(peer: &Peer) -> PlacementStatus {
     match (peer.status, peer.health) {
-        (PeerStatus::Draining | PeerStatus::Drained, _) | (_, Health::Dead) => PlacementStatus::MustEvacuate,
+        (PeerStatus::Draining | PeerStatus::Drained, _) => PlacementStatus::MustEvacuate,
+        (_, Health::Dead) if peer.recovery().keep_until_ms.is_some() => PlacementStatus::KeepsShards,
+        (_, Health::Dead) => PlacementStatus::MustEvacuate,
         (PeerStatus::Cordoned, _) | (_, Health::Suspect) => PlacementStatus::KeepsShards,
         (PeerStatus::Active, _) if peer.is_starting() => PlacementStatus::KeepsShards,
         // A peer that never sent a heartbeat accepts shards too: by manual move, or if no peer sends any. See
@@ -131,6 +133,11 @@ pub fn placement_status(peer: &Peer) -> PlacementStatus {
 pub fn may_keep_shards(mesh: &MeshState, peer: &PeerId) -> bool {
     mesh.peer(peer)
         .is_some_and(|peer| placement_status(peer) != PlacementStatus::MustEvacuate)
+}
+
+/// Returns true if a running move to the peer may go on.
+pub(super) fn may_receive(mesh: &MeshState, peer: &PeerId) -> bool {
+    may_keep_shards(mesh, peer) && mesh.peer(peer).is_some_and(|peer| peer.health != Health::Dead)
 }
 
 /// Returns true if a shard has an owner that is neither dead nor starting.

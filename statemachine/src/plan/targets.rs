@@ -248,6 +248,16 @@ impl<'a, 'l> Targets<'a, 'l> {
 
     /// Returns the member that is emptiest with the shard. A holder of a copy goes first, if it stays within its band.
     pub fn choose(&self, shard: &Shard, has_serving_owner: bool) -> Option<usize> {
+        self.choose_among(shard, has_serving_owner, |_| true)
+    }
+
+    /// Chooses like [`Targets::choose`], among the peers that pass a test.
+    pub fn choose_among(
+        &self,
+        shard: &Shard,
+        has_serving_owner: bool,
+        test: impl Fn(&PeerId) -> bool,
+    ) -> Option<usize> {
         if self.best == Readiness::Stopping
             || (has_serving_owner && (self.is_region_stopping || !self.best.accepts_shards()))
         {
@@ -262,7 +272,7 @@ impl<'a, 'l> Targets<'a, 'l> {
         let members = &self.members.members;
         let ready = self
             .eligible_candidates()
-            .filter(|(_, candidate)| candidate.readiness == self.best);
+            .filter(|(index, candidate)| candidate.readiness == self.best && test(&self.members.ids[*index]));
         let best = ready.min_by_key(|(index, candidate)| {
             let Candidate {
                 assigned: holding,

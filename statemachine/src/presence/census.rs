@@ -1,8 +1,10 @@
 //! Peer health according to the replicated state, which every node can compute.
 
+use std::collections::BTreeMap;
+
 use super::replaced::replaced_peers;
 use crate::{
-    MeshState, PeerId, Revision,
+    MeshState, PeerId, Revision, ServiceId,
     record::{Health, Peer, PeerStatus},
 };
 
@@ -20,6 +22,8 @@ pub struct ReplicatedHealth {
     pub joined: Option<Revision>,
     /// False if heartbeats must not make the peer alive: see [`crate::record::JoinedProcess::may_serve`].
     pub may_serve: bool,
+    /// The lease that its process asked for, in ms.
+    pub lease_ms: Option<u64>,
 }
 
 impl ReplicatedHealth {
@@ -35,16 +39,17 @@ impl ReplicatedHealth {
             },
             joined: peer.joined.as_ref().map(|joined| joined.revision),
             may_serve: peer.joined.as_ref().is_none_or(|joined| joined.may_serve()),
+            lease_ms: peer.recovery().lease_ms,
         }
     }
 
-    /// Returns all peers. A suspect peer that a later joiner has replaced counts as departing.
-    pub fn all(mesh: &MeshState) -> impl Iterator<Item = (&PeerId, Self)> {
+    /// Returns all peers with their services. A suspect peer that a later joiner has replaced counts as departing.
+    pub fn all(mesh: &MeshState) -> impl Iterator<Item = (&PeerId, Option<&ServiceId>, Self)> {
         let replaced = replaced_peers(mesh);
         mesh.peers_after(None).map(move |peer| {
             let mut stored = Self::of(peer);
             stored.departing |= replaced.contains(&peer.id);
-            (&peer.id, stored)
+            (&peer.id, peer.service(), stored)
         })
     }
 }
@@ -53,7 +58,9 @@ impl ReplicatedHealth {
 /// holds.
 pub const MASS_SILENCE: &str = "MASS_SILENCE";
 
-/// Too many peers are silent at once. The network or this leader is the likelier cause.
+/// Too many peers of a service are silent at once. The network or this leader is the likelier cause.
+///
+/// Registered peers count as one service. The numbers are sums over all such services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MassSilence {
     /// Number of silent peers. It includes peers that have just returned, if others would otherwise be declared dead.
@@ -67,6 +74,13 @@ impl MassSilence {
     pub(super) fn detect(silent: u64, total: u64, percent_max: u64) -> Option<Self> {
         let too_many = silent > 1 && silent.saturating_mul(100) > total.saturating_mul(percent_max);
         too_many.then_some(Self { silent, total })
+    }
+
+    pub(super) fn sum(all: impl Iterator<Item = Self>) -> Option<Self> {
+        all.reduce(|sum, one| Self {
+            silent: sum.silent + one.silent,
+            total: sum.total + one.total,
+        })
     }
 }
 
@@ -93,24 +107,26 @@ impl Census {
     #[must_use]
     pub fn of(mesh: &MeshState) -> Self {
         let mut census = Self::default();
-        let (mut silent, mut total) = (0_u64, 0_u64);
-        for (_, stored) in ReplicatedHealth::all(mesh) {
+        let mut services = BTreeMap::<_, (u64, u64)>::new();
+        for (_, service, stored) in ReplicatedHealth::all(mesh) {
+            let (silent, total) = services.entry(service).or_default();
             let stays = u64::from(!stored.departing);
             match stored.health {
                 Health::Unknown => census.unknown += 1,
                 Health::Alive => {
                     census.alive += 1;
-                    total += stays;
+                    *total += stays;
                 }
                 Health::Suspect => {
                     census.suspect += 1;
-                    total += stays;
-                    silent += stays;
+                    *total += stays;
+                    *silent += stays;
                 }
                 Health::Dead => census.dead += 1,
             }
         }
-        census.mass_silence = MassSilence::detect(silent, total, mesh.settings().presence_silent_percent_max);
+        let detect = |(silent, total)| MassSilence::detect(silent, total, mesh.settings().presence_silent_percent_max);
+        census.mass_silence = MassSilence::sum(services.into_values().filter_map(detect));
         // If no peer sends heartbeats, the data plane does not use them, and silence means nothing.
         let uses_heartbeats = census.alive + census.suspect + census.dead > 0;
         let is_silent = |health| match health {

@@ -5,13 +5,15 @@
 //! new leader continues from them, so elections never postpone a verdict.
 //!
 //! A peer may serve while it holds a lease. A heartbeat renews the lease only after leadership is confirmed, and only
-//! if the peer is alive with no suspicion pending. The peer measures the lease from when it sent the heartbeat. A peer
-//! that is suspected at mesh time `t` has therefore stopped by `t` + lease + drift, under any leader. It is then
-//! declared dead.
+//! if the peer is alive and not under suspicion. The peer measures the lease from when it sent the heartbeat.
+//! That precedes the heartbeat's arrival, and the start of every later leader's table.
+//! A suspect peer is therefore dead one lease and the drift after the later of those two times.
+//! It is also dead that long after its suspicion, under any leader.
 //!
-//! If too many peers are silent at once, the network is the likelier cause, so none is declared dead. This lasts until
-//! the silent peers have had time to reconnect, because they do not all return at once. Draining and leaving peers are
-//! exempt: their silence is expected, and their shards must move anyway.
+//! If too many peers of a service are silent at once, the network is the likelier cause, so none is declared dead.
+//! This lasts until the silent peers have had time to reconnect, because they do not all return at once.
+//! It also ends after two leases, if another peer of a joined service has responded throughout.
+//! Draining and leaving peers are exempt: their silence is expected, and their shards must move anyway.
 //!
 //! After the history is forked at an earlier revision, leases may exist that it does not record. No lease is granted
 //! and no peer is declared dead until those leases have expired.
@@ -21,24 +23,38 @@ mod replaced;
 mod report;
 mod terms;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
-pub use report::{Condition, HOTTEST_MAX, HotShard, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX};
-pub use terms::Terms;
+pub use report::{
+    Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Report, ShardCall, ShardFailure, TELEMETRY_MAX,
+    TELEMETRY_NAME_BYTES_MAX,
+};
+pub use terms::{SUCCESSOR_INTERVAL_MS, Terms};
 
-use crate::{PeerId, Revision, record::Health};
+use crate::{PeerId, Revision, ServiceId, record::Health};
 
 /// The result of evaluating all peers.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Findings {
     /// Health transitions to replicate: the peer, its previous health and its new health.
     pub transitions: Vec<(PeerId, Health, Health)>,
-    /// Set if too many peers are silent at once. Only draining and leaving peers are then declared dead.
+    /// Set if too many peers of a service are silent at once.
     pub mass_silence: Option<MassSilence>,
+    /// The mesh time at which the next lease of a suspect peer expires.
+    pub next_expiry_ms: Option<u64>,
+}
+
+/// The peers of one service, in one evaluation.
+#[derive(Default)]
+struct Attendance<'a> {
+    total: u64,
+    silent: u64,
+    returned: u64,
+    /// True if a peer has responded for the whole wait of a mass silence, and can take the others' shards.
+    has_survivor: bool,
+    /// The peers whose lease has expired, with the time of their suspicion.
+    expired: Vec<(&'a PeerId, u64)>,
 }
 
 /// Bounds on leases that may still be valid.
@@ -55,12 +71,12 @@ pub struct OutstandingLeases {
 pub struct Table {
     terms: Terms,
     outstanding: OutstandingLeases,
-    /// Mesh time at which this leader took over. It suspects no peer before a full timeout has passed since then.
+    /// Mesh time at which this leader took over, or resumed after a stall. Silence counts from then at the earliest.
     since_ms: u64,
     reports: Reports,
-    /// Peers whose suspicion was proposed, with an unknown result. The suspicion would date from the proposal, so these
-    /// peers get no further lease.
-    pending_suspects: BTreeSet<PeerId>,
+    /// For each peer that this leader has suspected, the start of the alive period that the suspicion ends.
+    /// No lease is renewed in that period, even for a heartbeat that was confirmed before the suspicion.
+    suspected: BTreeMap<PeerId, u64>,
 }
 
 /// A peer's heartbeat state.
@@ -80,6 +96,8 @@ pub struct HeartbeatState {
     counted_ms: u64,
     /// The sender's [`ReplicatedHealth::joined`].
     joined: Option<Revision>,
+    /// The mesh time at which the last renewed lease ends.
+    leased_until_ms: u64,
 }
 
 impl HeartbeatState {
@@ -94,6 +112,7 @@ impl HeartbeatState {
             steady: 1,
             counted_ms: last_ms,
             joined: None,
+            leased_until_ms: 0,
         }
     }
 }
@@ -113,7 +132,7 @@ impl Table {
             },
             since_ms: now_ms,
             reports: BTreeMap::new(),
-            pending_suspects: BTreeSet::new(),
+            suspected: BTreeMap::new(),
         }
     }
 
@@ -126,6 +145,11 @@ impl Table {
         };
     }
 
+    /// Counts all silence from now on, because this leader has stalled and may have missed heartbeats.
+    pub fn restart_timers(&mut self, now_ms: u64) {
+        self.since_ms = now_ms;
+    }
+
     /// Returns the parameters of failure detection.
     #[must_use]
     pub fn terms(&self) -> Terms {
@@ -135,8 +159,9 @@ impl Table {
     /// Records a heartbeat that arrived at `received_ms`. The caller must have confirmed leadership since then, and
     /// `stored` must come from the state that the confirmation covers.
     ///
-    /// Returns the lease duration, measured from when the peer sent the heartbeat. It is 0 if the peer is not alive or
-    /// is leaving, and while leases from a discarded history may still be valid.
+    /// Returns the lease duration, measured from when the peer sent the heartbeat. A suspect peer gets the rest of its
+    /// last lease. It is 0 for other peers that are not alive or are leaving, and while leases from a discarded history may
+    /// still be valid.
     pub fn record_heartbeat(
         &mut self,
         peer: &PeerId,
@@ -151,12 +176,27 @@ impl Table {
             return 0;
         }
         let before = before.filter(|state| state.joined == stored.joined);
+        let terms = self.terms.with_lease(stored.lease_ms);
         let last_ms = before.map_or(received_ms, |state| state.last_ms);
-        let in_time = received_ms.saturating_sub(last_ms) < self.terms.suspect_after_ms;
+        let in_time = received_ms.saturating_sub(last_ms) < terms.suspect_after_ms;
+        let interval_ms = match stored.health == Health::Unknown && stored.joined.is_some() {
+            true => terms.fast_interval_ms().min(SUCCESSOR_INTERVAL_MS),
+            false => terms.fast_interval_ms(),
+        };
+        let leased_until_ms = before.map_or(0, |state| state.leased_until_ms);
+        let lease_ms = match stored.health {
+            _ if leaving || self.outstanding.has_lost => 0,
+            Health::Alive if !self.has_suspected(peer, stored) => terms.lease_ms,
+            Health::Alive => leased_until_ms.saturating_sub(received_ms).min(terms.lease_ms),
+            Health::Suspect => leased_until_ms
+                .min(stored.since_ms + terms.lease_ms)
+                .saturating_sub(received_ms),
+            Health::Unknown | Health::Dead => 0,
+        };
         let (steady, counted_ms) = match before {
             Some(state) if in_time => {
                 let since_ms = received_ms.saturating_sub(state.counted_ms);
-                if since_ms >= self.terms.fast_interval_ms() / 2 {
+                if since_ms >= interval_ms / 2 {
                     (state.steady.saturating_add(1), received_ms)
                 } else {
                     (state.steady, state.counted_ms)
@@ -182,14 +222,13 @@ impl Table {
             steady,
             counted_ms,
             joined: stored.joined,
+            leased_until_ms: match lease_ms {
+                0 => leased_until_ms,
+                _ => leased_until_ms.max(received_ms + lease_ms),
+            },
         };
         self.reports.insert(peer.clone(), Arc::new(state));
-        match stored.health {
-            Health::Alive if !self.outstanding.has_lost && !leaving && !self.pending_suspects.contains(peer) => {
-                self.terms.lease_ms
-            }
-            Health::Alive | Health::Unknown | Health::Suspect | Health::Dead => 0,
-        }
+        lease_ms
     }
 
     /// Returns a peer's heartbeat state, if this leader has received one.
@@ -207,91 +246,106 @@ impl Table {
     /// Forgets peers that are no longer registered.
     pub fn retain(&mut self, is_registered: impl Fn(&PeerId) -> bool) {
         self.reports.retain(|peer, _| is_registered(peer));
-        self.pending_suspects.retain(|peer| is_registered(peer));
+        self.suspected.retain(|peer, _| is_registered(peer));
     }
 
-    /// Computes the health transitions that are due, given the replicated state of all registered peers. A peer that is
-    /// to be suspected gets no further lease until [`Table::clear_pending`] or the state resolves the proposal.
+    /// Computes the health transitions that are due, given all peers with their services and replicated health.
+    /// That state must be from the leadership in which this table was created.
     #[must_use]
     pub fn evaluate<'a>(
         &mut self,
         now_ms: u64,
-        stored: impl Iterator<Item = (&'a PeerId, ReplicatedHealth)>,
+        stored: impl Iterator<Item = (&'a PeerId, Option<&'a ServiceId>, ReplicatedHealth)>,
     ) -> Findings {
         let mut findings = Findings::default();
-        let (mut silent, mut returned, mut total) = (0_u64, 0_u64, 0_u64);
-        let mut expired = Vec::new();
-        for (peer, stored) in stored {
+        let mut services = BTreeMap::<_, Attendance<'_>>::new();
+        let wait_ms = 2 * self.terms.lease_ms;
+        for (peer, service, stored) in stored {
             if stored.joined.is_some() && self.reports.get(peer).is_some_and(|state| state.joined < stored.joined) {
                 self.reports.remove(peer);
             }
             let is_silent = self.is_silent(peer, stored, now_ms);
             let has_recovered = !is_silent && stored.may_serve && self.is_steady(peer);
             let departing = stored.departing || self.is_leaving(peer);
-            if stored.health != Health::Alive {
-                self.pending_suspects.remove(peer);
+            let attendance = services.entry(service).or_default();
+            if matches!(stored.health, Health::Alive | Health::Suspect) && !departing {
+                attendance.total += 1;
+                attendance.silent += u64::from(is_silent);
+                attendance.returned += u64::from(!is_silent && self.was_silent(stored, now_ms));
             }
-            match stored.health {
-                Health::Alive | Health::Suspect if !departing => {
-                    total += 1;
-                    silent += u64::from(is_silent);
-                    returned += u64::from(!is_silent && self.was_silent(stored, now_ms));
+            let next = match stored.health {
+                Health::Alive if is_silent || self.has_suspected(peer, stored) => {
+                    self.suspected.insert(peer.clone(), stored.since_ms);
+                    Some(Health::Suspect)
                 }
-                Health::Alive | Health::Suspect | Health::Unknown | Health::Dead => {}
-            }
-            match stored.health {
                 Health::Alive => {
-                    if is_silent || self.pending_suspects.contains(peer) {
-                        self.pending_suspects.insert(peer.clone());
-                        findings
-                            .transitions
-                            .push((peer.clone(), Health::Alive, Health::Suspect));
-                    }
+                    attendance.has_survivor |= !departing && now_ms >= stored.since_ms.max(self.since_ms) + wait_ms;
+                    None
                 }
-                Health::Suspect => {
-                    if has_recovered {
-                        findings
-                            .transitions
-                            .push((peer.clone(), Health::Suspect, Health::Alive));
-                    } else if self.lease_expired(peer, stored, now_ms) {
-                        expired.push((departing, (peer.clone(), Health::Suspect, Health::Dead)));
+                Health::Unknown | Health::Suspect | Health::Dead if has_recovered => Some(Health::Alive),
+                Health::Suspect if is_silent && !self.outstanding.has_lost => {
+                    let expiry_ms = self.expiry_ms(peer, stored);
+                    if now_ms < expiry_ms {
+                        findings.next_expiry_ms = Some(findings.next_expiry_ms.unwrap_or(expiry_ms).min(expiry_ms));
+                    } else if !departing {
+                        attendance.expired.push((peer, stored.since_ms));
                     }
+                    (now_ms >= expiry_ms && departing).then_some(Health::Dead)
                 }
                 // It has never held a lease, so there is none to wait for.
-                Health::Unknown if is_silent && stored.joined.is_some() => {
-                    findings.transitions.push((peer.clone(), Health::Unknown, Health::Dead));
-                }
-                Health::Unknown | Health::Dead => {
-                    if has_recovered {
-                        findings.transitions.push((peer.clone(), stored.health, Health::Alive));
-                    }
+                Health::Unknown if is_silent && stored.joined.is_some() => Some(Health::Dead),
+                Health::Unknown | Health::Suspect | Health::Dead => None,
+            };
+            findings
+                .transitions
+                .extend(next.map(|next| (peer.clone(), stored.health, next)));
+        }
+        let mut silences = Vec::new();
+        for (service, attendance) in services {
+            let detect = |silent| MassSilence::detect(silent, attendance.total, self.terms.silent_percent_max);
+            // Peers that have just returned still count as silent while another peer would otherwise be declared dead.
+            let with_returned = detect(attendance.silent + attendance.returned);
+            let silence = detect(attendance.silent).or(with_returned.filter(|_| !attendance.expired.is_empty()));
+            let is_bounded = service.is_some() && attendance.has_survivor;
+            for (peer, suspected_ms) in attendance.expired {
+                if silence.is_none() || (is_bounded && now_ms >= suspected_ms + wait_ms) {
+                    findings.transitions.push((peer.clone(), Health::Suspect, Health::Dead));
                 }
             }
+            silences.extend(silence);
         }
-        let detect = |silent| MassSilence::detect(silent, total, self.terms.silent_percent_max);
-        let has_candidates = expired.iter().any(|(departing, _)| !departing);
-        // Peers that have just returned still count as silent while another peer would otherwise be declared dead.
-        findings.mass_silence = detect(silent).or_else(|| detect(silent + returned).filter(|_| has_candidates));
-        let held_back = findings.mass_silence.is_some();
-        let dead = expired.into_iter().filter(|(departing, _)| *departing || !held_back);
-        findings.transitions.extend(dead.map(|(_, transition)| transition));
+        findings.mass_silence = MassSilence::sum(silences.into_iter());
         findings
     }
 
+    /// Returns the mesh time at which every lease of a suspect peer has expired.
+    fn expiry_ms(&self, peer: &PeerId, stored: ReplicatedHealth) -> u64 {
+        if statemachine_rules::is_planted("hasty-death") {
+            return 0;
+        }
+        let longest = Terms {
+            lease_ms: self.outstanding.longest_ms,
+            ..self.terms
+        };
+        let own = longest.with_lease(stored.lease_ms);
+        let heard_ms = self.reports.get(peer).map_or(0, |state| state.last_ms);
+        heard_ms.max(self.since_ms).min(stored.since_ms) + own.expiry_ms(own.lease_ms)
+    }
+
+    fn has_suspected(&self, peer: &PeerId, stored: ReplicatedHealth) -> bool {
+        self.suspected
+            .get(peer)
+            .is_some_and(|since_ms| *since_ms >= stored.since_ms)
+    }
+
     /// Returns true if a suspect peer is still silent and its last lease has expired. Mass silence does not change that.
+    /// It counts from the suspicion, so `stored` may be from any leadership.
     #[must_use]
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         stored.health == Health::Suspect
             && !self.outstanding.has_lost
             && self.is_silent(peer, stored, now_ms)
             && (self.leases_expired(stored.since_ms, now_ms) || statemachine_rules::is_planted("hasty-death"))
-    }
-
-    /// Marks the proposals about these peers as resolved, so that the replicated state decides their health again.
-    pub fn clear_pending<'a>(&mut self, peers: impl Iterator<Item = &'a PeerId>) {
-        for peer in peers {
-            self.pending_suspects.remove(peer);
-        }
     }
 
     /// Returns the time after which any lease has expired, even one that was granted under earlier settings.
@@ -319,12 +373,13 @@ impl Table {
     /// for a peer that is already suspect. Otherwise a series of short-lived leaders would postpone its death forever.
     fn is_silent(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         let last_ms = match (self.reports.get(peer), stored.health) {
+            (Some(state), Health::Alive) => state.last_ms.max(self.since_ms),
             (Some(state), _) => state.last_ms,
             (None, Health::Suspect) => return true,
             (None, Health::Unknown) => self.since_ms.max(stored.since_ms),
             (None, Health::Alive | Health::Dead) => self.since_ms,
         };
-        now_ms.saturating_sub(last_ms) >= self.terms.suspect_after_ms
+        now_ms.saturating_sub(last_ms) >= self.terms.with_lease(stored.lease_ms).suspect_after_ms
     }
 
     /// Returns true if a peer's latest report says that it is about to stop.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-pub use statemachine_rules::HOTTEST_MAX;
+pub use statemachine_rules::{FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX};
 
 use crate::{ClusterId, Revision, record::ShardId};
 
@@ -45,6 +45,28 @@ pub struct HotShard {
     pub load: u64,
 }
 
+/// A call of a peer's own code for one shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShardCall {
+    /// The target of a move loads the shard.
+    Prepare,
+    /// The owner begins to serve it.
+    Start,
+    /// The owner ends its work on it.
+    Stop,
+}
+
+/// A shard for which a peer's own code has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardFailure {
+    /// The shard.
+    pub id: ShardId,
+    /// The call that failed.
+    pub call: ShardCall,
+    /// The peer's message; at most [`FAILURE_CHARS_MAX`] characters.
+    pub error: String,
+}
+
 /// The data that a peer reports with a heartbeat.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Report {
@@ -64,4 +86,6 @@ pub struct Report {
     pub reachable_clusters: Vec<ClusterId>,
     /// The clusters that it cannot connect to.
     pub unreachable_clusters: Vec<ClusterId>,
+    /// At most [`FAILURES_MAX`] shards that fail on it.
+    pub failures: Vec<ShardFailure>,
 }

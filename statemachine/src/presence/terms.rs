@@ -5,6 +5,11 @@ use crate::{
     record::{Settings, definition},
 };
 
+/// A process with its own lease gets `presence.drift` per this length of lease, in ms.
+const DRIFT_PER_MS: u64 = 10_000;
+/// The heartbeat interval of a process that has inherited shards and is not alive yet, in ms.
+pub const SUCCESSOR_INTERVAL_MS: u64 = 100;
+
 /// The parameters of failure detection. All durations are in ms of mesh time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
@@ -16,9 +21,10 @@ pub struct Terms {
     pub drift_ms: u64,
     /// Number of consecutive timely heartbeats that make a suspect or dead peer alive again.
     pub steady_beats: u32,
-    /// The mass-silence threshold, in percent of the alive and suspect peers. Above it, only draining and leaving peers
-    /// are declared dead.
+    /// The mass-silence threshold, in percent of a service's alive and suspect peers.
     pub silent_percent_max: u64,
+    /// The longest heartbeat interval.
+    pub interval_max_ms: u64,
 }
 
 impl Terms {
@@ -31,6 +37,22 @@ impl Terms {
             drift_ms: settings.presence_drift_ms,
             steady_beats: u32::try_from(settings.presence_steady_beats).unwrap_or(u32::MAX),
             silent_percent_max: settings.presence_silent_percent_max,
+            interval_max_ms: u64::MAX,
+        }
+    }
+
+    /// Returns the parameters for a process that may have asked for a shorter lease.
+    #[must_use]
+    pub fn with_lease(self, asked_ms: Option<u64>) -> Self {
+        let Some(lease_ms) = asked_ms.filter(|asked_ms| *asked_ms < self.lease_ms) else {
+            return self;
+        };
+        Self {
+            lease_ms,
+            suspect_after_ms: self.suspect_after_ms.min(lease_ms),
+            drift_ms: self.drift_ms.min((self.drift_ms * lease_ms).div_ceil(DRIFT_PER_MS)),
+            interval_max_ms: self.heartbeat_interval_ms().min(lease_ms / 6),
+            ..self
         }
     }
 
@@ -68,7 +90,10 @@ impl Terms {
     /// Returns the heartbeat interval. Several intervals fit into a lease, and into the suspicion timeout.
     #[must_use]
     pub fn heartbeat_interval_ms(&self) -> u64 {
-        (self.lease_ms / 4).min(self.suspect_after_ms / 3).max(1)
+        (self.lease_ms / 4)
+            .min(self.suspect_after_ms / 3)
+            .min(self.interval_max_ms)
+            .max(1)
     }
 
     /// Returns the shorter heartbeat interval for a peer that is not alive yet, so that it becomes alive quickly.

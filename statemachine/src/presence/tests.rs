@@ -10,6 +10,9 @@ struct Fleet {
     leases: BTreeMap<PeerId, u64>,
     now_ms: u64,
     mass: bool,
+    /// The service of each peer; none for registered peers.
+    services: Vec<ServiceId>,
+    deaths: usize,
 }
 
 impl Fleet {
@@ -20,6 +23,7 @@ impl Fleet {
             departing: false,
             joined: None,
             may_serve: true,
+            lease_ms: None,
         };
         let ids = (0..peers).map(|peer| PeerId::new(&format!("p{peer}")).unwrap());
         Self {
@@ -28,6 +32,8 @@ impl Fleet {
             leases: BTreeMap::new(),
             now_ms: 0,
             mass: false,
+            services: Vec::new(),
+            deaths: 0,
         }
     }
 
@@ -47,16 +53,19 @@ impl Fleet {
                 self.leases.insert(id.clone(), self.now_ms + lease);
             }
         }
-        let findings = self
-            .table
-            .evaluate(self.now_ms, self.known.iter().map(|(id, known)| (id, *known)));
+        let all = self
+            .known
+            .iter()
+            .enumerate()
+            .map(|(at, (id, known))| (id, self.services.get(at), *known));
+        let findings = self.table.evaluate(self.now_ms, all);
         self.mass = findings.mass_silence.is_some();
-        self.table.clear_pending(findings.transitions.iter().map(|(id, ..)| id));
         for (id, from, to) in findings.transitions {
             let known = self.known.get_mut(&id).unwrap();
             assert_eq!(known.health, from);
             (known.health, known.since_ms) = (to, self.now_ms);
             if to == Health::Dead {
+                self.deaths += 1;
                 let lease = self.leases.get(&id).copied().unwrap_or_default();
                 assert!(lease < self.now_ms, "{id} is declared dead while it may serve");
             }
@@ -250,25 +259,97 @@ fn elections_do_not_postpone_the_death_of_a_suspect_peer() {
 }
 
 #[test]
-fn peer_gets_no_lease_while_its_suspicion_is_pending() {
+fn lease_is_not_renewed_once_its_peer_is_suspected() {
     let mut fleet = Fleet::new(2);
     fleet.seconds(3, |_| true);
     let id = PeerId::new("p0").unwrap();
     let alive = fleet.known[&id];
     let late = fleet.now_ms + 5_000;
-    let others = [(&id, alive)];
+    let others = [(&id, None, alive)];
     let findings = fleet.table.evaluate(late, others.into_iter());
     assert_eq!(findings.transitions, [(id.clone(), Health::Alive, Health::Suspect)]);
     // The peer sends a heartbeat while the proposal is in flight. The proposal may still commit with its original time.
     let beat = |fleet: &mut Fleet| fleet.table.record_heartbeat(&id, alive, late + 1, Report::default());
-    assert_eq!(beat(&mut fleet), 0);
+    assert_eq!(beat(&mut fleet), 4_999, "the rest of its last lease");
     let again = fleet.table.evaluate(late + 2, others.into_iter());
     assert_eq!(
         again.transitions, findings.transitions,
         "a pending suspicion is proposed again"
     );
-    fleet.table.clear_pending([&id].into_iter());
-    assert_eq!(beat(&mut fleet), 10_000);
+    // A handler that saw the peer alive stalls until after the verdict.
+    fleet.seconds(20, |peer| peer == 1);
+    assert_eq!(fleet.known[&id].health, Health::Dead);
+    assert_eq!(beat(&mut fleet), 4_999);
+    fleet.seconds(3, |_| true);
+    assert_eq!(fleet.leases[&id], fleet.now_ms + 10_000);
+}
+
+/// Returns the seconds until a number of peers are dead.
+fn seconds_until_dead(fleet: &mut Fleet, count: usize, speaks: impl Fn(usize) -> bool) -> Option<u64> {
+    (1..=120).find(|_| {
+        fleet.second(&speaks);
+        fleet.count(Health::Dead) == count
+    })
+}
+
+#[test]
+fn death_counts_from_the_last_heartbeat_or_the_election_with_the_peers_own_lease() {
+    for (lease_ms, seconds) in [(None, 13), (Some(3_000), 4), (Some(60_000), 13)] {
+        for has_election in [false, true] {
+            let mut fleet = Fleet::new(4);
+            fleet.known.values_mut().for_each(|known| known.lease_ms = lease_ms);
+            fleet.seconds(20, |_| true);
+            if has_election {
+                fleet.elect();
+            }
+            assert_eq!(seconds_until_dead(&mut fleet, 1, |peer| peer != 3), Some(seconds));
+        }
+    }
+}
+
+#[test]
+fn stalled_leader_restarts_the_timers() {
+    let mut fleet = Fleet::new(4);
+    fleet.seconds(3, |_| true);
+    fleet.now_ms += 6_000;
+    fleet.table.restart_timers(fleet.now_ms);
+    fleet.second(|_| false);
+    assert_eq!(fleet.count(Health::Alive), 4);
+}
+
+fn batch_and_orders() -> Fleet {
+    let mut fleet = Fleet::new(9);
+    fleet.services = [["batch"; 4].as_slice(), &["orders"; 5]]
+        .concat()
+        .iter()
+        .map(|id| id.parse().unwrap())
+        .collect();
+    fleet.seconds(30, |_| true);
+    fleet
+}
+
+#[test]
+fn silence_of_one_service_delays_no_verdict_in_another() {
+    let mut fleet = batch_and_orders();
+    fleet.seconds(60, |peer| peer >= 4);
+    assert!(fleet.mass && fleet.count(Health::Dead) == 0);
+    assert_eq!(seconds_until_dead(&mut fleet, 1, |peer| peer >= 5), Some(13));
+}
+
+#[test]
+fn mass_silence_of_a_service_ends_only_if_a_survivor_has_responded_throughout() {
+    let mut fleet = batch_and_orders();
+    assert_eq!(seconds_until_dead(&mut fleet, 2, |peer| peer < 7), Some(25));
+
+    // The leader is cut off from all peers, which then return one by one.
+    let mut fleet = batch_and_orders();
+    fleet.seconds(60, |_| false);
+    for back in 1..=9 {
+        fleet.second(|peer| peer < back);
+    }
+    fleet.seconds(30, |_| true);
+    assert_eq!(fleet.count(Health::Alive), 9);
+    assert_eq!(fleet.deaths, 0);
 }
 
 #[test]
@@ -306,10 +387,11 @@ fn heartbeat_burst_does_not_revive_a_peer() {
         departing: false,
         joined: None,
         may_serve: true,
+        lease_ms: None,
     };
     let alive = |table: &mut Table, now_ms: u64| {
         table.record_heartbeat(&peer, known, now_ms, Report::default());
-        let findings = table.evaluate(now_ms, std::iter::once((&peer, known)));
+        let findings = table.evaluate(now_ms, std::iter::once((&peer, None, known)));
         !findings.transitions.is_empty()
     };
     assert!((0..1_000).all(|beat| !alive(&mut table, 100 + beat / 100)));

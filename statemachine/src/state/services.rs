@@ -13,6 +13,8 @@ pub(super) struct Services {
     all: OrdMap<ServiceId, Service>,
     /// Peers with inherited shards that are not fenced yet.
     unfenced: OrdSet<PeerId>,
+    /// Crashed peers that keep their shards for a successor, by the mesh time at which that ends.
+    restart_waits: OrdSet<(u64, PeerId)>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -33,6 +35,9 @@ impl Services {
         if joined.fenced_through.is_some() {
             self.unfenced.insert(peer.id.clone());
         }
+        if let Some(until_ms) = joined.recovery.keep_until_ms {
+            self.restart_waits.insert((until_ms, peer.id.clone()));
+        }
     }
 
     fn remove(&mut self, peer: &Peer) {
@@ -44,6 +49,9 @@ impl Services {
             self.all.remove(id);
         }
         self.unfenced.remove(&peer.id);
+        if let Some(until_ms) = peer.recovery().keep_until_ms {
+            self.restart_waits.remove(&(until_ms, peer.id.clone()));
+        }
     }
 }
 
@@ -94,6 +102,22 @@ impl MeshState {
     /// Returns the peers that wait for [`crate::FenceShards`].
     pub fn peers_to_fence(&self) -> impl Iterator<Item = &PeerId> {
         self.services.unfenced.iter()
+    }
+
+    /// Returns the crashed peers that keep their shards, each after the mesh time at which that ends. The soonest is first.
+    pub fn restart_waits(&self) -> impl Iterator<Item = &(u64, PeerId)> {
+        self.services.restart_waits.iter()
+    }
+
+    /// Returns the dead peers of a service.
+    pub(crate) fn dead_peers(&self, service: &str) -> impl Iterator<Item = &PeerId> {
+        let dead = self
+            .services
+            .all
+            .get(service)
+            .into_iter()
+            .flat_map(|service| &service.dead);
+        dead.map(|(_, id)| id)
     }
 
     /// Returns the peers that [`crate::ForgetPeers`] removes at this mesh time.

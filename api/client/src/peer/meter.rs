@@ -9,13 +9,11 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::v1::{HeartbeatRequest, HotShard};
-use statemachine_rules::HOTTEST_MAX;
+use statemachine_rules::{CAPACITY_DEFAULT, HOTTEST_MAX};
 use tokio::time::Instant;
 
 use super::ShardKey;
 
-/// The capacity of a peer that records costs and reports no capacity. Only the ratios between peers matter.
-const CAPACITY_DEFAULT: u64 = 1_000_000;
 /// The largest figure that the leader accepts. It rejects a heartbeat with a larger one, so the peer would lose its
 /// lease.
 const FIGURE_MAX: u64 = (1 << 53) - 1;

@@ -2,6 +2,7 @@
 
 mod nodes;
 mod regions;
+mod services;
 mod shards;
 
 use std::{
@@ -88,6 +89,7 @@ impl Api {
             let coverage = self.observations.shards.get(mesh, wall_ms.saturating_sub(age_ms));
             status.shards.get_or_insert_default().unserved = u32::try_from(coverage.unserved()).unwrap_or(u32::MAX);
             found.extend(coverage.findings(mesh));
+            found.extend(coverage.services.findings(&self.core.presence.troubles()));
         }
         if let Some(regions) = regions {
             let watched = self.observations.leader_since.lock().elapsed();

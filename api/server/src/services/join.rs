@@ -10,7 +10,7 @@ use proto::{
     v1::{self, join_service_server::JoinService},
 };
 use statemachine::{
-    JoinPeer, LeavePeer, PeerId, Record, Rejection, ServiceId,
+    Command, JoinPeer, JoinPeerWithLease, LeavePeer, PeerId, Record, Rejection, ReportCrash, ServiceId,
     presence::ReplicatedHealth,
     record::{PeerSpec, WEIGHT_DEFAULT},
 };
@@ -22,6 +22,8 @@ use crate::{Error, auth::peer_secret::PeerSecret, call::Call, mutate::MutationCo
 
 /// The feature level that introduced joining.
 pub(crate) const JOIN_LEVEL: u32 = 3;
+/// The feature level that introduced a process's own lease, and the wait for its successor.
+const RECOVERY_LEVEL: u32 = 4;
 
 pub(super) fn service_id(text: &str) -> Result<ServiceId, Error> {
     ServiceId::new(text).map_err(|error| Error::invalid("service", error.to_string()))
@@ -38,10 +40,19 @@ impl JoinService for Api {
         let call = Call::of(&request)?;
         let command = |message: v1::LeavePeerRequest| {
             let id = self.core.calling_peer(&call, &message.id)?;
-            match call.principal.secret_hash {
-                Some(secret_hash) => Ok(LeavePeer { id, secret_hash }.into()),
-                None => Err(self.core.deny_without_secret(&call, &id)),
-            }
+            let Some(secret_hash) = call.principal.secret_hash else {
+                return Err(self.core.deny_without_secret(&call, &id));
+            };
+            let keep_for_ms = match milliseconds("keepFor", message.keep_for)? {
+                Some(1..) if !message.crashed => return Err(Error::invalid("keepFor", "applies only with `crashed`")),
+                given => given.unwrap_or_default(),
+            };
+            let leave = LeavePeer { id, secret_hash };
+            let level = self.core.handle.view().state().mesh.feature_level();
+            Ok(match message.crashed && level >= RECOVERY_LEVEL {
+                true => ReportCrash { leave, keep_for_ms }.into(),
+                false => leave.into(),
+            })
         };
         self.core.mutate(request, command).await
     }
@@ -57,7 +68,8 @@ impl Api {
         let service = service_id(&message.service)?;
         self.check_service(call, &service)?;
         let nonce = nonce(&message.nonce)?;
-        let (id, spec) = self.name_and_spec(&service, message)?;
+        let lease_ms = milliseconds("lease", message.lease)?;
+        let (id, spec) = self.name_and_spec(&service, &nonce, message)?;
         let current = self.feature_level(call, JOIN_LEVEL).await?;
         if current < JOIN_LEVEL {
             return Err(Rejection::FeatureLevelTooLow {
@@ -70,7 +82,7 @@ impl Api {
             self.count_join(call, &service)?;
         }
         let secret = PeerSecret::derive(self.core.mesh(), id.clone(), &nonce);
-        let command = JoinPeer {
+        let join = JoinPeer {
             expired_since_ms: self.expired_since_ms(&id),
             id,
             service,
@@ -78,7 +90,11 @@ impl Api {
             secret_hash: secret.hash(),
             credential_issued_s: call.principal.issued_s,
         };
-        let result = self.core.execute(&context, command.into()).await?;
+        let command: Command = match lease_ms.filter(|_| current >= RECOVERY_LEVEL) {
+            Some(lease_ms) => JoinPeerWithLease { join, lease_ms }.into(),
+            None => join.into(),
+        };
+        let result = self.core.execute(&context, command).await?;
         let Record::Peer(peer) = &result.record else {
             return Err(Error::internal("a join returned a record that is not a peer"));
         };
@@ -116,7 +132,12 @@ impl Api {
         }
     }
 
-    fn name_and_spec(&self, service: &ServiceId, message: v1::JoinPeerRequest) -> Result<(PeerId, PeerSpec), Error> {
+    fn name_and_spec(
+        &self,
+        service: &ServiceId,
+        nonce: &[u8],
+        message: v1::JoinPeerRequest,
+    ) -> Result<(PeerId, PeerSpec), Error> {
         let spec = PeerSpec {
             cluster: self.core.cluster.clone(),
             role: String::new(),
@@ -140,7 +161,15 @@ impl Api {
             endpoint::check_connectable(given)?;
         }
         let id = match message.id.as_str() {
-            "" => endpoint::derive_name(service, first)?,
+            "" => {
+                let (name, view) = (endpoint::derive_name(service, first, None)?, self.core.handle.view());
+                let holder = view.state().mesh.peer(&name).and_then(|holder| holder.service());
+                // Another service cannot guess the name that the nonce gives.
+                match holder.is_some_and(|holder| holder != service) {
+                    true => endpoint::derive_name(service, first, Some(nonce))?,
+                    false => name,
+                }
+            }
             given => peer_id(given)?,
         };
         Ok((id, spec))
@@ -172,6 +201,12 @@ impl Api {
         let is_expired = self.core.presence.lease_expired(id, ReplicatedHealth::of(peer), now_ms);
         is_expired.then_some(peer.health_since_ms)
     }
+}
+
+fn milliseconds(field: &str, given: Option<prost_types::Duration>) -> Result<Option<u64>, Error> {
+    let valid = |given| u64::try_from(convert::checked_duration(given)?.as_millis()).ok();
+    let invalid = || Error::invalid(field, "must be a duration such as 3s");
+    given.map(|given| valid(given).ok_or_else(invalid)).transpose()
 }
 
 /// Returns the caller's nonce, or a random one if it sent none.

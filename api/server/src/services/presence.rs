@@ -1,5 +1,6 @@
 //! `PresenceService`
 
+mod failures;
 mod hottest;
 mod outdated;
 mod shard_loads;
@@ -10,8 +11,8 @@ use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
     presence::{
-        Condition, HeartbeatState, MassSilence, ReplicatedHealth, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX,
-        Terms,
+        Condition, HeartbeatState, MassSilence, ReplicatedHealth, Report, SUCCESSOR_INTERVAL_MS, TELEMETRY_MAX,
+        TELEMETRY_NAME_BYTES_MAX, Terms,
     },
     record::{Health, Peer, Topology},
 };
@@ -105,7 +106,7 @@ impl Api {
                 .get_or_create(&HeartbeatLabels { lease })
                 .inc()
         };
-        let terms = Terms::of(mesh.settings());
+        let terms = Terms::of(mesh.settings()).with_lease(peer.recovery().lease_ms);
         if let PeerView::OutdatedSince(since_ms) = peer_view
             && received_ms.saturating_sub(since_ms) >= terms.lease_ms
         {
@@ -131,7 +132,13 @@ impl Api {
         let used_ms = since_ms.map_or(0, |since_ms| received_ms.saturating_sub(since_ms));
         let lease_ms = beat.lease_ms.saturating_sub(used_ms);
         count(if lease_ms > 0 { "renewed" } else { "none" });
-        Ok((lease_ms, beat.next_ms))
+        // Inherited shards are unserved until the successor is alive.
+        let is_successor = peer.is_starting() && mesh.owned_count(&peer.id) > 0;
+        Ok((
+            lease_ms,
+            beat.next_ms
+                .min(if is_successor { SUCCESSOR_INTERVAL_MS } else { u64::MAX }),
+        ))
     }
 
     /// Returns true if no shard is moving to the peer, and none can move away from it.
@@ -211,6 +218,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         hottest,
         reachable_clusters,
         unreachable_clusters,
+        failures,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
@@ -252,6 +260,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         telemetry: telemetry.into_iter().collect::<BTreeMap<_, _>>(),
         seen_revision: Revision(seen_revision),
         hottest,
+        failures: failures::parse(failures),
     })
 }
 
@@ -311,7 +320,7 @@ fn presence(
 pub(super) fn describe_mass_silence(silence: MassSilence) -> String {
     let MassSilence { silent, total } = silence;
     format!(
-        "{silent} of {total} peers are silent at once, more than `presence.silent_percent` allows: it may be the network, so \
-         only draining or drained peers are declared dead"
+        "{silent} of {total} peers are silent at once, more than `presence.silent_percent` allows for their service: it may be the \
+         network, so their shards wait"
     )
 }

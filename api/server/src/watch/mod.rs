@@ -42,6 +42,7 @@ use crate::{
     auth::Proof,
     call::Call,
     core::Core,
+    limits::permits::{Permit, PermitHolder},
     read::cursor::{self, Cursor},
     rest,
     telemetry::metrics::{GaugeGuard, WatchLabels},
@@ -87,7 +88,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let (mut subject, watch_options) = WatchFilter::parse(method, message, level)?;
     let target = ConfinedTarget::of(core, &call, message)?;
     let interval = interval(&watch_options)?;
-    let permit = core.permits.watch(call.principal.as_ref().into())?;
+    let permit = take_permit(core, &call)?;
     let required = RequiredRecords::of(method, message, wire)?;
     let (view, resumed) = start(core, &subject, &watch_options, &required, (headers, wire), &call).await?;
     if let Some(target) = target {
@@ -135,6 +136,18 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     };
     let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), feed, subscriber, watch_start);
     Ok(build_response(core, wire, at.revision, watcher))
+}
+
+/// Takes a permit from the caller's share. All peers and routers of a service have one share together.
+fn take_permit(core: &Core, call: &Call) -> Result<Permit, Error> {
+    let (principal, view) = (call.principal.as_ref(), core.handle.view());
+    let peer = principal.peer.as_ref().and_then(|peer| view.state().mesh.peer(peer));
+    let service = principal.service.as_ref().or_else(|| peer?.service());
+    let service = service.map(|service| format!("service {service}"));
+    core.permits.watch(PermitHolder {
+        subject: service.as_deref().unwrap_or(&principal.subject),
+        ..principal.into()
+    })
 }
 
 /// Returns the view that a watch opens on, and the position of its resume token if it has one.

@@ -151,6 +151,10 @@ impl Presence for TestPresence {
     fn mass_silence(&self) -> Option<MassSilence> {
         None
     }
+
+    fn troubles(&self) -> Vec<statemachine::plan::shard_troubles::Trouble> {
+        Vec::new()
+    }
 }
 
 /// Returns Raft settings under which a stalled test process causes no election.

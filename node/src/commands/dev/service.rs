@@ -44,11 +44,7 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 impl Service {
     /// Adjusts the settings for experiments on one machine, creates the namespace, and waits until it is active.
     pub async fn create(&self, api: &Api, node: &Process, deadline: Instant) -> Result<(), String> {
-        let settings = json!({
-            "rebalance.ramp": "0s",
-            // Loopback does not partition, so silent processes are dead however many they are.
-            "presence.silent_percent": "100%",
-        });
+        let settings = json!({"rebalance.ramp": "0s"});
         let patch = json!({"settings": settings, "reason": REASON});
         let configure = || api.call(node.port, Method::PATCH, "/meshkit/config", Some(&patch));
         retry(node, deadline, configure).await?;

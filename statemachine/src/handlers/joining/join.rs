@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::{fence::fence_batch, forget::forget};
 use crate::{
-    Effects, Event, Handler, JoinPeer, Record, Rejection, Rule, ServiceId, View, check,
+    Effects, Event, Handler, JoinPeer, JoinPeerWithLease, Record, Rejection, Rule, ServiceId, View, check,
     handlers::check_quota,
-    record::{Health, JoinedProcess, Kind, Peer, PeerSpec},
+    record::{Health, JoinedProcess, Kind, Peer, PeerSpec, Recovery},
 };
 
 impl Handler for JoinPeer {
@@ -35,7 +35,35 @@ impl Handler for JoinPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        view.check_result(check::FIELDS_VALID, self.check_fields(view))?;
+        self.join(view, None)
+    }
+}
+
+impl Handler for JoinPeerWithLease {
+    fn action(&self) -> &'static str {
+        self.join.action()
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        self.join.target()
+    }
+
+    fn min_feature_level(&self) -> u32 {
+        4
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        self.join.rules()
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        self.join.join(view, Some(self.lease_ms))
+    }
+}
+
+impl JoinPeer {
+    fn join(&self, view: &View<'_>, lease_ms: Option<u64>) -> Result<Effects, Rejection> {
+        view.check_result(check::FIELDS_VALID, self.check_fields(view, lease_ms))?;
         let exists = view.mesh.has_service(&self.service);
         view.check(check::SERVICE_EXISTS, u8::from(exists), 1, exists, || {
             Rejection::ServiceUnknown {
@@ -45,7 +73,7 @@ impl Handler for JoinPeer {
         let Some(before) = view.mesh.peer(&self.id) else {
             let evicted = self.make_room(view)?;
             return Ok(self
-                .assign_name(view, Peer::new(self.id.clone(), self.spec.clone()))
+                .assign_name(view, Peer::new(self.id.clone(), self.spec.clone()), lease_ms)
                 .and(evicted));
         };
         let holder = before.service().map_or("a registered peer", ServiceId::as_str);
@@ -65,7 +93,7 @@ impl Handler for JoinPeer {
         };
         let Some(joined) = self.as_same_process(before) else {
             self.check_name_free(view, before)?;
-            return Ok(self.assign_name(view, after));
+            return Ok(self.assign_name(view, after, lease_ms));
         };
         after.joined = Some(Arc::new(JoinedProcess {
             subject: view.origin.actor.clone(),
@@ -77,17 +105,18 @@ impl Handler for JoinPeer {
             false => Effects::default().put(Record::Peer(after.into())),
         })
     }
-}
 
-impl JoinPeer {
     fn as_same_process<'a>(&self, peer: &'a Peer) -> Option<&'a JoinedProcess> {
         peer.joined
             .as_deref()
             .filter(|joined| joined.secret_hash == Some(self.secret_hash))
     }
 
-    fn check_fields(&self, view: &View<'_>) -> Result<(), Rejection> {
+    fn check_fields(&self, view: &View<'_>, lease_ms: Option<u64>) -> Result<(), Rejection> {
         self.spec.check(view.mesh.feature_level())?;
+        if lease_ms.is_some_and(|lease_ms| lease_ms < statemachine_rules::LEASE_MIN_MS) {
+            return Err(Rejection::invalid("lease", "must be at least 1s"));
+        }
         let mut addresses = self
             .spec
             .endpoints
@@ -110,7 +139,7 @@ impl JoinPeer {
     fn check_name_free(&self, view: &View<'_>, holder: &Peer) -> Result<(), Rejection> {
         let is_free = match holder.health {
             Health::Dead => true,
-            // A suspect peer gets no lease, so the leader's finding holds for as long as this suspicion does.
+            // The lease of a suspect peer is not renewed, so the leader's finding holds for as long as this suspicion does.
             Health::Suspect => self.expired_since_ms == Some(holder.health_since_ms),
             Health::Unknown | Health::Alive => false,
         };
@@ -149,7 +178,12 @@ impl JoinPeer {
     }
 
     /// Gives the name to the new process. The peer's status stays, and its shards get new tokens.
-    fn assign_name(&self, view: &View<'_>, mut peer: Peer) -> Effects {
+    fn assign_name(&self, view: &View<'_>, mut peer: Peer, lease_ms: Option<u64>) -> Effects {
+        let recovery = Recovery {
+            lease_ms,
+            early_deaths: early_deaths(view, &peer),
+            ..Recovery::default()
+        };
         (peer.health, peer.health_since_ms) = (Health::Unknown, view.stamp.mesh_time_ms);
         let joined = JoinedProcess {
             service: self.service.clone(),
@@ -159,7 +193,19 @@ impl JoinPeer {
             revision: view.position.revision,
             at: view.stamp,
             fenced_through: None,
+            recovery,
         };
         fence_batch(view, peer, joined).event(Event::PeerJoined(self.id.clone()))
     }
+}
+
+/// Counts the early deaths in a row under a name, including that of its present holder.
+fn early_deaths(view: &View<'_>, holder: &Peer) -> u32 {
+    let died_early = |joined: &&JoinedProcess| {
+        (joined.recovery.has_crashed || !joined.has_left()) && joined.is_on_probation(holder.health_since_ms)
+    };
+    let joined = holder.joined.as_deref().filter(|_| view.mesh.feature_level() >= 4);
+    joined
+        .filter(died_early)
+        .map_or(0, |joined| joined.recovery.early_deaths.saturating_add(1))
 }

@@ -101,6 +101,10 @@ macro_rules! with_commands {
             LeavePeer,
             FenceShards,
             ForgetPeers,
+            // Feature level 4.
+            JoinPeerWithLease,
+            ReportCrash,
+            EndRestartWaits,
         }
     };
 }

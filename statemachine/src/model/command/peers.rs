@@ -115,3 +115,25 @@ pub struct FenceShards {
 /// Removes joined peers that have been dead for `join.forget_after` and hold nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgetPeers {}
+
+/// Joins a process that asks for a shorter lease than `presence.lease`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinPeerWithLease {
+    /// The join.
+    pub join: JoinPeer,
+    /// The lease, in ms. A repeated join keeps the first one.
+    pub lease_ms: u64,
+}
+
+/// Records that a joined peer's process has exited without leaving.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportCrash {
+    /// The peer, and the secret of the process.
+    pub leave: LeavePeer,
+    /// The time for which the peer keeps its shards for a successor, in ms.
+    pub keep_for_ms: u64,
+}
+
+/// Frees the shards of crashed peers whose successor has not joined in time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndRestartWaits {}

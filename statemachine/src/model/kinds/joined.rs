@@ -22,13 +22,48 @@ pub struct JoinedProcess {
     pub at: Stamp,
     /// Set while owned shards after this one still have the previous process's fencing tokens.
     pub fenced_through: Option<ShardId>,
+    /// Since feature level 4.
+    #[serde(skip)]
+    pub recovery: Recovery,
 }
+
+/// The facts that decide how soon a process's shards move after it fails, and how soon its name gets shards again.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovery {
+    /// The lease that it asked for, in ms.
+    pub lease_ms: Option<u64>,
+    /// True if another process has proven that it exited without leaving.
+    pub has_crashed: bool,
+    /// The mesh time until which its shards wait for a successor after a crash.
+    pub keep_until_ms: Option<u64>,
+    /// The number of its direct predecessors in a row that died soon after they could get shards.
+    pub early_deaths: u32,
+}
+
+/// The delay before a name is filled after two early deaths, in ms. It doubles with each further one.
+const FILL_DELAY_MS: u64 = 15_000;
+const FILL_DELAY_MAX_MS: u64 = 300_000;
+/// A death is early if it comes within this time after the delay, in ms. It covers the default ramp and lease.
+const PROBATION_MS: u64 = 120_000;
 
 impl JoinedProcess {
     /// Returns true if the process has reported that it stopped for good.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.secret_hash.is_none()
+    }
+
+    /// Returns the mesh time before which the process is not filled, if its predecessors kept dying.
+    #[must_use]
+    pub fn fill_after_ms(&self) -> Option<u64> {
+        let doublings = self.recovery.early_deaths.checked_sub(2)?.min(8);
+        Some(self.at.mesh_time_ms + (FILL_DELAY_MS << doublings).min(FILL_DELAY_MAX_MS))
+    }
+
+    /// Returns true if a death at this mesh time is an early one.
+    #[must_use]
+    pub fn is_on_probation(&self, at_ms: u64) -> bool {
+        at_ms < self.fill_after_ms().unwrap_or(self.at.mesh_time_ms) + PROBATION_MS
     }
 
     /// Returns true if the peer may become alive, and so get a lease.

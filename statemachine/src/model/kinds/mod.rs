@@ -35,7 +35,7 @@ pub use self::{
         stored_definition,
     },
     guardrail::{Guardrail, GuardrailRule, duration_text},
-    joined::JoinedProcess,
+    joined::{JoinedProcess, Recovery},
     mesh::Mesh,
     namespace::{
         HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, ReshapeTarget, StrategyKind,

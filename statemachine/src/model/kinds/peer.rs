@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, JoinedProcess, Meta};
+use super::{Attributes, JoinedProcess, Meta, Recovery};
 use crate::{ClusterId, OperationId, PeerId, ServiceId};
 
 /// Maximum number of labels, and of metadata entries, per record.
@@ -139,6 +139,12 @@ impl Peer {
     #[must_use]
     pub fn service(&self) -> Option<&ServiceId> {
         self.joined.as_ref().map(|joined| &joined.service)
+    }
+
+    /// Returns the recovery facts of its process; the defaults if an operator registered it.
+    #[must_use]
+    pub fn recovery(&self) -> Recovery {
+        self.joined.as_ref().map(|joined| joined.recovery).unwrap_or_default()
     }
 
     /// Returns true if the peer has joined and is not alive yet. It has never held a lease.

@@ -93,7 +93,7 @@ impl MoveStep {
 /// The cause of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MoveCause {
-    /// Its namespace was created or changed, or it had no owner and was assigned directly.
+    /// Its namespace was created or changed, it had no owner and was assigned directly, or its owner cannot start it.
     Placed,
     /// An operator requested the move.
     Asked,

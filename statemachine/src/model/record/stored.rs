@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Approval, Certificate, Checkpoint, Cluster, Config, JoinedProcess, Mesh, Namespace, Operation, OperationOptions,
-    Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Revocation, Session, Shard, Topology,
+    Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Recovery, Revocation, Session, Shard,
+    Topology,
 };
 use crate::ServiceId;
 
@@ -57,6 +58,8 @@ pub(super) enum Stored {
     PeerJoined(Arc<Peer>, String, u64, Arc<JoinedProcess>),
     /// Level 3: a namespace with [`Namespace::service`] or [`Ownership::Affinity`].
     NamespaceOfService(Arc<Namespace>, RebalancePolicy, Option<ServiceId>, Ownership),
+    /// Level 4: the fields of `PeerJoined`, and [`JoinedProcess::recovery`].
+    PeerWithRecovery(Arc<Peer>, String, u64, Arc<JoinedProcess>, Recovery),
 }
 
 impl From<Record> for Stored {
@@ -65,7 +68,11 @@ impl From<Record> for Stored {
             Record::Mesh(record) => Self::Mesh(record),
             Record::Peer(record) => {
                 let (reason, since_ms) = (record.status_reason.clone(), record.health_since_ms);
+                let recovery = record.recovery();
                 match record.joined.clone() {
+                    Some(joined) if recovery != Recovery::default() => {
+                        Self::PeerWithRecovery(record, reason, since_ms, joined, recovery)
+                    }
                     Some(joined) => Self::PeerJoined(record, reason, since_ms, joined),
                     None if since_ms > 0 => Self::PeerObserved(record, reason, since_ms),
                     None if !reason.is_empty() => Self::PeerWithReason(record, reason),
@@ -155,6 +162,13 @@ impl TryFrom<Stored> for Record {
                 let peer = Arc::make_mut(&mut record);
                 (peer.status_reason, peer.health_since_ms, peer.joined) = (reason, since_ms, Some(joined));
                 Self::Peer(record)
+            }
+            Stored::PeerWithRecovery(.., recovery) if recovery == Recovery::default() => {
+                return Err("a peer with recovery facts has none");
+            }
+            Stored::PeerWithRecovery(record, reason, since_ms, mut joined, recovery) => {
+                Arc::make_mut(&mut joined).recovery = recovery;
+                return Stored::PeerJoined(record, reason, since_ms, joined).try_into();
             }
             Stored::NamespaceOfService(_, _, None, Ownership::Exclusive) => {
                 return Err("a namespace with a service or affinity has neither");

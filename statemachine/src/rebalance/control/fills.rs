@@ -9,7 +9,7 @@ use super::{
 use crate::{
     PeerId,
     load::MEAN_SHARD_POINTS,
-    rebalance::planner::{self, Goal},
+    rebalance::planner::{self, Goal, PlanRequest},
     record::{Guardrail, GuardrailRule, PlanBody, PlanPurpose},
 };
 
@@ -44,7 +44,10 @@ impl Fills {
         if input.now_ms() < next_ms && ready.is_subset(&self.attempted) {
             return None;
         }
-        let request = input.request(Goal::Newcomers(ready.clone()), history::avoided_targets(input, 0));
+        let request = PlanRequest {
+            failed: history::failed_shards(input),
+            ..input.request(Goal::Newcomers(ready.clone()), history::avoided_targets(input, 0))
+        };
         let mut body = planner::plan(input.mesh, input.smoothed, &request);
         // The average lags behind a change of load, and may show a newcomer as full too early.
         let short: BTreeSet<PeerId> = ready
@@ -53,11 +56,8 @@ impl Fills {
             .cloned()
             .collect();
         if body.moves.is_empty() && body.not_moved.is_empty() && !short.is_empty() {
-            body = planner::plan(
-                input.mesh,
-                input.recent,
-                &input.request(Goal::Newcomers(short), request.avoided),
-            );
+            let goal = Goal::Newcomers(short);
+            body = planner::plan(input.mesh, input.recent, &PlanRequest { goal, ..request });
         }
         limit_by_count(input, &ready, &mut body);
         // During a ramp, a share that is too small for the next shard is no obstacle: it still grows.

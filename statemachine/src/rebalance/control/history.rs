@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Observation;
 use crate::{
     MeshState, PeerId,
-    record::{Guardrail, GuardrailRule, MoveFailure, Plan, PlanPurpose, PlanState},
+    record::{Guardrail, GuardrailRule, MoveFailure, Plan, PlanPurpose, PlanState, PlannedMove, ShardId},
 };
 
 /// The shortest rest after a plan that failed or that an operator stopped, even if `rebalance.rest` is shorter.
@@ -71,15 +71,28 @@ pub(super) fn avoided_targets(input: &Observation<'_>, delay_ms: u64) -> BTreeMa
     current.map(|(peer, (_, until_ms))| (peer.clone(), until_ms)).collect()
 }
 
-fn failed_targets<'a>(mesh: &'a MeshState, plan: &Plan) -> BTreeSet<&'a PeerId> {
+/// Returns the shards whose move failed in a recent plan. Later plans prefer other shards.
+pub(super) fn failed_shards(input: &Observation<'_>) -> BTreeSet<ShardId> {
+    let is_recent = |plan: &&Plan| input.elapsed_ms(plan.finished.unwrap_or(input.now).mesh_time_ms) < FAILURES_KEPT_MS;
+    let failed = input
+        .mesh
+        .plans()
+        .filter(is_recent)
+        .flat_map(|plan| failed_moves(input.mesh, plan));
+    failed.map(|planned| planned.shard.clone()).collect()
+}
+
+fn failed_targets<'a>(mesh: &'a MeshState, plan: &'a Plan) -> BTreeSet<&'a PeerId> {
+    failed_moves(mesh, plan).map(|planned| &planned.to).collect()
+}
+
+fn failed_moves<'a>(mesh: &'a MeshState, plan: &'a Plan) -> impl Iterator<Item = &'a PlannedMove> {
     let failed = plan
         .execution
         .failed
         .iter()
         .filter(|(_, failure)| **failure != MoveFailure::Cancelled);
-    failed
-        .filter_map(|(index, _)| Some(&mesh.plan_body(&plan.id)?.moves.get(*index as usize)?.to))
-        .collect()
+    failed.filter_map(move |(index, _)| mesh.plan_body(&plan.id)?.moves.get(*index as usize))
 }
 
 /// Finds peers whose urgent overload stayed when a plan moved shards away. Their load may not come from their shards.

@@ -134,7 +134,7 @@ fn count_shards_to_place<'a>(
     pools
 }
 
-/// Finds the pools with a suspect peer that owns shards. Mass silence points to the network, so it throttles all pools.
+/// Finds the pools with a suspect peer that owns shards. Mass silence is the reason if a pool has several.
 fn silence_throttles(input: &Observation<'_>) -> BTreeMap<usize, Guardrail> {
     let mesh = input.mesh;
     let mut pools = BTreeMap::new();
@@ -156,9 +156,9 @@ fn silence_throttles(input: &Observation<'_>) -> BTreeMap<usize, Guardrail> {
             percent,
             mesh.settings().presence_silent_percent_max,
         );
-        return (0..input.smoothed.pools().len())
-            .map(|pool| (pool, guardrail.clone()))
-            .collect();
+        for throttle in pools.values_mut().filter(|throttle| throttle.measured > 1) {
+            throttle.clone_from(&guardrail);
+        }
     }
     pools
 }

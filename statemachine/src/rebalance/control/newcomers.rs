@@ -109,6 +109,10 @@ impl Newcomers {
             let joined_ms = peer.joined.as_ref().map(|joined| joined.at.mesh_time_ms);
             let restarted_ms = heartbeat.returned.then_some(heartbeat.ready_since_ms).or(joined_ms);
             let has_arrived = !attendance.is_present || attendance.restarted_ms != restarted_ms;
+            if has_arrived && peer.joined.as_ref().and_then(|joined| joined.fill_after_ms()) > Some(input.now_ms()) {
+                // Its predecessors kept dying. It is judged after its delay.
+                continue;
+            }
             if has_arrived
                 && counts
                     .entry(pool)

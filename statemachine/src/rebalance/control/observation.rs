@@ -101,6 +101,7 @@ impl Observation<'_> {
             goal,
             namespace: None,
             avoided,
+            failed: BTreeSet::new(),
             now_ms: self.now_ms(),
             wall_ms: self.now.wall_ms,
         }

@@ -209,6 +209,7 @@ impl<'a> Input<'a> {
                 let first_copy = self.problem.copies.len();
                 self.problem.copies.extend(shard.replicas.iter().filter_map(index_of));
                 let mobility = match self.pin(group, shard, &self.problem.copies[first_copy..]) {
+                    None if self.problem.fills && self.request.failed.contains(&shard.id) => Mobility::Reluctant,
                     None => Mobility::Free,
                     Some(Pin::Cooldown { .. }) if self.problem.fills => Mobility::Reluctant,
                     Some(_) => Mobility::Pinned,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{NamespaceId, PeerId};
+use crate::{NamespaceId, PeerId, record::ShardId};
 
 /// The peers that a plan is made for. All other peers only give or take shards.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub struct PlanRequest {
     pub namespace: Option<NamespaceId>,
     /// Peers that must not receive shards, each with the mesh time at which that ends.
     pub avoided: BTreeMap<PeerId, u64>,
+    /// Shards whose move has failed. A fill takes them only if no others will do.
+    pub failed: BTreeSet<ShardId>,
     /// Mesh time, for cooldowns.
     pub now_ms: u64,
     /// Milliseconds since the Unix epoch, for maintenance windows.

@@ -90,7 +90,7 @@ fn plan_waits_for_a_suspect_peer_and_then_for_its_repair() {
     let mut sim = executing();
     sim.peer(4).is_silent = true;
     assert_throttled(&mut sim, 6 * SECOND, GuardrailRule::Suspect, 5 * SECOND);
-    assert_throttled(&mut sim, 20 * SECOND, GuardrailRule::Unowned, 30 * SECOND);
+    assert_throttled(&mut sim, 20 * SECOND, GuardrailRule::Unowned, 5 * SECOND);
     sim.until_state(5 * MINUTE, Completed);
     assert_eq!(sim.owned(4), 0);
 }

@@ -69,19 +69,17 @@ fn rolling_restart_ends_balanced_under_old_and_new_names() {
 }
 
 #[test]
-fn each_joiner_excuses_one_peer_from_mass_silence() {
+fn joiner_excuses_one_peer_from_mass_silence_and_ends_it_after_two_leases() {
     let mut sim = five_peers();
     (0..5).for_each(|peer| sim.peer(peer).is_silent = true);
-    for replaced in 0..3 {
-        sim.start(5 + replaced, 1);
-        sim.run(MINUTE);
+    sim.run(MINUTE);
+    sim.start(5, 1);
+    for (dead, is_silent) in [(1, true), (5, false)] {
+        sim.run(15 * SECOND);
         let census = Census::of(sim.mesh());
-        assert_eq!(
-            (census.dead, census.mass_silence.is_some()),
-            (u64::from(replaced) + 1, true)
-        );
+        assert_eq!((census.dead, census.mass_silence.is_some()), (dead, is_silent));
     }
-    (8..10).for_each(|peer| sim.start(peer, 1));
+    (6..10).for_each(|peer| sim.start(peer, 1));
     until_even(&mut sim, 80 * SECOND, 5..10);
 }
 

@@ -2,6 +2,7 @@
 
 mod lifecycle;
 mod placement;
+mod recovery;
 mod takeover;
 
 use statemachine::{

@@ -137,6 +137,7 @@ fn peer_keeps_its_lease_while_handing_over_and_only_a_later_heartbeat_is_a_retur
         departing: false,
         joined: None,
         may_serve: true,
+        lease_ms: None,
     };
     let mut beat = |at_ms, condition| {
         assert_eq!(

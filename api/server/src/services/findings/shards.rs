@@ -10,7 +10,7 @@ use statemachine::{
     record::{Health, MoveStep, NamespacePhase, Peer, PeerStatus, Shard, ShardId, ShardStatus},
 };
 
-use super::{CRITICAL, NOTICE, WARNING, count, finding};
+use super::{CRITICAL, NOTICE, WARNING, count, finding, services::Services};
 
 /// A number of shards, and the first of them.
 #[derive(Debug, Default)]
@@ -51,6 +51,7 @@ pub(super) struct Coverage {
     unconfirmed: Group,
     /// Registered peers that are dead and not drained. Joined peers are forgotten automatically.
     dead_peers: u64,
+    pub(super) services: Services,
 }
 
 /// Returns the time that a normal move or recovery may take: twice the time that it takes to find a peer dead.
@@ -64,6 +65,7 @@ impl Coverage {
         let mut coverage = Self {
             digest: mesh.digest(),
             wall_ms,
+            services: Services::of(mesh, mesh.stamp().mesh_time_at(wall_ms)),
             ..Self::default()
         };
         let grace_ms = grace_ms(mesh);

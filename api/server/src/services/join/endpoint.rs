@@ -24,13 +24,17 @@ pub(super) fn check_connectable(endpoint: &str) -> Result<(), Error> {
         .hint("give the address at which routers reach this process, such as 10.0.0.7:8443"))
 }
 
-/// Returns `SERVICE-HOST-PORT`. If that is ambiguous or not a valid id, returns its readable start and a hash.
-pub(super) fn derive_name(service: &ServiceId, endpoint: &str) -> Result<PeerId, Error> {
+/// Returns `SERVICE-HOST-PORT`. With a salt, or if that is ambiguous or invalid, returns its readable start and a hash.
+pub(super) fn derive_name(service: &ServiceId, endpoint: &str, salt: Option<&[u8]>) -> Result<PeerId, Error> {
     let endpoint = endpoint.to_ascii_lowercase();
     let mut name = format!("{service}-{}", endpoint.replace([':', '%'], "-"));
     // With a hyphen in the host, service `a` on `b-c` would collide with service `a-b` on `c`.
-    if endpoint.contains(['-', '[']) || name.len() > ID_BYTES_MAX {
-        let hash = request_hash(&[service.as_str().as_bytes(), endpoint.as_bytes()]).to_string();
+    if endpoint.contains(['-', '[']) || name.len() > ID_BYTES_MAX || salt.is_some() {
+        let parts: Vec<&[u8]> = [service.as_str().as_bytes(), endpoint.as_bytes()]
+            .into_iter()
+            .chain(salt)
+            .collect();
+        let hash = request_hash(&parts).to_string();
         name.retain(|c| !matches!(c, '[' | ']'));
         // The `h` keeps the hash apart from a port.
         name = format!(
@@ -57,12 +61,12 @@ mod tests {
         for service in ["a", "a-b", &long] {
             for host in hosts {
                 for port in [1, 11, 65_535] {
-                    let name = derive_name(&service.parse().unwrap(), &format!("{host}:{port}")).unwrap();
+                    let name = derive_name(&service.parse().unwrap(), &format!("{host}:{port}"), None).unwrap();
                     assert!(names.insert(name.clone()), "{name}");
                 }
             }
         }
-        let name = derive_name(&"orders".parse().unwrap(), "Pod7:8443").unwrap();
+        let name = derive_name(&"orders".parse().unwrap(), "Pod7:8443", None).unwrap();
         assert_eq!(name.as_str(), "orders-pod7-8443");
     }
 }

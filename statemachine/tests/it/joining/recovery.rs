@@ -1,0 +1,196 @@
+//! Proven crashes, the wait for a successor, a process's own lease, and the crash brake.
+
+use std::fmt::Write as _;
+
+use statemachine::{
+    DrainPeer, EndMoveStep, EndRestartWaits, JoinPeerWithLease, ReportCrash, StepEnd,
+    codec::{self, Format},
+};
+
+use super::*;
+use crate::{
+    encodings::{golden, hex},
+    shards::shard,
+};
+
+fn crash(peer: u8, process: u8, keep_for_ms: u64) -> ReportCrash {
+    let leave = leave(peer, process);
+    ReportCrash { leave, keep_for_ms }
+}
+
+fn with_lease(peer: u8, process: u8, lease_ms: u64) -> JoinPeerWithLease {
+    let join = join(peer, process);
+    JoinPeerWithLease { join, lease_ms }
+}
+
+/// Returns a mesh whose peers have shared the shards for a while.
+fn running(peers: u8, shards: u32) -> World {
+    let mut world = shop(shards, 0);
+    (0..peers).for_each(|peer| start(&mut world, peer));
+    repair(&mut world);
+    world.now_ms += 600_000;
+    world
+}
+
+fn moving(world: &mut World) -> usize {
+    repair(world);
+    world.state.mesh.moving_shards().count()
+}
+
+#[test]
+fn shards_wait_for_a_successor_until_the_time_is_over_or_a_drain_begins() {
+    let world = &mut running(3, 9);
+    assert_eq!(refusal(world, crash(0, 1, 600_001)), "invalid_argument");
+    run(world, crash(0, 1, 5_000));
+    run(world, crash(1, 1, 60_000));
+    assert_eq!((run(world, EndRestartWaits {}), moving(world)), (0, 0));
+    world.state.mesh.scrub_memory(&mut |_| true).unwrap();
+    world.now_ms += 5_000;
+    assert_eq!((run(world, EndRestartWaits {}), moving(world)), (1, 3));
+    run(world, DrainPeer { id: peer_id(1) });
+    assert_eq!(moving(world), 6);
+}
+
+#[test]
+fn successor_ends_the_wait_and_a_late_report_does_not_end_it() {
+    let world = &mut running(2, 8);
+    run(world, crash(0, 1, 5_000));
+    run(world, join(0, 2));
+    assert_eq!(refusal(world, crash(0, 1, 0)), "unauthenticated");
+    assert_eq!((world.state.mesh.restart_waits().count(), moving(world)), (0, 0));
+}
+
+#[test]
+fn repair_is_limited_only_by_its_targets() {
+    let world = &mut running(5, 500);
+    run(world, crash(0, 1, 0));
+    assert!(moving(world) > 2 * world.state.mesh.settings().moves_per_peer_max as usize);
+}
+
+#[test]
+fn first_process_back_waits_briefly_for_the_others() {
+    let world = &mut running(2, 8);
+    (0..2).for_each(|peer| _ = run(world, leave(peer, 1)));
+    world.now_ms += 60_000;
+    run(world, join(0, 2));
+    set_health(world, 0, Health::Alive);
+    assert_eq!(moving(world), 0);
+    world.now_ms += 2_000;
+    assert_eq!(moving(world), 4);
+}
+
+#[test]
+fn repeated_join_keeps_the_first_lease() {
+    let world = &mut shop(1, 0);
+    assert_eq!(refusal(world, with_lease(0, 1, 999)), "invalid_argument");
+    run(world, with_lease(0, 1, 5_000));
+    run(world, with_lease(0, 1, 1_000));
+    run(world, join(0, 1));
+    assert_eq!(peer(world, 0).recovery().lease_ms, Some(5_000));
+}
+
+#[test]
+fn name_whose_processes_keep_dying_is_filled_later_each_time() {
+    let world = &mut running(1, 1);
+    let mut restart = |process: u8, after_ms: u64| {
+        world.now_ms += after_ms;
+        run(world, crash(0, process, 0));
+        run(world, join(0, process + 1));
+        let joined = peer(world, 0).joined.as_ref().unwrap();
+        joined
+            .fill_after_ms()
+            .map(|after_ms| (after_ms - joined.at.mesh_time_ms) / 1_000)
+    };
+    let delays: Vec<_> = (1..=5).map(|process| restart(process, 3_000)).collect();
+    assert_eq!(delays, [None, None, Some(15), Some(30), Some(60)]);
+    assert_eq!(restart(6, 180_000), None);
+}
+
+#[test]
+fn key_that_crashes_its_owner_ends_four_of_twenty_peers_in_a_minute() {
+    let world = &mut running(20, 100);
+    let (mut avoid, mut crashes, mut is_named) = (MoveBackoff::default(), 0, false);
+    for _ in 0..600 {
+        let owner = (0..20)
+            .find(|number| shard(world, 0).owner == Some(peer_id(*number)))
+            .unwrap();
+        if peer(world, owner).health == Health::Alive {
+            crashes += 1;
+            run(world, crash(owner, 1, 0));
+        }
+        let mesh = world.state.mesh.clone();
+        avoid.update_backoffs(&mesh, world.now_ms);
+        is_named |= avoid
+            .shards
+            .list(&mesh, world.now_ms)
+            .iter()
+            .any(|trouble| trouble.shard.index == 0);
+        let round = reconcile::round(&mesh, world.now_ms, &avoid, &Loads::default());
+        avoid.track_planned(&mesh, &round.begin);
+        for moves in round.move_commands(&mesh, usize::MAX) {
+            run(world, moves);
+        }
+        for shard in world.state.mesh.clone().moving_shards() {
+            let (id, moving) = (shard.id.clone(), shard.moving.as_ref().unwrap());
+            let (begun, step, end, by) = (moving.begun, moving.step, StepEnd::Acknowledged, None);
+            run(
+                world,
+                EndMoveStep {
+                    id,
+                    begun,
+                    step,
+                    end,
+                    by,
+                },
+            );
+        }
+        world.now_ms += 100;
+    }
+    assert_eq!((crashes, is_named), (4, true));
+}
+
+#[test]
+fn small_namespaces_of_a_service_spread_over_its_peers() {
+    let world = &mut World::new();
+    for number in 0..8 {
+        let mut create = create(1, 0);
+        create.create.id = format!("space-{number}").parse().unwrap();
+        run(world, create);
+        let operation = world.state.mesh.running_operations().next().unwrap().id.clone();
+        let (owner, replicas) = (None, Vec::new());
+        let placements = vec![statemachine::Placement { owner, replicas }];
+        run(
+            world,
+            statemachine::ShapeNamespace {
+                operation,
+                done: 0,
+                placements,
+            },
+        );
+    }
+    (0..8).for_each(|peer| start(world, peer));
+    repair(world);
+    assert!((0..8).all(|peer| world.state.mesh.owned_count(&peer_id(peer)) == 1));
+}
+
+#[test]
+fn encodings_of_recovery() {
+    let (mut world, mut text) = (World::at_level(4), String::new());
+    run(&mut world, create(1, 0));
+    let commands: [Command; 3] = [
+        with_lease(0, 1, 3_000).into(),
+        crash(0, 1, 5_000).into(),
+        EndRestartWaits {}.into(),
+    ];
+    for command in commands {
+        assert_eq!(
+            refusal(&mut World::at_level(3), command.clone()),
+            "feature_level_too_low"
+        );
+        world.now_ms += 600_000;
+        let encoded = hex(&codec::encode(Format::Entry, &command));
+        let recorded = world.propose(world.proposal(command));
+        writeln!(text, "{} {encoded} {}", recorded.unit.action, hex(&recorded.bytes)).unwrap();
+    }
+    golden("level-4-recovery.txt", &text);
+}
