@@ -68,7 +68,7 @@ tour_service() {
     acquire_printer alice "printer is granted to alice"
     locate_printer
     old_owner=$owner old_token=$token
-    chapter "Kill that owner. The next request waits about 17 s, until the owner's lease has expired: a key never has two owners"
+    chapter "Kill that owner. A file lock proves that it has exited, so its keys move at once and never have two owners"
     name=$(basename "$(grep -lF "$owner serves on " "$data_dir"/peer-?.log)" .log)
     [[ -n $name ]] || fail "the owner '$owner' is none of the three processes."
     typed kill -9 "${sample_pids[$name]}"

@@ -18,6 +18,7 @@ mod operations;
 mod peers;
 mod presence;
 mod replication;
+mod sentinel;
 mod shards;
 mod status;
 mod support;
@@ -93,6 +94,8 @@ pub enum Command {
     /// Collect diagnostics for troubleshooting
     #[command(subcommand)]
     Support(support::Verb),
+    /// Watch the peers of this machine, and report each crash at once
+    Sentinel(sentinel::Args),
     /// Show the endpoints and the credential in use
     #[command(subcommand)]
     Context(context::Verb),
@@ -126,6 +129,7 @@ pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Comman
         Command::Auth(verb) => auth::run(app, verb).await,
         Command::Debug(verb) => debug::run(app, verb).await,
         Command::Support(verb) => support::run(app, verb).await,
+        Command::Sentinel(args) => sentinel::run(app, args).await,
         Command::Context(verb) => context::run(app, &verb),
         Command::Completions(args) => completions::run(app, &args, tree()),
         Command::Version(args) => version::run(app, &args),

@@ -56,6 +56,8 @@ pub struct Client {
 #[derive(Clone)]
 struct Shared {
     endpoints: Vec<Endpoint>,
+    /// The context's CA file.
+    ca_path: Option<std::path::PathBuf>,
     pool: Arc<Pool>,
     transport: Transport,
     /// The credentials of the context.
@@ -194,6 +196,11 @@ impl Client {
     /// Returns the configured endpoints.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.shared.endpoints
+    }
+
+    /// Returns the CA file, if the client was made from a context that names one.
+    pub(crate) fn ca_path(&self) -> Option<&std::path::Path> {
+        self.shared.ca_path.as_deref()
     }
 
     /// Returns the default timeout of a call.

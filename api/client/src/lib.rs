@@ -50,6 +50,7 @@ pub mod duration;
 mod endpoint;
 mod error;
 mod exchange;
+pub mod exit_proof;
 pub mod methods;
 pub mod peer;
 mod pool;

@@ -25,6 +25,7 @@ pub(super) async fn measure(mesh: &Mesh, options: Options, report: &mut Report, 
         let endpoint = format!("127.0.0.1:{}", 10_000 + number);
         Peer::join(SERVICE, endpoint)
             .client(client)
+            .without_exit_proof()
             .await
             .map_err(call_error("joining"))
     };

@@ -103,8 +103,11 @@ impl World {
                 if fault == Fault::Crash {
                     self.network.power_off(host);
                     self.workload.members[slot].rename();
-                } else if self.rng.random() {
-                    down = self.up_to(length.min(QUICK_RESTART_MAX));
+                } else {
+                    self.report_crash(slot, &program)?;
+                    if self.rng.random() {
+                        down = self.up_to(length.min(QUICK_RESTART_MAX));
+                    }
                 }
                 self.workload.members[slot].down_until = clock::now() + down;
                 Some(Effect::Down(slot))

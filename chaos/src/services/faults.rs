@@ -34,7 +34,7 @@ const PROVOKE_AFTER: Duration = Duration::from_millis(200);
 pub(super) enum Fault {
     /// A peer's machine loses power. Its successor has a new name.
     Crash,
-    /// A peer is killed, and restarts under its name.
+    /// A peer is killed, and restarts under its name. Its sentinel may report that.
     Restart,
     /// A peer hands its shards over, leaves and restarts.
     Stop,

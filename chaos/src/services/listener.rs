@@ -16,6 +16,7 @@ use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use proto::v1;
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use secrecy::SecretString;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{faults::Fault, workload::Key};
@@ -39,6 +40,8 @@ pub(super) type Grant = (ShardKey, Token);
 pub(super) struct State {
     rng: StdRng,
     pub member: Option<Member>,
+    /// The content of its proof file.
+    pub secret: Option<SecretString>,
     /// The reason why the process has exited.
     pub exit: Option<String>,
     /// The faults that are on inside the process.
@@ -89,6 +92,7 @@ impl Program {
         Self(Arc::new(Mutex::new(State {
             rng,
             member: None,
+            secret: None,
             exit: None,
             faults: BTreeSet::new(),
             hits: BTreeSet::new(),
@@ -201,6 +205,10 @@ impl Simulator for Program {
             }
             catch_unwind(AssertUnwindSafe(call)).ok();
         });
+    }
+
+    fn keep_secret(&self, secret: SecretString) {
+        self.0.lock().secret = Some(secret);
     }
 
     fn wrap(&self, wire: Arc<dyn Wire>) -> Arc<dyn Wire> {

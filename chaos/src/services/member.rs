@@ -7,6 +7,7 @@ use std::{
 };
 
 use api_client::{Peer, peer::ShardKey, shards::Token};
+use proto::v1;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::time::Instant;
 
@@ -29,6 +30,9 @@ pub(super) const RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// The time for which a join outwaits a lease. With the default lease, that is the default timeout.
 const JOIN_MARGIN: Duration = Duration::from_secs(20);
+
+/// The lease that every fourth peer asks for.
+const SHORT_LEASE: Duration = Duration::from_secs(3);
 
 /// The place of one peer, which a supervisor keeps filled.
 pub(super) struct Slot {
@@ -203,6 +207,7 @@ impl World {
             .name(name)
             .timeout(self.workload.lease_max + JOIN_MARGIN)
             .duty(Arc::new(program.clone()));
+        let join = if index % 4 == 1 { join.lease(SHORT_LEASE) } else { join };
         let own = program.clone();
         process.spawn(async move {
             let run = async {
@@ -225,6 +230,25 @@ impl World {
             leased: BTreeSet::new(),
             recorder: Recorder::default(),
         });
+        Ok(())
+    }
+
+    /// Reports the exit of a killed process, as a sentinel does. One slot in three has none, and one waits for a restart.
+    pub(super) fn report_crash(&mut self, slot: usize, program: &Program) -> Result {
+        let Some(secret) = program.0.lock().secret.clone().filter(|_| slot % 3 != 2) else {
+            return Ok(());
+        };
+        let request = v1::LeavePeerRequest {
+            id: self.workload.members[slot].name.clone(),
+            crashed: true,
+            keep_for: (RESTART_DELAY * u32::from(slot % 3 == 1)).try_into().ok(),
+            ..Default::default()
+        };
+        let client = self
+            .client(Host::Operator, Host::Operator.uri(), self.observer.active())?
+            .with_token(&secret)?;
+        self.count_fault("proven-exit", true);
+        self.clients.spawn(async move { client.leave_peer(request).await.ok() });
         Ok(())
     }
 

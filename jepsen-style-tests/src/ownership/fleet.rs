@@ -95,6 +95,10 @@ impl Launcher {
         let path = setup.out.join(format!("{name}.log"));
         let log = File::options().create(true).append(true).open(&path);
         let log = log.map_err(|error| Error::File { path, error })?;
+        // The Rust SDK starts `mesh sentinel`.
+        let mut search_path = self.rust.with_file_name("").into_os_string();
+        search_path.push(":");
+        search_path.push(std::env::var_os("PATH").unwrap_or_default());
         command
             .arg(service)
             .arg(&self.store)
@@ -102,6 +106,9 @@ impl Launcher {
             .env("MESH_CONTEXT", setup.cluster.context())
             .env("MESH_TOKEN_FILE", &self.tokens[service])
             .env("MESH_PEER_NAME", &name)
+            // Each peer has its own sentinel, which shares its network.
+            .env("MESH_RUN_DIR", setup.out.join(format!("run-{name}")))
+            .env("PATH", search_path)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log);

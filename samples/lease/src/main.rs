@@ -43,7 +43,9 @@ async fn acquire(resource: &str, holder: &str, seconds: &str) -> Result<()> {
     parse(request)?;
     let router = Router::connect(SERVICE).await?;
     let reply = router.call(resource, |route| async move {
-        wire::request(route.endpoints().first().ok_or("no endpoint")?, request).await
+        // Another process may have the owner's port by now, so the request names its namespace and its peer.
+        let request = format!("{SERVICE} {} {request}", route.peer());
+        wire::request(route.endpoints().first().ok_or("no endpoint")?, &request).await
     });
     println!("{}", reply.await?);
     Ok(())
@@ -78,10 +80,13 @@ struct Service {
 impl Service {
     /// Grants or renews a lease, unless another holder's lease still runs.
     async fn grant_lease(self: Arc<Self>, request: String) -> Result<String> {
-        let (resource, holder, seconds) = parse(&request)?;
+        let [namespace, peer, request] = request.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+            return Err("expected NAMESPACE PEER RESOURCE HOLDER SECONDS".into());
+        };
+        let (resource, holder, seconds) = parse(request)?;
         let mut store = self.store.lock().await;
         // A hand-over waits until this is dropped.
-        let claim = self.member.hold(resource).ok_or("not the owner")?;
+        let claim = self.member.hold_as(peer, namespace, resource).ok_or("not the owner")?;
         let record = store.get(&claim, resource).await?;
         let now = UNIX_EPOCH.elapsed()?.as_secs();
         let (current, expiry) = record.split_once(' ').unwrap_or((holder, "0"));

@@ -51,7 +51,9 @@ impl Sample {
         command
             .args(arguments)
             .env("MESH_CONTEXT", self.mesh.context("read"))
-            .env("MESH_TOKEN", &self.token);
+            .env("MESH_TOKEN", &self.token)
+            .env("MESH_RUN_DIR", self.mesh.scratch().join("run"))
+            .env("PATH", self.mesh.programs().path("mesh").parent().unwrap());
         command
     }
 
@@ -113,7 +115,8 @@ fn delay_write(store: String) -> (String, mpsc::Receiver<(String, TcpStream)>) {
 
 /// Asks one member for the printer until it is the owner, and returns its reply.
 fn ask_for_alice(address: String) -> JoinHandle<String> {
-    let ask = move || exchange(&address, "printer alice 3600\n").unwrap_or_default();
+    let request = format!("leases leases-{} printer alice 3600\n", address.replace(':', "-"));
+    let ask = move || exchange(&address, &request).unwrap_or_default();
     let reply = move || Some(ask()).filter(|reply| !reply.contains("not the owner"));
     std::thread::spawn(move || wait_for(2 * SOON, "the owner's reply", reply).unwrap())
 }
@@ -158,4 +161,28 @@ fn store_refuses_the_delayed_write_of_a_former_owner() {
     let reply = exchange(&store, &delayed).unwrap();
     assert!(reply.starts_with("error stale request under token"), "{reply}");
     assert_eq!(sample.acquire("alice"), "printer is held by bob\n");
+}
+
+#[test]
+fn sentinel_moves_the_shard_of_a_killed_owner_before_any_suspicion() {
+    let sample = Sample::new();
+    let slow = "config set presence.lease=60s presence.suspect_after=10m --yes";
+    let (_store, store) = sample.start("store", &["store", "127.0.0.1:0"]);
+    let (mut first, address) = sample.start("first", &["serve", "127.0.0.1:0", &store]);
+    assert_eq!(sample.acquire("alice"), "printer is granted to alice\n");
+    let reply = exchange(&address, "leases carts-1 printer bob 1\n").unwrap();
+    assert_eq!(reply, "error not the owner\n");
+    let _second = sample.start("second", &["serve", "127.0.0.1:0", &store]);
+    sample.wait_until_shown("peers list", "alive", 2);
+    sample.mesh.mesh(slow.split(' ')).ok().unwrap();
+
+    first.signal(Signal::KILL).unwrap();
+    first.wait(SOON).unwrap();
+    assert_eq!(sample.acquire("bob"), "printer is held by alice\n");
+    let leaves = sample
+        .mesh
+        .mesh("audit list --action peers.leave -o json".split(' '))
+        .ok()
+        .unwrap();
+    assert!(leaves.stdout.contains("its process has exited"), "{}", leaves.stdout);
 }

@@ -181,6 +181,7 @@ impl Builder {
         let directory = Arc::new(Directory::new(self.endpoints.clone(), self.routing_file));
         Ok(Client {
             shared: Arc::new(Shared {
+                ca_path: self.tls_files.as_ref().map(|files| files.ca_path.clone()),
                 credentials: Arc::new(Credentials::new(self.tls_files, token, Arc::clone(&directory))),
                 token: None,
                 directory,

@@ -14,7 +14,7 @@ use crate::{
 /// A connector, and the last good content of the files that it was made from.
 pub(crate) struct TlsFiles {
     pub(crate) connector: TlsConnect,
-    ca_path: PathBuf,
+    pub(crate) ca_path: PathBuf,
     ca: Vec<u8>,
     identity: Option<Identity>,
     /// True once the client certificate was replaced.

@@ -7,7 +7,7 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 
-use super::{Duty, Owner, Serving, ShardKey, Why};
+use super::{Duty, Owner, Serving, ShardKey, Why, failures::describe_panic};
 use crate::shards::Token;
 
 /// Adapter through which the peer calls a [`Duty`].
@@ -16,8 +16,10 @@ pub(super) trait Callbacks: Send + Sync {
     fn abandon(&self, shard: &ShardKey);
     /// Starts the shard and marks it as started in `serving`.
     fn start(&self, shard: &ShardKey, token: Token, serving: &Serving);
-    /// Resolves to true if work on the shard has surely ended.
-    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, bool>;
+    /// Follows the shard's owner, or stops following if there is none.
+    fn follow(&self, shard: &ShardKey, owner: Option<Owner>);
+    /// Resolves to `Ok` if work on the shard has surely ended.
+    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, Result<(), String>>;
 }
 
 /// Calls the duty of a registered peer directly, without a deadline.
@@ -41,14 +43,21 @@ impl Callbacks for Inline {
         self.0.start(shard, token);
     }
 
-    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, bool> {
+    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, Result<(), String>> {
         let stopping = catch_unwind(AssertUnwindSafe(|| self.0.stop(shard, token, why)));
         Box::pin(async move {
-            match stopping {
-                Ok(stopping) => AssertUnwindSafe(stopping).catch_unwind().await.is_ok(),
-                Err(_) => false,
-            }
+            let stopped = async { AssertUnwindSafe(stopping?).catch_unwind().await };
+            stopped
+                .await
+                .map_err(|panic| format!("`Duty::stop` {}", describe_panic(&*panic)))
         })
+    }
+
+    fn follow(&self, shard: &ShardKey, owner: Option<Owner>) {
+        match owner {
+            Some(owner) => self.0.follow(shard, &owner),
+            None => self.0.unfollow(shard),
+        }
     }
 }
 
@@ -66,7 +75,9 @@ impl Callbacks for NoDuty {
         serving.mark_started(shard);
     }
 
-    fn stop(&self, _: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, bool> {
-        Box::pin(async { true })
+    fn stop(&self, _: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async { Ok(()) })
     }
+
+    fn follow(&self, _: &ShardKey, _: Option<Owner>) {}
 }

@@ -5,6 +5,7 @@
 mod affinity;
 mod hand_over;
 mod settle;
+mod standby;
 mod view;
 
 use std::{
@@ -20,6 +21,9 @@ use crate::shards::{Known, Token, Update};
 
 /// The delay before an unanswered request is retried.
 pub const RETRY: Duration = Duration::from_millis(500);
+/// The delay before an unanswered heartbeat is retried, if less than [`LEASE_SHORT`] of the lease is left.
+const RETRY_URGENT: Duration = Duration::from_millis(100);
+const LEASE_SHORT: Duration = Duration::from_secs(3);
 /// The heartbeat interval until the mesh sends one.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum heartbeat interval, regardless of what the mesh sends.
@@ -40,6 +44,8 @@ struct ShardView {
     moving: Option<Moving>,
     /// The live owner, if the shard moves to this peer.
     source: Option<Owner>,
+    /// The owner, if this peer is a replica.
+    followed: Option<Owner>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -130,6 +136,7 @@ pub struct Core {
     /// Shards with a running preparation, even an abandoned one. No other call starts on them.
     active_preparations: BTreeSet<ShardKey>,
     acks: BTreeMap<ShardKey, Ack>,
+    standbys: standby::Standbys,
     hand_over: Option<HandOver>,
     leaving: Option<Leaving>,
     /// The gate at the last evaluation of all shards.
@@ -196,6 +203,7 @@ impl Core {
             preparing: BTreeMap::new(),
             active_preparations: BTreeSet::new(),
             acks: BTreeMap::new(),
+            standbys: standby::Standbys::default(),
             hand_over: None,
             leaving: None,
             gate: ServingGate::default(),
@@ -277,7 +285,8 @@ impl Core {
                 self.on_hand_over_response(now, sent, Position { epoch, revision });
             }
             Event::Unanswered => {
-                self.heartbeat_due = Some(now + RETRY);
+                let is_urgent = self.has_lease(now) && !self.has_lease(now + LEASE_SHORT);
+                self.heartbeat_due = Some(now + if is_urgent { RETRY_URGENT } else { RETRY });
                 self.on_hand_over_failure(now);
             }
             Event::Refused => self.on_heartbeat_refused(now),

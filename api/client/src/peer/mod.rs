@@ -27,6 +27,7 @@
 mod callbacks;
 pub mod core;
 pub mod event;
+mod failures;
 mod member;
 mod meter;
 mod run;
@@ -79,11 +80,34 @@ pub trait Duty: Send + Sync + 'static {
     /// Starts serving the shard under this token.
     fn start(&self, shard: &ShardKey, token: Token);
 
+    /// Starts a shard that may fail to start. A [`Member`] calls this; the default calls [`Duty::start`].
+    ///
+    /// After an `Err` or a panic, the shard cannot be claimed, and [`Duty::stop`] is called to clean up.
+    /// The start is repeated with a growing delay, until it works or the mesh has moved the shard.
+    ///
+    /// # Errors
+    /// The cause, which `mesh status` shows.
+    fn try_start(&self, shard: &ShardKey, token: Token) -> Result<(), String> {
+        self.start(shard, token);
+        Ok(())
+    }
+
+    /// Makes this peer a standby of a shard: it is a replica, and the first choice if `owner` dies.
+    /// It is called again for each new owner. If this peer becomes the owner, [`Duty::start`] ends the following.
+    fn follow(&self, shard: &ShardKey, owner: &Owner) {
+        let _ = (shard, owner);
+    }
+
+    /// Ends the following of a shard that this peer does not start.
+    fn unfollow(&self, shard: &ShardKey) {
+        let _ = shard;
+    }
+
     /// Stops serving the shard. No claim to it is granted or held any more. The future resolves when other work in
     /// progress has ended. In a planned move, the next owner starts only then.
     ///
-    /// If it panics, that work may still be running, so the stop is not reported to the mesh. A planned move then times
-    /// out and is cancelled, and the shard is started here again.
+    /// If it panics, that work may still be running, so the stop is not reported to the mesh. A planned move is then
+    /// cancelled, and the shard is started here again.
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()>;
 
     /// Called once if a [`Member`] ends with an error, which [`Member::wait`] then returns. It serves no shards any more.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, WatchShardsRequest, presence};
+use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, WatchShardsRequest, presence, shard_failure::Call};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
@@ -235,6 +235,9 @@ impl PeerTask {
         // Requests must be refused before the program is asked to stop a shard.
         let mut held = self.peer.serving.update(&self.core, self.started, &actions);
         actions.into_iter().for_each(|action| self.execute(action, &mut held));
+        for (shard, owner) in self.core.take_standby_changes() {
+            self.peer.callbacks.follow(&shard, owner);
+        }
         if must_leave {
             self.handle_event(Event::Leave);
         }
@@ -288,18 +291,20 @@ impl PeerTask {
                 })
             }
         };
+        let serving = self.peer.serving.clone();
         self.tasks.spawn(async move {
-            if stopped.await {
+            let Err(why) = stopped.await else {
                 return Event::Stopped { shard };
-            }
-            tracing::error!(%shard, "cannot stop the shard: work on it may still be running");
+            };
+            tracing::error!(%shard, why, "cannot stop the shard: work on it may still be running");
+            serving.record_failure(&shard, Call::Stop, &why);
             Event::StopFailed { shard }
         });
     }
 
     fn prepare(&mut self, shard: ShardKey, begun: u64) {
         let (callbacks, permits) = (Arc::clone(&self.peer.callbacks), Arc::clone(&self.preparations));
-        let owner = self.core.source(&shard).cloned();
+        let (owner, serving) = (self.core.source(&shard).cloned(), self.peer.serving.clone());
         let abandoned = Arc::new(AtomicBool::new(false));
         self.preparing.insert(shard.clone(), Arc::clone(&abandoned));
         self.tasks.spawn(async move {
@@ -315,6 +320,7 @@ impl PeerTask {
             let result = callbacks.prepare(&shard, owner).await;
             if let Err(why) = &result {
                 tracing::warn!(%shard, why, "cannot prepare the shard; cancelling its move");
+                serving.record_failure(&shard, Call::Prepare, why);
             }
             let ready = result.is_ok();
             Event::Prepared { shard, begun, ready }
@@ -346,7 +352,7 @@ impl PeerTask {
             seen_revision,
             ..HeartbeatRequest::default()
         };
-        self.peer.serving.fill_load(&mut request);
+        self.peer.serving.fill_heartbeat(&mut request);
         // Read the clock before sending, so that retries count against the lease.
         let sent = self.started.elapsed();
         let response = self.peer.wire.heartbeat(request);

@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
 use parking_lot::RwLock;
-use proto::v1::HeartbeatRequest;
+use proto::v1::{HeartbeatRequest, shard_failure::Call};
 use statemachine_rules::hash::shard_of;
 use tokio::{sync::watch, time::Instant};
 
-use super::{ShardKey, core::Core, event::Action, meter::Meters};
+use super::{ShardKey, core::Core, event::Action, failures::Failures, meter::Meters};
 use crate::{clock::LeaseInstant, shards::Token};
 
 /// The right to serve one request for a shard. Get a new one for each request.
@@ -57,6 +57,7 @@ struct Table {
     shards: BTreeMap<ShardKey, Entry>,
     shard_counts: BTreeMap<Arc<str>, u32>,
     meters: Meters,
+    failures: Failures,
 }
 
 struct Entry {
@@ -141,7 +142,7 @@ impl Serving {
     /// Adds the cost of a request to a shard's load. All peers of a namespace must use the same unit, such as CPU microseconds.
     ///
     /// Heartbeats then carry the cost per second over the last few seconds, in total and for the 16 hottest shards.
-    /// Peers count as equally strong unless they set [`Report::capacity`](super::Report::capacity).
+    /// Peers count as strong as their weights unless they set [`Report::capacity`](super::Report::capacity).
     /// The cost of a shard that is not served is ignored.
     ///
     /// Takes a shared lock, one lookup and one atomic addition, and does not allocate.
@@ -198,6 +199,7 @@ impl Serving {
                         held.insert(shard.clone(), entry.holds);
                     }
                     table.meters.stop(shard);
+                    table.failures.remove(shard);
                 }
                 Action::Beat { .. }
                 | Action::Follow(_)
@@ -211,8 +213,18 @@ impl Serving {
 
     /// Lets requests claim a shard, unless it was stopped meanwhile.
     pub(super) fn mark_started(&self, shard: &ShardKey) {
-        if let Some(entry) = self.table.write().shards.get_mut(shard) {
+        let mut table = self.table.write();
+        if let Some(entry) = table.shards.get_mut(shard) {
             entry.is_started = true;
+        }
+        table.failures.remove(shard);
+    }
+
+    /// Makes heartbeats report a failed call. A failed start counts only while the shard is meant to be served.
+    pub(super) fn record_failure(&self, shard: &ShardKey, call: Call, error: &str) {
+        let mut table = self.table.write();
+        if call != Call::Start || table.shards.contains_key(shard) {
+            table.failures.add(shard, call, error);
         }
     }
 
@@ -222,8 +234,9 @@ impl Serving {
         table.shards.values_mut().for_each(|entry| entry.has_affinity = false);
     }
 
-    /// Adds the recorded load to a heartbeat.
-    pub(super) fn fill_load(&self, request: &mut HeartbeatRequest) {
+    /// Adds the recorded load and the failures to a heartbeat.
+    pub(super) fn fill_heartbeat(&self, request: &mut HeartbeatRequest) {
         self.table.read().meters.fill(request, Instant::now());
+        request.failures = self.table.write().failures.report();
     }
 }

@@ -30,12 +30,22 @@ pub trait Wire: Send + Sync + 'static {
 /// A [`Wire`] that uses a [`Client`].
 pub struct ClientWire {
     client: Client,
+    heartbeat_attempt: Duration,
 }
 
 impl ClientWire {
     /// Wraps a client that has the peer's own credential.
     pub fn new(client: Client) -> Self {
-        Self { client }
+        Self {
+            client,
+            heartbeat_attempt: HEARTBEAT_ATTEMPT_TIMEOUT,
+        }
+    }
+
+    /// Lets a peer with a short lease try several nodes before it expires.
+    pub(super) fn with_lease(mut self, lease: Option<Duration>) -> Self {
+        self.heartbeat_attempt = self.heartbeat_attempt.min(lease.unwrap_or(Duration::MAX) / 4);
+        self
     }
 }
 
@@ -44,7 +54,7 @@ impl Wire for ClientWire {
         let client = self.client.clone();
         let options = CallOptions {
             timeout: Some(HEARTBEAT_TIMEOUT),
-            attempt_timeout: Some(HEARTBEAT_ATTEMPT_TIMEOUT),
+            attempt_timeout: Some(self.heartbeat_attempt),
             ..CallOptions::default()
         };
         async move {

@@ -10,6 +10,8 @@ use crate::{Error, Result, shards::Located};
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The time for which a request goes on after its key has got another owner. In a planned move, its response is on its way.
+const REPLACED_GRACE: Duration = Duration::from_millis(100);
 
 impl Router {
     /// Runs `request` against the owner of `key` until it returns `Ok`, for at most 30 s.
@@ -17,8 +19,8 @@ impl Router {
     /// Every `Err` is retried: after a backoff, or at once if the key's route changes. Return `Err` if the peer is unreachable
     /// or does not own the key. Return final failures inside the `Ok` value.
     ///
-    /// A request may run more than once, so it must be safe to repeat. Give it a timeout, or an owner that hangs uses up
-    /// the whole deadline.
+    /// A request may run more than once, so it must be safe to repeat. It is dropped if the key gets another owner.
+    /// Give it a timeout, or a live owner that does not respond uses up the whole deadline.
     ///
     /// # Errors
     /// `deadline_exceeded`, with the last failure. `not_found` if the namespace was deleted.
@@ -50,10 +52,17 @@ impl Router {
             let mut backoff = BACKOFF_MIN;
             loop {
                 let (tried, reason) = match self.owner(key) {
-                    Ok(route) => match request(route.clone()).await {
-                        Ok(response) => return Ok(response),
-                        Err(error) => (Some(route.located.clone()), format!("peer {}: {error}", route.peer())),
-                    },
+                    Ok(route) => {
+                        let reason = tokio::select! {
+                            biased;
+                            result = request(route.clone()) => match result {
+                                Ok(response) => return Ok(response),
+                                Err(error) => error.to_string(),
+                            },
+                            () = self.owner_replaced(key, &route) => "it lost the key before it responded".to_owned(),
+                        };
+                        (Some(route.located.clone()), format!("peer {}: {reason}", route.peer()))
+                    }
                     Err(error) if error.retryable() => (None, error.detail().to_owned()),
                     Err(error) => return Err(error),
                 };
@@ -73,6 +82,12 @@ impl Router {
             );
             Err(Error::deadline(detail, "check the members with `mesh peers list`"))
         })
+    }
+
+    async fn owner_replaced(&self, key: &[u8], tried: &Route) {
+        let is_other = |route: &Route| (route.peer(), route.endpoints()) != (tried.peer(), tried.endpoints());
+        self.map.wait_for(|| self.owner(key).ok().filter(is_other)).await;
+        tokio::time::sleep(REPLACED_GRACE).await;
     }
 
     async fn route_changed(&self, key: &[u8], tried: Option<Located>) {

@@ -49,6 +49,7 @@ impl Core {
         self.stop_and_start(now, gate, &shards, &mut actions);
         self.prepare(&shards, &mut actions);
         self.acknowledge(now, &shards, &mut actions);
+        self.follow(&shards);
         actions
     }
 
@@ -58,6 +59,7 @@ impl Core {
         known
             .chain(self.preparing.keys())
             .chain(self.acks.keys())
+            .chain(self.standbys.following.keys())
             .cloned()
             .collect()
     }

@@ -78,17 +78,20 @@ impl Core {
         let token = Token::from(shard.token);
         // The mesh may have reached a later epoch while the watch was running.
         self.watch_epoch = self.watch_epoch.max(Some(token.mesh_epoch));
+        let is_replica = !shard.owner.is_empty() && shard.replicas.contains(&self.id);
+        let owner = Owner {
+            id: shard.owner,
+            endpoints: shard.owner_endpoints,
+        };
         let state = ShardView {
-            is_owner: shard.owner == self.id,
+            is_owner: owner.id == self.id,
             affinity,
             shard_count: shard.shard_count,
             status,
             token,
             moving,
-            source: has_source.then_some(Owner {
-                id: shard.owner,
-                endpoints: shard.owner_endpoints,
-            }),
+            followed: is_replica.then(|| owner.clone()),
+            source: has_source.then_some(owner),
         };
         self.dirty.add(&key);
         self.view.insert(key, state);

@@ -4,13 +4,14 @@ use std::{
     collections::HashMap,
     future::{Future, ready},
     io,
-    panic::AssertUnwindSafe,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
+use proto::v1::shard_failure::Call;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, oneshot, watch},
@@ -18,7 +19,7 @@ use tokio::{
 
 use crate::{
     Error, duration,
-    peer::{Duty, Owner, Serving, ShardKey, Why, callbacks::Callbacks},
+    peer::{Duty, Owner, Serving, ShardKey, Why, callbacks::Callbacks, failures::describe_panic},
     shards::Token,
 };
 
@@ -26,6 +27,10 @@ use crate::{
 const CALLS_MAX: usize = 64;
 /// Threads per [`ThreadBudget`], including those of hung calls. Further calls fail at once.
 const THREADS_MAX: usize = 2 * CALLS_MAX;
+
+/// The first and the longest delay before a failed start is repeated.
+const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(16);
 
 /// Runs a function that may block.
 type Spawn = Arc<dyn Fn(Box<dyn FnOnce() + Send>) -> io::Result<()> + Send + Sync>;
@@ -38,12 +43,32 @@ pub(super) fn spawn_thread(call: Box<dyn FnOnce() + Send>) -> io::Result<()> {
 
 #[derive(Debug, thiserror::Error)]
 enum Fault {
-    #[error("panicked")]
-    Panic,
+    /// The call has panicked or returned an error.
+    #[error("{0}")]
+    Failed(String),
     #[error("did not finish within {}", duration::format(*.0))]
     Timeout(Duration),
     #[error("got no thread: {0}")]
     NoThread(io::Error),
+}
+
+/// The state in which a call leaves its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Aftermath {
+    Usual,
+    /// A `start` or `stop` still runs.
+    Hangs,
+    /// The `start` has failed, and was cleaned up.
+    Unstarted,
+}
+
+impl Aftermath {
+    fn of<T>(result: &Result<T, Fault>) -> Self {
+        match result {
+            Err(Fault::Timeout(_)) => Self::Hangs,
+            Ok(_) | Err(Fault::Failed(_) | Fault::NoThread(_)) => Self::Usual,
+        }
+    }
 }
 
 /// Limits the threads of one group of [`Duty`] methods.
@@ -69,12 +94,15 @@ pub(super) struct IsolatedDuty {
     duty: Arc<dyn Duty>,
     timeout: Duration,
     spawn: Spawn,
-    /// The budget of `prepare` and `abandon`. If they hang, the peer keeps running.
+    /// The budget of `prepare`, `abandon`, `follow` and `unfollow`. If they hang, the peer keeps running.
     preparation: ThreadBudget,
     /// The budget of `start` and `stop`, which hung preparations must not starve.
     ownership: ThreadBudget,
-    /// Resolves at the end of each shard's latest call: to true if a `start` or `stop` hangs.
-    latest_calls: Arc<Mutex<HashMap<ShardKey, oneshot::Receiver<bool>>>>,
+    /// Resolves at the end of each shard's latest call.
+    latest_calls: Arc<Mutex<HashMap<ShardKey, oneshot::Receiver<Aftermath>>>>,
+    /// The shards that are meant to be served. Removing one ends the repetition of its start.
+    wanted: Arc<Mutex<HashMap<ShardKey, oneshot::Sender<()>>>>,
+    ends_on_failed_start: bool,
     /// The first fault that ends the peer.
     failure: watch::Sender<Option<Error>>,
 }
@@ -93,7 +121,16 @@ impl IsolatedDuty {
             preparation: ThreadBudget::new(),
             ownership: ThreadBudget::new(),
             latest_calls: Arc::default(),
+            wanted: Arc::default(),
+            ends_on_failed_start: false,
             failure,
+        }
+    }
+
+    pub(super) fn ending_on_failed_start(self, ends_on_failed_start: bool) -> Self {
+        Self {
+            ends_on_failed_start,
+            ..self
         }
     }
 
@@ -107,13 +144,13 @@ impl IsolatedDuty {
 
     /// Queues a call for a shard. Returns a future that resolves when the previous call ends, and a sender to drop when
     /// this one ends.
-    fn enqueue(&self, shard: &ShardKey) -> (impl Future<Output = bool> + use<>, oneshot::Sender<bool>) {
+    fn enqueue(&self, shard: &ShardKey) -> (impl Future<Output = Aftermath> + use<>, oneshot::Sender<Aftermath>) {
         let (end, ended) = oneshot::channel();
         let previous = self.latest_calls.lock().insert(shard.clone(), ended);
         let previous = async move {
             match previous {
-                Some(previous) => previous.await.unwrap_or(false),
-                None => false,
+                Some(previous) => previous.await.unwrap_or(Aftermath::Usual),
+                None => Aftermath::Usual,
             }
         };
         (previous, end)
@@ -136,15 +173,17 @@ impl IsolatedDuty {
         let (sender, receiver) = oneshot::channel();
         let thread = move || {
             let _runtime = runtime.enter();
-            let future = begin(&*duty);
+            let future = catch_unwind(AssertUnwindSafe(|| begin(&*duty)));
             drop(thread_permit);
             sender.send(future).ok();
         };
         (self.spawn)(Box::new(thread)).map_err(Fault::NoThread)?;
         let result = async {
-            let future = receiver.await.map_err(|_| Fault::Panic)?;
+            let panicked = |panic: Box<dyn std::any::Any + Send>| Fault::Failed(describe_panic(&*panic));
+            let begun = receiver.await.map_err(|_| Fault::Failed("was dropped".to_owned()))?;
             drop(call_permit);
-            AssertUnwindSafe(future).catch_unwind().await.map_err(|_| Fault::Panic)
+            let future = begun.map_err(panicked)?;
+            AssertUnwindSafe(future).catch_unwind().await.map_err(panicked)
         };
         let result = tokio::time::timeout(self.timeout, result).await;
         result.unwrap_or(Err(Fault::Timeout(self.timeout)))
@@ -162,11 +201,75 @@ impl IsolatedDuty {
         .await
     }
 
+    /// Queues a call whose failure is only logged.
+    fn notify(&self, shard: &ShardKey, method: &'static str, call: impl FnOnce(&dyn Duty, &ShardKey) + Send + 'static) {
+        let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
+        tokio::spawn(async move {
+            previous.await;
+            let key = shard.clone();
+            if let Err(fault) = this
+                .call_blocking(&this.preparation, move |duty| call(duty, &key))
+                .await
+            {
+                tracing::error!(%shard, %fault, "`Duty::{method}` did not complete");
+            }
+            drop(end);
+        });
+    }
+
+    /// Calls `start` until it succeeds, ends the peer, or `unwanted` resolves.
+    async fn start_until(
+        &self,
+        shard: &ShardKey,
+        token: Token,
+        serving: &Serving,
+        mut unwanted: oneshot::Receiver<()>,
+    ) -> Aftermath {
+        let mut delay = RESTART_DELAY_MIN;
+        loop {
+            let key = shard.clone();
+            let started = self
+                .call(&self.ownership, move |duty| ready(duty.try_start(&key, token)))
+                .await;
+            let started = started.and_then(|result| result.map_err(|error| Fault::Failed(format!("failed: {error}"))));
+            match &started {
+                Ok(()) => serving.mark_started(shard),
+                Err(Fault::Failed(why)) if !self.ends_on_failed_start => {
+                    tracing::error!(%shard, "cannot start the shard: `Duty::start` {why}; retrying");
+                    serving.record_failure(shard, Call::Start, &format!("`Duty::start` {why}"));
+                    // The shard was never claimed, so a cleanup that fails leaves no owner behind.
+                    if Aftermath::of(&self.call_stop(shard, token, Why::Lost).await) == Aftermath::Hangs {
+                        return Aftermath::Hangs;
+                    }
+                    if tokio::time::timeout(delay, &mut unwanted).await.is_ok() {
+                        return Aftermath::Unstarted;
+                    }
+                    delay = (delay * 2).min(RESTART_DELAY_MAX);
+                    continue;
+                }
+                Err(fault) => self.end_member("start", shard, fault),
+            }
+            return Aftermath::of(&started);
+        }
+    }
+
+    async fn call_stop(&self, shard: &ShardKey, token: Token, why: Why) -> Result<(), Fault> {
+        let key = shard.clone();
+        let result = self
+            .call(&self.ownership, move |duty| duty.stop(&key, token, why))
+            .await;
+        // While `stop` hangs, the shard can neither move nor restart, so the peer fails.
+        if let Err(fault @ (Fault::Timeout(_) | Fault::NoThread(_))) = &result {
+            self.end_member("stop", shard, fault);
+        }
+        result
+    }
+
     fn end_member(&self, method: &str, shard: &ShardKey, fault: &Fault) {
         let detail = format!("cannot {method} shard {shard}: `Duty::{method}` {fault}");
         let error = match fault {
             Fault::Timeout(_) => Error::deadline(detail, "make the call faster, or raise `Join::callback_timeout`"),
-            Fault::Panic | Fault::NoThread(_) => Error::local("internal", tonic::Code::Internal, detail, ""),
+            Fault::Failed(_) | Fault::NoThread(_) => Error::local("internal", tonic::Code::Internal, detail, ""),
         };
         self.failure.send_modify(|first| {
             first.get_or_insert(error);
@@ -188,59 +291,40 @@ impl Callbacks for IsolatedDuty {
     }
 
     fn abandon(&self, shard: &ShardKey) {
-        let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
-        tokio::spawn(async move {
-            previous.await;
-            let key = shard.clone();
-            if let Err(fault) = this
-                .call_blocking(&this.preparation, move |duty| duty.abandon(&key))
-                .await
-            {
-                tracing::error!(%shard, %fault, "`Duty::abandon` did not complete");
-            }
-            drop(end);
-        });
+        self.notify(shard, "abandon", |duty, shard| duty.abandon(shard));
+    }
+
+    fn follow(&self, shard: &ShardKey, owner: Option<Owner>) {
+        match owner {
+            Some(owner) => self.notify(shard, "follow", move |duty, shard| duty.follow(shard, &owner)),
+            None => self.notify(shard, "unfollow", |duty, shard| duty.unfollow(shard)),
+        }
     }
 
     fn start(&self, shard: &ShardKey, token: Token, serving: &Serving) {
         let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
-        let serving = serving.clone();
+        let (serving, (wanted, unwanted)) = (serving.clone(), oneshot::channel());
+        self.wanted.lock().insert(shard.clone(), wanted);
         tokio::spawn(async move {
-            let stop_hangs = previous.await;
-            if stop_hangs {
-                end.send(true).ok();
-                return;
-            }
-            let key = shard.clone();
-            let result = this
-                .call_blocking(&this.ownership, move |duty| duty.start(&key, token))
-                .await;
-            match &result {
-                Ok(()) => serving.mark_started(&shard),
-                Err(fault) => this.end_member("start", &shard, fault),
-            }
-            end.send(matches!(result, Err(Fault::Timeout(_)))).ok();
+            let aftermath = match previous.await {
+                Aftermath::Hangs => Aftermath::Hangs,
+                Aftermath::Usual | Aftermath::Unstarted => this.start_until(&shard, token, &serving, unwanted).await,
+            };
+            end.send(aftermath).ok();
         });
     }
 
-    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, bool> {
+    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, Result<(), String>> {
         let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
+        self.wanted.lock().remove(&shard);
         Box::pin(async move {
-            let previous_hangs = previous.await;
-            if previous_hangs {
-                end.send(true).ok();
-                return false;
-            }
-            let key = shard.clone();
-            let result = this
-                .call(&this.ownership, move |duty| duty.stop(&key, token, why))
-                .await;
-            // While `stop` hangs, the shard can neither move nor restart, so the peer fails.
-            if let Err(fault @ (Fault::Timeout(_) | Fault::NoThread(_))) = &result {
-                this.end_member("stop", &shard, fault);
-            }
-            end.send(matches!(result, Err(Fault::Timeout(_)))).ok();
-            result.is_ok()
+            let result = match previous.await {
+                Aftermath::Usual => this.call_stop(&shard, token, why).await,
+                Aftermath::Hangs => Err(Fault::Timeout(this.timeout)),
+                Aftermath::Unstarted => Ok(()),
+            };
+            end.send(Aftermath::of(&result)).ok();
+            result.map_err(|fault| format!("`Duty::stop` {fault}"))
         })
     }
 }
@@ -316,7 +400,7 @@ mod tests {
         // Paused time would skip to the deadline before a thread could return.
         tokio::time::resume();
         isolated.start(&shard, Token::default(), &Serving::default());
-        assert!(isolated.stop(&shard, Token::default(), Why::Leaving).await);
+        assert!(isolated.stop(&shard, Token::default(), Why::Leaving).await.is_ok());
         assert!(isolated.failure.borrow().is_none());
 
         duty.gate.set(()).unwrap();
@@ -339,7 +423,7 @@ mod tests {
         duty.gate.set(()).unwrap();
         for shard in &shards {
             // Each `stop` waits for its shard's `abandon`.
-            assert!(isolated.stop(shard, Token::default(), Why::Leaving).await);
+            assert!(isolated.stop(shard, Token::default(), Why::Leaving).await.is_ok());
         }
         assert_eq!(duty.calls.load(Ordering::SeqCst), shards.len());
     }

@@ -9,13 +9,14 @@ use tokio::sync::{oneshot, watch};
 use super::{
     Member,
     isolated::{IsolatedDuty, spawn_thread},
-    registrar::Registrar,
+    registrar::{ProvingRegistrar, Registrar},
     supervisor::Supervisor,
     task_lost,
 };
 use crate::{
     Client, Context, Error, Result,
     context::{Environment, Flags},
+    exit_proof::Holder,
     peer::{Duty, Report, STOP_WITHIN, Serving, run::PERIOD_MAX},
 };
 
@@ -32,6 +33,9 @@ pub struct Join {
     timeout: Duration,
     callback_timeout: Duration,
     stop_within: Duration,
+    has_exit_proof: bool,
+    restart_wait: Duration,
+    ends_on_failed_start: bool,
 }
 
 impl Join {
@@ -49,6 +53,9 @@ impl Join {
             timeout: TIMEOUT,
             callback_timeout: TIMEOUT,
             stop_within: STOP_WITHIN,
+            has_exit_proof: true,
+            restart_wait: Duration::ZERO,
+            ends_on_failed_start: false,
         }
     }
 
@@ -122,6 +129,39 @@ impl Join {
         self
     }
 
+    /// Asks for a lease of at least 1 s that is shorter than the mesh's `presence.lease`.
+    /// If the process hangs or is cut off, its shards move sooner. It also stops sooner in an outage of the control plane.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.request.lease = lease.min(PERIOD_MAX).try_into().ok();
+        self
+    }
+
+    /// Keeps the shards for this long after a crash, for a successor under the same name; at most 10 minutes.
+    /// By default they move at once.
+    pub fn restart_wait(mut self, wait: Duration) -> Self {
+        self.restart_wait = wait;
+        self
+    }
+
+    /// Writes no [exit proof](crate::exit_proof) and starts no sentinel. After a crash, the shards wait for the lease.
+    pub fn without_exit_proof(mut self) -> Self {
+        self.has_exit_proof = false;
+        self
+    }
+
+    /// Ends the peer if a shard fails to start. By default only that shard is retried, here and on other peers.
+    pub fn end_on_failed_start(mut self) -> Self {
+        self.ends_on_failed_start = true;
+        self
+    }
+
+    fn read_name(&mut self, environment: &Environment) -> Result<()> {
+        if self.request.id.is_empty() {
+            self.request.id = environment.read("MESH_PEER_NAME")?.unwrap_or_default().to_owned();
+        }
+        Ok(())
+    }
+
     /// Joins through `registrar`. If this future is dropped, the peer's task leaves again.
     pub(in crate::peer) async fn join_with(
         mut self,
@@ -132,16 +172,23 @@ impl Join {
         if self.timeout.is_zero() || self.callback_timeout.is_zero() {
             return Err(Error::invalid("cannot join: a timeout is 0", "give one such as 30s"));
         }
-        if self.request.id.is_empty() {
-            self.request.id = environment.read("MESH_PEER_NAME")?.unwrap_or_default().to_owned();
+        if self.restart_wait > Duration::from_millis(statemachine_rules::RESTART_WAIT_MAX_MS) {
+            return Err(Error::invalid(
+                "cannot join: `restart_wait` is too long",
+                "give at most 10 minutes",
+            ));
         }
+        self.read_name(environment)?;
         let service = self.request.service.as_str().into();
         let serving = Serving::default();
         let (stop, stop_signal) = watch::channel(false);
         let (report_outcome, outcome) = watch::channel(None);
         let (report_join, joined) = oneshot::channel();
         let failure = watch::Sender::new(None);
-        let isolate = |duty| IsolatedDuty::new(duty, self.callback_timeout, Arc::new(spawn), failure.clone());
+        let isolate = |duty| {
+            IsolatedDuty::new(duty, self.callback_timeout, Arc::new(spawn), failure.clone())
+                .ending_on_failed_start(self.ends_on_failed_start)
+        };
         let supervisor = Supervisor {
             registrar,
             request: self.request,
@@ -177,7 +224,15 @@ impl IntoFuture for Join {
                 Some(client) => client,
                 None => Client::new(&Context::load(&Flags::default(), &environment)?)?,
             };
-            self.join_with(Arc::new(client), &environment, spawn_thread).await
+            self.read_name(&environment)?;
+            let holder = self
+                .has_exit_proof
+                .then(|| Holder::new(client.clone(), &self.request, self.restart_wait, &environment));
+            let registrar: Arc<dyn Registrar> = match holder.flatten() {
+                Some(holder) => Arc::new(ProvingRegistrar { client, holder }),
+                None => Arc::new(client),
+            };
+            self.join_with(registrar, &environment, spawn_thread).await
         })
     }
 }

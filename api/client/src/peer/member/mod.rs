@@ -54,6 +54,12 @@ impl Member {
         self.serving.hold_key(namespace, key.as_ref())
     }
 
+    /// Holds the claim to a key, if the request is meant for this peer. Clients send the namespace and [`Route::peer`](crate::Route::peer).
+    /// That keeps a process from serving the requests of another one that had its port.
+    pub fn hold_as(&self, peer: &str, namespace: &str, key: impl AsRef<[u8]>) -> Option<Hold> {
+        (*self.id == *peer).then(|| self.hold_in(namespace, key))?
+    }
+
     /// Returns the claim to a key at this instant. Unlike [`Member::hold`], it does not delay a hand-over.
     pub fn claim(&self, key: impl AsRef<[u8]>) -> Option<Claim> {
         self.claim_in(&self.service, key)

@@ -4,9 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use proto::v1::{JoinPeerRequest, LeavePeerRequest};
+use secrecy::{ExposeSecret as _, SecretString};
 
 use crate::{
-    CallOptions, Client, Result, methods,
+    CallOptions, Client, Result,
+    exit_proof::Holder,
+    methods,
     peer::{ClientWire, Wire},
 };
 
@@ -16,6 +19,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The result of a successful join.
 pub(in crate::peer) struct Admission {
     pub(in crate::peer) id: String,
+    pub(in crate::peer) secret: SecretString,
     /// Authenticates with the peer's own secret.
     pub(in crate::peer) wire: Arc<dyn Wire>,
     /// Calls `LeavePeer` if it is awaited.
@@ -35,6 +39,7 @@ pub(in crate::peer) trait Registrar: Send + Sync {
 impl Registrar for Client {
     fn join(&self, request: JoinPeerRequest, within: Duration) -> BoxFuture<'_, Result<Admission>> {
         Box::pin(async move {
+            let lease = request.lease.and_then(|lease| Duration::try_from(lease).ok());
             // Each call gets a new idempotency key, and reads the token file again if the token is refused.
             let response = self
                 .call::<methods::JoinPeer>(request, with_timeout(within))
@@ -42,8 +47,9 @@ impl Registrar for Client {
                 .message;
             let id = response.peer.unwrap_or_default().id;
             // Nodes prefer a bearer token to the connection's client certificate.
-            let client = self.with_token(&response.secret.into())?;
-            let wire = Arc::new(ClientWire::new(client.clone()));
+            let secret = response.secret.into();
+            let client = self.with_token(&secret)?;
+            let wire = Arc::new(ClientWire::new(client.clone()).with_lease(lease));
             let request = LeavePeerRequest {
                 id: id.clone(),
                 ..LeavePeerRequest::default()
@@ -52,7 +58,35 @@ impl Registrar for Client {
                 let left = client.call::<methods::LeavePeer>(request, with_timeout(LEAVE_TIMEOUT));
                 left.await.map(drop)
             });
-            Ok(Admission { id, wire, leave })
+            Ok(Admission {
+                id,
+                secret,
+                wire,
+                leave,
+            })
+        })
+    }
+}
+
+/// Joins with an exit proof.
+pub(super) struct ProvingRegistrar {
+    pub(super) client: Client,
+    pub(super) holder: Arc<Holder>,
+}
+
+impl Registrar for ProvingRegistrar {
+    fn join(&self, request: JoinPeerRequest, within: Duration) -> BoxFuture<'_, Result<Admission>> {
+        Box::pin(async move {
+            self.holder.report_predecessors().await;
+            let admission = Registrar::join(&self.client, request, within).await?;
+            self.holder.hold(&admission.id, admission.secret.expose_secret());
+            let (leave, holder) = (admission.leave, Arc::clone(&self.holder));
+            let leave = Box::pin(async move {
+                let left = leave.await;
+                holder.release();
+                left
+            });
+            Ok(Admission { leave, ..admission })
         })
     }
 }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use proto::v1::JoinPeerRequest;
+use secrecy::SecretString;
 
 use super::{
     Join, Member,
@@ -19,6 +20,8 @@ pub trait Simulator: Send + Sync + 'static {
     fn spawn(&self, call: Box<dyn FnOnce() + Send>);
     /// Returns the wire that the peer uses after a join, so that faults can hit single calls.
     fn wrap(&self, wire: Arc<dyn Wire>) -> Arc<dyn Wire>;
+    /// Receives the peer's secret after a join, in place of a proof file.
+    fn keep_secret(&self, secret: SecretString);
 }
 
 impl Join {
@@ -49,6 +52,7 @@ impl Registrar for SimulatedRegistrar {
     fn join(&self, request: JoinPeerRequest, within: Duration) -> BoxFuture<'_, Result<Admission>> {
         Box::pin(async move {
             let mut admission = Registrar::join(&self.client, request, within).await?;
+            self.simulator.keep_secret(admission.secret.clone());
             admission.wire = self.simulator.wrap(admission.wire);
             Ok(admission)
         })

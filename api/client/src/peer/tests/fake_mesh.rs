@@ -38,6 +38,8 @@ pub(super) struct State {
 
     pub(super) joins: Vec<JoinPeerRequest>,
     pub(super) heartbeats: usize,
+    /// The failures in the last heartbeat.
+    pub(super) failures: Vec<v1::ShardFailure>,
     pub(super) watch: Option<mpsc::Sender<Heard>>,
     /// Calls of the duty, acknowledgements and `LeavePeer`, in order.
     log: Vec<String>,
@@ -111,6 +113,7 @@ impl Registrar for FakeMesh {
         let mesh = self.clone();
         let admission = Admission {
             id: "a".to_owned(),
+            secret: "".into(),
             wire: Arc::new(self.clone()),
             leave: Box::pin(async move {
                 mesh.state().log.push("leave".to_owned());
@@ -128,6 +131,7 @@ impl Wire for FakeMesh {
     fn heartbeat(&self, request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let mut state = self.state();
         state.heartbeats += 1;
+        state.failures.clone_from(&request.failures);
         let is_leaving = request.condition() == presence::Condition::Leaving;
         let response = HeartbeatResponse {
             lease: LEASE.try_into().ok().filter(|_| !is_leaving),
@@ -185,6 +189,14 @@ impl Duty for FakeMesh {
             return Box::pin(pending());
         }
         Box::pin(ready(()))
+    }
+
+    fn follow(&self, shard: &ShardKey, owner: &crate::peer::Owner) {
+        self.enter(&format!("follow {} for", owner.id), shard);
+    }
+
+    fn unfollow(&self, shard: &ShardKey) {
+        self.enter("unfollow", shard);
     }
 
     fn failed(&self, error: &Error) {

@@ -246,12 +246,66 @@ async fn faulty_stop_is_not_acknowledged_and_a_hung_one_ends_the_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn start_that_panics_ends_the_member_and_gives_up_its_shards() {
-    let (mesh, member) = serving_member(with_affinity(shard("a", 1))).await;
+async fn start_that_panics_is_reported_and_repeated_while_other_shards_are_served() {
+    let (mesh, member) = serving_member(shard("a", 1)).await;
+    mesh.state().panics = "start 1";
+    mesh.show(is(6, numbered(1, shard("a", 1))));
+    assert_eq!(mesh.log_after(10).await, ["start 1", "stop 1"].repeat(4));
+    let [failure] = mesh.state().failures.clone().try_into().unwrap();
+    assert_eq!((failure.shard, failure.call()), (1, v1::shard_failure::Call::Start));
+    assert!(failure.error.contains("a scripted panic"), "{failure:?}");
+    assert_eq!(member.shards().len(), 1);
+
+    // The shard was cleaned up, so its move needs no further call.
+    mesh.show(is(7, numbered(1, moving("a", 1, "b", Step::Stopping, 7))));
+    assert_eq!(mesh.log_after(2).await, ["acknowledge 1"]);
+    assert_eq!(mesh.state().failures, []);
+
+    mesh.show(is(8, numbered(1, shard("a", 3))));
+    assert_eq!(mesh.log_after(2).await.len(), 4);
+    mesh.state().panics = "";
+    assert_eq!(mesh.log_after(4).await, ["start 1"]);
+    assert_eq!((member.shards().len(), mesh.state().failures.len()), (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_follows_each_owner_until_it_starts_or_is_replaced() {
+    let replica = |owner, epoch| v1::Shard {
+        replicas: vec!["a".to_owned()],
+        ..shard(owner, epoch)
+    };
+    let mesh = FakeMesh::with([replica("b", 1)]);
+    let _member = mesh.member().await.unwrap();
+    assert_eq!(mesh.log_after(1).await, ["follow b for 0"]);
+    let steps: [(v1::Shard, &[&str]); 4] = [
+        (replica("c", 2), &["follow c for 0"]),
+        (shard("a", 3), &["start 0"]),
+        (replica("b", 4), &["stop 0", "follow b for 0"]),
+        (shard("b", 4), &["unfollow 0"]),
+    ];
+    for (revision, (shard, log)) in (6..).zip(steps) {
+        mesh.show(is(revision, shard));
+        assert_eq!(mesh.log_after(1).await, log);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_that_panics_ends_a_member_that_asks_for_it() {
+    let mesh = FakeMesh::with([with_affinity(shard("a", 1))]);
+    let join = Peer::join("demo", "a:1")
+        .duty(Arc::new(mesh.clone()))
+        .end_on_failed_start();
+    let member = mesh.clone().join_with(join, &Environment::default()).await.unwrap();
+    assert_eq!(mesh.log_after(1).await, ["start 0"]);
     mesh.state().panics = "start 1";
     mesh.show(is(6, numbered(1, shard("a", 1))));
     let error = member.wait().await.unwrap_err();
-    assert_eq!(error.detail(), "cannot start shard demo/1: `Duty::start` panicked");
+    assert!(
+        error
+            .detail()
+            .starts_with("cannot start shard demo/1: `Duty::start` panicked"),
+        "{error}"
+    );
     let mut log = mesh.log_after(0).await;
     log[1..3].sort();
     assert_eq!(log, ["start 1", "stop 0", "stop 1", "leave", "failed internal"]);

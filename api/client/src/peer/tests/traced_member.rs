@@ -133,7 +133,14 @@ impl Registrar for Script {
             Ok(())
         });
         let (id, wire) = ("a".to_owned(), Arc::new(self.clone()));
-        Box::pin(async { Ok(Admission { id, wire, leave }) })
+        Box::pin(async {
+            Ok(Admission {
+                id,
+                secret: "".into(),
+                wire,
+                leave,
+            })
+        })
     }
 }
 

@@ -1,0 +1,223 @@
+//! One proof file. It is written once, by one process, and its name is never used again.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read as _, Write as _},
+    mem::ManuallyDrop,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use memmap2::{MmapOptions, MmapRaw};
+use proto::v1::LeavePeerRequest;
+use serde::{Deserialize, Serialize};
+
+use super::folder;
+use crate::{CallOptions, Client, Result, methods};
+
+const VERSION: u32 = 1;
+const BYTES_MAX: u64 = 64 * 1024;
+
+/// The data that a crash report needs.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Identity {
+    pub peer: String,
+    pub secret: String,
+    pub endpoints: Vec<String>,
+    pub ca: Option<PathBuf>,
+    pub restart_wait_ms: u64,
+}
+
+/// The lock that a file's writer held. A copy of the file, or the file after a reboot, has another.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct LockId {
+    version: u32,
+    boot_id: String,
+    device: u64,
+    inode: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Content {
+    #[serde(flatten)]
+    lock: LockId,
+    #[serde(flatten)]
+    identity: Identity,
+}
+
+impl LockId {
+    fn of(file: &File) -> io::Result<Self> {
+        let found = file.metadata()?;
+        Ok(Self {
+            version: VERSION,
+            boot_id: fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned(),
+            device: found.dev(),
+            inode: found.ino(),
+        })
+    }
+}
+
+/// A proof file that this process has locked. Dropping it keeps the lock until the process exits.
+pub(super) struct Held {
+    path: PathBuf,
+    /// The mapping keeps the lock even if the program closes all its descriptors.
+    lock: ManuallyDrop<(File, MmapRaw)>,
+}
+
+impl Held {
+    /// Writes a new file. It gets its name only once it is locked and whole.
+    pub fn create(path: PathBuf, identity: Identity) -> io::Result<Self> {
+        let draft = path.with_extension("draft");
+        let mut file = folder::open(&draft, OpenOptions::new().create_new(true))?;
+        let write = |file: &mut File| {
+            file.try_lock()?;
+            let lock = LockId::of(file)?;
+            file.write_all(&serde_json::to_vec(&Content { lock, identity })?)?;
+            let mapping = MmapOptions::new().map_raw_read_only(&*file)?;
+            fs::rename(&draft, &path).map(|()| mapping)
+        };
+        let mapping = write(&mut file).inspect_err(|_| drop(fs::remove_file(&draft)))?;
+        let lock = ManuallyDrop::new((file, mapping));
+        Ok(Self { path, lock })
+    }
+
+    /// Removes the file. Call it only after all work on the peer's shards has ended.
+    pub fn release(self) {
+        fs::remove_file(&self.path).ok();
+        drop(ManuallyDrop::into_inner(self.lock));
+    }
+}
+
+/// The file of a process that has exited. It stays locked while this exists.
+pub(super) struct Exited {
+    path: PathBuf,
+    _lock: File,
+    pub identity: Identity,
+}
+
+impl Exited {
+    /// Reads a file whose lock the caller has taken. Removes a damaged or copied file, which proves nothing.
+    pub fn read(path: PathBuf, file: File) -> Option<Self> {
+        // Its process has left, or another one has reported it.
+        file.metadata().ok().filter(|found| found.nlink() > 0)?;
+        let mut bytes = Vec::new();
+        (&file).take(BYTES_MAX).read_to_end(&mut bytes).ok()?;
+        let lock = LockId::of(&file).ok()?;
+        let Some(content) = serde_json::from_slice(&bytes)
+            .ok()
+            .filter(|content: &Content| content.lock == lock)
+        else {
+            fs::remove_file(path).ok();
+            return None;
+        };
+        Some(Self {
+            path,
+            _lock: file,
+            identity: content.identity,
+        })
+    }
+
+    /// Reports the crash through a client of the peer's mesh, and then removes the file.
+    pub async fn report(&self, client: &Client, keep_for_min: Duration, timeout: Duration) -> Result<()> {
+        let request = LeavePeerRequest {
+            id: self.identity.peer.clone(),
+            crashed: true,
+            keep_for: Duration::from_millis(self.identity.restart_wait_ms)
+                .max(keep_for_min)
+                .try_into()
+                .ok(),
+            reason: "its process has exited".to_owned(),
+            ..LeavePeerRequest::default()
+        };
+        let options = CallOptions {
+            timeout: Some(timeout),
+            attempt_timeout: Some(Duration::from_secs(1)),
+            ..CallOptions::default()
+        };
+        let client = client.with_token(&self.identity.secret.as_str().into())?;
+        match client.call::<methods::LeavePeer>(request, options).await {
+            // An invalid secret means that the peer has ended already.
+            Err(error) if !matches!(error.code(), "unauthenticated" | "not_found") => return Err(error),
+            Ok(_) | Err(_) => self.remove(),
+        }
+        Ok(())
+    }
+
+    pub fn remove(&self) {
+        fs::remove_file(&self.path).ok();
+    }
+}
+
+/// Opens an existing proof file, without locking it.
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    folder::open(path, &mut OpenOptions::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hold(folder: &Path) -> (Held, PathBuf) {
+        let identity = Identity {
+            peer: "a".to_owned(),
+            secret: "s".to_owned(),
+            endpoints: Vec::new(),
+            ca: None,
+            restart_wait_ms: 0,
+        };
+        let path = folder.join("a.proof");
+        (Held::create(path.clone(), identity).unwrap(), path)
+    }
+
+    fn proves_exit(path: &Path) -> bool {
+        let file = open(path).unwrap();
+        file.try_lock().is_ok() && Exited::read(path.to_owned(), file).is_some()
+    }
+
+    #[test]
+    fn only_the_end_of_both_descriptor_and_mapping_proves_an_exit() {
+        let folder = tempfile::tempdir().unwrap();
+        let (held, path) = hold(folder.path());
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        let (file, mapping) = ManuallyDrop::into_inner(held.lock);
+        drop(file);
+        assert!(!proves_exit(&path));
+        drop(mapping);
+        // Another test's fork may hold the lock for a moment.
+        let file = open(&path).unwrap();
+        file.lock().unwrap();
+        assert!(Exited::read(path, file).is_some());
+    }
+
+    #[test]
+    fn dropped_holder_keeps_the_lock() {
+        let folder = tempfile::tempdir().unwrap();
+        let (_, path) = hold(folder.path());
+        assert!(!proves_exit(&path));
+    }
+
+    #[test]
+    fn copied_damaged_foreign_or_released_file_proves_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let ((held, path), copy) = (hold(folder.path()), folder.path().join("b.proof"));
+        let text = fs::read_to_string(&path).unwrap();
+        let inode = |path: &Path| format!("\"inode\":{}", fs::metadata(path).unwrap().ino());
+        let changes: [(&dyn Fn(String) -> String, bool); 4] = [
+            (&|own| own, true),
+            (&|_| text.clone(), false),
+            (&|own| own.replace("\"boot_id\":\"", "\"boot_id\":\"0"), false),
+            (&|own| own[..40].to_owned(), false),
+        ];
+        for (change, proves) in changes {
+            fs::write(&copy, "").unwrap();
+            fs::write(&copy, change(text.replace(&inode(&path), &inode(&copy)))).unwrap();
+            assert_eq!((proves_exit(&copy), copy.exists()), (proves, proves));
+            fs::remove_file(&copy).ok();
+        }
+        let waiting = open(&path).unwrap();
+        held.release();
+        waiting.lock().unwrap();
+        assert!(Exited::read(path, waiting).is_none());
+    }
+}

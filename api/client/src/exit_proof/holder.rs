@@ -1,0 +1,161 @@
+//! The peer's side: it reports its predecessor, locks its own file, and keeps a sentinel running.
+
+use std::{
+    fs::OpenOptions,
+    io,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::Arc,
+    time::Duration,
+};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use parking_lot::Mutex;
+use proto::v1::JoinPeerRequest;
+
+use super::{
+    file::{self, Exited, Held, Identity},
+    folder::{self, EXTENSION, SENTINEL_LOCK},
+};
+use crate::{Client, context::Environment};
+
+/// The time that a successor has between its report and its join.
+const SUCCESSOR_KEEP_FOR: Duration = Duration::from_secs(2);
+/// The interval between checks that a sentinel runs.
+const SENTINEL_CHECK: Duration = Duration::from_secs(1);
+/// The pause after a sentinel could not run.
+const SENTINEL_RETRY: Duration = Duration::from_secs(60);
+
+/// The exit proof of one process.
+pub(crate) struct Holder {
+    client: Client,
+    folder: PathBuf,
+    /// The start of the file names of this process and its predecessors.
+    prefix: String,
+    restart_wait: Duration,
+    held: Mutex<Option<Held>>,
+}
+
+impl Holder {
+    /// Returns `None`, with a warning, if there is no usable folder. The lease then decides.
+    pub(crate) fn new(
+        client: Client,
+        request: &JoinPeerRequest,
+        restart_wait: Duration,
+        environment: &Environment,
+    ) -> Option<Arc<Self>> {
+        let folder = folder::create(environment).inspect_err(warn).ok()?;
+        let name = Some(&request.id)
+            .filter(|id| !id.is_empty())
+            .or(request.endpoints.first())?;
+        let hash = digest(&SHA256, format!("{}\n{name}", request.service).as_bytes());
+        Some(Arc::new(Self {
+            client,
+            folder,
+            prefix: hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
+            restart_wait,
+            held: Mutex::new(None),
+        }))
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.client.endpoints().iter().map(ToString::to_string).collect()
+    }
+
+    /// Reports the exit of earlier processes under this name, so that this one takes their shards over at once.
+    pub(crate) async fn report_predecessors(&self) {
+        let endpoints = self.endpoints();
+        for path in folder::proofs(&self.folder, &self.prefix).unwrap_or_default() {
+            let locked = file::open(&path).ok().filter(|file| file.try_lock().is_ok());
+            let exited = locked.and_then(|file| Exited::read(path, file));
+            if let Some(exited) =
+                exited.filter(|exited| exited.identity.endpoints.iter().any(|one| endpoints.contains(one)))
+                && let Err(error) = exited
+                    .report(&self.client, SUCCESSOR_KEEP_FOR, SUCCESSOR_KEEP_FOR)
+                    .await
+            {
+                tracing::info!(%error, "cannot report the exit of the previous process");
+                return;
+            }
+        }
+    }
+
+    /// Locks this process's file, unless an earlier join has. A process keeps its secret when it joins again.
+    pub(crate) fn hold(self: &Arc<Self>, peer: &str, secret: &str) {
+        let mut held = self.held.lock();
+        if held.is_some() {
+            return;
+        }
+        let identity = Identity {
+            peer: peer.to_owned(),
+            secret: secret.to_owned(),
+            endpoints: self.endpoints(),
+            ca: self.client.ca_path().and_then(|path| std::path::absolute(path).ok()),
+            restart_wait_ms: u64::try_from(self.restart_wait.as_millis()).unwrap_or_default(),
+        };
+        let name = format!("{}-{:016x}.{EXTENSION}", self.prefix, rand::random::<u64>());
+        *held = Held::create(self.folder.join(name), identity).inspect_err(warn).ok();
+        tokio::spawn(Arc::clone(self).keep_sentinel());
+    }
+
+    /// Removes the file. Call it only after all work on the peer's shards has ended.
+    pub(crate) fn release(&self) {
+        if let Some(held) = self.held.lock().take() {
+            held.release();
+        }
+    }
+
+    async fn keep_sentinel(self: Arc<Self>) {
+        let (mut child, mut has_warned) = (None, false);
+        while self.held.lock().is_some() {
+            let result = check_sentinel(&self.folder, &mut child);
+            if let Err(error) = &result
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                tracing::warn!(%error, "cannot run `mesh sentinel`: after a crash, shards wait for the lease; put `mesh` on the PATH");
+            }
+            tokio::time::sleep(if result.is_ok() { SENTINEL_CHECK } else { SENTINEL_RETRY }).await;
+        }
+        // The sentinel outlives this peer, and would become a zombie.
+        while child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None))) {
+            tokio::time::sleep(SENTINEL_CHECK).await;
+        }
+    }
+}
+
+fn warn(error: &io::Error) {
+    tracing::warn!(%error, "cannot keep an exit proof: after a crash, shards wait for the lease");
+}
+
+/// Starts a sentinel if none has the folder's lock. It inherits the lock as its input, so no second one starts meanwhile.
+fn check_sentinel(folder: &Path, child: &mut Option<Child>) -> io::Result<()> {
+    if let Some(status) = child.as_mut().map(Child::try_wait).transpose()?.flatten() {
+        *child = None;
+        if status.code().is_some_and(|code| code != 0) {
+            return Err(io::Error::other(format!("it ended with {status}")));
+        }
+    }
+    let lock = folder::open(&folder.join(SENTINEL_LOCK), OpenOptions::new().create(true))?;
+    if child.is_none() && lock.try_lock().is_ok() {
+        let log = folder::open(
+            &folder.join("sentinel.log"),
+            OpenOptions::new().create(true).truncate(true),
+        )?;
+        let mut command = Command::new("mesh");
+        command.args(["sentinel", "--until-idle"]).arg(folder);
+        command
+            .env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        // A signal to this process's group must not end its witness too.
+        *child = Some(
+            command
+                .process_group(0)
+                .stdin(lock)
+                .stdout(Stdio::null())
+                .stderr(log)
+                .spawn()?,
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! The shards for which the program's code fails, as heartbeats report them.
+
+use std::{any::Any, collections::BTreeMap, time::Duration};
+
+use proto::v1::{ShardFailure, shard_failure::Call};
+use statemachine_rules::{FAILURE_CHARS_MAX, FAILURES_MAX};
+use tokio::time::Instant;
+
+use super::ShardKey;
+
+/// The time for which a failed preparation or stop is reported. A failed start is reported for as long as it lasts.
+const REPORTED_FOR: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Failures(BTreeMap<ShardKey, (Call, String, Instant)>);
+
+impl Failures {
+    pub(super) fn add(&mut self, shard: &ShardKey, call: Call, error: &str) {
+        let error = error.chars().take(FAILURE_CHARS_MAX).collect();
+        self.0.insert(shard.clone(), (call, error, Instant::now()));
+    }
+
+    pub(super) fn remove(&mut self, shard: &ShardKey) {
+        self.0.remove(shard);
+    }
+
+    /// Returns the failures for a heartbeat, the latest first.
+    pub(super) fn report(&mut self) -> Vec<ShardFailure> {
+        self.0
+            .retain(|_, (call, _, at)| *call == Call::Start || at.elapsed() < REPORTED_FOR);
+        let mut all = Vec::from_iter(&self.0);
+        all.sort_by_key(|(_, (.., at))| std::cmp::Reverse(*at));
+        let latest = all.into_iter().take(FAILURES_MAX);
+        latest
+            .map(|(shard, (call, error, _))| ShardFailure {
+                namespace: shard.namespace.to_string(),
+                shard: shard.shard,
+                call: (*call).into(),
+                error: error.clone(),
+            })
+            .collect()
+    }
+}
+
+/// Returns `panicked`, with the panic's message if it has one.
+pub(super) fn describe_panic(payload: &(dyn Any + Send)) -> String {
+    let message = payload.downcast_ref::<String>().map(String::as_str);
+    let message = message.or_else(|| payload.downcast_ref::<&str>().copied());
+    message.map_or_else(|| "panicked".to_owned(), |message| format!("panicked: {message}"))
+}
