@@ -24,6 +24,21 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
+      # The sentinel reports a crash of the cache at once. It needs its own container, which survives that crash.
+      initContainers:
+        - name: sentinel
+          restartPolicy: Always
+          image: meshkit-cache:0.3.0
+          command: [python3, -m, meshkit.sentinel, /run/meshkit-proofs]
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: credentials, mountPath: /run/meshkit}
+            - {name: proofs, mountPath: /run/meshkit-proofs}
       containers:
         - name: cache
           image: meshkit-cache:0.3.0
@@ -37,6 +52,7 @@ spec:
                 fieldRef: {fieldPath: metadata.name}
             - {name: MESH_CONTEXT, value: /etc/meshkit/context.toml}
             - {name: MESH_TOKEN_FILE, value: /run/meshkit/orders.jwt}
+            - {name: MESH_RUN_DIR, value: /run/meshkit-proofs}
           ports:
             - {name: http, containerPort: 8080}
           readinessProbe:
@@ -51,7 +67,10 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/meshkit}
             - {name: credentials, mountPath: /run/meshkit}
+            - {name: proofs, mountPath: /run/meshkit-proofs}
       volumes:
+        - name: proofs
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: config
           configMap: {name: meshkit}
         - name: credentials

@@ -30,7 +30,7 @@ class Cache(Listener):
         """Copies the shard while its owner still serves it. If that fails, the shard starts empty."""
         if owner:
             with suppress(OSError, NotOwner):
-                reply = request(owner.endpoints[0], "POST", f"/shards/{shard:d}", self.endpoint)
+                reply = request(owner.endpoints[0], "POST", f"/shards/{shard:d}", self.endpoint, owner.peer)
                 self.copied[shard] = json.loads(reply.text)
 
     def abandon(self, shard: Shard) -> None:
@@ -54,14 +54,17 @@ class Cache(Listener):
             with suppress(OSError, NotOwner):
                 request(successor, "PUT", f"/shards/{shard:d}", json.dumps(changes))
 
-    def respond(self, member: Member, method: str, path: str, body: str) -> Reply:
+    def respond(self, member: Member, method: str, path: str, body: str, peer: str | None) -> Reply:
         if method in ("GET", "PUT") and path.startswith("/keys/"):
             key = path.removeprefix("/keys/")
-            with member.hold(key) as claim, self.lock:  # `stop` waits for the end of this block
+            # The client may mean a process that had this port before, even one of another service.
+            with member.hold(key, peer=peer) as claim, self.lock:  # `stop` waits for the end of this block
                 if claim is None:
                     raise NotOwner
                 member.record(claim.shard)  # the rebalancer evens out this load
                 return self.access(claim, key, body if method == "PUT" else None)
+        if peer not in (None, member.id):
+            raise NotOwner
         with self.lock:
             match [method, *path[1:].split("/", 1)]:
                 case ["POST", "shards", number] if int(number) in self.serving:

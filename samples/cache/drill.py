@@ -114,7 +114,7 @@ class Drill:
 
         def read(key: str) -> bool:
             return self.router.call(
-                key, lambda owner: request(owner.endpoints[0], "GET", f"/keys/{key}"), timeout=60
+                key, lambda owner: request(owner.endpoints[0], "GET", f"/keys/{key}", peer=owner.peer), timeout=60
             ).believed
 
         key_of_peer = {self.owner(key).peer: key for key in self.load.keys}

@@ -56,7 +56,7 @@ class Load:
         def attempt(owner: Owner) -> Reply:
             if next(attempts) == 2:
                 self.count("retried")
-            return request(owner.endpoints[0], method, f"/keys/{key}", value)
+            return request(owner.endpoints[0], method, f"/keys/{key}", value, owner.peer)
 
         reply = self.router.call(key, attempt, timeout=REQUEST_TIMEOUT_S)
         is_ok = reply.status == 200 or (method, reply.status) == ("GET", 404)

@@ -22,11 +22,14 @@ class Reply(NamedTuple):
     """True if the owner served without a lease."""
 
 
-def request(endpoint: str, method: str, path: str, text: str = "") -> Reply:
-    """Sends one request. Raises NotOwner or OSError, both of which `Router.call` retries."""
+def request(endpoint: str, method: str, path: str, text: str = "", peer: str = "") -> Reply:
+    """Sends one request, which only `peer` may serve if it is given.
+
+    Raises NotOwner or OSError, both of which `Router.call` retries.
+    """
     try:
         with closing(HTTPConnection(endpoint, timeout=TIMEOUT_S)) as connection:
-            connection.request(method, quote(path), text.encode())
+            connection.request(method, quote(path), text.encode(), {"Peer": peer} if peer else {})
             response = connection.getresponse()
             if response.status == 421:
                 raise NotOwner(f"{endpoint} does not serve {path}")
@@ -45,8 +48,8 @@ class Server(ThreadingTCPServer):
         super().__init__((host, port), Handler)
         self.endpoint = f"{host}:{self.server_address[1]}"
 
-    def start(self, respond: Callable[[str, str, str], Reply]) -> None:
-        """Serves `respond(method, path, body)` in background threads."""
+    def start(self, respond: Callable[[str, str, str, str | None], Reply]) -> None:
+        """Serves `respond(method, path, body, peer)` in background threads."""
         self.respond = respond
         Thread(target=self.serve_forever, daemon=True).start()
 
@@ -57,7 +60,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         try:
-            reply = self.server.respond(self.command, unquote(self.path, errors="strict"), self.read_body())
+            path = unquote(self.path, errors="strict")
+            reply = self.server.respond(self.command, path, self.read_body(), self.headers.get("Peer"))
         except NotOwner:
             reply = Reply(421, "this process does not own the shard\n")
         except ValueError as error:

@@ -9,11 +9,11 @@ from fake_node import FakeNode
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _isolated_environment() -> None:
+def _isolated_environment(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keeps tests away from the developer's own mesh, and gives calls time on a slow machine."""
     for name in [name for name in os.environ if name.startswith("MESH_")]:
         del os.environ[name]
-    os.environ.update(MESH_CONTEXT=os.devnull, MESH_TIMEOUT="50s")
+    os.environ.update(MESH_CONTEXT=os.devnull, MESH_TIMEOUT="50s", MESH_RUN_DIR=str(tmp_path_factory.mktemp("run")))
 
 
 @pytest.fixture(scope="session")

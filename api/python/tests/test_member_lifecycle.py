@@ -43,6 +43,12 @@ class Recorder(Listener):
     async def stop(self, shard: Shard, token: Token, why: StopReason) -> None:
         await self._run(f"stop {shard}", why)
 
+    async def follow(self, shard: Shard, owner: Source) -> None:
+        await self._run(f"follow {shard}", owner.peer)
+
+    async def unfollow(self, shard: Shard) -> None:
+        await self._run(f"unfollow {shard}")
+
     async def failed(self, error: MeshError) -> None:
         await self._run("failed", error.code)
 
@@ -50,7 +56,7 @@ class Recorder(Listener):
 @pytest.fixture
 def wire(monkeypatch: pytest.MonkeyPatch) -> FakeWire:
     fake = FakeWire()
-    monkeypatch.setattr("meshkit._member.member.ClientWire", lambda _: fake)
+    monkeypatch.setattr("meshkit._member.member.ClientWire", lambda *_: fake)
     return fake
 
 
@@ -242,15 +248,58 @@ async def test_failed_prepare_refuses_the_move(wire: FakeWire, listener: Recorde
 
 @pytest.mark.parametrize("step", [ValueError(), SystemExit(), asyncio.CancelledError(), HANGS])
 @virtual
-async def test_failed_start_ends_the_member(wire: FakeWire, listener: Recorder, step: Any) -> None:
+async def test_start_that_hangs_or_is_fatal_by_option_ends_the_member(
+    wire: FakeWire, listener: Recorder, step: Any
+) -> None:
     listener.script["start 8"] = step
     wire.put(owned(1))
-    member = await join(listener)
+    member = await join(listener, end_on_failed_start=step is not HANGS)
     wire.put(owned(8))
     with pytest.raises(MeshError, match="start for shard orders/8"):
         await member.wait()
     assert listener.calls[2:] == ["stop 1 leaving", "stop 8 leaving", "failed listener_failed"]
     assert wire.has_left and not member.shards
+
+
+@pytest.mark.parametrize("step", [ValueError("no disk"), SystemExit("no disk"), asyncio.CancelledError("no disk")])
+@virtual
+async def test_failed_start_is_reported_and_repeated_while_other_shards_are_served(
+    wire: FakeWire, listener: Recorder, step: BaseException
+) -> None:
+    listener.script = {"start 8": step, "stop 8": KeyError()}
+    wire.put(owned(1), owned(8))
+    async with await join(listener) as member:
+        await sleep(10)
+        assert listener.calls[1:] == ["start 8 1.1", "stop 8 lost"] * 4 and list(member.shards) == [1]
+        (failure,) = wire.heartbeats[-1].failures
+        assert (failure.shard, failure.call) == (8, v1.ShardFailure.START) and "no disk" in failure.error
+        wire.put(outgoing(8))
+        await sleep(2)
+        assert wire.acks == [(8, STOPPING, False)] and not wire.heartbeats[-1].failures
+        wire.put(owned(8))
+        await sleep(2)
+        listener.script.clear()
+        await sleep(4)
+        assert member.claim(KEY) and not wire.heartbeats[-1].failures
+
+
+@virtual
+async def test_replica_follows_each_owner_until_it_starts_or_is_replaced(wire: FakeWire, listener: Recorder) -> None:
+    replicas = [owned(8, owner=owner, replicas=["a"]) for owner in "bc"]
+    async with await join(listener):
+        for shard in (*replicas, owned(8), replicas[0], owned(8, owner="b"), replicas[1]):
+            wire.put(shard)
+            await sleep(1)
+    following = ["follow 8 b", "follow 8 c", "start 8 1.1", "stop 8 lost", "follow 8 b", "unfollow 8"]
+    assert listener.calls == [*following, "follow 8 c", "unfollow 8"]
+
+
+@virtual
+async def test_request_for_another_peer_is_refused(wire: FakeWire) -> None:
+    wire.put(owned(8))
+    async with await join() as member:
+        with member.hold(KEY, peer="a") as own, member.hold(KEY, peer="b") as foreign:
+            assert own and not foreign
 
 
 @virtual

@@ -20,7 +20,7 @@ from meshkit._member.invoker import CALLS_MAX
 @pytest.fixture(autouse=True)
 def wire(monkeypatch: pytest.MonkeyPatch) -> FakeWire:
     fake = FakeWire(lease=3600)
-    monkeypatch.setattr("meshkit._member.member.ClientWire", lambda _: fake)
+    monkeypatch.setattr("meshkit._member.member.ClientWire", lambda *_: fake)
     return fake
 
 
@@ -97,7 +97,7 @@ def test_stop_inside_a_hold_does_not_wait_for_itself(wire: FakeWire) -> None:
 
 
 def test_exception_in_a_thread_reaches_wait(wire: FakeWire) -> None:
-    member = Member.join("orders", ENDPOINT, SimpleNamespace(start=sys.exit))
+    member = Member.join("orders", ENDPOINT, SimpleNamespace(start=sys.exit), end_on_failed_start=True)
     wire.put(owned(8))
     with pytest.raises(MeshError, match="listener_failed") as raised:
         member.wait(PATIENCE)

@@ -151,6 +151,22 @@ def test_async_router_bounds_a_hanging_call_and_leaves_no_task(node: FakeNode, t
     asyncio.run(main())
 
 
+def test_async_call_leaves_an_owner_that_hangs_once_it_is_replaced(node: FakeNode) -> None:
+    stream = node.reply("WatchShards", begun(), snapshot(5, shard("a")))
+
+    async def send(owner: Owner) -> str:
+        if owner.peer == "a":
+            stream.messages.put(change(6, shard("b", 2)))
+            await asyncio.Future()
+        return owner.peer
+
+    async def call() -> str:
+        async with await aio.Router.connect("orders", context=node.context()) as router:
+            return await router.call("key", send, PATIENCE)
+
+    assert asyncio.run(call()) == "b"
+
+
 def test_map_forgets_departed_peers() -> None:
     shards = ShardMap().updated(Update(1, shards=[shard("stays", number=1, count=2)]), "dev", 1, "")
     for revision in range(2, 1000):

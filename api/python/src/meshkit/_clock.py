@@ -5,12 +5,20 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from google.protobuf.duration_pb2 import Duration
+
 Clock = Callable[[], float]
 
 # Unlike time.monotonic, Linux's boot clock keeps counting while the machine is suspended.
 LEASE_CLOCK: Clock = (
     partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
 )
+
+
+def duration(seconds: float) -> Duration:
+    message = Duration()
+    message.FromMilliseconds(round(seconds * 1000))
+    return message
 
 
 class PauseDetector:

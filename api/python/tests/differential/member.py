@@ -107,7 +107,7 @@ def play(settings: Json, steps: Iterable[Json], script: Script) -> list[Json]:
     """Returns the member's calls and claims at each step. It takes a step only after it has played the one before."""
     with (
         contextlib.closing(VirtualLoop()) as loop,
-        patch("meshkit._member.member.ClientWire", lambda _: script),
+        patch("meshkit._member.member.ClientWire", lambda *_: script),
         patch("meshkit._member.member.LEASE_CLOCK", lambda: loop.time() + script.suspended),
     ):
         decisions = loop.run_until_complete(_play(settings, steps, script))

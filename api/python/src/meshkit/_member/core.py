@@ -17,6 +17,9 @@ from meshkit._member.view import Position, ShardView
 
 _INTERVAL_MIN_MS = 50
 _INTERVAL_REFUSED_MS = 1_000
+# The delay before an unanswered heartbeat is retried, if little of the lease is left.
+_RETRY_URGENT_MS = 100
+_LEASE_SHORT_MS = 3_000
 # A new leader must learn of a hand-over quickly.
 _INTERVAL_HAND_OVER_MS = 250
 # A watch is replaced if it still delivers older revisions this long after the leader named one.
@@ -98,7 +101,8 @@ class Core:
             self._heartbeat_at = min(self._heartbeat_at, now + _INTERVAL_HAND_OVER_MS)
 
     def on_heartbeat_failed(self, now: float) -> None:
-        self._heartbeat_at = now + RETRY_MS
+        is_urgent = self._has_lease(now) and not self._has_lease(now + _LEASE_SHORT_MS)
+        self._heartbeat_at = now + (_RETRY_URGENT_MS if is_urgent else RETRY_MS)
         # A stopping peer waits for a leader only while it can still serve a shard.
         stranded = self.phase in _HANDING_OVER and not (self._has_lease(now) and self.shards.has_shards())
         if stranded or self.phase is Phase.HAND_OVER_UNSUPPORTED:

@@ -17,6 +17,8 @@ _PARAMETERS = {
     "abandon": ("shard",),
     "start": ("shard", "token"),
     "stop": ("shard", "token", "why"),
+    "follow": ("shard", "owner"),
+    "unfollow": ("shard",),
     "failed": ("error",),
 }
 

@@ -40,6 +40,14 @@ class JoinOptions(TypedDict, total=False):
     """Seconds after which a callback, or the wait of a stop for held claims, counts as failed; 30 by default."""
     stop_within: float
     """Seconds that `stop` may spend on the hand-over; 25 by default."""
+    lease: float | None
+    """Asks for a shorter lease than the mesh's, in seconds. A process that hangs then loses its shards sooner."""
+    exit_proof: bool
+    """If false, no proof file is written and no sentinel starts. After a crash, the shards then wait for the lease."""
+    restart_wait: float
+    """Seconds for which the shards wait for a successor under the same name after a crash; 0 by default."""
+    end_on_failed_start: bool
+    """If true, an exception in `Listener.start` ends the peer. By default only that shard is retried."""
 
 
 class _BaseMember:
@@ -64,7 +72,8 @@ class _BaseMember:
         methods = find_methods(listener, allow_async=self._ALLOWS_ASYNC)
         attach = methods.pop("attach", None)
         self._invoker = Invoker(methods, self._options.listener_timeout, allow_async=self._ALLOWS_ASYNC)
-        self._runner = Runner(self._options, self._invoker, ClientWire(context), ClaimTable(LEASE_CLOCK, self._caller))
+        wire = ClientWire(context, self._options)
+        self._runner = Runner(self._options, self._invoker, wire, ClaimTable(LEASE_CLOCK, self._caller))
         if attach:
             attach(self)
         self._created()
@@ -87,13 +96,15 @@ class _BaseMember:
         """A copy of the shards that may be served at this moment, with their fencing tokens."""
         return self._claims().tokens()
 
-    def hold(self, key: bytes | str, *, namespace: str | None = None) -> Hold:
+    def hold(self, key: bytes | str, *, namespace: str | None = None, peer: str | None = None) -> Hold:
         """Serve each request inside `with member.hold(key) as claim`, and refuse it if `claim` is None.
 
         The shard's stop waits for the end of the block. The lease does not: send `claim.token` with every write.
-        `namespace` defaults to the service's name.
+        `namespace` defaults to the service's name. `peer` is the `Owner.peer` that the client meant to reach.
+        It keeps this process from serving the requests of another one that had its port.
         """
-        return Hold(self._claims(), namespace or self._options.service, key)
+        # No namespace has an empty name.
+        return Hold(self._claims(), (namespace or self._options.service) if peer in (None, self.id) else "", key)
 
     def claim(self, key: bytes | str, *, namespace: str | None = None) -> Claim | None:
         """Returns the right to serve `key` at this instant, or None. Unlike `hold`, it does not delay a hand-over."""
@@ -109,7 +120,7 @@ class _BaseMember:
     ) -> None:
         """Replaces the figures that heartbeats carry. A busy peer asks for no further shards.
 
-        If `load` is 0, it is the recorded cost per second. If `capacity` is 0, peers count as equally strong.
+        If `load` is 0, it is the recorded cost per second. If `capacity` is 0, peers count as strong as their weights.
         """
         self._runner.shared.report = Report(busy, capacity, load, dict(telemetry or {}))
 

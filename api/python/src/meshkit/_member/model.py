@@ -61,7 +61,7 @@ class Claim(NamedTuple):
 
 
 class Source(NamedTuple):
-    """The peer that still serves a shard while this one prepares it."""
+    """The peer that serves a shard while this one prepares or follows it."""
 
     peer: str
     endpoints: tuple[str, ...]
@@ -130,7 +130,21 @@ class Listener:
         return None
 
     def start(self, shard: Shard, token: Token, /) -> Awaitable[None] | None:
-        """Opens a shard, which may not have been prepared. Claims succeed afterwards. An exception ends the peer."""
+        """Opens a shard, which may not have been prepared. Claims succeed afterwards.
+
+        After an exception, `stop` is called to clean up. The shard is then retried, here and on other peers.
+        """
+        return None
+
+    def follow(self, shard: Shard, owner: Source, /) -> Awaitable[None] | None:
+        """Makes this peer a standby: it is a replica of the shard, and the first choice if `owner` dies.
+
+        It is called again for each new owner. If this peer becomes the owner, `start` ends the following.
+        """
+        return None
+
+    def unfollow(self, shard: Shard, /) -> Awaitable[None] | None:
+        """Ends the following of a shard that this peer does not start."""
         return None
 
     def stop(self, shard: Shard, token: Token, why: StopReason, /) -> Awaitable[None] | None:

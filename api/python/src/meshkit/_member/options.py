@@ -7,9 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from meshkit import v1
+from meshkit._clock import duration
 from meshkit._errors import MeshError
 
 _DURATION_MAX_S = 86_400
+_RESTART_WAIT_MAX_S = 600
 
 
 @dataclass(frozen=True)
@@ -24,6 +26,10 @@ class Options:
     timeout: float = 30
     listener_timeout: float = 30
     stop_within: float = 25
+    lease: float | None = None
+    exit_proof: bool = True
+    restart_wait: float = 0
+    end_on_failed_start: bool = False
 
     def join_request(self) -> v1.JoinPeerRequest:
         """Returns a request with a new nonce. Checks types and durations; the mesh checks the syntax of names and endpoints."""
@@ -31,6 +37,10 @@ class Options:
             value = getattr(self, name)
             if not (isinstance(value, (int, float)) and 0 < value <= _DURATION_MAX_S):
                 raise _invalid(name, value, f"a number of seconds above 0, up to {_DURATION_MAX_S}")
+        if not (self.lease is None or (isinstance(self.lease, (int, float)) and 1 <= self.lease <= _DURATION_MAX_S)):
+            raise _invalid("lease", self.lease, "a number of seconds, at least 1")
+        if not (isinstance(self.restart_wait, (int, float)) and 0 <= self.restart_wait <= _RESTART_WAIT_MAX_S):
+            raise _invalid("restart_wait", self.restart_wait, f"a number of seconds from 0 to {_RESTART_WAIT_MAX_S}")
         endpoints = [self.endpoint] if isinstance(self.endpoint, str) else self.endpoint
         if not (isinstance(endpoints, Sequence) and endpoints and all(_is_text(one) and one for one in endpoints)):
             raise _invalid("endpoint", self.endpoint, 'the "host:port" at which routers reach this process')
@@ -54,6 +64,7 @@ class Options:
             labels=labels,
             weight=self.weight,
             nonce=os.urandom(32),
+            lease=None if self.lease is None else duration(self.lease),
         )
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from meshkit._member.actions import Abandon, Acknowledge, Action, Prepare, Start, Stop
-from meshkit._member.model import ShardKey, StopReason
+from meshkit._member.model import ShardKey, Source, StopReason
 from meshkit._member.view import PREPARING, STOPPING, ShardView
 
 RETRY_MS = 500
@@ -61,6 +61,8 @@ class Reconciler:
         self._stop_failed: set[ShardKey] = set()
         self._preparations: dict[ShardKey, _Preparation] = {}
         self._deliveries: dict[ShardKey, _Delivery] = {}
+        self._following: dict[ShardKey, Source] = {}
+        self._standby_changes: dict[ShardKey, Source | None] = {}
 
     def is_idle(self) -> bool:
         return not self.serving and not self._stopping
@@ -73,6 +75,11 @@ class Reconciler:
 
     def retry_times(self) -> list[float | None]:
         return [delivery.retry_at for delivery in self._deliveries.values()]
+
+    def take_standby_changes(self) -> dict[ShardKey, Source | None]:
+        """Returns the shards with a new owner to follow, or with none, since the last call."""
+        changes, self._standby_changes = self._standby_changes, {}
+        return changes
 
     def put(self, shard: ShardKey, view: ShardView) -> None:
         self._changed.add(shard)
@@ -116,6 +123,8 @@ class Reconciler:
         actions = [
             action for phase in (self._stop, self._start, self._prepare) for shard in shards for action in phase(shard)
         ]
+        for shard in shards:
+            self._follow(shard)
         return actions + [action for shard in shards for action in self._acknowledge(now, shard)]
 
     def _is_busy(self, shard: ShardKey) -> bool:
@@ -174,6 +183,19 @@ class Reconciler:
             self._preparations[shard] = _Preparation(view.move)
             self._preparing.add(shard)
             yield Prepare(shard, view.move, view.source)
+
+    def _follow(self, shard: ShardKey) -> None:
+        view = None if self.gate.leaving else self._view.get(shard)
+        wanted = view.followed if view else None
+        if shard in self.serving or shard in self._stopping:
+            self._following.pop(shard, None)
+        # A promoted standby keeps its data until it starts.
+        elif wanted != self._following.get(shard) and not (view and view.owned):
+            self._standby_changes[shard] = wanted
+            if wanted:
+                self._following[shard] = wanted
+            else:
+                del self._following[shard]
 
     def _owed_ack(self, shard: ShardKey, view: ShardView) -> Acknowledge | None:
         # The mesh refuses a token of an earlier epoch.

@@ -38,7 +38,7 @@ class Runner:
         self.peer = ""
         self.error: MeshError | None = None
         self.task: asyncio.Task[None] | None = None
-        callbacks = Callbacks(invoker, claims, options.listener_timeout, self._fail)
+        callbacks = Callbacks(invoker, claims, options, self._fail)
         self.shared = SharedState(wire, claims, callbacks, self._fail)
         self._options = options
         self._invoker = invoker

@@ -90,6 +90,8 @@ class Session:
         core, before = self.core, self.core.shards.gate
         for action in core.settle(self._now()):
             self._execute(action)
+        for shard, owner in core.shards.take_standby_changes().items():
+            self._shared.callbacks.follow(shard, owner)
         gate = core.shards.gate
         until = core.lease_until() if gate.is_open else None
         self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
@@ -164,6 +166,7 @@ class Session:
             load=report.load,
             telemetry=report.telemetry,
             seen_revision=action.seen_revision,
+            failures=self._shared.callbacks.failures.report(),
         )
         self._shared.claims.fill_load(request)
         handing_over = request.condition == v1.Presence.HANDING_OVER

@@ -31,12 +31,15 @@ class ShardView(NamedTuple):
     """The revision at which the current move began."""
     step: v1.Shard.Move.Step
     source: Source | None
+    followed: Source | None
+    """The owner, if this peer is a replica."""
 
     @staticmethod
     def of(shard: v1.Shard, peer: str) -> ShardView:
         move, owned = shard.moving, shard.owner == peer
         active = shard.status in (v1.Shard.ACTIVE, v1.Shard.PAUSED)
         has_source = move.to == peer and shard.owner and move.cause != v1.Shard.Move.DIED
+        owner = Source(shard.owner, tuple(shard.owner_endpoints))
         return ShardView(
             owned=owned,
             servable=owned and (active or (shard.status == v1.Shard.MOVING and move.step == PREPARING)),
@@ -46,7 +49,8 @@ class ShardView(NamedTuple):
             token=Token(shard.token.mesh_epoch, shard.token.shard_epoch),
             move=move.begun if shard.HasField("moving") else None,
             step=move.step,
-            source=Source(shard.owner, tuple(shard.owner_endpoints)) if has_source else None,
+            source=owner if has_source else None,
+            followed=owner if shard.owner and peer in shard.replicas else None,
         )
 
     def token_in(self, epoch: int) -> Token:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncGenerator
 from typing import Protocol
 
@@ -9,7 +10,9 @@ from meshkit import v1
 from meshkit._client import AsyncClient
 from meshkit._context import ContextLike
 from meshkit._errors import MeshError
+from meshkit._exit_proof.holder import Holder
 from meshkit._feed import Begun, Broken, Feed, Update, shard_feed
+from meshkit._member.options import Options
 
 # A later response has lost much of its lease.
 _HEARTBEAT_TIMEOUT_S = 2.0
@@ -29,18 +32,26 @@ class Wire(Protocol):
 
     async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None: ...
 
-    async def leave(self, peer: str, timeout: float) -> None: ...
+    async def leave(self, peer: str, timeout: float) -> None:
+        """Call it only after all work on the peer's shards has ended."""
 
     async def close(self) -> None: ...
 
 
 class ClientWire:
-    def __init__(self, context: ContextLike) -> None:
+    def __init__(self, context: ContextLike, options: Options) -> None:
         self._as_service = self._as_peer = AsyncClient(context)
+        self._proof = Holder(self._as_service, options.restart_wait) if options.exit_proof else None
+        # A peer with a short lease tries several nodes before it expires.
+        self._heartbeat_attempt = min(_HEARTBEAT_ATTEMPT_S, (options.lease or math.inf) / 4)
 
     async def join(self, request: v1.JoinPeerRequest, timeout: float) -> str:
         self._as_service.reload_token()
+        if self._proof:
+            await self._proof.report_predecessors(request)
         response = await self._as_service.join_peer(request, timeout=timeout)
+        if self._proof:
+            self._proof.hold(response.peer.id, response.secret)
         self._as_peer = self._as_service.with_token(response.secret)
         return response.peer.id
 
@@ -49,7 +60,7 @@ class ClientWire:
         request.reachable_clusters.extend(reachable[:_CLUSTERS_MAX])
         request.unreachable_clusters.extend(unreachable[:_CLUSTERS_MAX])
         return await self._as_peer.heartbeat(
-            request, timeout=_HEARTBEAT_TIMEOUT_S, attempt_timeout=_HEARTBEAT_ATTEMPT_S
+            request, timeout=_HEARTBEAT_TIMEOUT_S, attempt_timeout=self._heartbeat_attempt
         )
 
     def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:
@@ -59,9 +70,15 @@ class ClientWire:
         await self._as_peer.acknowledge_move(request, timeout=_ACK_TIMEOUT_S)
 
     async def leave(self, peer: str, timeout: float) -> None:
-        await self._as_peer.leave_peer(v1.LeavePeerRequest(id=peer), timeout=timeout)
+        try:
+            await self._as_peer.leave_peer(v1.LeavePeerRequest(id=peer), timeout=timeout)
+        finally:
+            if self._proof:
+                self._proof.release()
 
     async def close(self) -> None:
+        if self._proof:
+            await self._proof.close()
         await self._as_service.close()
 
 

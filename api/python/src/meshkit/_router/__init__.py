@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -16,7 +18,7 @@ from meshkit._errors import MeshError, NoOwner, NotOwner, check_timeout
 from meshkit._keys import shard_of
 from meshkit._router.follower import Follower
 from meshkit._router.shard_map import DISABLED, ShardMap
-from meshkit._tasks import within
+from meshkit._tasks import cancel, within
 from meshkit._token import Token
 
 if TYPE_CHECKING:
@@ -27,6 +29,8 @@ ErrorTypes = tuple[type[Exception], ...]
 
 # Twice as fast as the constructor of a named tuple.
 _new_tuple = tuple.__new__
+# The seconds for which a request goes on after its key has got another owner. In a planned move, its response is on its way.
+_REPLACED_GRACE = 0.1
 
 
 class Owner(NamedTuple):
@@ -141,18 +145,33 @@ class AsyncRouter(_Lookup):
     ) -> T:
         """Returns `await send(owner)`, and looks the owner up again after NoOwner, NotOwner or one of `retry_on`.
 
-        `send` must be safe to repeat. After `timeout` seconds it is cancelled, and `deadline_exceeded` is raised.
+        `send` must be safe to repeat. It is cancelled and repeated if the key gets another owner.
+        After `timeout` seconds it is cancelled, and `deadline_exceeded` is raised.
         """
         retry = _Retry(self._follower, timeout, retry_on)
         while True:
             known = self._follower.map
             try:
-                return await within(retry.remaining(), send(self.owner(key)))
+                return await within(retry.remaining(), self._send_to_owner(key, send))
             except retry.errors as error:
                 await retry.pause(known, error)
             except TimeoutError as error:
                 retry.check_deadline(error)
                 raise
+
+    async def _send_to_owner(self, key: bytes | str, send: Callable[[Owner], Awaitable[T]]) -> T:
+        tried = self.owner(key)
+        request = asyncio.ensure_future(send(tried))
+        is_replaced = False
+        try:
+            while not (await asyncio.wait([request], timeout=_REPLACED_GRACE))[0]:
+                if is_replaced:
+                    raise NotOwner(f"peer {tried.peer} lost the key before it responded")
+                with suppress(MeshError):
+                    is_replaced = self.owner(key)[:2] != tried[:2]
+            return request.result()
+        finally:
+            await cancel(request)
 
     async def close(self) -> None:
         """Ends the watch and writes the cache file a last time."""

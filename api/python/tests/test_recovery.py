@@ -1,0 +1,272 @@
+"""Crashes, pauses and failing shards of real processes, against the built programs with production's defaults."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from devmesh import PATIENCE, PROGRAMS, ROOT, DevMesh, wait_for
+
+from meshkit import Client, Member, Shard, Source, v1
+from meshkit._exit_proof import files
+
+# It exits in the start of shard $POISON.
+MEMBER = """
+import json, os, sys
+from meshkit import Member
+
+class Listener:
+    def start(self, shard):
+        if str(int(shard)) == os.environ.get("POISON"):
+            os._exit(9)
+
+with Member.join(sys.argv[1], sys.argv[2], Listener(), timeout=90, **json.loads(sys.argv[3])):
+    sys.stdin.read()
+"""
+
+
+class Service:
+    """A new service of the shared mesh, with its own folder of proof files."""
+
+    def __init__(self, mesh: DevMesh, name: str, folder: Path, stack: ExitStack) -> None:
+        self.mesh, self.name, self.folder, self.stack = mesh, name, folder, stack
+        self.admin = stack.enter_context(Client(mesh.context))
+
+    def create(self, shards: int, **fields: Any) -> None:
+        self.admin.create_namespace(v1.CreateNamespaceRequest(id=self.name, service=self.name, shards=shards, **fields))
+
+    def spawn(self, *command: str | Path, **env: str) -> subprocess.Popen[str]:
+        env = {**os.environ, "MESH_CONTEXT": str(self.mesh.context), "MESH_RUN_DIR": str(self.folder), **env}
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env)
+        self.stack.enter_context(process)
+        self.stack.callback(process.kill)
+        return process
+
+    def start(self, host: str, poison: str = "", **options: Any) -> subprocess.Popen[str]:
+        endpoint = f"{host}.{self.name}:1"
+        options = {"name": self.peer(host), **options}
+        return self.spawn(sys.executable, "-c", MEMBER, self.name, endpoint, json.dumps(options), POISON=poison)
+
+    def join(self, host: str, listener: object) -> Member:
+        options: dict[str, Any] = {"name": self.peer(host), "context": self.mesh.context, "timeout": PATIENCE}
+        return self.stack.enter_context(Member.join(self.name, f"{host}.{self.name}:1", listener, **options))
+
+    def peer(self, host: str) -> str:
+        return f"{self.name}-{host}"
+
+    def shards(self) -> list[v1.Shard]:
+        return list(self.admin.iter_shards(v1.ListShardsRequest(namespace=self.name)))
+
+    def wait_for_owners(self, *hosts: str) -> list[v1.Shard]:
+        wanted = set(map(self.peer, hosts))
+        wait_for(lambda: {shard.owner for shard in self.shards()} == wanted)
+        return self.shards()
+
+    def history(self, host: str) -> str:
+        return self.mesh.cli("audit", "list", "--target", f"peer/{self.peer(host)}", "-o", "json")
+
+    def wait_for_health(self, host: str, health: int) -> None:
+        wait_for(lambda: any((peer.id, peer.health) == (self.peer(host), health) for peer in self.admin.iter_peers()))
+
+    def wait_for_finding(self, name: str, text: str) -> None:
+        def is_shown() -> bool:
+            findings = self.admin.get_status(v1.GetStatusRequest()).findings
+            return any(one.name == name and self.name in one.detail and text in one.detail for one in findings)
+
+        wait_for(is_shown)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevMesh]:
+    with DevMesh(tmp_path_factory.mktemp("recovery")) as mesh:
+        mesh.cli("config", "set", "rebalance.ramp=0s", "--yes")
+        yield mesh
+
+
+@pytest.fixture
+def service(shared: DevMesh, tmp_path: Path) -> Iterator[Service]:
+    with ExitStack() as stack:
+        yield Service(shared, f"s{os.urandom(4).hex()}", tmp_path, stack)
+
+
+@pytest.mark.parametrize("sentinel", ["its own", "mesh"])
+def test_sentinel_reports_most_of_a_service_killed_at_once(service: Service, sentinel: str) -> None:
+    if sentinel == "mesh":
+        service.spawn(PROGRAMS / "mesh", "sentinel")
+        wait_for((service.folder / files.SENTINEL_LOCK).exists)
+    service.create(12)
+    processes = [service.start(host) for host in "abc"]
+    service.wait_for_owners(*"abc")
+    wait_for(lambda: len(list(service.folder.glob("*.proof"))) == 3)
+    for process in processes[:2]:
+        process.kill()
+    service.wait_for_owners("c")
+    assert all("its process has exited" in service.history(host) for host in "ab")
+    assert (service.folder / "sentinel.log").exists() == (sentinel == "its own")
+    processes[2].communicate(timeout=PATIENCE)
+    wait_for(lambda: not list(service.folder.glob("*.proof")))
+    assert "its process has exited" not in service.history("c")
+
+
+@pytest.mark.parametrize("has_sentinel", [True, False])
+def test_successor_keeps_the_shards_under_higher_tokens(service: Service, has_sentinel: bool) -> None:
+    if not has_sentinel:
+        # Peers take this lock for that of a running sentinel.
+        lock = files.open_own(service.folder / files.SENTINEL_LOCK, os.O_CREAT)
+        service.stack.callback(os.close, lock)
+        assert files.lock(lock)
+    service.create(8)
+    first = service.start("a", restart_wait=120 * has_sentinel)
+    service.start("b")
+    wait_for(lambda: sum(shard.owner == service.peer("a") for shard in service.shards()) == 4)
+    before = service.wait_for_owners(*"ab")
+    first.kill()
+    first.wait()
+    if has_sentinel:
+        service.wait_for_health("a", v1.Peer.DEAD)
+    service.start("a")
+    expected = [(shard.owner, shard.token.shard_epoch + (shard.owner == service.peer("a"))) for shard in before]
+    wait_for(lambda: [(shard.owner, shard.token.shard_epoch) for shard in service.shards()] == expected)
+    assert "its process has exited" in service.history("a")
+
+
+def test_shards_move_once_the_restart_wait_is_over(service: Service) -> None:
+    service.create(8)
+    first = service.start("a", restart_wait=1)
+    service.start("b")
+    service.wait_for_owners(*"ab")
+    first.kill()
+    service.wait_for_owners("b")
+
+
+def test_frozen_process_and_a_copy_of_its_file_prove_nothing(service: Service) -> None:
+    service.create(8)
+    frozen = service.start("a", lease=3)
+    service.wait_for_owners("a")
+    (proof,) = service.folder.glob("*.proof")
+    copy = proof.with_name("copy.proof")
+    copy.touch()
+    copy.write_bytes(proof.read_bytes())
+    service.start("b")
+    service.wait_for_owners(*"ab")
+    frozen.send_signal(signal.SIGSTOP)
+    service.wait_for_owners("b")
+    assert proof.exists() and "peers.leave" not in service.history("a")
+
+
+def test_shard_that_crashes_its_owners_waits_and_is_named(service: Service) -> None:
+    service.create(8)
+    first = service.start("a")
+    service.wait_for_owners("a")
+    service.mesh.cli("shards", "pause", f"{service.name}/0", "--yes")
+    others = [service.start(host, poison="0") for host in "bcd"]
+    service.wait_for_owners(*"abcd")
+    service.mesh.cli("shards", "resume", f"{service.name}/0", "--yes")
+    first.kill()
+    service.wait_for_finding("CRASH_LOOP", f"{service.name}/0")
+    assert sum(process.poll() is None for process in others) == 2
+
+
+def test_shard_that_cannot_start_harms_no_other_and_is_named(service: Service) -> None:
+    tried: set[str] = set()
+    broken = {5}
+
+    def start_on(host: str) -> Callable[[Shard], None]:
+        def start(shard: Shard) -> None:
+            if shard in broken:
+                tried.add(host)
+                raise OSError("the index is damaged")
+
+        return start
+
+    service.create(24)
+    members = [service.join(host, SimpleNamespace(start=start_on(host))) for host in "abc"]
+    service.wait_for_finding("SHARDS_FAILING", "listener.start raised OSError('the index is damaged')")
+    wait_for(lambda: len(tried) > 1 and sum(len(member.shards) for member in members) == 23)
+    broken.clear()
+    wait_for(lambda: sum(len(member.shards) for member in members) == 24)
+
+
+@pytest.mark.parametrize("method", ["prepare", "stop"])
+def test_shard_that_cannot_move_is_served_and_delays_no_other(service: Service, method: str) -> None:
+    broken = {0}
+
+    def fail(shard: Shard) -> None:
+        if shard in broken:
+            raise OSError("no")
+
+    service.create(8)
+    listener = SimpleNamespace(**{method: fail})
+    first = service.join("a", listener)
+    service.stack.callback(broken.clear)
+    wait_for(lambda: len(first.shards) == 8)
+    second = service.join("b", listener)
+    service.stack.callback(broken.clear)
+    wait_for(lambda: len(second.shards) >= 3)
+    service.mesh.cli("peers", "drain", first.id, "--yes")
+    service.wait_for_finding("SHARDS_FAILING", f"listener.{method} raised OSError('no')")
+    wait_for(lambda: (list(first.shards), len(second.shards)) == ([0], 7))
+
+
+def test_standby_follows_the_owner_and_gets_its_shards(service: Service) -> None:
+    followed: dict[tuple[str, int], Source] = {}
+
+    def standby(host: str) -> object:
+        return SimpleNamespace(follow=lambda shard, owner: followed.update({(service.peer(host), int(shard)): owner}))
+
+    service.create(9, replicas=1)
+    owner = service.start("a")
+    service.wait_for_owners("a")
+    for host in "bc":
+        service.join(host, standby(host))
+    wait_for(lambda: sum(shard.owner == service.peer("a") and bool(shard.replicas) for shard in service.shards()) == 3)
+    standbys = {shard.shard: shard.replicas[0] for shard in service.shards() if shard.owner == service.peer("a")}
+    source = Source(service.peer("a"), (f"a.{service.name}:1",))
+    wait_for(lambda: all(followed.get((peer, shard)) == source for shard, peer in standbys.items()))
+    owner.kill()
+    shards = service.wait_for_owners(*"bc")
+    assert {shard: shards[shard].owner for shard in standbys} == standbys
+
+
+def test_live_peers_with_one_endpoint_are_named(service: Service) -> None:
+    service.create(2)
+    service.start("a")
+    service.start("a", name=service.peer("b"))
+    service.wait_for_finding("ENDPOINT_SHARED", "are both at")
+
+
+def test_fenced_sample_writes_through_an_outage_and_a_second_owner_loses_no_count(tmp_path: Path) -> None:
+    def increment(process: subprocess.Popen[str]) -> int | None:
+        assert process.stdin and process.stdout
+        print("visits", file=process.stdin, flush=True)
+        with suppress(ValueError):
+            return int(process.stdout.readline())
+        assert process.poll() is None
+        return None
+
+    arguments = ("--service", "counters", "--shards", "1", "--ownership", "affinity")
+    with DevMesh(tmp_path, *arguments) as mesh, ExitStack() as stack:
+        service = Service(mesh, "counters", tmp_path, stack)
+        command = (sys.executable, ROOT / "samples/fenced/counter.py", tmp_path / "store")
+        first = service.spawn(*command, "a:1")
+        counts = [wait_for(lambda: increment(first))]
+        second = service.spawn(*command, "b:1")
+        first.send_signal(signal.SIGSTOP)
+        counts.append(wait_for(lambda: increment(second)))
+        # The first process cannot learn that it has lost the shard.
+        mesh.kill()
+        first.send_signal(signal.SIGCONT)
+        end = time.monotonic() + 4  # beyond the lease
+        while time.monotonic() < end:
+            assert increment(first) is None
+            counts.append(increment(second) or 0)
+            time.sleep(0.05)
+    assert counts == list(range(1, len(counts) + 1))
