@@ -18,6 +18,7 @@ pub mod plan;
 pub mod ratios;
 pub mod rebalance;
 pub mod recover;
+pub mod recovery;
 pub mod regions;
 pub mod report;
 pub mod scale;

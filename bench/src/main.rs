@@ -13,7 +13,7 @@ use meshkit_bench::{
     load::Kind,
     plan, rebalance,
     recover::{self, Part},
-    regions,
+    recovery, regions,
     report::Report,
     scale, service, shards, transports, usage, watchers,
 };
@@ -80,6 +80,11 @@ enum Command {
     Regions(regions::Options),
     /// Measure router lookups, a router's start from its file, and many joins at once.
     Service(service::Options),
+    /// Kill, freeze and restart peers of both SDKs, and measure the time until their keys are served again.
+    Recovery(recovery::Options),
+    /// Run one peer of `recovery`.
+    #[command(hide = true)]
+    RecoveryPeer(recovery::peer::Options),
     /// Measure costs at the usual size and at ten times that. Exits 1 if one grows over 25 % faster than the records.
     Scale(scale::Options),
     /// Fill a mesh, and measure its nodes' recovery time and memory.
@@ -301,6 +306,8 @@ fn main() -> ExitCode {
         Command::Rebalance(options) => print_table(rebalance::run(options, |line| eprintln!("{line}"))),
         Command::Regions(options) => print_verdict(regions::run(&options, |line| eprintln!("{line}"))),
         Command::Service(options) => print_verdict(service::run(options, |line| eprintln!("{line}"))),
+        Command::Recovery(options) => print_verdict(recovery::run(&options, |line| eprintln!("{line}"))),
+        Command::RecoveryPeer(options) => print_table(recovery::peer::run(&options).map(|()| String::new())),
         Command::Recover {
             peers,
             entries,

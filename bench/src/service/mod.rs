@@ -53,7 +53,7 @@ pub fn run(options: Options, progress: impl Fn(&str)) -> Result<Report> {
     Ok(report)
 }
 
-fn call_error(doing: &str) -> impl Fn(api_client::Error) -> Error {
+pub(crate) fn call_error(doing: &str) -> impl Fn(api_client::Error) -> Error {
     move |error| Error::Call {
         doing: doing.to_owned(),
         error,
@@ -61,7 +61,7 @@ fn call_error(doing: &str) -> impl Fn(api_client::Error) -> Error {
 }
 
 /// Returns an admin's client, which shares no connection with any other.
-fn new_client(mesh: &Mesh) -> Result<Client> {
+pub(crate) fn new_client(mesh: &Mesh) -> Result<Client> {
     let flags = Flags {
         context: Some(mesh.context("admin")),
         ..Flags::default()
