@@ -10,7 +10,7 @@ use crate::{app::App, failure::Failure};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The folder of the peers' proof files [default: $MESH_RUN_DIR, or /tmp/meshkit-UID]
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = crate::values::path())]
     folder: Option<PathBuf>,
     /// Exit once no peer has run for 3 seconds
     #[arg(long)]
