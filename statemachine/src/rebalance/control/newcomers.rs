@@ -27,6 +27,8 @@ struct Attendance {
     shards: u64,
     /// Changes if the peer stops and starts again between two observations.
     restarted_ms: Option<u64>,
+    /// Changes if the peer is declared dead and returns between two observations.
+    health_since_ms: u64,
     /// True until this leader first judges a peer that was registered before its term.
     is_inherited: bool,
     /// True if an operator cordoned or deselected the peer since it was last present. Neither takes its shards away.
@@ -108,7 +110,8 @@ impl Newcomers {
             }
             let joined_ms = peer.joined.as_ref().map(|joined| joined.at.mesh_time_ms);
             let restarted_ms = heartbeat.returned.then_some(heartbeat.ready_since_ms).or(joined_ms);
-            let has_arrived = !attendance.is_present || attendance.restarted_ms != restarted_ms;
+            let was_dead = attendance.health_since_ms != peer.health_since_ms && load.shards < attendance.shards;
+            let has_arrived = !attendance.is_present || attendance.restarted_ms != restarted_ms || was_dead;
             if has_arrived && peer.joined.as_ref().and_then(|joined| joined.fill_after_ms()) > Some(input.now_ms()) {
                 // Its predecessors kept dying. It is judged after its delay.
                 continue;
@@ -140,6 +143,7 @@ impl Newcomers {
                 is_present,
                 shards: load.shards,
                 restarted_ms,
+                health_since_ms: peer.health_since_ms,
                 is_inherited: false,
                 was_excluded: false,
             };

@@ -3,11 +3,14 @@
 use meshkit_statemachine::{
     CancelPlan, CordonPeer, DrainPeer, PatchPeer, PatchPeerSpec, UncordonPeer, UndrainPeer,
     presence::Condition,
-    record::{GuardrailRule, PlanPurpose, PlanState, RebalancerState::*},
+    record::{GuardrailRule, Health, PlanPurpose, PlanState, RebalancerState::*},
 };
 
 use super::simulation::*;
-use crate::{shards::move_to, world::peer_id};
+use crate::{
+    shards::{move_to, observe},
+    world::peer_id,
+};
 
 const NO_RAMP: (&str, u64) = ("rebalance.ramp", 0);
 
@@ -107,6 +110,17 @@ fn peer_back_from_dead_is_filled_during_the_incident_rest() {
     sim.peer(2).is_silent = true;
     sim.until(MINUTE, |sim| sim.owned(2) == 0);
     sim.peer(2).is_silent = false;
+    sim.until(20 * SECOND, |sim| sim.percent(2) >= 95);
+}
+
+#[test]
+fn peer_that_dies_and_returns_between_two_observations_is_filled() {
+    let mut sim = Simulation::new(5, 100, &[NO_RAMP, ("rebalance.mode", OFF)]);
+    sim.run(MINUTE);
+    sim.commit(observe(&peer_id(2), Health::Alive, Health::Dead)).unwrap();
+    sim.reconcile();
+    assert_eq!(sim.owned(2), 0);
+    sim.commit(observe(&peer_id(2), Health::Dead, Health::Alive)).unwrap();
     sim.until(20 * SECOND, |sim| sim.percent(2) >= 95);
 }
 

@@ -311,6 +311,11 @@ impl Simulation {
                 return self.elect();
             }
         }
+        self.reconcile();
+    }
+
+    /// Runs the reconciler once.
+    pub fn reconcile(&mut self) {
         let (mesh, leader) = (&self.world.state.mesh, &mut self.leader);
         leader.avoid.update_backoffs(mesh, self.world.now_ms);
         let round = reconcile::round(mesh, self.world.now_ms, &leader.avoid, &leader.loads.smoothed);
