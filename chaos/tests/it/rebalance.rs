@@ -52,7 +52,7 @@ fn plans_survive_a_power_loss_at_every_step_and_bugs_planted_in_the_record_are_f
     );
     let lossy = outcome.failovers.iter().filter(|failover| failover.lost > 0).count();
     assert!(
-        lossy * 2 > outcome.steps.len(),
+        lossy * 2 > outcome.failovers.len(),
         "only {lossy} power losses lost a write"
     );
 
