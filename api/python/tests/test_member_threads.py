@@ -137,7 +137,7 @@ class Wire(FakeWire):
 
 wire = Wire(lease=3600)
 wire.put(owned(8))
-meshkit._member.member.ClientWire = lambda _: wire
+meshkit._member.member.ClientWire = lambda *_: wire
 meshkit._member.runner._EXIT_GRACE_S = 60
 listener = types.SimpleNamespace(stop=lambda shard: print("stopped"))
 

@@ -81,6 +81,8 @@ class Pod:
                     self.write_files(target, self.sources[f"configmap/{name}"], 0o644)
                 case {"secret": {"secretName": name, "defaultMode": mode}}:
                     self.write_files(target, self.sources[f"secret/{name}"], mode)
+                case {"emptyDir": _}:
+                    target.mkdir(exist_ok=True)
                 case volume:
                     raise NotImplementedError(volume)
 

@@ -232,7 +232,7 @@ fn bad_joins_and_faulty_duties_get_clear_errors() {
     }
     assert_eq!(wait(admin.list_peers(Default::default())).unwrap().message.items, []);
 
-    let panics = join(&mesh, 1).duty(Arc::new(FaultyStart(None)));
+    let panics = join(&mesh, 1).duty(Arc::new(FaultyStart(None))).end_on_failed_start();
     assert_fails(panics, "internal", "`Duty::start` panicked");
     let living = Pod::start(join(&mesh, 1));
     // On a stalled machine, so short a join may get no response at all.

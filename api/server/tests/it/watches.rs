@@ -874,7 +874,7 @@ async fn recover(world: &World) -> u64 {
 }
 
 #[tokio::test]
-async fn shard_watch_does_not_resume_across_a_recovery() {
+async fn shard_map_does_not_resume_across_a_recovery() {
     let world = World::one().await;
     let resume_path = async || {
         let mut events = Events::of(&world, 1, "/meshkit/shards:watch").await;
@@ -883,7 +883,7 @@ async fn shard_watch_does_not_resume_across_a_recovery() {
             events.next().await.unwrap().id.unwrap()
         )
     };
-    let before = resume_path().await;
+    let before = resume_path().await + "&snapshot=true";
     let first = recover(&world).await;
     let refused = Events::open(&world, 1, false, world.request(OBSERVE, "GET", &before, None, &[])).await;
     assert_eq!(refused.response.headers()["mesh-code"], "diverged");
