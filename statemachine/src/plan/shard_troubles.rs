@@ -13,9 +13,9 @@ use crate::{
 
 /// The first and the longest wait of a shard that is served meanwhile, in ms. Each failure doubles it.
 const SERVED_WAIT_MS: (u64, u64) = (5_000, 300_000);
-/// The same for a shard whose owner is dead.
+/// The waits of a shard whose owner is dead.
 const UNSERVED_WAIT_MS: (u64, u64) = (1_000, 15_000);
-/// The same for a shard whose owner crashed soon after it got the shard.
+/// The waits of a shard whose owner crashed soon after it got the shard.
 const CRASH_WAIT_MS: (u64, u64) = (15_000, 300_000);
 /// A crash within this time after a repair counts against the repaired shards, in ms.
 const CRASH_WITHIN_MS: u64 = 5_000;

@@ -59,13 +59,13 @@ impl LockId {
 }
 
 /// A proof file that this process has locked. Dropping it keeps the lock until the process exits.
-pub(super) struct Held {
+pub(super) struct LockedProof {
     path: PathBuf,
     /// The mapping keeps the lock even if the program closes all its descriptors.
     lock: ManuallyDrop<(File, MmapRaw)>,
 }
 
-impl Held {
+impl LockedProof {
     /// Writes a new file. It gets its name only once it is locked and whole.
     pub fn create(path: PathBuf, identity: Identity) -> io::Result<Self> {
         let draft = path.with_extension("draft");
@@ -158,7 +158,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 mod tests {
     use super::*;
 
-    fn hold(folder: &Path) -> (Held, PathBuf) {
+    fn hold(folder: &Path) -> (LockedProof, PathBuf) {
         let identity = Identity {
             peer: "a".to_owned(),
             secret: "s".to_owned(),
@@ -167,7 +167,7 @@ mod tests {
             restart_wait_ms: 0,
         };
         let path = folder.join("a.proof");
-        (Held::create(path.clone(), identity).unwrap(), path)
+        (LockedProof::create(path.clone(), identity).unwrap(), path)
     }
 
     fn proves_exit(path: &Path) -> bool {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use proto::v1::JoinPeerRequest;
 
 use super::{
-    file::{self, Exited, Held, Identity},
+    file::{self, Exited, Identity, LockedProof},
     folder::{self, EXTENSION, SENTINEL_LOCK},
 };
 use crate::{Client, context::Environment};
@@ -34,7 +34,7 @@ pub(crate) struct Holder {
     /// The start of the file names of this process and its predecessors.
     prefix: String,
     restart_wait: Duration,
-    held: Mutex<Option<Held>>,
+    held: Mutex<Option<LockedProof>>,
 }
 
 impl Holder {
@@ -95,7 +95,9 @@ impl Holder {
             restart_wait_ms: u64::try_from(self.restart_wait.as_millis()).unwrap_or_default(),
         };
         let name = format!("{}-{:016x}.{EXTENSION}", self.prefix, rand::random::<u64>());
-        *held = Held::create(self.folder.join(name), identity).inspect_err(warn).ok();
+        *held = LockedProof::create(self.folder.join(name), identity)
+            .inspect_err(warn)
+            .ok();
         tokio::spawn(Arc::clone(self).keep_sentinel());
     }
 
