@@ -143,6 +143,10 @@ mod tests {
     fn verify_detects_bit_flip_in_cached_block() {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path());
+        // The end of an export starts a compaction, which would replace the damaged file from the cache.
+        let records = engine.db.cf_handle(Table::Records.as_str()).unwrap();
+        let no_compactions = [("disable_auto_compactions", "true")];
+        engine.db.set_options_cf(records, &no_compactions).unwrap();
         put(&engine, Table::Records, 0..100, "first");
         engine.flush().unwrap();
         // All rows are now cached. Add more to a memtable.
