@@ -118,7 +118,10 @@ fn peer_that_dies_and_returns_between_two_observations_is_filled() {
     let mut sim = Simulation::new(5, 100, &[NO_RAMP, ("rebalance.mode", OFF)]);
     sim.run(MINUTE);
     sim.commit(observe(&peer_id(2), Health::Alive, Health::Dead)).unwrap();
-    sim.reconcile();
+    for _ in 0..50 {
+        sim.reconcile();
+        sim.acknowledge();
+    }
     assert_eq!(sim.owned(2), 0);
     sim.commit(observe(&peer_id(2), Health::Dead, Health::Alive)).unwrap();
     sim.until(20 * SECOND, |sim| sim.percent(2) >= 95);

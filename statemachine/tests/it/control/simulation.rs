@@ -389,7 +389,8 @@ impl Simulation {
         work(leader.control.get_or_insert_with(|| Control::resume(&seen)), &seen)
     }
 
-    fn acknowledge(&mut self) {
+    /// Every move takes one step.
+    pub fn acknowledge(&mut self) {
         let steps = self.mesh().moving_shards().filter_map(|shard| {
             let moving = shard.moving.as_ref()?;
             let is_preparing = moving.step == MoveStep::Preparing;
