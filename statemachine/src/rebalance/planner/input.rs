@@ -66,6 +66,7 @@ impl<'a> Input<'a> {
         let band = settings.rebalance_band_percent;
         let problem = Problem {
             fills,
+            settles_all: request.goal == Goal::Outliers,
             band_percent: if fills { band.min(FILL_BAND_MAX) } else { band },
             trigger_percent: settings.rebalance_trigger_percent,
             gain_permille: settings.rebalance_gain_permille,

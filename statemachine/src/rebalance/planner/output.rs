@@ -127,6 +127,7 @@ fn guardrail(input: &Input, peer: usize, obstacle: Obstacle) -> Option<Guardrail
             percent: percent @ ..100,
         } => Guardrail::new(Rule::NoRoom, percent, 100 - problem.band_percent),
         Obstacle::NoRoom { percent } => Guardrail::new(Rule::NoRoom, percent, 100 + problem.band_percent),
+        Obstacle::BelowTrigger { distance } => Guardrail::new(Rule::Trigger, distance, problem.trigger_percent),
         Obstacle::NoPartner => Guardrail::new(Rule::NoTarget, 0, 1),
     })
 }

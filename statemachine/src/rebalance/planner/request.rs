@@ -7,8 +7,8 @@ use crate::{NamespaceId, PeerId, record::ShardId};
 /// The peers that a plan is made for. All other peers only give or take shards.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Goal {
-    /// A load plan that an operator asked for: every peer beyond its trigger is due.
-    /// In a pool without such a peer, every peer outside its band is due.
+    /// A load plan that an operator asked for: it brings every peer into its band.
+    /// Peers beyond their trigger go first.
     #[default]
     Outliers,
     /// A load plan that brings these peers into their band.

@@ -160,7 +160,7 @@ fn hot_shards_move_rather_than_many_light_ones() {
     let shards = [(0, 8, 800), (0, 32, 100)]
         .into_iter()
         .chain((1..30).map(|peer| (peer, 40, 100)));
-    let plan = Fleet::new(&[100; 30], &runs(shards)).plan(Goal::Outliers);
+    let plan = Fleet::new(&[100; 30], &runs(shards)).plan(due([0]));
     assert!(plan.moves.len() <= 8, "{}", plan.moves.len());
     assert!(percent_after(&plan, 0) <= 110);
     assert!(plan.shares_after().iter().all(|share| share.percent() < 120));
@@ -234,4 +234,36 @@ fn services_with_different_units_are_balanced_apart() {
     });
     let plan = fleet.plan(Goal::Outliers);
     assert_eq!([0, 1, 2, 3].map(|peer| percent_after(&plan, peer)), [110, 90, 110, 90]);
+}
+
+#[test]
+fn peer_between_its_band_and_its_trigger_is_relieved_by_hand_and_otherwise_listed() {
+    let counts = [(0, 140, 1), (1, 115, 1), (2, 85, 1), (3, 80, 1), (4, 80, 1)];
+    let mut fleet = Fleet::new(&[100; 5], &runs(counts));
+    let listed = fleet.plan(due([0])).not_moved;
+    assert!(
+        listed
+            .iter()
+            .any(|one| (one.rule, one.measured, &one.peer) == (GuardrailRule::Trigger, 15, &Some(peer_id(1)))),
+        "{listed:?}"
+    );
+    let plan = fleet.plan(Goal::Outliers);
+    assert_eq!((percent_after(&plan, 1), plan.not_moved.len()), (110, 0));
+    fleet.execute(&plan);
+    assert_eq!(fleet.plan(Goal::Outliers).moves, []);
+}
+
+#[test]
+fn fill_takes_other_shards_than_those_whose_move_has_failed() {
+    let fleet = Fleet::new(&[100; 2], &runs([(0, 20, 1)]));
+    let mut request = fleet.request(newcomers([1]));
+    request.failed = fleet
+        .plan_for(&request)
+        .moves
+        .into_iter()
+        .map(|one| one.shard)
+        .collect();
+    let moves = fleet.plan_for(&request).moves;
+    assert_eq!(moves.len(), 10);
+    assert!(moves.iter().all(|planned| !request.failed.contains(&planned.shard)));
 }

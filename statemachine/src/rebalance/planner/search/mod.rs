@@ -39,26 +39,44 @@ struct Urgency {
     peer: Reverse<usize>,
 }
 
-/// Returns the moves for a problem, and the obstacles of up to `stuck_max` due peers that stay outside their band.
+/// Returns the moves for a problem, and the obstacles of up to `stuck_max` peers that stay outside their band.
 pub fn solve(problem: &Problem, stuck_max: usize) -> Solution {
     let start = Assignment::new(problem);
-    let assignment = if problem.fills {
+    let mut assignment = if problem.fills {
         run(start, fill::step)
     } else {
         best_tactic(&start)
     };
+    while problem.settles_all && bystanders(&assignment).next().is_some() {
+        for peer in Vec::from_iter(bystanders(&assignment)) {
+            assignment.bins[peer].due = true;
+        }
+        assignment = run(assignment, |assignment, due| {
+            balance::step(assignment, due, Tactic::Plain)
+        });
+    }
     let waiting = queue(&assignment).into_sorted_vec();
     let stuck = waiting.iter().rev().map(|urgency| urgency.peer.0);
-    let stuck = stuck
-        .filter(|peer| assignment.bins[*peer].outside() > 0)
-        .take(stuck_max);
-    let stuck = stuck
-        .map(|peer| (peer, diagnose::obstacles(&assignment, peer)))
-        .collect();
+    let stuck = stuck.filter(|peer| assignment.bins[*peer].outside() > 0);
+    let stuck = stuck.map(|peer| (peer, diagnose::obstacles(&assignment, peer)));
+    let tolerated = bystanders(&assignment).filter_map(|peer| {
+        let bin = &assignment.bins[peer];
+        let distance = ratio(bin.load.abs_diff(bin.share), 100, bin.share);
+        let is_listed = !problem.fills && !assignment.moves.is_empty() && distance < problem.trigger_percent;
+        is_listed.then(|| (peer, vec![Obstacle::BelowTrigger { distance }]))
+    });
     Solution {
+        stuck: stuck.chain(tolerated).take(stuck_max).collect(),
         moves: assignment.moves,
-        stuck,
     }
+}
+
+/// Returns the peers that are outside their band and not due.
+fn bystanders(assignment: &Assignment) -> impl Iterator<Item = usize> {
+    (0..assignment.bins.len()).filter(|peer| {
+        let bin = &assignment.bins[*peer];
+        !bin.due && bin.outside() > 0 && assignment.problem.peers[*peer].pool.is_some()
+    })
 }
 
 /// Runs the search with each tactic. Prefers the result that settles the most peers, then the shortest.

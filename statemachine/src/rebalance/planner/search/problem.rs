@@ -75,6 +75,8 @@ pub struct Problem {
     pub owner_sets: Vec<Vec<bool>>,
     /// True if due peers are filled to their share, false if they are brought into their band.
     pub fills: bool,
+    /// True if any peer that is outside its band after the moves for the due peers becomes due too.
+    pub settles_all: bool,
     /// Half the width of the band, in percent of the share.
     pub band_percent: u64,
     /// The distance from its share at which a peer would become due, in percent.
@@ -118,7 +120,7 @@ pub struct Move {
     pub reason: Reason,
 }
 
-/// The reason why a due peer stays outside its band. If several apply, the first in this order is reported.
+/// The reason why a peer stays outside its band. If several apply, the first in this order is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
     /// The peer is below its band and takes no shards.
@@ -147,6 +149,8 @@ pub enum Obstacle {
     NoRoom { percent: u64 },
     /// No peer can give to the peer or take from it.
     NoPartner,
+    /// The peer is not due, because its distance from its share is below the trigger. The distance is in percent.
+    BelowTrigger { distance: u64 },
 }
 
 /// The result of a search.
