@@ -225,7 +225,9 @@ impl Controller for Rebalancer {
         let view = node.handle.view();
         let mesh = &view.state().mesh;
         if is_dormant(mesh)
-            || (statemachine::is_planted("stalled-plan") && self.versions.is_none() && mesh.executing_plan().is_some())
+            || (statemachine::is_planted("stalled-plan")
+                && self.versions.is_none()
+                && mesh.executing_plans().count() > 0)
         {
             return Ok(PassOutcome::Idle);
         }
@@ -264,10 +266,10 @@ fn is_dormant(mesh: &MeshState) -> bool {
             .is_none_or(|record| record.state == RebalancerState::Steady && record.findings == Findings::default())
 }
 
-/// Returns the versions of the controller's record and of the executing plan.
+/// Returns the version of the controller's record, and the sum of the executing plans' versions.
 fn versions(mesh: &MeshState) -> [u64; 2] {
     let record = mesh.rebalancer().map_or(0, |record| record.meta.version);
-    [record, mesh.executing_plan().map_or(0, |plan| plan.meta.version)]
+    [record, mesh.executing_plans().map(|plan| plan.meta.version).sum()]
 }
 
 async fn propose(node: &Node, command: Command) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     Effects, EndMoveStep, Record, StepEnd, View,
     rebalance::{execute, lifecycle},
-    record::{MoveFailure, Plan, PlanPurpose},
+    record::{MoveFailure, Plan, PlanPurpose, SkipReason},
 };
 
 /// Adds the plan's progress to the effects of a step, if the step ends a move of a plan.
@@ -27,6 +27,10 @@ pub(super) fn with_plan_progress(view: &View<'_>, step: &EndMoveStep, mut effect
     plan.execution.running.remove(&index);
     plan.execution.progressed_ms = view.stamp.mesh_time_ms;
     match failure {
+        // The leader cancels a move whose target drains, stops or dies.
+        Some(MoveFailure::Cancelled) if view.origin.is_internal() && view.mesh.feature_level() >= 4 => {
+            plan.execution.skipped.insert(index, SkipReason::TargetUnavailable);
+        }
         Some(failure) => drop(plan.execution.failed.insert(index, failure)),
         None => start_cooldown(view, &plan, &mut effects),
     }

@@ -177,7 +177,7 @@ rules! {
     /// Approving a plan.
     PLAN_FRESH: "plan_stale", "the plan has not expired, and its moves can still run";
     /// Starting a plan.
-    NO_PLAN_EXECUTES: "plan_running", "no other plan is executing";
+    NO_PLAN_EXECUTES: "plan_running", "no overlapping plan is executing";
     /// Creating a plan.
     PLANS_BELOW_LIMIT: "resource_exhausted", "there is room for one more pending plan";
     /// Rolling a plan back.

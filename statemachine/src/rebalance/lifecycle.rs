@@ -13,6 +13,8 @@ use crate::{
 
 /// A pending plan is stale if more than this share of its moves can no longer run.
 pub(super) const INVALID_PERCENT_MAX: u32 = 10;
+/// Maximum number of plans that execute at once, and of the controller's pending plans of one purpose.
+pub(crate) const EXECUTING_MAX: usize = 32;
 
 impl Plan {
     /// Ends the plan. Its moves in flight go on.
@@ -20,6 +22,17 @@ impl Plan {
         (self.state, self.finished) = (end.state(), Some(now));
         (self.end, self.paused, self.throttled) = (Some(end), false, None);
     }
+}
+
+/// Returns true from the feature level at which plans that do not overlap execute at the same time.
+pub(crate) fn runs_plans_side_by_side(mesh: &MeshState) -> bool {
+    mesh.feature_level() >= 4
+}
+
+/// Returns true if a stored plan and a body exclude each other, because they share a peer or a namespace.
+pub(crate) fn overlaps(mesh: &MeshState, plan: &Plan, body: &PlanBody) -> bool {
+    let own = mesh.plan_body(&plan.id).filter(|_| runs_plans_side_by_side(mesh));
+    own.is_none_or(|own| !own.namespaces().is_disjoint(&body.namespaces()) || !own.peers().is_disjoint(&body.peers()))
 }
 
 /// Returns the approvers that a plan needs under the current rules of the mesh and of the namespaces that it touches.
@@ -135,6 +148,7 @@ fn sync_rebalancer(view: &View<'_>, changed: &[Plan]) -> Effects {
     };
     let before = view.mesh.rebalancer().cloned().unwrap_or_default();
     let (state, plan) = match (first.state, open_plan(view.mesh, changed)) {
+        (_, Some((RebalancerState::Executing, id))) => (RebalancerState::Executing, Some(id)),
         (PlanState::Completed, _) => (RebalancerState::Completed, Some(first.id.clone())),
         (PlanState::Failed, _) => (RebalancerState::Failed, Some(first.id.clone())),
         (_, Some((state, id))) => (state, Some(id)),
@@ -146,12 +160,12 @@ fn sync_rebalancer(view: &View<'_>, changed: &[Plan]) -> Effects {
     store_rebalancer(view, Rebalancer { state, plan, ..before })
 }
 
-/// Returns the executing plan, or else the newest pending one, with the controller's state for it.
+/// Returns the newest executing plan, or else the newest pending one, with the controller's state for it.
 ///
 /// The plans in `changed` replace the stored ones.
 pub(crate) fn open_plan(mesh: &MeshState, changed: &[Plan]) -> Option<(RebalancerState, PlanId)> {
     let mut states = BTreeMap::new();
-    for plan in mesh.pending_plans().chain(mesh.executing_plan()).chain(changed) {
+    for plan in mesh.pending_plans().chain(mesh.executing_plans()).chain(changed) {
         states.insert(&plan.id, plan.state);
     }
     let newest = |wanted| {

@@ -50,10 +50,9 @@ impl MeshState {
         self.plans().filter(|plan| plan.state == PlanState::Pending)
     }
 
-    /// Returns the executing plan. There is at most one.
-    #[must_use]
-    pub fn executing_plan(&self) -> Option<&Plan> {
-        self.plans().find(|plan| plan.state == PlanState::Executing)
+    /// Returns the executing plans, oldest first. No two of them share a peer or a namespace.
+    pub fn executing_plans(&self) -> impl Iterator<Item = &Plan> {
+        self.plans().filter(|plan| plan.state == PlanState::Executing)
     }
 
     /// Returns the controller's record; none if it has always been steady.

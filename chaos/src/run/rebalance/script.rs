@@ -231,7 +231,7 @@ impl Script {
         let is_filled = |mesh: &MeshState| {
             mesh.plans()
                 .any(|plan| plan.purpose == PlanPurpose::Newcomers && plan.state == PlanState::Completed)
-                && mesh.executing_plan().is_none()
+                && mesh.executing_plans().next().is_none()
                 && mesh
                     .rebalancer()
                     .is_some_and(|record| record.findings.newcomers.is_empty())

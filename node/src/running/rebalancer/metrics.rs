@@ -160,13 +160,11 @@ impl fmt::Debug for Gauges {
 }
 
 impl Gauges {
-    /// Returns the time since the executing plan made progress; none on a follower, or if an operator paused it.
+    /// Returns the longest time since an executing plan made progress; none on a follower. Paused plans do not count.
     fn stalled_ms(&self, mesh: &MeshState) -> Option<u64> {
-        let plan = mesh.executing_plan().filter(|plan| !plan.paused)?;
-        self.handle
-            .mesh_time_ms()
-            .ok()?
-            .checked_sub(plan.execution.progressed_ms)
+        let running = mesh.executing_plans().filter(|plan| !plan.paused);
+        let progressed_ms = running.map(|plan| plan.execution.progressed_ms).min()?;
+        self.handle.mesh_time_ms().ok()?.checked_sub(progressed_ms)
     }
 }
 

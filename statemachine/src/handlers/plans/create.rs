@@ -158,10 +158,10 @@ fn store_new_plan(view: &View<'_>, mut plan: Plan, body: PlanBody) -> Result<Eff
         plan.finish(obstacle.map_or(PlanEnd::Completed, PlanEnd::Blocked), view.stamp);
         vec![plan]
     } else if lifecycle::is_automatic(view.mesh, &plan, &body) {
-        check_none_executes(view)?;
+        check_none_executes(view, &body)?;
         lifecycle::start(view, plan, &body)
     } else {
-        check_pending_limit(view, &plan)?;
+        check_pending_limit(view, &plan, &body)?;
         plan.approvers = lifecycle::approvers(view.mesh, &body);
         vec![plan]
     };
@@ -172,14 +172,17 @@ fn store_new_plan(view: &View<'_>, mut plan: Plan, body: PlanBody) -> Result<Eff
     Ok(effects.put(Record::PlanBody(PlanBodyRecord { id, body, meta }.into())))
 }
 
-/// Operators and the controller have separate limits. The controller's also refuses a deposed leader's duplicate.
-fn check_pending_limit(view: &View<'_>, plan: &Plan) -> Result<(), Rejection> {
+/// Operators and the controller have separate limits. The controller's is per pool, and refuses a deposed leader's duplicate.
+fn check_pending_limit(view: &View<'_>, plan: &Plan, body: &PlanBody) -> Result<(), Rejection> {
     let others = view
         .mesh
         .pending_plans()
         .filter(|other| other.by_controller == plan.by_controller);
     let (count, limit) = match plan.by_controller {
-        true => (others.filter(|other| other.purpose == plan.purpose).count(), 1),
+        true => {
+            let repeats = |other: &&Plan| other.purpose == plan.purpose && lifecycle::overlaps(view.mesh, other, body);
+            (others.filter(repeats).count(), 1)
+        }
         false => (others.count(), PLANS_PENDING_MAX),
     };
     check_quota(

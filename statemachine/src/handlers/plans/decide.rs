@@ -66,7 +66,7 @@ impl Handler for ApprovePlan {
         if counted_approvers(&plan).count() < plan.approvers.count() {
             return Ok(effects.and(lifecycle::store(view, vec![plan])));
         }
-        check_none_executes(view)?;
+        check_none_executes(view, body)?;
         Ok(effects.and(lifecycle::store(view, lifecycle::start(view, plan, body))))
     }
 }

@@ -11,6 +11,7 @@ pub use self::create::{PLANS_KEPT, PLANS_PENDING_MAX};
 use super::require_found;
 use crate::{
     PlanId, Rejection, View, check,
+    rebalance::lifecycle,
     record::{Kind, Plan, PlanBody, PlanVerb},
 };
 
@@ -33,11 +34,12 @@ fn require_plan<'a>(view: &View<'a>, id: &PlanId, verb: PlanVerb) -> Result<(&'a
     Ok((plan, body))
 }
 
-/// Refuses to start a plan while another one executes.
-fn check_none_executes(view: &View<'_>) -> Result<(), Rejection> {
-    let running = view
-        .mesh
-        .executing_plan()
+/// Refuses to start a plan while an overlapping one executes, or while too many do.
+fn check_none_executes(view: &View<'_>, body: &PlanBody) -> Result<(), Rejection> {
+    let executing = || view.mesh.executing_plans();
+    let running = executing()
+        .find(|other| lifecycle::overlaps(view.mesh, other, body))
+        .or_else(|| executing().nth(lifecycle::EXECUTING_MAX - 1))
         .map(|other| Rejection::PlanRunning { plan: other.id.clone() });
     view.check_result(check::NO_PLAN_EXECUTES, running.map_or(Ok(()), Err))
 }

@@ -121,13 +121,13 @@ pub enum MoveState {
     Moving,
     /// The shard reached its target.
     Done,
-    /// It never began.
+    /// It never began, or its target went away.
     Skipped(SkipReason),
     /// It began, and the shard did not reach its target.
     Failed(MoveFailure),
 }
 
-/// The reason why a planned move never began.
+/// The reason why a planned move was left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SkipReason {
     /// The plan ended first.
@@ -169,7 +169,7 @@ pub enum MoveFailure {
     Refused,
     /// A step took too long.
     TimedOut,
-    /// An operator cancelled it, or its target or its namespace went away. This does not count toward failing the plan.
+    /// An operator cancelled it, or its namespace or, below feature level 4, its target went away. This does not count toward failing the plan.
     Cancelled,
 }
 
@@ -261,7 +261,7 @@ pub struct Execution {
     pub cursor: u32,
     /// Moves in flight.
     pub running: BTreeSet<u32>,
-    /// Moves that never began.
+    /// Moves that never began, or whose target went away.
     pub skipped: BTreeMap<u32, SkipReason>,
     /// Moves that began and did not reach their target.
     pub failed: BTreeMap<u32, MoveFailure>,
@@ -284,7 +284,7 @@ pub struct PlanProgress {
     pub done: u32,
     /// Moves in flight.
     pub moving: u32,
-    /// Moves that will never begin.
+    /// Moves that were left out.
     pub skipped: u32,
     /// Moves that began and did not reach their target.
     pub failed: u32,

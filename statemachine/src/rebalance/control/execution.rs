@@ -6,19 +6,31 @@ use super::{Observation, incidents::Incidents, latency::Latencies};
 use crate::{
     AdvancePlan, ExpirePlans, PeerId,
     load::Exclusion,
-    record::{Guardrail, GuardrailRule, Plan},
+    record::{Guardrail, GuardrailRule, Plan, PlanPurpose},
 };
 
-/// Returns the next step of the executing plan, if it would change anything.
-pub(super) fn advance(input: &Observation<'_>, incidents: &Incidents, latencies: &Latencies) -> Option<AdvancePlan> {
-    let plan = input.mesh.executing_plan()?;
+/// Returns the next step of an executing plan, if it would change anything.
+pub(super) fn advance(
+    input: &Observation<'_>,
+    plan: &Plan,
+    incidents: &Incidents,
+    latencies: &Latencies,
+) -> Option<AdvancePlan> {
     let body = input.mesh.plan_body(&plan.id)?;
     let peers = body.peers();
     let remaining = body.moves.get(plan.execution.cursor as usize..).unwrap_or_default();
-    let incident = remaining
-        .iter()
-        .find_map(|planned| incidents.throttle(input.recent.namespace_pool(&planned.shard.namespace)?));
-    let throttle = incident.or_else(|| peers.iter().find_map(|peer| latencies.rise(peer)));
+    let pools = remaining.iter();
+    let pools = BTreeSet::from_iter(pools.filter_map(|planned| input.recent.namespace_pool(&planned.shard.namespace)));
+    // An operator may start a plan during the rest. Only an incident in its own time makes it wait.
+    let age_ms = input.elapsed_ms(plan.started?.mesh_time_ms);
+    let rest = |pool: &usize| {
+        let rest = incidents.rest_guardrail(input, *pool)?;
+        (plan.purpose == PlanPurpose::Load && rest.measured < age_ms).then_some(rest)
+    };
+    let incident = pools.iter().find_map(|pool| incidents.throttle(*pool));
+    let throttle = incident
+        .or_else(|| pools.iter().find_map(rest))
+        .or_else(|| peers.iter().find_map(|peer| latencies.rise(peer)));
     let advance = AdvancePlan {
         id: plan.id.clone(),
         throttle,

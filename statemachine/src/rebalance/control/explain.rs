@@ -145,7 +145,9 @@ impl Control {
     /// controller's waits.
     fn obstacles(&self, input: &Observation<'_>, shown: &[&PeerLoad], draft: &PlanBody) -> Vec<Guardrail> {
         let mut guardrails = Vec::new();
-        if let Some(plan) = input.mesh.executing_plan() {
+        let waits = shown.iter().filter_map(|peer| self.plans.waits(input, &peer.id));
+        let executing = BTreeSet::from_iter(waits.flat_map(|waits| &waits.executing));
+        for plan in executing.into_iter().filter_map(|id| input.mesh.plan(id)) {
             let progress = plan.progress();
             let ended = progress.done + progress.skipped + progress.failed;
             guardrails.extend(execution::halt_reason(plan));
@@ -159,7 +161,7 @@ impl Control {
         // Without the scorer, an overloaded peer may seem to be within its band.
         guardrails.extend(input.scorer_failure());
         guardrails.extend(shown.iter().filter_map(|peer| self.throttle(peer.pool?)));
-        let (helped, for_all) = (draft.peers(), relief::mesh_guardrails(input, &self.damping));
+        let (helped, for_all) = (draft.peers(), relief::mesh_guardrails(input));
         let unheard = input
             .recent
             .peers()
@@ -181,8 +183,8 @@ impl Control {
                 input
                     .mesh
                     .pending_plans()
-                    .last()
                     .filter(|plan| history::touches(input.mesh, plan, |other| other == id))
+                    .last()
                     .map(history::awaiting_approval),
             );
             if peer.condition.is_none() {
@@ -191,6 +193,7 @@ impl Control {
                 let is_unfilled = peer.shards == 0 && newcomers::mode(input) == RebalanceMode::Off;
                 guardrails.extend(is_unfilled.then(|| Guardrail::new(GuardrailRule::NewcomersOff, 0, 0).for_peer(id)));
                 guardrails.extend_from_slice(&for_all);
+                guardrails.extend(self.plan_guardrails(input, id));
                 guardrails.extend(self.damping.guardrail(input, id).or_else(|| self.warm_up(input)));
                 guardrails.extend(self.pool_guardrail(input, id));
             }

@@ -21,7 +21,7 @@ const RETRY_MS: u64 = 5_000;
 /// The schedule of fills.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Fills {
-    /// The newcomers of the last attempt. Any other newcomer is planned for at once.
+    /// The newcomers that an attempt has included. Any other newcomer is planned for at once.
     attempted: BTreeSet<PeerId>,
     attempted_ms: u64,
     /// The rules that kept newcomers below their share in the last attempt.
@@ -84,11 +84,9 @@ impl Fills {
         } else {
             Vec::new()
         };
-        *self = Self {
-            attempted: ready,
-            attempted_ms: input.now_ms(),
-            obstacles,
-        };
+        self.attempted.retain(|peer| newcomers.contains(peer));
+        self.attempted.extend(ready);
+        (self.attempted_ms, self.obstacles) = (input.now_ms(), obstacles);
         Some(body).filter(|body| !body.moves.is_empty())
     }
 

@@ -31,16 +31,10 @@ pub(super) fn rest_after(input: &Observation<'_>, plan: &Plan) -> Option<Guardra
     input.wait_guardrail(GuardrailRule::Rest, plan.finished?.mesh_time_ms, rest_ms)
 }
 
-/// Returns the rest before the next plan for load. Fills, and operators' plans that never started, cause none.
-pub(super) fn rest_guardrail(input: &Observation<'_>) -> Option<Guardrail> {
-    let counts =
-        |plan: &&Plan| plan.purpose != PlanPurpose::Newcomers && (plan.by_controller || plan.started.is_some());
-    let rests = input
-        .mesh
-        .plans()
-        .filter(counts)
-        .filter_map(|plan| rest_after(input, plan));
-    rests.max_by_key(|rest| rest.retry_wall_ms)
+/// Returns the rest between a plan and the next one for load. Fills, and operators' plans that never started, cause none.
+pub(super) fn rest_before_relief(input: &Observation<'_>, plan: &Plan) -> Option<Guardrail> {
+    let counts = plan.purpose != PlanPurpose::Newcomers && (plan.by_controller || plan.started.is_some());
+    rest_after(input, plan).filter(|_| counts)
 }
 
 /// Returns the targets of failed moves, each with the mesh time at which it may receive shards again.
@@ -127,12 +121,6 @@ pub(super) fn unrelieved_peers(input: &Observation<'_>) -> Vec<Guardrail> {
         }
     }
     found.into_values().collect()
-}
-
-/// Returns the controller's pending plan of a purpose. There is at most one.
-pub(super) fn pending_proposal(mesh: &MeshState, purpose: PlanPurpose) -> Option<&Plan> {
-    mesh.pending_plans()
-        .find(|plan| plan.by_controller && plan.purpose == purpose)
 }
 
 /// Returns true if a source or target of a plan's moves passes a test.

@@ -53,11 +53,9 @@ impl Latencies {
 
     /// Samples the reports. Newcomers are watched between their fills too, because one fill may be over in a moment.
     pub fn observe<'a>(&mut self, input: &Observation<'a>, newcomers: impl Iterator<Item = &'a PeerId>) {
-        let body = input
-            .mesh
-            .executing_plan()
-            .and_then(|plan| input.mesh.plan_body(&plan.id));
-        let moves = body.iter().flat_map(|body| &body.moves);
+        let executing = input.mesh.executing_plans();
+        let bodies = Vec::from_iter(executing.filter_map(|plan| input.mesh.plan_body(&plan.id)));
+        let moves = bodies.iter().flat_map(|body| &body.moves);
         let mut watched: BTreeMap<&PeerId, u64> =
             moves.clone().map(|planned| (&planned.from, SOURCE_RISE_MS)).collect();
         watched.extend(

@@ -12,6 +12,7 @@ mod incidents;
 mod latency;
 mod newcomers;
 mod observation;
+mod pool_plans;
 mod publish;
 mod relief;
 mod replay;

@@ -10,7 +10,8 @@ use crate::{
     PeerId,
     load::PeerLoad,
     record::{
-        Findings, Guardrail, GuardrailRule, Health, Newcomer, Peer, PeerStatus, PlanPurpose, PlanState, RebalanceMode,
+        Findings, Guardrail, GuardrailRule, Health, Newcomer, Peer, PeerStatus, Plan, PlanPurpose, PlanState,
+        RebalanceMode,
     },
 };
 
@@ -270,8 +271,11 @@ fn ramp_start_ms(input: &Observation<'_>) -> u64 {
 fn is_finished(input: &Observation<'_>, peer: &PeerLoad, arrival: Arrival) -> bool {
     let is_overdue =
         input.elapsed_ms(arrival.ramp_since_ms) >= input.mesh.settings().rebalance_ramp_ms + FILL_WITHIN_MS;
+    let is_its_fill = |plan: &Plan| {
+        plan.purpose == PlanPurpose::Newcomers && history::touches(input.mesh, plan, |other| *other == peer.id)
+    };
     (peer.load >= peer.full_share && !is_underfilled(input, &peer.id))
-        || (is_overdue && history::pending_proposal(input.mesh, PlanPurpose::Newcomers).is_none())
+        || (is_overdue && !input.mesh.pending_plans().any(is_its_fill))
 }
 
 /// The shard counts of a pool's sharing peers.

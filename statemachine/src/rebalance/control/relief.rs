@@ -1,12 +1,12 @@
 //! Makes the plans for load, once peers are due and no rule makes them wait.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Observation, damping::Damping, history};
 use crate::{
     PeerId,
     rebalance::planner::{self, Goal},
-    record::{Guardrail, GuardrailRule, MoveReason, PlanBody, PlanPurpose, RebalanceMode},
+    record::{Guardrail, GuardrailRule, MoveReason, PlanBody, RebalanceMode},
 };
 
 /// The shortest time between two runs of the planner.
@@ -28,16 +28,18 @@ impl Relief {
         &mut self,
         input: &Observation<'_>,
         damping: &Damping,
-        ready: BTreeSet<PeerId>,
+        mut ready: BTreeSet<PeerId>,
     ) -> Option<PlanBody> {
         if ready.is_empty() {
             self.draining_since_ms = None;
             self.obstacles.clear();
             return None;
         }
-        if let Some(settling) = self.settling_guardrail(input, &ready) {
+        let settling = self.settling_guardrails(input, &ready);
+        ready.retain(|peer| !settling.contains_key(&input.pool_of(peer)));
+        if ready.is_empty() {
             self.draining_since_ms.get_or_insert(input.now_ms());
-            self.obstacles = vec![settling];
+            self.obstacles = settling.into_values().collect();
             return None;
         }
         // The average lags. If the latest reports contradict it, the imbalance may be over already.
@@ -64,17 +66,25 @@ impl Relief {
         Some(body)
     }
 
-    /// Returns the guardrail of a due peer with running moves. The wait ends after the two steps that a move may take.
-    fn settling_guardrail(&self, input: &Observation<'_>, due: &BTreeSet<PeerId>) -> Option<Guardrail> {
+    /// Returns the guardrail of one due peer with running moves in each pool. The wait ends after the two steps of a move.
+    fn settling_guardrails(
+        &self,
+        input: &Observation<'_>,
+        due: &BTreeSet<PeerId>,
+    ) -> BTreeMap<Option<usize>, Guardrail> {
         let waited_ms = self.draining_since_ms.map_or(0, |since_ms| input.elapsed_ms(since_ms));
-        let mut peers = input.mesh.moving_shards().filter_map(|shard| {
+        let peers = input.mesh.moving_shards().filter_map(|shard| {
             let step_ms = input.mesh.namespace(&shard.id.namespace)?.spec.policy.step_ms;
             let mut ends = shard.owner.iter().chain([&shard.moving.as_ref()?.to]);
             ends.find(|peer| waited_ms < 2 * step_ms && due.contains(*peer))
         });
-        let first = peers.next()?;
-        let moves = 1 + peers.filter(|peer| *peer == first).count();
-        Some(Guardrail::new(GuardrailRule::MovesSettling, moves as u64, 0).for_peer(first))
+        let mut pools = BTreeMap::new();
+        for peer in peers {
+            let first = || Guardrail::new(GuardrailRule::MovesSettling, 0, 0).for_peer(peer);
+            let guardrail = pools.entry(input.pool_of(peer)).or_insert_with(first);
+            guardrail.measured += u64::from(guardrail.peer.as_ref() == Some(peer));
+        }
+        pools
     }
 }
 
@@ -109,26 +119,11 @@ pub(super) fn mode(input: &Observation<'_>) -> RebalanceMode {
 }
 
 /// Returns the rules that keep the controller from making a plan for load in any pool.
-pub(super) fn mesh_guardrails(input: &Observation<'_>, damping: &Damping) -> Vec<Guardrail> {
+pub(super) fn mesh_guardrails(input: &Observation<'_>) -> Vec<Guardrail> {
     if mode(input) == RebalanceMode::Off {
         return vec![Guardrail::new(GuardrailRule::ModeOff, 0, 0)];
     }
-    // A second proposal for the same peers would only confuse. In mode `auto`, a forgotten plan must not delay relief.
-    let mut others = input
-        .mesh
-        .pending_plans()
-        .filter(|_| mode(input) == RebalanceMode::Propose);
-    let pending = history::pending_proposal(input.mesh, PlanPurpose::Load)
-        .or_else(|| others.find(|plan| history::touches(input.mesh, plan, |peer| damping.is_due(peer))));
     let unknown = input.unknown_scorers().len() as u64;
     let unknown = (unknown > 0).then(|| Guardrail::new(GuardrailRule::UnknownScorer, unknown, 0));
-    [
-        unknown,
-        input.scorer_failure(),
-        pending.map(history::awaiting_approval),
-        history::rest_guardrail(input),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    unknown.into_iter().chain(input.scorer_failure()).collect()
 }

@@ -14,6 +14,7 @@ use super::{
     incidents::Incidents,
     latency::Latencies,
     newcomers::{Newcomers, percent_filled},
+    pool_plans::{self, PoolPlans},
     publish::Publisher,
     relief::{self, Relief},
     replay,
@@ -22,8 +23,8 @@ use crate::{
     ApprovePlan, CancelPlan, Command, CreatePlan, PeerId, SetRebalancer, Stamp,
     rebalance::{lifecycle, starts_unattended},
     record::{
-        Findings, Guardrail, GuardrailRule, Outlier, Plan, PlanPurpose, RebalanceMode, Rebalancer, RebalancerState,
-        Scope,
+        Findings, Guardrail, GuardrailRule, Outlier, Plan, PlanBody, PlanPurpose, RebalanceMode, Rebalancer,
+        RebalancerState, Scope,
     },
 };
 
@@ -43,6 +44,7 @@ pub struct Control {
     pub(super) damping: Damping,
     incidents: Incidents,
     pub(super) newcomers: Newcomers,
+    pub(super) plans: PoolPlans,
     pub(super) fills: Fills,
     pub(super) relief: Relief,
     latencies: Latencies,
@@ -69,7 +71,7 @@ impl Control {
         let Rebalancer {
             state, since, findings, ..
         } = input.mesh.rebalancer().cloned().unwrap_or_default();
-        let throttled = input.mesh.executing_plan().and_then(|plan| plan.throttled.as_ref());
+        let throttled = input.mesh.executing_plans().filter_map(|plan| plan.throttled.as_ref());
         let mut relief = Relief::default();
         relief.draining_since_ms = (state == RebalancerState::Draining).then_some(since.mesh_time_ms);
         Self {
@@ -78,6 +80,7 @@ impl Control {
             damping: Damping::resume(input, &findings.outside),
             incidents: Incidents::resume(input, &findings.guardrails),
             newcomers: Newcomers::resume(input, &findings.newcomers),
+            plans: PoolPlans::default(),
             fills: Fills::default(),
             relief,
             latencies: Latencies::resume(findings.guardrails.iter().chain(throttled)),
@@ -87,7 +90,7 @@ impl Control {
 
     /// Returns the commands to propose, in order. Any of them may be lost or refused: the next step starts from the state.
     ///
-    /// Call it about once a second, and whenever the executing plan or the controller's record has changed.
+    /// Call it about once a second, and whenever an executing plan or the controller's record has changed.
     pub fn step(&mut self, input: &Observation<'_>) -> Vec<Command> {
         if input.mesh.feature_level() < FEATURE_LEVEL_MIN {
             return Vec::new();
@@ -101,18 +104,20 @@ impl Control {
         }
         let steady = Rebalancer::default();
         let stored = input.mesh.rebalancer().unwrap_or(&steady);
-        let action = if input.mesh.executing_plan().is_some() {
-            self.relief.draining_since_ms = None;
-            execution::advance(input, &self.incidents, &self.latencies).map(Command::from)
-        } else if stored.findings.newcomers != self.newcomers.records() {
-            // The loads take the ramps from the record, so only listed newcomers can be planned for.
-            // They do not wait for the rest: during a scale-out, the list changes with every step.
-            self.plan_fill(input, &stored.findings)
-        } else {
-            self.decide_proposal(input)
-                .or_else(|| self.plan_fill(input, &stored.findings))
-                .or_else(|| self.plan_relief(input))
-        };
+        let executing = input.mesh.executing_plans();
+        let advances = executing.filter_map(|plan| execution::advance(input, plan, &self.incidents, &self.latencies));
+        let mut actions = Vec::from_iter(advances.map(Command::from));
+        // The loads take the ramps from the record, so only listed newcomers can be planned for.
+        // They do not wait for the rest: during a scale-out, the list changes with every step.
+        let is_recorded = stored.findings.newcomers == self.newcomers.records();
+        let mut decisions = Vec::from_iter(self.decide_proposal(input).filter(|_| is_recorded));
+        if decisions.is_empty() {
+            decisions = self.plan_fills(input, &stored.findings);
+        }
+        if decisions.is_empty() && is_recorded {
+            decisions = self.plan_relief(input);
+        }
+        actions.extend(decisions);
         let (state, findings) = (self.state(input, stored), self.findings(input));
         let should_write = self.publisher.should_write(stored, state, &findings, input.now_ms());
         let record = should_write.then(|| {
@@ -123,21 +128,17 @@ impl Control {
             }
             .into()
         });
-        record.into_iter().chain(action).collect()
+        record.into_iter().chain(actions).collect()
     }
 
     /// Returns the figures for metrics, as of the last step.
     #[must_use]
     pub fn imbalance(&self, input: &Observation<'_>) -> Imbalance {
         let outliers = self.outliers(input);
-        let running = input
-            .mesh
-            .executing_plan()
-            .filter(|plan| execution::halt_reason(plan).is_none());
-        let helped = running
-            .and_then(|plan| input.mesh.plan_body(&plan.id))
-            .map(|body| body.peers())
-            .unwrap_or_default();
+        let running = input.mesh.executing_plans();
+        let running = running.filter(|plan| execution::halt_reason(plan).is_none());
+        let bodies = running.filter_map(|plan| input.mesh.plan_body(&plan.id));
+        let helped = BTreeSet::from_iter(bodies.flat_map(PlanBody::peers));
         let age_ms = |since_ms: Option<u64>| since_ms.map_or(0, |since_ms| input.elapsed_ms(since_ms));
         Imbalance {
             outside: outliers.len() as u64,
@@ -150,6 +151,7 @@ impl Control {
     pub(super) fn observe(&mut self, input: &Observation<'_>) {
         self.unsettled = input.unsettled_pools();
         self.damping.observe(input, &self.unsettled);
+        self.plans = PoolPlans::of(input, &self.damping);
         self.incidents.observe(input);
         self.newcomers.observe(input, &self.unsettled, &self.incidents);
         self.latencies.observe(input, self.newcomers.peers());
@@ -169,6 +171,7 @@ impl Control {
             .mesh
             .pending_plans()
             .filter(|plan| plan.by_controller)
+            .filter(|plan| !history::touches(input.mesh, plan, |peer| !self.plans.is_free(input, peer)))
             .find_map(|plan| {
                 let id = plan.id.clone();
                 match is_needed(plan) {
@@ -184,46 +187,49 @@ impl Control {
             })
     }
 
-    fn plan_fill(&mut self, input: &Observation<'_>, stored: &Findings) -> Option<Command> {
+    fn plan_fills(&mut self, input: &Observation<'_>, stored: &Findings) -> Vec<Command> {
         let ready = stored
             .newcomers
             .iter()
             .filter(|listed| self.newcomers.ramp_since_ms(&listed.peer) == Some(listed.since_ms))
             .map(|listed| &listed.peer)
-            .filter(|peer| self.fill_guardrail(input, peer).is_none());
+            .filter(|peer| self.plans.is_free(input, peer) && self.fill_guardrail(input, peer).is_none());
         let ready = ready.cloned().collect();
-        let body = self.fills.next_plan(input, &mut self.newcomers, ready)?;
-        Some(
-            CreatePlan {
-                purpose: PlanPurpose::Newcomers,
-                namespace: None,
-                body,
-            }
-            .into(),
-        )
+        let body = self.fills.next_plan(input, &mut self.newcomers, ready);
+        create_plans(input, PlanPurpose::Newcomers, body)
     }
 
-    fn plan_relief(&mut self, input: &Observation<'_>) -> Option<Command> {
+    fn plan_relief(&mut self, input: &Observation<'_>) -> Vec<Command> {
         if self.warm_up(input).is_some() {
-            return None;
+            return Vec::new();
         }
-        let due = self.damping.due().map(|(peer, _)| peer);
-        let mut ready: BTreeSet<PeerId> = due
-            .filter(|peer| !self.newcomers.contains(peer) && self.pool_guardrail(input, peer).is_none())
-            .cloned()
-            .collect();
-        if !ready.is_empty() && !relief::mesh_guardrails(input, &self.damping).is_empty() {
+        let is_ready = |peer: &&PeerId| {
+            !self.newcomers.contains(peer)
+                && self.plan_guardrails(input, peer).is_empty()
+                && self.pool_guardrail(input, peer).is_none()
+        };
+        let mut ready: BTreeSet<PeerId> = self.free_due_peers(input).filter(is_ready).cloned().collect();
+        if !ready.is_empty() && !relief::mesh_guardrails(input).is_empty() {
             ready.clear();
         }
-        let body = self.relief.next_plan(input, &self.damping, ready)?;
-        Some(
-            CreatePlan {
-                purpose: PlanPurpose::Load,
-                namespace: None,
-                body,
-            }
-            .into(),
-        )
+        let body = self.relief.next_plan(input, &self.damping, ready);
+        create_plans(input, PlanPurpose::Load, body)
+    }
+
+    /// Returns the due peers in whose pools no plan executes.
+    fn free_due_peers<'a>(&'a self, input: &'a Observation<'_>) -> impl Iterator<Item = &'a PeerId> {
+        let due = self.damping.due().map(|(peer, _)| peer);
+        due.filter(|peer| self.plans.is_free(input, peer))
+    }
+
+    /// Returns the pending plan and the rest that a plan for load in a peer's pool waits for.
+    pub(super) fn plan_guardrails(&self, input: &Observation<'_>, peer: &PeerId) -> Vec<Guardrail> {
+        let waits = self.plans.waits(input, peer);
+        let waits = waits.filter(|_| relief::mode(input) != RebalanceMode::Off).into_iter();
+        waits
+            .flat_map(|waits| waits.proposal.iter().chain(&waits.rest))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn warm_up(&self, input: &Observation<'_>) -> Option<Guardrail> {
@@ -246,7 +252,7 @@ impl Control {
 
     /// Returns the rule that keeps the controller from planning a newcomer's next fill.
     pub(super) fn fill_guardrail(&self, input: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
-        let pending = history::pending_proposal(input.mesh, PlanPurpose::Newcomers).map(history::awaiting_approval);
+        let pending = self.plans.waits(input, peer).and_then(|waits| waits.fill.clone());
         pending
             .or_else(|| self.latencies.rise(peer))
             .or_else(|| self.throttle(input.pool_of(peer)?))
@@ -283,10 +289,8 @@ impl Control {
         let mut outside = self.outliers(input);
         let outside_count = u32::try_from(outside.len()).unwrap_or(u32::MAX);
         outside.truncate(Findings::OUTSIDE_MAX);
-        let mut guardrails = match input.mesh.executing_plan() {
-            Some(plan) => Vec::from_iter(execution::halt_reason(plan)),
-            None => dedup_guardrails(self.guardrails(input)),
-        };
+        let halts = input.mesh.executing_plans().filter_map(execution::halt_reason);
+        let mut guardrails = dedup_guardrails(halts.chain(self.guardrails(input)).collect());
         guardrails.truncate(Findings::GUARDRAILS_MAX);
         Findings {
             outside,
@@ -296,37 +300,35 @@ impl Control {
         }
     }
 
-    /// Returns the rules that make newcomers and peers beyond the trigger wait.
+    /// Returns the rules that make newcomers and peers beyond the trigger wait, in pools where no plan executes.
     fn guardrails(&self, input: &Observation<'_>) -> Vec<Guardrail> {
         let mut guardrails = Vec::new();
-        if self.damping.due().next().is_some() {
-            guardrails.extend(relief::mesh_guardrails(input, &self.damping));
-            guardrails.extend(
-                self.damping
-                    .due()
-                    .filter_map(|(peer, _)| self.pool_guardrail(input, peer)),
-            );
+        let is_free = |peer: &PeerId| self.plans.is_free(input, peer);
+        let due = || self.free_due_peers(input);
+        if due().next().is_some() {
+            guardrails.extend(relief::mesh_guardrails(input));
+            guardrails.extend(due().flat_map(|peer| self.plan_guardrails(input, peer)));
+            guardrails.extend(due().filter_map(|peer| self.pool_guardrail(input, peer)));
             guardrails.extend_from_slice(&self.relief.obstacles);
         }
-        guardrails.extend(
-            self.newcomers
-                .peers()
-                .filter_map(|peer| self.fill_guardrail(input, peer)),
-        );
-        let is_current =
-            |obstacle: &&Guardrail| obstacle.peer.as_ref().is_some_and(|peer| self.newcomers.contains(peer));
+        let newcomers = self.newcomers.peers().filter(|peer| is_free(peer));
+        guardrails.extend(newcomers.filter_map(|peer| self.fill_guardrail(input, peer)));
+        let is_current = |obstacle: &&Guardrail| {
+            let peer = obstacle.peer.as_ref();
+            peer.is_some_and(|peer| self.newcomers.contains(peer) && is_free(peer))
+        };
         guardrails.extend(self.fills.obstacles.iter().filter(is_current).cloned());
+        let outside = || {
+            let outside = self.damping.outside();
+            outside.filter(|(peer, _)| is_free(peer) && !self.newcomers.contains(peer))
+        };
         // With the mode off, no plan follows the hold time, so showing it would mislead.
         if relief::mode(input) == RebalanceMode::Off {
-            let waits = self.damping.is_investigating(input)
-                && self.damping.outside().any(|(peer, _)| !self.newcomers.contains(peer));
+            let waits = self.damping.is_investigating(input) && outside().next().is_some();
             guardrails.extend(waits.then(|| Guardrail::new(GuardrailRule::ModeOff, 0, 0)));
             return guardrails;
         }
-        let holding = self
-            .damping
-            .outside()
-            .filter(|(peer, timers)| timers.beyond_since_ms.is_some() && !self.newcomers.contains(peer));
+        let holding = outside().filter(|(_, timers)| timers.beyond_since_ms.is_some());
         let holds = holding.filter_map(|(peer, _)| self.damping.guardrail(input, peer));
         guardrails.extend(holds.filter(|guardrail| guardrail.rule == GuardrailRule::Hold));
         guardrails
@@ -365,6 +367,19 @@ impl Control {
         outliers.sort_by_key(|outlier| Reverse((outlier.due, outlier.percent.abs_diff(100))));
         outliers
     }
+}
+
+/// Returns one command for each pool in which the body moves shards.
+fn create_plans(input: &Observation<'_>, purpose: PlanPurpose, body: Option<PlanBody>) -> Vec<Command> {
+    let bodies = body
+        .into_iter()
+        .flat_map(|body| pool_plans::split(input, purpose, body));
+    let plans = bodies.map(|body| CreatePlan {
+        purpose,
+        namespace: None,
+        body,
+    });
+    plans.map(Command::from).collect()
 }
 
 /// Keeps the first guardrail of each rule, peer and namespace.

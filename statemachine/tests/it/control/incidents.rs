@@ -3,7 +3,7 @@
 use meshkit_statemachine::{
     DrainPeer, HoldAction, HoldShard,
     presence::Condition,
-    record::{GuardrailRule, Health, PlanEnd, RebalancerState::*},
+    record::{GuardrailRule, Health, MoveState, PlanEnd, RebalancerState::*, SkipReason},
 };
 
 use super::simulation::*;
@@ -91,17 +91,21 @@ fn plan_waits_for_a_suspect_peer_and_then_for_its_repair() {
     sim.peer(4).is_silent = true;
     assert_throttled(&mut sim, 6 * SECOND, GuardrailRule::Suspect, 5 * SECOND);
     assert_throttled(&mut sim, 20 * SECOND, GuardrailRule::Unowned, 5 * SECOND);
+    assert_throttled(&mut sim, 5 * MINUTE, GuardrailRule::IncidentRest, 4 * MINUTE);
     sim.until_state(5 * MINUTE, Completed);
     assert_eq!(sim.owned(4), 0);
 }
 
 #[test]
-fn mass_silence_throttles_until_the_peers_are_heard() {
+fn mass_silence_throttles_until_the_rest_after_it_is_over() {
     let mut sim = executing();
     (3..6).for_each(|peer| sim.peer(peer).is_silent = true);
     assert_throttled(&mut sim, 6 * SECOND, GuardrailRule::MassSilence, 20 * SECOND);
     (3..6).for_each(|peer| sim.peer(peer).is_silent = false);
-    sim.until_state(3 * MINUTE, Completed);
+    assert_throttled(&mut sim, 10 * SECOND, GuardrailRule::IncidentRest, 2 * MINUTE);
+    sim.elect();
+    assert_throttled(&mut sim, 0, GuardrailRule::IncidentRest, 2 * MINUTE);
+    sim.until_state(4 * MINUTE, Completed);
 }
 
 #[test]
@@ -166,4 +170,19 @@ fn slow_overloaded_peer_goes_below_its_full_share_only_if_it_stays_slow() {
         sim.run(20 * MINUTE);
         assert!(expected.contains(&sim.percent(0)), "{:?}", sim.percents());
     }
+}
+
+#[test]
+fn move_whose_target_is_drained_meanwhile_counts_as_skipped() {
+    let mut sim = executing();
+    sim.until(MINUTE, |sim| sim.mesh().moving_shards().next().is_some());
+    let to = sim.mesh().moving_shards().next().unwrap().moving.clone().unwrap().to;
+    let index = *sim.plan().execution.running.first().unwrap();
+    sim.operate(DrainPeer { id: to });
+    sim.reconcile();
+    assert_eq!(
+        sim.plan().move_state(index),
+        MoveState::Skipped(SkipReason::TargetUnavailable)
+    );
+    assert_eq!(sim.plan().progress().failed, 0);
 }

@@ -6,5 +6,6 @@ mod incidents;
 mod joiners;
 mod leaders;
 mod newcomers;
+mod pools;
 mod proposals;
 mod simulation;

@@ -161,6 +161,11 @@ impl Simulation {
         self.actors.insert(peer_id(peer), Actor::default());
     }
 
+    pub fn start_in(&mut self, service: &str, peer: u8) {
+        self.operate(joining::join_service(peer, service));
+        self.actors.insert(peer_id(peer), Actor::default());
+    }
+
     pub fn set(&mut self, name: &str, value: u64) {
         self.operate(SetConfig {
             set: [(name.to_owned(), value)].into(),

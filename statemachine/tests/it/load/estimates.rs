@@ -47,6 +47,18 @@ fn pool_counts_shards_by_weight_if_it_is_idle_or_an_owner_reports_no_capacity() 
 }
 
 #[test]
+fn weights_stand_for_capacity_if_peers_report_the_default_one() {
+    let mut leader = Leader::of(World::new(), 2, |peer, spec| {
+        spec.weight = [400, 100][usize::from(peer)]
+    });
+    leader.create("orders", &[8, 2], |_| {});
+    for (report, load) in leader.next.iter_mut().zip([800, 200]) {
+        (report.load, report.capacity) = (load, statemachine_rules::CAPACITY_DEFAULT);
+    }
+    assert_eq!(shares(&leader.beat().recent), [800, 200]);
+}
+
+#[test]
 fn empty_dead_leaving_and_never_heard_peers_do_not_force_counting() {
     let mut leader = Leader::owning(&[2, 2, 0, 2, 2]);
     leader.kill(3);

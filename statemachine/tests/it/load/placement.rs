@@ -173,7 +173,7 @@ fn reshape_leaves_shards_in_their_cooldown_even_if_the_leader_has_no_reports() {
         scope: Scope::Operate,
     });
     for _ in 0..10 {
-        if leader.mesh().executing_plan().is_some() {
+        if leader.mesh().executing_plans().next().is_some() {
             leader.run(AdvancePlan {
                 id: id.clone(),
                 throttle: None,

@@ -233,7 +233,7 @@ impl Fleet {
                     end: StepEnd::Acknowledged,
                     by: None,
                 });
-            } else if self.mesh().executing_plan().is_some() {
+            } else if self.mesh().executing_plans().next().is_some() {
                 self.run(AdvancePlan {
                     id: id.clone(),
                     throttle: None,

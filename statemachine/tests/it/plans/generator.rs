@@ -62,7 +62,7 @@ pub fn command(step: PlanStep, world: &World) -> Option<Command> {
     }
     let other_peer = |index| u8::from(shards::shard(world, index).owner == Some(peer_id(0)));
     let create = || draft(mesh, (0..SHARDS).map(|index| (index, other_peer(index)))).into();
-    let Some(plan) = mesh.executing_plan().or(mesh.plans().last()) else {
+    let Some(plan) = mesh.executing_plans().next().or(mesh.plans().last()) else {
         return Some(create());
     };
     let (id, moving) = (plan.id.clone(), mesh.moving_shards().next());
