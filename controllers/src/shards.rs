@@ -1,4 +1,4 @@
-//! Moves shards off peers that are drained, dead or handing over, and restores missing copies.
+//! Moves shards off peers that are drained, dead or handing over, and restores missing and crowded copies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,6 +8,7 @@ use statemachine::{
     plan::{
         move_backoff::MoveBackoff,
         reconcile::{self, Round},
+        zones,
     },
 };
 use tokio::{sync::Notify, time::Instant};
@@ -25,14 +26,18 @@ const COPIES_MAX: usize = 200;
 const ENDS_MAX: usize = 64;
 /// Backoff after a round that changed nothing.
 const IDLE_BACKOFF: Duration = Duration::from_secs(1);
+/// The interval between searches for shards that are crowded into too few zones.
+const SPREAD_EVERY: Duration = Duration::from_secs(2);
 
-/// Proposes the commands that [`reconcile::round`] plans.
+/// Proposes the commands that [`reconcile::round`] and [`zones::spread`] plan.
 pub(crate) struct Shards {
     threads: raft::Threads,
     tracker: LoadTracker,
     pace: Throttle,
     /// Backoff after failed moves.
     avoid: MoveBackoff,
+    /// The time of the next search for shards that are crowded into too few zones.
+    next_spread: Instant,
 }
 
 impl Shards {
@@ -42,6 +47,7 @@ impl Shards {
             tracker,
             pace: Throttle::new(),
             avoid: MoveBackoff::default(),
+            next_spread: Instant::now(),
         }
     }
 }
@@ -79,8 +85,10 @@ impl Controller for Shards {
         let (snapshot, heartbeats) = (view.clone(), self.tracker.heartbeats().clone());
         let failures = heartbeats.reports_with_failures();
         let has_failures = !failures.is_empty();
+        let spreads = began >= self.next_spread;
         let needs_loads = move || {
             has_failures
+                || (spreads && zones::crowded_shards(&snapshot.state().mesh).next().is_some())
                 || heartbeats.has_stopping_owner(&snapshot.state().mesh)
                 || reconcile::has_shards_to_place(&snapshot.state().mesh)
         };
@@ -98,9 +106,17 @@ impl Controller for Shards {
         let (snapshot, avoid) = (view.clone(), self.avoid.clone());
         let round = node
             .compute(self.threads, move || {
-                reconcile::round(&snapshot.state().mesh, now_ms, &avoid, &loads)
+                let mesh = &snapshot.state().mesh;
+                let mut round = reconcile::round(mesh, now_ms, &avoid, &loads);
+                if spreads && round.is_idle() {
+                    round.copies = zones::spread(mesh, &loads, now_ms);
+                }
+                round
             })
             .await?;
+        if spreads && round.copies.len() <= COPIES_MAX {
+            self.next_spread = Instant::now() + SPREAD_EVERY;
+        }
         self.pace.record_pass(began.elapsed());
         let backoff_left = self.avoid.next_expiry_ms(now_ms).filter(|_| round.waiting > 0);
         let backoff_left = backoff_left.map(Duration::from_millis).into_iter();

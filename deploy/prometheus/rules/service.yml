@@ -38,6 +38,15 @@ groups:
           summary: Peers that have never sent a heartbeat own shards, although other peers send heartbeats.
           description: Run `mesh presence list`, and start or drain the peers whose health is unknown.
           runbook: docs/runbooks/read-the-status.md#meshkitshardsunconfirmed
+      - alert: MeshKitZonesCrowded
+        expr: max by (job) (meshkit_finding{name="ZONES_CROWDED"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Shards have two holders in one zone, because another zone has no live peer.
+          description: Run `mesh peers list -o wide`, and start the peers of the missing zone.
+          runbook: docs/runbooks/read-the-status.md#meshkitzonescrowded
       - alert: MeshKitHistoryFillsDisk
         expr: max by (job, node_cluster) (meshkit_finding{name="DISK_FILLING"})
         for: 1h

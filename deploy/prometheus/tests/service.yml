@@ -55,6 +55,19 @@ tests:
         eval_time: 3m
         exp_samples: []
 
+  - name: crowded zones fire after 10 minutes
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="ZONES_CROWDED", severity="warning"}'
+        values: 1x44 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MeshKitZonesCrowded", job="mesh"}', value: 1}]
+
   - name: shards of peers without heartbeats fire after 10 minutes
     interval: 15s
     input_series:

@@ -14,3 +14,4 @@ pub mod shard_troubles;
 pub mod shards;
 pub mod simulate;
 pub mod targets;
+pub mod zones;

@@ -4,6 +4,7 @@ mod lifecycle;
 mod placement;
 mod recovery;
 mod takeover;
+mod zones;
 
 use statemachine::{
     Command, CreateNamespace, CreateServiceNamespace, Hash, JoinPeer, LeavePeer, PlaceCopies, SetConfig,
@@ -36,7 +37,7 @@ pub fn join(peer: u8, process: u8) -> JoinPeer {
     }
 }
 
-fn join_service(peer: u8, service: &str) -> JoinPeer {
+pub fn join_service(peer: u8, service: &str) -> JoinPeer {
     JoinPeer {
         service: service.parse().unwrap(),
         ..join(peer, 1)

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use proto::v1::status::Finding;
 use statemachine::{
     Hash, MeshState, PeerId,
+    plan::zones,
     record::{Health, MoveStep, NamespacePhase, Peer, PeerStatus, Shard, ShardId, ShardStatus},
 };
 
@@ -49,6 +50,8 @@ pub(super) struct Coverage {
     stopping: Group,
     /// Shards of registered peers that have never sent a heartbeat, although other peers do. They may be served.
     unconfirmed: Group,
+    /// Served shards that the loss of one zone would cost more holders than it has to.
+    crowded: Group,
     /// Registered peers that are dead and not drained. Joined peers are forgotten automatically.
     dead_peers: u64,
     pub(super) services: Services,
@@ -105,6 +108,7 @@ impl Coverage {
                 && owner.is_some_and(|owner| !is_silent(owner))
         });
         coverage.stopping.add(mesh, stopping);
+        coverage.crowded.add(mesh, zones::crowded_shards(mesh));
         coverage
     }
 
@@ -144,7 +148,12 @@ impl Coverage {
             let summary = count(self.dead_peers, "dead peer");
             finding("PEERS_DEAD", NOTICE, summary, "", "see the runbook dead-peer")
         });
-        [unserved, unconfirmed, dead].into_iter().flatten()
+        let crowded = self.crowded.describe("with two holders in one zone").map(|detail| {
+            let summary = format!("{} in too few zones", count(self.crowded.count, "shard"));
+            let hint = "run `mesh peers list`: the copies spread again once the missing zone has live peers";
+            finding("ZONES_CROWDED", WARNING, summary, &detail, hint)
+        });
+        [unserved, unconfirmed, crowded, dead].into_iter().flatten()
     }
 }
 
