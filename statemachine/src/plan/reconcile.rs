@@ -176,8 +176,7 @@ fn is_starting_up(mesh: &MeshState, service: &str, members: &PlacementPeers, now
     let peers = || members.ids.iter().filter_map(|id| mesh.peer(id));
     let is_new = |peer: &Peer| peer.is_starting() || now_ms.saturating_sub(peer.health_since_ms) < START_UP_MS;
     let first_ms = peers().map(|peer| peer.health_since_ms).min().unwrap_or_default();
-    let may_return =
-        |id: &PeerId| mesh.owned_count(id) > 0 && mesh.peer(id).is_some_and(|peer| peer.health_since_ms < first_ms);
+    let may_return = |(died_ms, id): &(u64, PeerId)| *died_ms < first_ms && mesh.owned_count(id) > 0;
     mesh.joined_count(service) > 0
         && peers().all(is_new)
         && (peers().any(Peer::is_starting) || mesh.dead_peers(service).any(may_return))

@@ -109,15 +109,13 @@ impl MeshState {
         self.services.restart_waits.iter()
     }
 
-    /// Returns the dead peers of a service.
-    pub(crate) fn dead_peers(&self, service: &str) -> impl Iterator<Item = &PeerId> {
-        let dead = self
-            .services
+    /// Returns the dead peers of a service, each after the mesh time of its death. The longest dead is first.
+    pub(crate) fn dead_peers(&self, service: &str) -> impl Iterator<Item = &(u64, PeerId)> + use<'_> {
+        self.services
             .all
             .get(service)
             .into_iter()
-            .flat_map(|service| &service.dead);
-        dead.map(|(_, id)| id)
+            .flat_map(|service| &service.dead)
     }
 
     /// Returns the peers that [`crate::ForgetPeers`] removes at this mesh time.
@@ -133,13 +131,8 @@ impl MeshState {
 
     /// Returns a service's peers that died before a mesh time and hold nothing, the longest dead first.
     pub(crate) fn removable_peers(&self, service: &ServiceId, before_ms: u64) -> impl Iterator<Item = &Peer> {
-        let dead = self
-            .services
-            .all
-            .get(service)
-            .into_iter()
-            .flat_map(|service| &service.dead);
-        dead.take_while(move |(since_ms, _)| *since_ms < before_ms)
+        self.dead_peers(service.as_str())
+            .take_while(move |(since_ms, _)| *since_ms < before_ms)
             .filter_map(|(_, id)| self.peer(id))
             // A running drain would lose its target.
             .filter(|peer| peer.status != PeerStatus::Draining && self.involved_shard_count(&peer.id) == 0)
