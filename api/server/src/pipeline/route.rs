@@ -19,7 +19,7 @@ use crate::{
     auth::Proof,
     core::routing::is_failover,
     error::{CODE, UNCHANGED},
-    services::{join::JOIN_LEVEL, rebalance::REBALANCER_LEVEL},
+    services::{REBALANCER_LEVEL, join::JOIN_LEVEL},
     wire::headers,
 };
 

@@ -49,6 +49,9 @@ use crate::{
     wire::{convert, headers},
 };
 
+/// The feature level that the rebalancer needs.
+pub(crate) const REBALANCER_LEVEL: u32 = 3;
+
 /// All services of one node.
 pub(crate) struct Api {
     core: Arc<Core>,

@@ -13,7 +13,7 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, ServiceRequest, duration_ms, join::service_id, rebalance::REBALANCER_LEVEL, settings::choice_index};
+use super::{Api, REBALANCER_LEVEL, ServiceRequest, duration_ms, join::service_id, settings::choice_index};
 use crate::{
     Error,
     call::Call,

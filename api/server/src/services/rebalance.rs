@@ -1,25 +1,26 @@
 //! `RebalanceService`
 
 use proto::v1::{self, rebalance_service_server::RebalanceService};
+use raft::View;
 use statemachine::{
     ApprovePlan, CancelPlan, Command, CreatePlan, PausePlan, PeerId, PlanId, RejectPlan, Rejection, ResumePlan,
     RollbackPlan,
     rebalance::control::Explanation,
-    record::{Kind, PlanBody, PlanPurpose, RebalanceMode, Rebalancer},
+    record::{Kind, Plan, PlanBody, PlanPurpose, RebalanceMode, Rebalancer, SkipReason},
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, ServiceRequest, approvals::scope, namespaces::namespace_id};
+use super::{Api, REBALANCER_LEVEL, ServiceRequest, approvals::scope, namespaces::namespace_id, shards::mover};
 use crate::{
     Error,
     call::Call,
     mutate::Mutation,
-    read::{cursor::Filter, filter, paging::Page},
+    read::{cursor::Filter, filter, history::ReadCancellation, paging::Page},
     wire::{convert, headers::SkipNotModified},
 };
 
-/// The feature level that the rebalancer needs.
-pub(crate) const REBALANCER_LEVEL: u32 = 3;
+/// Maximum number of skipped moves for which one response reads the history.
+const MOVERS_MAX: usize = 200;
 
 type PlanResponse = Result<Response<v1::RebalancePlan>, Status>;
 
@@ -39,7 +40,11 @@ impl RebalanceService for Api {
             let mesh = &view.state().mesh;
             let found = mesh.plan(&id).zip(mesh.plan_body(&id));
             let (plan, body) = found.ok_or_else(|| Error::not_found(Kind::Plan.as_str(), id.as_str()))?;
-            Ok(self.respond_record(mesh.position().revision, plan.meta.etag(), convert::plan(plan, body)))
+            let mut shown = convert::plan(plan, body);
+            for (index, detail) in self.name_movers(&rpc.call, &view, plan, body).await? {
+                shown.moves[index].detail = detail;
+            }
+            Ok(self.respond_record(mesh.position().revision, plan.meta.etag(), shown))
         })
         .await
     }
@@ -139,6 +144,41 @@ impl Api {
             version_vector: convert::version_vector(&mesh),
         };
         Ok(self.respond_page(&page, response))
+    }
+
+    /// Returns details for the first moves that were skipped because their shard had moved, each after its index.
+    async fn name_movers(
+        &self,
+        call: &Call,
+        view: &View,
+        plan: &Plan,
+        body: &PlanBody,
+    ) -> Result<Vec<(usize, String)>, Error> {
+        let skipped = plan
+            .execution
+            .skipped
+            .iter()
+            .filter_map(|(index, reason)| match reason {
+                SkipReason::ShardChanged(revision) => Some((
+                    *index as usize,
+                    body.moves.get(*index as usize)?.shard.clone(),
+                    *revision,
+                )),
+                _ => None,
+            });
+        let (skipped, view) = (Vec::from_iter(skipped.take(MOVERS_MAX)), view.clone());
+        if skipped.is_empty() {
+            return Ok(Vec::new());
+        }
+        let read = move |_: &ReadCancellation| {
+            let mut details = Vec::new();
+            for (index, shard, revision) in skipped {
+                let detail = |actor| format!("{actor} moved the shard first; see `mesh shards history {shard}`");
+                details.extend(mover(&view, &shard, revision)?.map(|actor| (index, detail(actor))));
+            }
+            Ok(details)
+        };
+        self.core.history.read(&call.request_id, call.deadline, read).await
     }
 
     /// Runs the leader's planner, and returns the command that stores its plan.

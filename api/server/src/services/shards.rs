@@ -6,6 +6,7 @@ mod list;
 mod pages;
 mod simulate;
 
+pub(super) use history::mover;
 pub(super) use pages::PageCache;
 
 use http::HeaderMap;

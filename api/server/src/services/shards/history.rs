@@ -99,6 +99,23 @@ impl Api {
     }
 }
 
+/// Returns the subject that asked for a shard's last move up to a revision, if the history still has it.
+pub(in crate::services) fn mover(view: &View, shard: &ShardId, revision: Revision) -> Result<Option<String>, Error> {
+    let id = shard.to_string();
+    for revision in view.changes_before(Kind::Shard, &id, revision.next(), MOVE_CHANGES_MAX)? {
+        let Some(recorded) = view.unit(revision)? else { continue };
+        let Some((Some(before), Some(after))) = shard_change(&recorded, &id) else {
+            continue;
+        };
+        if after.moving.is_some() || before.owner != after.owner {
+            let moving = after.moving.as_ref().or(before.moving.as_ref());
+            let actor = moving.map_or(&recorded.unit.origin.actor, |moving| &moving.actor);
+            return Ok(Some(actor.clone()));
+        }
+    }
+    Ok(None)
+}
+
 /// Adds the requester and reason to a change that a controller made for an operation.
 fn attribute_to_operation(entry: &mut Entry, mesh: &MeshState) {
     let id = entry.operation.parse::<OperationId>().ok();
