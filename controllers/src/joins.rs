@@ -15,11 +15,16 @@ const FENCES_MAX: usize = 4;
 /// Proposes [`FenceShards`], [`EndRestartWaits`] and [`ForgetPeers`] while they have work.
 pub(crate) struct Joins {
     pace: Throttle,
+    /// True if the last pass had nothing to propose.
+    was_idle: bool,
 }
 
 impl Joins {
     pub fn new() -> Self {
-        Self { pace: Throttle::new() }
+        Self {
+            pace: Throttle::new(),
+            was_idle: true,
+        }
     }
 }
 
@@ -33,11 +38,13 @@ impl Controller for Joins {
     }
 
     async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
-        if let Some(wait) = self.pace.remaining() {
-            return Ok(PassOutcome::Again(wait));
-        }
         let view = node.handle.view();
         let mesh = &view.state().mesh;
+        // A successor's shards are unserved until they are fenced.
+        let is_urgent = self.was_idle && mesh.peers_to_fence().next().is_some();
+        if let Some(wait) = self.pace.remaining().filter(|_| !is_urgent) {
+            return Ok(PassOutcome::Again(wait));
+        }
         let fence = |id: &PeerId| FenceShards { id: id.clone() }.into();
         let mut commands: Vec<Command> = mesh.peers_to_fence().take(FENCES_MAX).map(fence).collect();
         let now_ms = node.handle.mesh_time_ms()?;
@@ -51,6 +58,7 @@ impl Controller for Joins {
         if mesh.peers_to_forget(now_ms).next().is_some() {
             commands.push(ForgetPeers {}.into());
         }
+        self.was_idle = commands.is_empty();
         if node.propose_all("joins", commands).await? > 0 {
             return Ok(PassOutcome::Again(Duration::ZERO));
         }

@@ -24,7 +24,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderValue, Response, header};
 use proto::{codes::Code, v1::watch_message::Begun};
 use raft::{Consistency, View};
-use statemachine::{MeshState, Position, Revision, TimelineId, is_planted, record::Kind};
+use statemachine::{
+    MeshState, Position, Revision, TimelineId, is_planted,
+    record::{Health, Kind, Peer},
+};
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
@@ -53,6 +56,8 @@ use crate::{
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(1);
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_MAX: Duration = Duration::from_secs(10);
+/// A starting peer gets frequent progress messages for this long. It serves only once its watch has passed its first lease.
+const START_UP: Duration = Duration::from_secs(2);
 /// Time for which a node that is behind a token waits to catch up.
 const FUTURE_WITHIN: Duration = Duration::from_secs(2);
 /// Number of offsets for the first progress message, so that watches opened together do not send progress together.
@@ -91,6 +96,17 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let permit = take_permit(core, &call)?;
     let required = RequiredRecords::of(method, message, wire)?;
     let (view, resumed) = start(core, &subject, &watch_options, &required, (headers, wire), &call).await?;
+    if is_planted("death-by-reset")
+        && let Some(peer) = call.principal.peer.clone().filter(|_| resumed.is_some())
+    {
+        let seen = vec![(peer, Health::Alive, Health::Dead)];
+        let request = statemachine::Request {
+            origin: statemachine::Origin::system("presence", core.handle.node(), core.clock.wall_ms()),
+            conditions: statemachine::Conditions::default(),
+            command: statemachine::ObservePeers { seen }.into(),
+        };
+        core.handle.propose_anywhere(request, call.deadline).await?;
+    }
     if let Some(target) = target {
         let confinement = target.resolve(core, &call, &view.state().mesh)?;
         resumed.map_or(Ok(()), |from| confinement.check_resume(from.revision))?;
@@ -119,11 +135,14 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let sent = core.metrics.watch_messages.get_or_create_owned(&labels.into());
     let feed = hub.feed(subject, core.mesh(), sent);
     let first = interval * (1 + hub.next_watch_number() % SPREAD) / SPREAD;
+    let peer = call.principal.peer.as_ref().and_then(|id| view.state().mesh.peer(id));
+    let is_starting = peer.is_some_and(Peer::is_starting);
     let subscriber = Subscriber {
         call,
         address,
         wire,
         interval,
+        eager_until: Instant::now() + START_UP * u32::from(is_starting),
         deadline: ends,
         _permit: permit,
         _counted: counted,

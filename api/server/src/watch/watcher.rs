@@ -49,6 +49,8 @@ pub(crate) struct Subscriber {
     pub(crate) wire: Wire,
     /// Maximum interval between progress messages.
     pub(crate) interval: Duration,
+    /// Until this time, progress messages come at the shortest interval.
+    pub(crate) eager_until: Instant,
     pub(crate) deadline: Instant,
     pub(crate) _permit: Permit,
     pub(crate) _counted: GaugeGuard,
@@ -243,7 +245,10 @@ impl Watcher {
     fn send_event(&mut self, event: &Event, now: Instant) -> FramePoll {
         let bytes = event.encoded_for(self.subscriber.wire, &self.feed.filter.method.output);
         self.last_sent = Some(now);
-        self.progress_at = now + self.subscriber.interval;
+        self.progress_at = match now < self.subscriber.eager_until {
+            true => now + super::PROGRESS_MIN,
+            false => now + self.subscriber.interval,
+        };
         Poll::Ready(Some(Ok(Frame::data(bytes))))
     }
 
