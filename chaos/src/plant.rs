@@ -79,4 +79,12 @@ pub const ALL: &[Plant] = &[
     Plant::new("services", "unheld-claim", "A hand-over does not wait for held claims."),
     Plant::new("services", "uncounted-suspend", "The Rust SDK's lease clock does not count a suspend."),
     Plant::new("services", "lease-by-timer", "A peer grants claims until its timer reports the end of the lease."),
+    Plant::new("services", "forgotten-suspicion", "A stalled heartbeat renews the lease of a peer that has been suspected meanwhile."),
+    Plant::new("services", "uncounted-election", "A new leader counts a peer's silence from before its own election."),
+    Plant::new("services", "peer-sized-pause", "The pause after a restore lasts only for the shortest lease of a peer."),
+    Plant::new("services", "unlocked-read", "A proof file is read without its lock."),
+    Plant::new("services", "unchecked-inode", "A copy of a proof file counts as a proof."),
+    Plant::new("services", "unmapped-proof", "A proof file is not mapped, so closing its descriptor frees the lock."),
+    Plant::new("services", "death-by-reset", "A peer whose watch has broken is declared dead."),
+    Plant::new("services", "unbraked-crash", "The crash brake is off."),
 ];

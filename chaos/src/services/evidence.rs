@@ -69,6 +69,8 @@ pub(super) struct Evidence {
     pub routes: Vec<Span<Assignment>>,
     /// The times at which a node began to serve as a leader.
     pub elections: Vec<Duration>,
+    /// The times at which one key crashed its owner.
+    pub poisonings: Vec<Duration>,
     /// True if a router may watch a passive cluster.
     pub has_passives: bool,
     /// `None` if the run failed earlier.

@@ -98,13 +98,12 @@ impl World {
         };
         let effect = match fault {
             Fault::Crash | Fault::Restart if is_alone => {
-                self.end_instance(slot, 0, "is killed");
                 let mut down = length;
                 if fault == Fault::Crash {
-                    self.network.power_off(host);
+                    self.lose_power(slot, host)?;
                     self.workload.members[slot].rename();
                 } else {
-                    self.report_crash(slot, &program)?;
+                    self.end_instance(slot, 0, "is killed")?;
                     if self.rng.random() {
                         down = self.up_to(length.min(QUICK_RESTART_MAX));
                     }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use api_client::{
+    exit_proof::SimulatedProof,
     peer::{Duty, Member, ShardKey, Simulator, Why, Wire},
     shards::{Heard, Known, Token},
 };
@@ -16,7 +17,6 @@ use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use proto::v1;
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
-use secrecy::SecretString;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{faults::Fault, workload::Key};
@@ -40,8 +40,7 @@ pub(super) type Grant = (ShardKey, Token);
 pub(super) struct State {
     rng: StdRng,
     pub member: Option<Member>,
-    /// The content of its proof file.
-    pub secret: Option<SecretString>,
+    pub proof: Option<SimulatedProof>,
     /// The reason why the process has exited.
     pub exit: Option<String>,
     /// The faults that are on inside the process.
@@ -92,7 +91,7 @@ impl Program {
         Self(Arc::new(Mutex::new(State {
             rng,
             member: None,
-            secret: None,
+            proof: None,
             exit: None,
             faults: BTreeSet::new(),
             hits: BTreeSet::new(),
@@ -207,8 +206,8 @@ impl Simulator for Program {
         });
     }
 
-    fn keep_secret(&self, secret: SecretString) {
-        self.0.lock().secret = Some(secret);
+    fn keep_proof(&self, proof: SimulatedProof) {
+        self.0.lock().proof = Some(proof);
     }
 
     fn wrap(&self, wire: Arc<dyn Wire>) -> Arc<dyn Wire> {

@@ -7,7 +7,6 @@ use std::{
 };
 
 use api_client::{Peer, peer::ShardKey, shards::Token};
-use proto::v1;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::time::Instant;
 
@@ -161,7 +160,7 @@ impl World {
             self.workload.impaired_until = self.workload.impaired_until.max(impaired_until);
             self.sample_instance(slot, index);
             if let Some(exit) = exit {
-                self.end_instance(slot, index, &exit);
+                self.end_instance(slot, index, &exit)?;
             }
         }
         let Slot {
@@ -206,12 +205,13 @@ impl World {
         let join = Peer::join(service, format!("{host}:443"))
             .name(name)
             .timeout(self.workload.lease_max + JOIN_MARGIN)
+            .restart_wait(RESTART_DELAY * u32::from(index % 3 == 1))
             .duty(Arc::new(program.clone()));
         let join = if index % 4 == 1 { join.lease(SHORT_LEASE) } else { join };
-        let own = program.clone();
+        let (own, run_dir) = (program.clone(), self.run_dir(host));
         process.spawn(async move {
             let run = async {
-                let member = join.simulate(client, Arc::new(own.clone())).await?;
+                let member = join.simulate(client, &run_dir, Arc::new(own.clone())).await?;
                 own.0.lock().member = Some(member.clone());
                 tokio::spawn(own.clone().serve_requests(member.clone(), keys, request_max));
                 member.wait().await
@@ -233,32 +233,20 @@ impl World {
         Ok(())
     }
 
-    /// Reports the exit of a killed process, as a sentinel does. One slot in three has none, and one waits for a restart.
-    pub(super) fn report_crash(&mut self, slot: usize, program: &Program) -> Result {
-        let Some(secret) = program.0.lock().secret.clone().filter(|_| slot % 3 != 2) else {
-            return Ok(());
-        };
-        let request = v1::LeavePeerRequest {
-            id: self.workload.members[slot].name.clone(),
-            crashed: true,
-            keep_for: (RESTART_DELAY * u32::from(slot % 3 == 1)).try_into().ok(),
-            ..Default::default()
-        };
-        let client = self
-            .client(Host::Operator, Host::Operator.uri(), self.observer.active())?
-            .with_token(&secret)?;
-        self.count_fault("proven-exit", true);
-        self.clients.spawn(async move { client.leave_peer(request).await.ok() });
-        Ok(())
-    }
-
-    /// Ends a process at once.
-    pub(super) fn end_instance(&mut self, slot: usize, index: usize, reason: &str) {
-        let slot = &mut self.workload.members[slot];
-        let mut instance = slot.instances.remove(index);
-        slot.down_until = clock::now() + RESTART_DELAY;
+    /// Ends a process at once. One slot in three has no sentinel, so only a successor finds its proof.
+    pub(super) fn end_instance(&mut self, slot: usize, index: usize, reason: &str) -> Result {
+        let members = &mut self.workload.members;
+        let mut instance = members[slot].instances.remove(index);
+        members[slot].down_until = clock::now() + RESTART_DELAY;
         self.log.add_line(clock::now(), format!("{} {reason}", instance.label));
         let spans = &mut self.workload.evidence.ownership;
         instance.recorder.record(spans, Vec::new(), Some(&self.log));
+        if let Some(proof) = instance.program.0.lock().proof.take() {
+            proof.exit();
+        }
+        match slot % 3 {
+            2 => Ok(()),
+            _ => self.run_sentinel(instance.client.host),
+        }
     }
 }

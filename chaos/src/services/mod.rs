@@ -1,9 +1,11 @@
 //! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
 //!
-//! A seed draws the services and their faults (`plan`). A run starts them (`script`), injects the faults (`faults`) while
-//! the `operator` acts, and waits for the recovery. The `invariants` then judge what peers and routers did (`evidence`).
+//! A seed draws the services and their faults (`plan`). A run starts them (`script`), tests their exit proofs (`exits`),
+//! injects the faults (`faults`) while the `operator` acts, and waits for the recovery.
+//! The `invariants` then judge what peers and routers did (`evidence`).
 
 mod evidence;
+mod exits;
 mod fault_effects;
 mod faults;
 mod invariants;
@@ -14,6 +16,7 @@ mod operator;
 mod plan;
 mod router;
 mod script;
+mod verdicts;
 mod workload;
 
 use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
@@ -38,8 +41,12 @@ pub fn run(seed: u64) -> Result<Outcome> {
     let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")));
     let script = Script::draw(&mut rng(seed, u64::from_be_bytes(*b"operator")));
     let layout = script.layout;
-    let mut world = World::new(seed, layout, Tuning::default(), || Services::new(&plan))?;
+    let disks = tempfile::tempdir()?;
+    let mut world = World::new(seed, layout, Tuning::default(), || Services::new(&plan, disks))?;
     let played = world.set_up().and_then(|()| {
+        world.tempt_sentinel()?;
+        world.poison_key()?;
+        world.wait_until_all_served()?;
         world.begin_faults(&plan)?;
         script.play(&mut world)?;
         world.end_faults(&plan)?;
@@ -50,6 +57,8 @@ pub fn run(seed: u64) -> Result<Outcome> {
 
     let Services { evidence, requests, .. } = &world.workload;
     let mut findings = invariants::check(evidence);
+    let model = verdicts::check(&mut rng(seed, u64::from_be_bytes(*b"verdicts")))?;
+    findings.push(("dead-without-lease", model));
     findings.push(("progress", progress));
     let new_tokens = evidence.new_tokens() - world.workload.schedule.tokens_before;
     let waits = evidence.ownership.iter();

@@ -52,6 +52,8 @@ impl Plan {
             id: id.to_owned(),
             service: service.to_owned(),
             shards: rng.random_range(4..=8),
+            // The first service has standbys.
+            replicas: u32::from(id == SERVICES[0]),
             ownership: ownership.into(),
             ..Default::default()
         };

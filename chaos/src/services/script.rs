@@ -38,6 +38,10 @@ impl World {
                     .is_some_and(|topology| topology.voters.next.is_none() && topology.voters.current.len() > regions)
             })?;
         }
+        self.wait_until_all_served()
+    }
+
+    pub(super) fn wait_until_all_served(&mut self) -> Result {
         self.run_until(PHASE_TIMEOUT, "every shard to be served", Self::is_all_served)
     }
 

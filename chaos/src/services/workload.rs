@@ -6,6 +6,7 @@ use api_client::{Client, peer::ShardKey, shards::shard_of};
 use proto::v1::CreateNamespaceRequest;
 use rand::{Rng, seq::SliceRandom};
 use statemachine::{Position, record::ShardStatus};
+use tempfile::TempDir;
 
 use super::{
     World,
@@ -64,12 +65,14 @@ pub(super) struct Services {
     pub existing: BTreeSet<ShardKey>,
     /// False until the namespaces exist.
     pub has_started: bool,
+    /// One folder for each machine of a peer.
+    pub disks: TempDir,
     assigned_at: Position,
     assignments: Recorder,
 }
 
 impl Services {
-    pub fn new(plan: &Plan) -> Self {
+    pub fn new(plan: &Plan, disks: TempDir) -> Self {
         let key = |namespace: &CreateNamespaceRequest, shard| {
             let mut texts = (0_u32..).map(|number| format!("key-{number}"));
             let text = texts.find(|text| shard_of(text.as_bytes(), namespace.shards) == shard);
@@ -109,6 +112,7 @@ impl Services {
             spares_nodes: false,
             existing: BTreeSet::new(),
             has_started: false,
+            disks,
             assigned_at: Position::default(),
             assignments: Recorder::default(),
         }

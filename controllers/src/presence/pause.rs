@@ -79,7 +79,11 @@ fn end_ms(view: &View) -> Result<u64, Error> {
             break;
         };
         let terms = longest_terms_at(view, first, cut_ms)?;
-        let lease_ms = terms.lease_ms.max(cut.id.lost_lease_ms().unwrap_or_default());
+        let mut lease_ms = terms.lease_ms.max(cut.id.lost_lease_ms().unwrap_or_default());
+        if statemachine::is_planted("peer-sized-pause") {
+            let own = mesh.peers_after(None).filter_map(|peer| peer.recovery().lease_ms);
+            lease_ms = own.fold(lease_ms, u64::min);
+        }
         end_ms = end_ms.max(cut_ms.saturating_add(terms.expiry_ms(lease_ms)));
         if committed_ms.saturating_sub(cut_ms) > Terms::expiry_max_ms() {
             break;

@@ -187,7 +187,7 @@ impl ShardTroubles {
             let is_first = failures.count <= 1 && failures.peer.is_some() && !to_last_failed;
             !is_first && now_ms < failures.last_ms + doubled(waits, failures.count.saturating_sub(1))
         });
-        has_failed || self.is_braked(&shard.id, now_ms)
+        has_failed || (self.is_braked(&shard.id, now_ms) && !statemachine_rules::is_planted("unbraked-crash"))
     }
 
     fn is_braked(&self, id: &ShardId, now_ms: u64) -> bool {

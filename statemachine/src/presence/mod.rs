@@ -30,6 +30,7 @@ pub use report::{
     Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Report, ShardCall, ShardFailure, TELEMETRY_MAX,
     TELEMETRY_NAME_BYTES_MAX,
 };
+use statemachine_rules::is_planted;
 pub use terms::{SUCCESSOR_INTERVAL_MS, Terms};
 
 use crate::{PeerId, Revision, ServiceId, record::Health};
@@ -186,7 +187,7 @@ impl Table {
         let leased_until_ms = before.map_or(0, |state| state.leased_until_ms);
         let lease_ms = match stored.health {
             _ if leaving || self.outstanding.has_lost => 0,
-            Health::Alive if !self.has_suspected(peer, stored) => terms.lease_ms,
+            Health::Alive if !self.has_suspected(peer, stored) || is_planted("forgotten-suspicion") => terms.lease_ms,
             Health::Alive => leased_until_ms.saturating_sub(received_ms).min(terms.lease_ms),
             Health::Suspect => leased_until_ms
                 .min(stored.since_ms + terms.lease_ms)
@@ -320,7 +321,7 @@ impl Table {
 
     /// Returns the mesh time at which every lease of a suspect peer has expired.
     fn expiry_ms(&self, peer: &PeerId, stored: ReplicatedHealth) -> u64 {
-        if statemachine_rules::is_planted("hasty-death") {
+        if is_planted("hasty-death") {
             return 0;
         }
         let longest = Terms {
@@ -329,7 +330,12 @@ impl Table {
         };
         let own = longest.with_lease(stored.lease_ms);
         let heard_ms = self.reports.get(peer).map_or(0, |state| state.last_ms);
-        heard_ms.max(self.since_ms).min(stored.since_ms) + own.expiry_ms(own.lease_ms)
+        let since_ms = if is_planted("uncounted-election") {
+            0
+        } else {
+            self.since_ms
+        };
+        heard_ms.max(since_ms).min(stored.since_ms) + own.expiry_ms(own.lease_ms)
     }
 
     fn has_suspected(&self, peer: &PeerId, stored: ReplicatedHealth) -> bool {
@@ -345,7 +351,7 @@ impl Table {
         stored.health == Health::Suspect
             && !self.outstanding.has_lost
             && self.is_silent(peer, stored, now_ms)
-            && (self.leases_expired(stored.since_ms, now_ms) || statemachine_rules::is_planted("hasty-death"))
+            && (self.leases_expired(stored.since_ms, now_ms) || is_planted("hasty-death"))
     }
 
     /// Returns the time after which any lease has expired, even one that was granted under earlier settings.

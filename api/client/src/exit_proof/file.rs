@@ -12,6 +12,7 @@ use std::{
 use memmap2::{MmapOptions, MmapRaw};
 use proto::v1::LeavePeerRequest;
 use serde::{Deserialize, Serialize};
+use statemachine_rules::is_planted;
 
 use super::folder;
 use crate::{CallOptions, Client, Result, methods};
@@ -62,7 +63,7 @@ impl LockId {
 pub(super) struct LockedProof {
     path: PathBuf,
     /// The mapping keeps the lock even if the program closes all its descriptors.
-    lock: ManuallyDrop<(File, MmapRaw)>,
+    pub(super) lock: ManuallyDrop<(Option<File>, Option<MmapRaw>)>,
 }
 
 impl LockedProof {
@@ -78,13 +79,17 @@ impl LockedProof {
             fs::rename(&draft, &path).map(|()| mapping)
         };
         let mapping = write(&mut file).inspect_err(|_| drop(fs::remove_file(&draft)))?;
-        let lock = ManuallyDrop::new((file, mapping));
+        let lock = ManuallyDrop::new((Some(file), Some(mapping).filter(|_| !is_planted("unmapped-proof"))));
         Ok(Self { path, lock })
     }
 
     /// Removes the file. Call it only after all work on the peer's shards has ended.
     pub fn release(self) {
         fs::remove_file(&self.path).ok();
+        self.unlock();
+    }
+
+    pub(super) fn unlock(self) {
         drop(ManuallyDrop::into_inner(self.lock));
     }
 }
@@ -97,6 +102,17 @@ pub(super) struct Exited {
 }
 
 impl Exited {
+    /// Takes the locks that are free, among the files whose names begin with `prefix`. The order does not depend on those names.
+    pub fn all_in(folder: &Path, prefix: &str) -> Vec<Self> {
+        let paths = folder::proofs(folder, prefix).unwrap_or_default().into_iter();
+        let mut all = Vec::from_iter(paths.filter_map(|path| {
+            let file = open(&path).ok()?;
+            (file.try_lock().is_ok() || is_planted("unlocked-read")).then(|| Self::read(path, file))?
+        }));
+        all.sort_by(|one, other| one.identity.secret.cmp(&other.identity.secret));
+        all
+    }
+
     /// Reads a file whose lock the caller has taken. Removes a damaged or copied file, which proves nothing.
     pub fn read(path: PathBuf, file: File) -> Option<Self> {
         // Its process has left, or another one has reported it.
@@ -106,7 +122,7 @@ impl Exited {
         let lock = LockId::of(&file).ok()?;
         let Some(content) = serde_json::from_slice(&bytes)
             .ok()
-            .filter(|content: &Content| content.lock == lock)
+            .filter(|content: &Content| content.lock == lock || is_planted("unchecked-inode"))
         else {
             fs::remove_file(path).ok();
             return None;

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use proto::v1::JoinPeerRequest;
 
 use super::{
-    file::{self, Exited, Identity, LockedProof},
+    file::{Exited, Identity, LockedProof},
     folder::{self, EXTENSION, SENTINEL_LOCK},
 };
 use crate::{Client, context::Environment};
@@ -34,7 +34,9 @@ pub(crate) struct Holder {
     /// The start of the file names of this process and its predecessors.
     prefix: String,
     restart_wait: Duration,
-    held: Mutex<Option<LockedProof>>,
+    /// False in a simulation, which plays the sentinel itself.
+    pub(crate) starts_sentinel: bool,
+    pub(super) held: Mutex<Option<LockedProof>>,
 }
 
 impl Holder {
@@ -44,19 +46,20 @@ impl Holder {
         request: &JoinPeerRequest,
         restart_wait: Duration,
         environment: &Environment,
-    ) -> Option<Arc<Self>> {
+    ) -> Option<Self> {
         let folder = folder::create(environment).inspect_err(warn).ok()?;
         let name = Some(&request.id)
             .filter(|id| !id.is_empty())
             .or(request.endpoints.first())?;
         let hash = digest(&SHA256, format!("{}\n{name}", request.service).as_bytes());
-        Some(Arc::new(Self {
+        Some(Self {
             client,
             folder,
             prefix: hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
             restart_wait,
+            starts_sentinel: true,
             held: Mutex::new(None),
-        }))
+        })
     }
 
     fn endpoints(&self) -> Vec<String> {
@@ -66,11 +69,8 @@ impl Holder {
     /// Reports the exit of earlier processes under this name, so that this one takes their shards over at once.
     pub(crate) async fn report_predecessors(&self) {
         let endpoints = self.endpoints();
-        for path in folder::proofs(&self.folder, &self.prefix).unwrap_or_default() {
-            let locked = file::open(&path).ok().filter(|file| file.try_lock().is_ok());
-            let exited = locked.and_then(|file| Exited::read(path, file));
-            if let Some(exited) =
-                exited.filter(|exited| exited.identity.endpoints.iter().any(|one| endpoints.contains(one)))
+        for exited in Exited::all_in(&self.folder, &self.prefix) {
+            if exited.identity.endpoints.iter().any(|one| endpoints.contains(one))
                 && let Err(error) = exited
                     .report(&self.client, SUCCESSOR_KEEP_FOR, SUCCESSOR_KEEP_FOR)
                     .await
@@ -98,7 +98,9 @@ impl Holder {
         *held = LockedProof::create(self.folder.join(name), identity)
             .inspect_err(warn)
             .ok();
-        tokio::spawn(Arc::clone(self).keep_sentinel());
+        if self.starts_sentinel {
+            tokio::spawn(Arc::clone(self).keep_sentinel());
+        }
     }
 
     /// Removes the file. Call it only after all work on the peer's shards has ended.

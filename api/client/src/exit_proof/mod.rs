@@ -7,6 +7,10 @@ mod file;
 mod folder;
 mod holder;
 mod sentinel;
+#[cfg(feature = "simulation")]
+mod simulated;
 
 pub(crate) use holder::Holder;
 pub use sentinel::{default_folder, run_sentinel};
+#[cfg(feature = "simulation")]
+pub use simulated::{SimulatedProof, report_exits};

@@ -1,5 +1,6 @@
 //! The invariants of services. They use only the evidence, and know nothing of faults.
 
+mod crash_brake;
 mod fresh_claims;
 mod fresh_routes;
 mod one_owner;
@@ -16,6 +17,7 @@ pub(super) fn check(evidence: &Evidence) -> Vec<(&'static str, Findings)> {
         ("fresh-claims", fresh_claims::check(evidence)),
         ("fresh-routes", fresh_routes::check(evidence)),
         ("served-again", served_again::check(evidence)),
+        ("crash-brake", crash_brake::check(evidence)),
     ]
 }
 
@@ -61,6 +63,7 @@ fn hand_over() -> Evidence {
         assignments: vec![span(at("a", 1), 0, Some(10)), span(at("b", 2), 10, None)],
         routes: vec![span(at("a", 1), 1, Some(11)), span(at("b", 2), 30, None)],
         elections: Vec::new(),
+        poisonings: vec![Duration::from_secs(9)],
         has_passives: false,
         recovery: Some(Recovery {
             from: Duration::from_secs(20),

@@ -50,11 +50,19 @@ pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Resu
 
 /// Sends a request until the mesh accepts it. A refusal has to be temporary, such as that for a moving shard.
 pub(super) fn insist<M: Method>(world: &mut World, request: &M::Request) -> Result<M::Response> {
-    let end = clock::now() + world.workload.lease_max + EFFECT_TIMEOUT;
+    let (began, spares_nodes) = (clock::now(), world.workload.spares_nodes);
+    let end = began + world.workload.lease_max + PATIENCE + EFFECT_TIMEOUT;
     loop {
         match submit::<M>(world, request)? {
             Err(_) if clock::now() < end => world.advance(RETRY_PAUSE)?,
-            response => return Ok(response?),
+            response => {
+                world.workload.spares_nodes = spares_nodes;
+                return Ok(response?);
+            }
+        }
+        // Without a leader, no move times out.
+        if clock::now() > began + PATIENCE {
+            world.calm_nodes()?;
         }
     }
 }

@@ -34,7 +34,7 @@ pub struct Join {
     callback_timeout: Duration,
     stop_within: Duration,
     has_exit_proof: bool,
-    restart_wait: Duration,
+    pub(super) restart_wait: Duration,
     ends_on_failed_start: bool,
 }
 
@@ -228,7 +228,7 @@ impl IntoFuture for Join {
             let holder = self
                 .has_exit_proof
                 .then(|| Holder::new(client.clone(), &self.request, self.restart_wait, &environment));
-            let registrar: Arc<dyn Registrar> = match holder.flatten() {
+            let registrar: Arc<dyn Registrar> = match holder.flatten().map(Arc::new) {
                 Some(holder) => Arc::new(ProvingRegistrar { client, holder }),
                 None => Arc::new(client),
             };

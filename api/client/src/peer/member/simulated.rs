@@ -1,16 +1,20 @@
 //! Runs a [`Member`] in a deterministic simulation, which has neither threads nor the system's randomness.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use proto::v1::JoinPeerRequest;
-use secrecy::SecretString;
 
 use super::{
     Join, Member,
-    registrar::{Admission, Registrar},
+    registrar::{Admission, ProvingRegistrar, Registrar},
 };
-use crate::{Client, Result, context::Environment, peer::Wire};
+use crate::{
+    Client, Error, Result,
+    context::Environment,
+    exit_proof::{Holder, SimulatedProof},
+    peer::Wire,
+};
 
 /// The parts of a joined peer's process that a simulation replaces.
 pub trait Simulator: Send + Sync + 'static {
@@ -20,19 +24,25 @@ pub trait Simulator: Send + Sync + 'static {
     fn spawn(&self, call: Box<dyn FnOnce() + Send>);
     /// Returns the wire that the peer uses after a join, so that faults can hit single calls.
     fn wrap(&self, wire: Arc<dyn Wire>) -> Arc<dyn Wire>;
-    /// Receives the peer's secret after a join, in place of a proof file.
-    fn keep_secret(&self, secret: SecretString);
+    /// Receives the process's exit proof, to free its lock when the process ends.
+    fn keep_proof(&self, proof: SimulatedProof);
 }
 
 impl Join {
-    /// Joins through `client`, with the simulator's threads and randomness.
+    /// Joins through `client`, with the simulator's threads and randomness. The exit proof goes into `run_dir`.
     ///
     /// # Errors
     /// As [`Peer::join`](crate::Peer::join).
-    pub async fn simulate(mut self, client: Client, simulator: Arc<dyn Simulator>) -> Result<Member> {
+    pub async fn simulate(mut self, client: Client, run_dir: &Path, simulator: Arc<dyn Simulator>) -> Result<Member> {
         self.request.nonce.fill_with(|| simulator.random() as u8);
+        let environment = Environment::from_iter([("MESH_RUN_DIR".to_owned(), run_dir.display().to_string())]);
+        let holder = Holder::new(client.clone(), &self.request, self.restart_wait, &environment);
+        let mut holder = holder.ok_or_else(|| Error::invalid("cannot keep an exit proof", "name another folder"))?;
+        holder.starts_sentinel = false;
+        let holder = Arc::new(holder);
+        simulator.keep_proof(SimulatedProof(Arc::clone(&holder)));
         let registrar = Arc::new(SimulatedRegistrar {
-            client,
+            real: ProvingRegistrar { client, holder },
             simulator: Arc::clone(&simulator),
         });
         let spawn = move |call| {
@@ -44,15 +54,14 @@ impl Join {
 }
 
 struct SimulatedRegistrar {
-    client: Client,
+    real: ProvingRegistrar,
     simulator: Arc<dyn Simulator>,
 }
 
 impl Registrar for SimulatedRegistrar {
     fn join(&self, request: JoinPeerRequest, within: Duration) -> BoxFuture<'_, Result<Admission>> {
         Box::pin(async move {
-            let mut admission = Registrar::join(&self.client, request, within).await?;
-            self.simulator.keep_secret(admission.secret.clone());
+            let mut admission = self.real.join(request, within).await?;
             admission.wire = self.simulator.wrap(admission.wire);
             Ok(admission)
         })
