@@ -1,6 +1,6 @@
 //! The ownership workload: peers of both SDKs hold claims, and write to a store that records every token.
 //!
-//! Two services each have three processes of both SDKs, with the default settings of the mesh and the SDKs. An
+//! Two services each have three processes of both SDKs, with different leases and with listeners that fail. An
 //! operator keeps moving their shards, and a supervisor restarts them. [`check`] then looks for two owners of one key.
 
 pub mod check;
@@ -42,7 +42,7 @@ pub use peer::{PeerArguments, run_peer};
 /// Number of shards of each service.
 const SHARDS: u32 = 6;
 
-/// Every shard must be served this soon after each fault. A dead owner is replaced after about 16 s.
+/// Every shard must be served this soon after each fault. A dead owner is replaced after about 12 s.
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
 
 /// One peer hands over and is started again after this many faults.
@@ -104,6 +104,7 @@ fn create_service(setup: &Setup, mesh: &Mesh, client: &Client, service: &str) ->
         id: service.to_owned(),
         service: service.to_owned(),
         shards: SHARDS,
+        replicas: u32::from(service == PEERS[0].0),
         reason: "the ownership workload".to_owned(),
         ..CreateNamespaceRequest::default()
     });

@@ -12,8 +12,8 @@ use super::store::Write;
 use crate::record::{Outcome, Record, Request, Span, Violation};
 
 /// A hold does not extend the lease, but the mesh waits for `presence.drift` after the lease. On one machine no clock
-/// drifts, so a hold is exclusive for this long, even if its claim was granted at the lease's last instant.
-const EXCLUSIVE_US: u64 = 1_000_000;
+/// drifts, so every hold is exclusive for this long per second of lease.
+const EXCLUSIVE_US: u64 = 100_000;
 
 /// A longer pause between two claims interrupts a tenure on the timeline.
 const TENURE_PAUSE_US: u64 = 250_000;
@@ -86,7 +86,7 @@ impl Write {
     /// Returns the time until which no other process may hold the key. It precedes `granted_us` if the process froze
     /// while it asked.
     fn exclusive_until_us(&self) -> u64 {
-        self.written_us.min(self.asked_us + EXCLUSIVE_US)
+        self.written_us.min(self.asked_us + EXCLUSIVE_US * self.lease_s)
     }
 
     fn token_text(&self) -> String {

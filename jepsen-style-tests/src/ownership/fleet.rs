@@ -26,6 +26,9 @@ pub(super) const PEERS: [(&str, Sdk); 6] = [
 ];
 const _: () = assert!(PEERS.len() <= MEMBERS_MAX);
 
+/// The lease and the `restart_wait` of each service's peers, in seconds. The first has the defaults.
+const TERMS: [[u64; 2]; 3] = [[10, 0], [3, 0], [10, 2]];
+
 /// Time limit for a peer to hand its shards over and exit. The SDKs give up earlier.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -102,6 +105,7 @@ impl Launcher {
         command
             .arg(service)
             .arg(&self.store)
+            .args(TERMS[peer % TERMS.len()].map(|seconds| seconds.to_string()))
             .args(super::keys(service))
             .env("MESH_CONTEXT", setup.cluster.context())
             .env("MESH_TOKEN_FILE", &self.tokens[service])

@@ -1,6 +1,6 @@
 """The Python peer of the ownership workload. `peer.rs` does the same with the Rust SDK.
 
-Usage: ownership_peer.py SERVICE STORE KEY...
+Usage: ownership_peer.py SERVICE STORE LEASE RESTART_WAIT KEY...
 """
 
 import json
@@ -11,18 +11,29 @@ import sys
 import threading
 import time
 
-from meshkit import Member
+from meshkit import Member, Shard
 
 RETRY_PAUSE_S = 0.04
 # Most requests outlast a hand-over that does not wait for them.
 REQUEST_S_MAX = 0.4
+FAILS_ONE_IN = 40
+
+
+class Unreliable:
+    """A listener whose calls fail now and then."""
+
+    def prepare(self, shard: Shard) -> None:
+        if random.randrange(FAILS_ONE_IN) == 0:
+            raise RuntimeError("the listener fails")
+
+    start = prepare
 
 
 def machine_time_us() -> int:
     return time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
 
 
-def serve(member: Member, key: str, store: int) -> None:
+def serve(member: Member, lease_s: int, key: str, store: int) -> None:
     """Serves one request after another while this peer owns the key."""
     while True:
         asked_us = machine_time_us()
@@ -35,6 +46,7 @@ def serve(member: Member, key: str, store: int) -> None:
             write = {
                 "peer": member.id,
                 "process": os.getpid(),
+                "lease_s": lease_s,
                 "key": key,
                 "token": claim.token,
                 "asked_us": asked_us,
@@ -52,13 +64,13 @@ def stop_at_end_of_input(member: Member) -> None:
 
 
 def main() -> None:
-    service, path, *keys = sys.argv[1:]
+    service, path, lease, restart_wait, *keys = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     store = os.open(path, os.O_WRONLY | os.O_APPEND)
     # No router calls this endpoint.
-    with Member.join(service, endpoint="127.0.0.1:1") as member:
+    with Member.join(service, "127.0.0.1:1", Unreliable(), lease=int(lease), restart_wait=int(restart_wait)) as member:
         for key in keys:
-            threading.Thread(target=serve, args=(member, key, store), daemon=True).start()
+            threading.Thread(target=serve, args=(member, int(lease), key, store), daemon=True).start()
         threading.Thread(target=stop_at_end_of_input, args=(member,), daemon=True).start()
         member.wait()
 

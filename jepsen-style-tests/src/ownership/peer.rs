@@ -1,9 +1,13 @@
 //! The Rust peer of the ownership workload. `ownership_peer.py` does the same with the Python SDK.
 
-use std::{convert::Infallible, fs::File, io::Write as _, path::PathBuf, time::Duration};
+use std::{convert::Infallible, fs::File, io::Write as _, path::PathBuf, sync::Arc, time::Duration};
 
-use api_client::{Peer, peer::Member};
-use futures::future::try_join_all;
+use api_client::{
+    Peer,
+    peer::{Duty, Member, ShardKey, Why},
+    shards::Token,
+};
+use futures::future::{BoxFuture, ready, try_join_all};
 
 use super::store::{Write, machine_time_us};
 use crate::{Error, Result, error::Doing as _};
@@ -14,6 +18,37 @@ const RETRY_PAUSE: Duration = Duration::from_millis(40);
 /// The longest request, in milliseconds. Most outlast a hand-over that does not wait for them.
 const REQUEST_MS_MAX: u64 = 400;
 
+/// One in this many calls of `prepare` and `start` fails.
+const FAILS_ONE_IN: u32 = 40;
+
+/// A listener whose calls fail now and then.
+struct Unreliable;
+
+fn fail_sometimes() -> std::result::Result<(), String> {
+    match rand::random_ratio(1, FAILS_ONE_IN) {
+        true => Err("the listener fails".to_owned()),
+        false => Ok(()),
+    }
+}
+
+impl Duty for Unreliable {
+    fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
+        Box::pin(ready(fail_sometimes()))
+    }
+
+    fn abandon(&self, _: &ShardKey) {}
+
+    fn start(&self, _: &ShardKey, _: Token) {}
+
+    fn try_start(&self, _: &ShardKey, _: Token) -> std::result::Result<(), String> {
+        fail_sometimes()
+    }
+
+    fn stop(&self, _: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, ()> {
+        Box::pin(ready(()))
+    }
+}
+
 /// Arguments of the peer. It reads its context and its name from the environment.
 #[derive(Debug, clap::Args)]
 pub struct PeerArguments {
@@ -21,11 +56,15 @@ pub struct PeerArguments {
     service: String,
     /// The store's file.
     store: PathBuf,
+    /// The lease to ask for, in seconds.
+    lease: u64,
+    /// The wait for a successor, in seconds.
+    restart_wait: u64,
     /// The keys to serve whenever this peer owns them.
     keys: Vec<String>,
 }
 
-/// Joins with the SDK's defaults, and serves one request after another for each key that it owns. Hands its shards over
+/// Joins, and serves one request after another for each key that it owns. Hands its shards over
 /// once standard input ends.
 ///
 /// # Errors
@@ -45,8 +84,17 @@ pub fn run_peer(arguments: &PeerArguments) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Error::Runtime)?.block_on(async {
         // No router calls this endpoint.
-        let member = Peer::join(&arguments.service, "127.0.0.1:1").await.doing("joining")?;
-        let requests = try_join_all(arguments.keys.iter().map(|key| serve(&member, key, &store)));
+        let join = Peer::join(&arguments.service, "127.0.0.1:1")
+            .duty(Arc::new(Unreliable))
+            .lease(Duration::from_secs(arguments.lease))
+            .restart_wait(Duration::from_secs(arguments.restart_wait));
+        let member = join.await.doing("joining")?;
+        let requests = try_join_all(
+            arguments
+                .keys
+                .iter()
+                .map(|key| serve(&member, arguments.lease, key, &store)),
+        );
         let stop = async {
             drop(input_ended.await);
             member.stop().await
@@ -59,7 +107,7 @@ pub fn run_peer(arguments: &PeerArguments) -> Result<()> {
     })
 }
 
-async fn serve(member: &Member, key: &str, mut store: &File) -> std::io::Result<Infallible> {
+async fn serve(member: &Member, lease_s: u64, key: &str, mut store: &File) -> std::io::Result<Infallible> {
     loop {
         let asked_us = machine_time_us();
         let Some(claim) = member.hold(key) else {
@@ -71,6 +119,7 @@ async fn serve(member: &Member, key: &str, mut store: &File) -> std::io::Result<
         let mut line = serde_json::to_vec(&Write {
             peer: member.id().to_owned(),
             process: std::process::id(),
+            lease_s,
             key: key.to_owned(),
             token: (claim.token.mesh_epoch, claim.token.shard_epoch),
             asked_us,

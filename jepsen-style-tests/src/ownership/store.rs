@@ -21,6 +21,8 @@ pub struct Write {
     pub peer: String,
     /// The process id.
     pub process: u32,
+    /// The lease that the peer asked for, in seconds.
+    pub lease_s: u64,
     /// The key.
     pub key: String,
     /// The claim's fencing token: the mesh's epoch and the shard's.

@@ -11,6 +11,7 @@ fn write(peer: &str, process: u32, token: (u64, u64), times: [u64; 3]) -> Write 
         asked_us,
         granted_us,
         written_us,
+        lease_s: 10,
     }
 }
 
