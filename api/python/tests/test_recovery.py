@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
@@ -270,3 +271,61 @@ def test_fenced_sample_writes_through_an_outage_and_a_second_owner_loses_no_coun
             counts.append(increment(second) or 0)
             time.sleep(0.05)
     assert counts == list(range(1, len(counts) + 1))
+
+
+def test_copies_spread_again_after_a_zone_returns(service: Service) -> None:
+    def count_spread() -> int:
+        return sum(len({peer[-2] for peer in (shard.owner, *shard.replicas)}) == 2 for shard in service.shards())
+
+    service.create(12, replicas=1, strategy="STRATEGY_LOCALITY")
+    processes = {host: service.start(host, zone=host[0]) for host in ("a1", "a2", "b1")}
+    service.wait_for_owners(*processes)
+    processes["b1"].kill()
+    service.wait_for_owners("a1", "a2")
+    service.wait_for_finding("ZONES_CROWDED", "two holders in one zone")
+    service.start("b2", zone="b")
+    wait_for(lambda: count_spread() == 12)
+
+
+def test_paused_plan_delays_no_other_service_and_names_who_moved_its_shard(service: Service, tmp_path: Path) -> None:
+    def plans() -> list[v1.RebalancePlan]:
+        heads = service.admin.iter_rebalance_plans()
+        whole = [service.admin.get_rebalance_plan(v1.GetRebalancePlanRequest(id=head.id)) for head in heads]
+        return [plan for plan in whole if plan.moves and plan.moves[0].namespace == service.name]
+
+    may_prepare = threading.Event()
+    service.create(8)
+    service.start("a")
+    service.wait_for_owners("a")
+    service.join("b", SimpleNamespace(prepare=lambda shard: may_prepare.wait(PATIENCE)))
+    [plan] = wait_for(plans)
+    service.mesh.cli("shards", "rebalance", "pause", plan.id)
+    may_prepare.set()
+
+    other = Service(service.mesh, f"{service.name}x", tmp_path, service.stack)
+    other.create(8)
+    other.start("a")
+    other.wait_for_owners("a")
+    other.start("b")
+    other.wait_for_owners("a", "b")
+
+    last = plan.moves[-1]
+    service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=last.shard, to=last.to))
+    wait_for(lambda: service.shards()[last.shard].owner == last.to)
+    service.mesh.cli("shards", "rebalance", "resume", plan.id)
+    detail = wait_for(lambda: plans()[-1].moves[-1].detail)
+    assert detail.split()[1:4] == ["moved", "the", "shard"]
+    assert not detail.startswith(("system:", "peer"))
+
+
+def test_process_gets_another_name_if_another_service_has_taken_the_derived_one(service: Service) -> None:
+    other = Service(service.mesh, f"{service.name}x", service.folder, service.stack)
+    service.create(1)
+    other.create(1)
+    taken = f"{service.name}-host-1"
+    with (
+        Member.join(other.name, "elsewhere:1", name=taken, context=service.mesh.context),
+        Member.join(service.name, "host:1", context=service.mesh.context) as member,
+    ):
+        assert member.id.startswith(service.name)
+        assert member.id != taken

@@ -174,3 +174,23 @@ async fn thousand_pods_with_a_router_each_fit_the_default_limits() {
     }
     pod.get("/meshkit/namespaces/orders").await.expect(200);
 }
+
+#[tokio::test]
+async fn peers_of_one_service_share_its_part_of_the_watches() {
+    let mut config = Config::default();
+    (config.limits.watches_max, config.limits.principal_share_percent) = (4, 50);
+    let world = World::new(1, config).await;
+    let (pod, mut open) = (orders(&world).await, Vec::new());
+    for name in ["a", "b"] {
+        let peer = pod.join("orders", name, 1).await;
+        open.push(peer.watch(&format!("/meshkit/shards:watch?peer={name}")).await);
+    }
+    let third = pod.join("orders", "c", 1).await;
+    third
+        .get("/meshkit/shards:watch?peer=c")
+        .await
+        .refused(429, "rate_limited");
+    create(&world, "carts", "carts", "EXCLUSIVE").await;
+    let other = Caller::service(&world, "carts").join("carts", "d", 1).await;
+    other.watch("/meshkit/shards:watch?peer=d").await;
+}
