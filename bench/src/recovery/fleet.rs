@@ -3,25 +3,33 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     io::{self, BufRead as _, BufReader},
-    process::{ChildStdin, Command, Stdio},
+    process::{ChildStdin, Stdio},
     time::Duration,
 };
 
-use api_client::{Route, Router, shards::shard_of};
-use futures::future::try_join_all;
-use harness::{Mesh, Running};
-use tokio::{net::UdpSocket, time::timeout};
+use api_client::{CallOptions, Client, Route, Router, methods::GetStatus, shards::shard_of};
+use futures::future::{join_all, try_join_all};
+use harness::{Mesh, Network, Running};
+use proto::v1::GetStatusRequest;
+use tokio::{
+    net::UdpSocket,
+    time::{sleep, timeout},
+};
 
+use super::peer::{POISON, STOPS, Terms};
 use crate::{
     Error, Result,
     service::{call_error, new_client},
 };
 
-const PEERS: usize = 5;
+pub(super) const NODES: u64 = 3;
+pub(super) const PEERS: usize = 5;
+/// The peers of the largest fleet. Each has a network slot, after those of the nodes.
+pub(super) const PEERS_MAX: usize = 20;
 const SHARDS: u32 = 500;
-/// A peer counts as filled with this many shards.
-const SHARDS_MIN: usize = 90;
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The number of calls at once while no time is measured.
+const CALLS_MAX: usize = 100;
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// The time after which a lost datagram is sent again.
 const REPLY_WITHIN: Duration = Duration::from_secs(1);
 
@@ -32,22 +40,26 @@ pub enum Sdk {
     Python,
 }
 
-/// The options with which peers join.
-#[derive(Clone, Copy)]
-pub(super) struct Terms {
-    pub lease_s: u64,
-    pub restart_wait_s: u64,
-}
-
 /// A peer's process. Dropping it kills it.
 pub(super) struct Process {
     pub name: String,
+    pub slot: u64,
+    endpoint: String,
     pub process: Running,
     _input: ChildStdin,
 }
 
+impl Process {
+    /// Returns the number of keys that the peer says it serves.
+    pub async fn count_served(&self, keys: &[String]) -> usize {
+        let replies = join_all(keys.iter().map(|key| ask(&self.endpoint, key))).await;
+        replies.into_iter().flatten().filter(|reply| reply == "yes").count()
+    }
+}
+
 pub(super) struct Fleet<'a> {
-    mesh: &'a Mesh,
+    pub mesh: &'a mut Mesh,
+    client: Client,
     service: String,
     sdk: Sdk,
     terms: Terms,
@@ -55,19 +67,22 @@ pub(super) struct Fleet<'a> {
     /// One key of each shard.
     keys: Vec<String>,
     /// The running peers, oldest first.
-    peers: VecDeque<Process>,
+    pub peers: VecDeque<Process>,
     starts: usize,
 }
 
 impl<'a> Fleet<'a> {
-    pub async fn start(mesh: &'a Mesh, service: String, sdk: Sdk, terms: Terms) -> Result<Self> {
-        let create = format!("namespaces create {service} --service {service} --shards {SHARDS} --yes --wait");
-        mesh.mesh(create.split(' ')).ok()?;
-        let router = Router::connect(&service).client(new_client(mesh)?).await;
+    pub async fn start(mesh: &'a mut Mesh, service: String, sdk: Sdk, terms: Terms) -> Result<Self> {
+        let replicas = u8::from(terms.cold_prepare > 0);
+        let create = format!("namespaces create {service} --service {service} --shards {SHARDS} --replicas {replicas}");
+        mesh.mesh(create.split(' ').chain(["--yes", "--wait"])).ok()?;
+        let client = new_client(mesh)?;
+        let router = Router::connect(&service).client(client.clone()).await;
         let keys = (0..SHARDS * 20).map(|number| format!("key-{number}"));
         let keys: BTreeMap<u32, String> = keys.map(|key| (shard_of(key.as_bytes(), SHARDS), key)).collect();
-        let mut fleet = Self {
+        Ok(Self {
             mesh,
+            client,
             service,
             sdk,
             terms,
@@ -75,14 +90,12 @@ impl<'a> Fleet<'a> {
             keys: keys.into_values().collect(),
             peers: VecDeque::new(),
             starts: 0,
-        };
-        fleet.fill_up()?;
-        Ok(fleet)
+        })
     }
 
-    /// Starts peers under new names until there are five.
-    pub fn fill_up(&mut self) -> Result<()> {
-        (self.peers.len()..PEERS).try_for_each(|_| self.add(None))
+    /// Starts peers under new names until there are so many.
+    pub fn fill_up(&mut self, count: usize) -> Result<()> {
+        (self.peers.len()..count).try_for_each(|_| self.add(None))
     }
 
     /// Starts a peer, and returns once it is about to join.
@@ -101,14 +114,13 @@ impl<'a> Fleet<'a> {
         let mut search_path = bench.with_file_name("").into_os_string();
         search_path.push(":");
         search_path.push(std::env::var_os("PATH").unwrap_or_default());
-        let mut command = Command::new(program);
+        let slot = NODES + 1 + (self.starts % PEERS_MAX) as u64;
+        let (endpoint, terms) = (self.mesh.network()?.api(slot), self.terms);
+        let mut command = Network::command(slot, &program);
         command
             .arg(argument)
-            .args([
-                self.service.clone(),
-                self.terms.lease_s.to_string(),
-                self.terms.restart_wait_s.to_string(),
-            ])
+            .args([&self.service, &endpoint])
+            .args([terms.lease, terms.restart_wait, terms.cold_prepare].map(|seconds| seconds.to_string()))
             .env("PATH", search_path)
             .env("MESH_CONTEXT", self.mesh.context("read"))
             .env("MESH_TOKEN", self.mesh.service_token(&self.service)?)
@@ -123,6 +135,8 @@ impl<'a> Fleet<'a> {
         }
         self.peers.push_back(Process {
             name,
+            slot,
+            endpoint,
             process,
             _input: input,
         });
@@ -143,47 +157,115 @@ impl<'a> Fleet<'a> {
         theirs.cloned().collect()
     }
 
-    /// Waits until every peer has about its share, and serves it.
-    pub async fn wait_until_even(&self) -> Result<()> {
-        let even = async {
-            while self
-                .peers
-                .iter()
-                .any(|peer| self.keys_of(std::slice::from_ref(peer)).len() < SHARDS_MIN)
-            {
-                tokio::time::sleep(REPLY_WITHIN / 4).await;
-            }
+    /// Returns the owner of each key.
+    pub fn owners(&self) -> Vec<Option<String>> {
+        let owner = |key| Some(self.router.owner(key).ok()?.peer().to_owned());
+        self.keys.iter().map(owner).collect()
+    }
+
+    /// Returns the number of `stop` calls in all running peers.
+    pub async fn stops(&self) -> Result<usize> {
+        let replies = try_join_all(self.peers.iter().map(|peer| ask(&peer.endpoint, STOPS))).await;
+        let replies = replies.map_err(|error| Error::Invalid(format!("a peer does not respond: {error}")))?;
+        Ok(replies.iter().flat_map(|reply| reply.parse::<usize>()).sum())
+    }
+
+    /// Waits for a leader other than `except`, and returns its id.
+    pub async fn leader(&self, except: Option<u64>) -> Result<u64> {
+        let options = CallOptions {
+            attempt_timeout: Some(REPLY_WITHIN),
+            ..CallOptions::default()
         };
-        timeout(PATIENCE, even).await.map_err(|_| Error::Timeout {
-            what: "every peer to have its share".to_owned(),
-            seconds: PATIENCE.as_secs(),
-        })?;
-        for keys in self.keys.chunks(SHARDS_MIN) {
-            self.call_all(keys).await?;
+        within_patience("a leader", async {
+            loop {
+                let status = self
+                    .client
+                    .call::<GetStatus>(GetStatusRequest {}, options.clone())
+                    .await;
+                match status.ok().and_then(|status| status.message.leader) {
+                    Some(leader) if Some(leader.id) != except => return leader.id,
+                    _ => sleep(REPLY_WITHIN / 4).await,
+                }
+            }
+        })
+        .await
+    }
+
+    /// Waits until every peer has three quarters of its share, and serves them. The mesh fills a peer that has less.
+    pub async fn wait_until_even(&self) -> Result<()> {
+        let min = self.keys.len() / self.peers.len() * 3 / 4;
+        let counts = || {
+            Vec::from_iter(
+                self.peers
+                    .iter()
+                    .map(|peer| self.keys_of(std::slice::from_ref(peer)).len()),
+            )
+        };
+        let even = within_patience("every peer to have its share", async {
+            while counts().iter().any(|count| *count < min) {
+                sleep(REPLY_WITHIN / 4).await;
+            }
+        });
+        even.await
+            .map_err(|error| Error::Invalid(format!("{error}; they have {:?} shards", counts())))?;
+        for keys in self.keys.chunks(CALLS_MAX) {
+            self.call_all(keys, None).await?;
         }
         Ok(())
     }
 
-    /// Calls the owners of all keys at once, until each has served its key.
-    pub async fn call_all(&self, keys: &[String]) -> Result<()> {
-        let calls = keys
-            .iter()
-            .map(|key| self.router.call_within(PATIENCE, key, move |route| ask(route, key)));
-        try_join_all(calls)
-            .await
-            .map(drop)
-            .map_err(call_error("calling an owner"))
+    /// Calls the owners of all keys at once, until each has served its key. A call to the `former` owner does not count.
+    ///
+    /// Returns the number of keys that the former owner serves right after their next owner.
+    pub async fn call_all(&self, keys: &[String], former: Option<&Process>) -> Result<usize> {
+        let calls = keys.iter().map(async |key| {
+            let call = async move |route: Route| match former {
+                Some(former) if former.name == route.peer() => Err(io::Error::other("the former owner")),
+                _ => serve(route, key).await,
+            };
+            self.router.call_within(PATIENCE, key, |route| call(route)).await?;
+            Ok(match former {
+                Some(former) => former.count_served(std::slice::from_ref(key)).await,
+                None => 0,
+            })
+        });
+        let overlaps = try_join_all(calls).await.map_err(call_error("calling an owner"))?;
+        Ok(overlaps.into_iter().sum())
+    }
+
+    /// Calls the owner of the key that crashes it for some time. Returns the number of peers that have exited.
+    pub async fn poison(&mut self, time: Duration) -> Result<usize> {
+        drop(
+            self.router
+                .call_within(time, POISON, |route| serve(route, POISON))
+                .await,
+        );
+        let exits = self
+            .peers
+            .iter_mut()
+            .map(|peer| Ok(usize::from(peer.process.exit_status()?.is_some())));
+        exits.sum()
     }
 }
 
-async fn ask(route: Route, key: &str) -> io::Result<()> {
-    let (socket, mut reply) = (UdpSocket::bind("127.0.0.1:0").await?, [0; 3]);
-    socket
-        .connect(route.endpoints().first().map_or("", String::as_str))
-        .await?;
-    socket.send(key.as_bytes()).await?;
-    timeout(REPLY_WITHIN, socket.recv(&mut reply)).await??;
-    (&reply == b"yes")
+async fn within_patience<T>(what: &str, wait: impl Future<Output = T>) -> Result<T> {
+    timeout(PATIENCE, wait).await.map_err(|_| Error::Timeout {
+        what: what.to_owned(),
+        seconds: PATIENCE.as_secs(),
+    })
+}
+
+async fn serve(route: Route, key: &str) -> io::Result<()> {
+    let reply = ask(route.endpoints().first().map_or("", String::as_str), key).await?;
+    (reply == "yes")
         .then_some(())
         .ok_or_else(|| io::Error::other("not the owner"))
+}
+
+async fn ask(endpoint: &str, key: &str) -> io::Result<String> {
+    let (socket, mut reply) = (UdpSocket::bind("0.0.0.0:0").await?, [0; 16]);
+    socket.connect(endpoint).await?;
+    socket.send(key.as_bytes()).await?;
+    let length = timeout(REPLY_WITHIN, socket.recv(&mut reply)).await??;
+    Ok(String::from_utf8_lossy(&reply[..length]).into_owned())
 }

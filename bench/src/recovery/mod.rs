@@ -1,18 +1,22 @@
-//! The time from a peer's failure until a router's calls for all its keys succeed again.
+//! The time from a peer's failure until a router's calls for all its keys succeed again, and faults that must cost nothing.
 
+mod faults;
 mod fleet;
 pub mod peer;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use harness::Mesh;
-use rustix::process::Signal;
+use harness::{Mesh, Network};
 
-use self::fleet::{Fleet, Sdk, Terms};
+use self::{
+    faults::{Fault, Tally},
+    fleet::{Fleet, NODES, PEERS_MAX, Sdk},
+    peer::Terms,
+};
 use crate::{Error, Result, report::Report};
 
-/// The time between two faults. The crash brake holds shards back after an earlier crash.
-const REST: Duration = Duration::from_secs(6);
+/// A key that crashes its owner may end this many of 20 peers in a minute.
+const CRASHES_MAX: usize = 4;
 
 /// The sizes of the measurements.
 #[derive(Debug, Clone, clap::Args)]
@@ -20,105 +24,116 @@ pub struct Options {
     /// The SDKs of the peers.
     #[arg(long, value_delimiter = ',', default_values = ["rust", "python"])]
     sdks: Vec<Sdk>,
+    /// The cases to run; all by default.
+    #[arg(long, value_delimiter = ',', value_parser = CASES.map(|case| case.name))]
+    cases: Vec<String>,
     /// Faults of each kind.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: u16,
 }
 
-/// One kind of fault, and its limit in seconds.
+/// One kind of fault, for peers with certain terms.
+#[derive(Clone, Copy)]
 struct Case {
     name: &'static str,
+    fault: Fault,
     terms: Terms,
-    signal: Signal,
-    victims: usize,
+    /// The limit of the recovery time in seconds; 0 if no key may change its owner.
     limit_s: u64,
 }
 
-const fn case(
-    name: &'static str,
-    (lease_s, restart_wait_s): (u64, u64),
-    signal: Signal,
-    victims: usize,
-    limit_s: u64,
-) -> Case {
-    let terms = Terms {
-        lease_s,
-        restart_wait_s,
-    };
+const fn case(name: &'static str, fault: Fault, terms: Terms, limit_s: u64) -> Case {
     Case {
         name,
+        fault,
         terms,
-        signal,
-        victims,
         limit_s,
     }
 }
 
-const CASES: [Case; 5] = [
-    case("`kill -9`", (10, 0), Signal::KILL, 1, 1),
-    case("`kill -9` of two peers", (10, 0), Signal::KILL, 2, 1),
-    case("`SIGSTOP`", (10, 0), Signal::STOP, 1, 13),
-    case("`SIGSTOP`, lease of 3 s", (3, 0), Signal::STOP, 1, 4),
-    case("restart in place, from `join`", (10, 60), Signal::KILL, 1, 1),
+const DEFAULT: Terms = Terms {
+    lease: 10,
+    restart_wait: 0,
+    cold_prepare: 0,
+};
+const SHORT: Terms = Terms { lease: 3, ..DEFAULT };
+
+#[rustfmt::skip]
+const CASES: [Case; 14] = [
+    case("kill", Fault::Kill(1), DEFAULT, 1),
+    case("kill-two", Fault::Kill(2), DEFAULT, 1),
+    case("standby", Fault::Kill(1), Terms { cold_prepare: 5, ..DEFAULT }, 1),
+    case("restart", Fault::Restart, Terms { restart_wait: 60, ..DEFAULT }, 1),
+    case("freeze", Fault::Freeze, DEFAULT, 13),
+    case("freeze-3s", Fault::Freeze, SHORT, 4),
+    case("partition", Fault::Partition, DEFAULT, 13),
+    case("partition-3s", Fault::Partition, SHORT, 4),
+    case("with-follower", Fault::PartitionWithFollower, DEFAULT, 13),
+    case("with-follower-3s", Fault::PartitionWithFollower, SHORT, 4),
+    case("leader-kill-3s", Fault::LeaderKill, SHORT, 0),
+    case("leader-freeze-3s", Fault::LeaderFreeze, SHORT, 0),
+    case("pause-3s", Fault::Pause, SHORT, 0),
+    case("poison", Fault::Poison, DEFAULT, 0),
 ];
 
 /// Measures each case on three nodes, with five peers of 100 shards each. Failure detection has its default settings.
 ///
 /// # Errors
-/// A mesh or a peer does not start, or keys stay unserved for a minute.
+/// There are no namespaces, a mesh or a peer does not start, or keys stay unserved for a minute.
 pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
+    if let Some(inner) = Network::rerun_program()? {
+        std::process::exit(inner.code().unwrap_or(2));
+    }
+    // The namespaces' own folder is in memory, where an fsync costs nothing.
+    tempfile::env::override_temp_dir("/tmp".as_ref()).ok();
     let runtime = tokio::runtime::Runtime::new().map_err(Error::Runtime)?;
-    let mesh = Mesh::start(harness::Options::default())?;
+    let mut mesh = Mesh::prepare(NODES, Some(Network::create(NODES + PEERS_MAX as u64)?), Vec::new())?;
+    mesh.bootstrap()?;
     // Each victim's replacement has to be filled before the next round.
     mesh.mesh("config set rebalance.ramp=0s --yes".split(' ')).ok()?;
     let mut report = Report::default();
     for sdk in &options.sdks {
-        for (number, case) in CASES.iter().enumerate() {
-            let figure = format!("{sdk:?}: {}", case.name);
-            progress(&figure);
-            let (mut times, moves) = runtime.block_on(async {
-                let fleet = Fleet::start(&mesh, format!("{sdk:?}{number}").to_lowercase(), *sdk, case.terms).await?;
-                measure(fleet, case, options.rounds).await
-            })?;
-            times.sort();
-            let [median, p99] = [50, 99].map(|percent| times[(times.len() * percent).div_ceil(100) - 1].as_secs_f64());
-            let (measured, limit) = (format!("{median:.2} s, {p99:.2} s"), format!("< {} s", case.limit_s));
-            report.check(
-                &format!("{figure}: median, p99"),
-                measured,
-                &limit,
-                p99 < case.limit_s as f64,
-            );
-            if case.terms.restart_wait_s > 0 {
-                report.check_zero(&format!("{sdk:?}: shards that moved in those restarts"), moves);
+        for case in CASES {
+            if !options.cases.is_empty() && !options.cases.iter().any(|name| name == case.name) {
+                continue;
             }
+            let service = format!("{sdk:?}-{}", case.name).to_lowercase();
+            progress(&service);
+            let tally = runtime.block_on(async {
+                let fleet = Fleet::start(&mut mesh, service.clone(), *sdk, case.terms).await?;
+                case.fault.repeat(fleet, options.rounds).await
+            })?;
+            progress(&format!("{service}: {tally:.2?}"));
+            add_rows(&mut report, &service, case, tally);
         }
     }
     Ok(report)
 }
 
-/// Returns the time of each round, and the number of keys that got another peer.
-async fn measure(mut fleet: Fleet<'_>, case: &Case, rounds: u16) -> Result<(Vec<Duration>, usize)> {
-    let (mut times, mut moves) = (Vec::new(), 0);
-    for _ in 0..rounds {
-        // The fault falls on any point of the heartbeat interval.
-        let rest = REST + (REST / 3).mul_f64(rand::random());
-        tokio::join!(fleet.wait_until_even(), tokio::time::sleep(rest)).0?;
-        let mut victims = fleet.take_oldest(case.victims);
-        let keys = fleet.keys_of(&victims);
-        let mut start = Instant::now();
-        for victim in &mut victims {
-            victim.process.signal(case.signal)?;
-        }
-        if case.terms.restart_wait_s > 0 {
-            fleet.add(Some(victims[0].name.clone()))?;
-            start = Instant::now();
-        }
-        fleet.call_all(&keys).await?;
-        times.push(start.elapsed());
-        moves += keys.len().saturating_sub(fleet.keys_of(&victims).len());
-        drop(victims);
-        fleet.fill_up()?;
+fn add_rows(report: &mut Report, name: &str, case: Case, mut tally: Tally) {
+    if case.fault == Fault::Poison {
+        let (figure, limit) = (format!("{name}: crashes"), format!("≤ {CRASHES_MAX}"));
+        return report.check(
+            &figure,
+            tally.crashes,
+            &limit,
+            (1..=CRASHES_MAX).contains(&tally.crashes),
+        );
     }
-    Ok((times, moves))
+    if case.limit_s == 0 {
+        return report.check_zero(
+            &format!("{name}: `stop` calls and moved keys"),
+            tally.stops + tally.moves,
+        );
+    }
+    tally.times.sort();
+    let [median, p99] = [50, 99].map(|percent| tally.times[(tally.times.len() * percent).div_ceil(100) - 1]);
+    let measured = format!("{:.2} s, {:.2} s", median.as_secs_f64(), p99.as_secs_f64());
+    let (limit, holds) = (format!("< {} s", case.limit_s), p99 < Duration::from_secs(case.limit_s));
+    report.check(&format!("{name}: median, p99"), measured, &limit, holds);
+    match case.fault {
+        Fault::Kill(_) => {}
+        Fault::Restart => report.check_zero(&format!("{name}: moved keys"), tally.moves),
+        _ => report.check_zero(&format!("{name}: keys with two owners"), tally.overlaps),
+    }
 }

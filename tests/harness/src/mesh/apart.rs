@@ -101,7 +101,10 @@ impl Mesh {
     }
 
     /// Initializes a new mesh on empty nodes, and waits until all are ready.
-    pub(crate) fn bootstrap(&mut self) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// The set-up fails, or a node does not become ready.
+    pub fn bootstrap(&mut self) -> Result<(), Error> {
         self.init()?;
         for node in self.ids() {
             self.restart(node)?;
