@@ -5,7 +5,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{Control, Observation, damping::Deviation, execution, history, newcomers, relief, step::dedup_guardrails};
+use super::{
+    Control, Observation, damping::Deviation, execution, findings::dedup_guardrails, history, newcomers, relief,
+};
 use crate::{
     NamespaceId, PeerId, PlanId, Rejection,
     load::{Loads, PeerLoad},

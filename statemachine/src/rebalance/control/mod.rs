@@ -7,6 +7,7 @@ mod damping;
 mod execution;
 mod explain;
 mod fills;
+mod findings;
 mod history;
 mod incidents;
 mod latency;
@@ -20,6 +21,7 @@ mod step;
 
 pub use self::{
     explain::{Explanation, draft},
+    findings::Imbalance,
     observation::Observation,
-    step::{Control, Imbalance},
+    step::Control,
 };
