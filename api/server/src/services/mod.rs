@@ -25,7 +25,7 @@ mod operations;
 mod peer_counts;
 mod peers;
 mod presence;
-pub(crate) mod rebalance;
+mod rebalance;
 mod replication;
 mod revocations;
 mod settings;
