@@ -277,7 +277,7 @@ def test_copies_spread_again_after_a_zone_returns(service: Service) -> None:
     def count_spread() -> int:
         return sum(len({peer[-2] for peer in (shard.owner, *shard.replicas)}) == 2 for shard in service.shards())
 
-    service.create(12, replicas=1, strategy="STRATEGY_LOCALITY")
+    service.create(12, replicas=1, strategy="LOCALITY")
     processes = {host: service.start(host, zone=host[0]) for host in ("a1", "a2", "b1")}
     service.wait_for_owners(*processes)
     processes["b1"].kill()
