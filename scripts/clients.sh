@@ -9,7 +9,7 @@
 #   - contract     schemathesis and an OpenAPI validator
 #   - lint         ruff and mypy, for scripts/lint-python.sh
 #   - python       openapi-python-client
-#   - sdk          the dependencies, build tools, type stubs and pytest for api/python
+#   - sdk          the dependencies, build tools, type stubs, pytest and servers for api/python
 #   - typescript   openapi-typescript, openapi-fetch, the compiler and Biome
 #
 # ./check runs this before the tests. If a set cannot be installed, it skips that set's tests and lists the reason.
@@ -90,7 +90,7 @@ for name in "$@"; do
     lint) install_pip lint 10 ;;
     python) install_pip python 11 ;;
     sdk)
-        install_pip sdk 10
+        install_pip sdk 11
         download_wheels sdk
         ;;
     typescript) install_npm typescript "$here/clients/typescript" ;;
