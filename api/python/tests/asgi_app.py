@@ -1,0 +1,95 @@
+"""The service that test_asgi.py runs under real servers: counters with a write-through cache, and files as a store."""
+
+import asyncio
+import os
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from fastapi import FastAPI, Request, Response
+
+from meshkit import Shard, Source, StopReason, Token
+from meshkit.asgi import Middleware
+
+STORE = Path(os.environ["STORE"])
+cache: defaultdict[int, dict[str, int]] = defaultdict(dict)
+
+
+def note(event: str) -> None:
+    with (STORE / "events").open("a") as events:
+        events.write(f"{event}\n")
+
+
+class Listener:
+    async def prepare(self, shard: Shard, owner: Source | None) -> None:
+        note("prepare")
+
+    async def stop(self, shard: Shard, token: Token, why: StopReason) -> None:
+        cache.pop(shard, None)
+        note(f"stop {why.name}")
+
+
+@asynccontextmanager
+async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, Any]]:
+    yield {"locks": defaultdict(asyncio.Lock)}
+
+
+api = FastAPI(lifespan=lifespan)
+
+
+@api.post("/count/{key}")
+async def count(key: str, request: Request) -> dict[str, int]:
+    """Loses an update if two processes serve the key at once, or if a process keeps its cache after a move."""
+    size, shard, file = len(await request.body()), int(request.headers["mesh-shard"]), STORE / f"count-{key}"
+    async with request.state.locks[key]:
+        value = cache[shard].get(key) or int(file.read_text() if file.exists() else 0)
+        await asyncio.sleep(0.005)
+        file.write_text(str(value + 1))
+        cache[shard][key] = value + 1
+    return {"count": value + 1, "size": size, "shard": shard, "pid": os.getpid()}
+
+
+@api.get("/inspect/{key}")
+async def inspect(request: Request) -> dict[str, Any]:
+    target = request.scope["raw_path"] + b"?" + request.scope["query_string"]
+    return {"target": target, "headers": request.headers.items(), "pid": os.getpid()}
+
+
+@api.put("/block/{key}")
+async def block(key: str) -> None:
+    note(f"block {key}")
+    while not (STORE / f"release-{key}").exists():
+        await asyncio.sleep(0.02)
+
+
+@api.get("/refuse/{key}")
+async def refuse(key: str) -> Response:
+    note(f"refuse {key}")
+    return Response(status_code=421, headers={"Mesh-Refused": "not_owner"})
+
+
+class Echo(Response):
+    """Begins its response before it reads, and returns each chunk at once."""
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        await send({"type": "http.response.start", "status": 200})
+        async for chunk in Request(scope, receive).stream():
+            await send({"type": "http.response.body", "body": chunk, "more_body": True})
+        await send({"type": "http.response.body"})
+
+
+class Endless(Response):
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        await send({"type": "http.response.start", "status": 200})
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        note("disconnect")
+
+
+api.add_route("/echo/{key}", Echo(), ["POST"])  # type: ignore[arg-type]
+api.add_route("/endless/{key}", Endless(), ["GET"])  # type: ignore[arg-type]
+
+advertise = os.environ.get("ADVERTISE", "127.0.0.1")
+app = Middleware(api, os.environ["SERVICE"], key=["query:id", "path:2"], advertise=advertise, listener=Listener())

@@ -1,0 +1,200 @@
+"""The keys, limits and set-up errors of `meshkit.asgi`, with the test in the role of the server."""
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+from devmesh import PATIENCE, DevMesh
+from fastapi import FastAPI
+
+from meshkit import Client, MeshError, v1
+from meshkit.asgi import Middleware, _middleware
+from meshkit.asgi._keys import KeySources
+from meshkit.asgi._request import App, HttpError, Message, Receive, Request, Scope, Send, respond
+
+
+def scope_of(target: str, *headers: str) -> Scope:
+    path, _, query = target.encode().partition(b"?")
+    pairs = [tuple(header.encode().split(b": ")) for header in headers]
+    fields = {"raw_path": path, "query_string": query, "headers": pairs}
+    return {"type": "http", "method": "POST", "http_version": "1.1", **fields}
+
+
+async def stall() -> Message:
+    return await asyncio.Future[Message]()
+
+
+@pytest.mark.parametrize(
+    ("sources", "scope", "expected"),
+    [
+        ("path:2", scope_of("/orders/42/items"), b"42"),
+        ("path:2", scope_of("/orders/a%2520+/x%2Fy"), b"a%20+"),
+        ("path:2", {**scope_of("/api/orders/42"), "root_path": "/api"}, b"42"),
+        ("path:2", scope_of("/orders/"), None),
+        ("path:2", scope_of("/orders//42"), "an empty one"),
+        ("path:2", scope_of("/orders/1/%2e./2"), "has a segment"),
+        ("path:2", scope_of("/orders%2f42/x"), "encoded slash"),
+        ("path:1", scope_of("/%ff"), "not UTF-8"),
+        ("path:1", scope_of("/" + "%61" * 4096), b"a" * 4096),
+        ("query:id", scope_of("/?xid=1&%69d=a+b%2B"), b"a b+"),
+        ("query:id", scope_of("/?id=&%69d=1"), "repeated"),
+        ("header:Customer", scope_of("/", "customer: %61"), b"a"),
+        ("header:Customer", scope_of("/", "customer: a", "customer: a"), "repeated"),
+        ("header:Customer", scope_of("/", "customer: " + "a" * 4097), "longer than 4096"),
+        ("cookie:id", scope_of("/", 'cookie: xid=1; id="a=b"'), b"a=b"),
+        ("cookie:id", scope_of("/", "cookie: id=1", "cookie: id=2"), "repeated"),
+        ("cookie:id", scope_of("/", r'cookie: id="\141"'), "backslash"),
+        ("query:id header:id path:1", scope_of("/b?id=", "id: a"), b"a"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_key_is_decoded_once_or_refused(sources: str, scope: Scope, expected: bytes | str | None) -> None:
+    keys, request = KeySources(sources.split()), Request(scope, stall)
+    if isinstance(expected, str):
+        with pytest.raises(HttpError, match=expected):
+            keys.find(request)
+    else:
+        assert keys.find(request) == expected
+
+
+async def read_body(scope: Scope, receive: Receive, send: Send) -> None:
+    """An application without lifespan support."""
+    assert scope["type"] == "http"
+    if scope["raw_path"] == b"/upload":
+        await receive()
+    await respond(send, 200, "served")
+
+
+def wrap(service: str, app: App = read_body, **options: Any) -> Middleware:
+    return Middleware(app, service, **{"key": "path:1", "advertise": "127.0.0.1", "linger": 0, **options})
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        *({"key": key} for key in ["path:0", "id", "header:", "header:Mesh-Key", list[str]()]),
+        *({"advertise": address} for address in ["", "http://a", "a:65536", "a:9-8"]),
+        {"no_key": "any"},
+        {"hold": float("inf")},
+        {"linger": -1},
+    ],
+    ids=str,
+)
+def test_bad_option_is_refused_at_once(option: dict[str, Any]) -> None:
+    with pytest.raises(MeshError, match=f"cannot use {next(iter(option))}="):
+        wrap("orders", **option)
+
+
+@pytest.fixture
+def service(mesh: DevMesh, monkeypatch: pytest.MonkeyPatch) -> str:
+    name = f"s{os.urandom(4).hex()}"
+    monkeypatch.setenv("MESH_CONTEXT", str(mesh.context))
+    with Client() as admin:
+        admin.create_namespace(v1.CreateNamespaceRequest(id=name, service=name, shards=1))
+    return name
+
+
+@asynccontextmanager
+async def started(app: App) -> AsyncIterator[Message]:
+    """Gives the response to the startup event."""
+    incoming, outgoing = asyncio.Queue[Message](), asyncio.Queue[Message]()
+    async with asyncio.timeout(PATIENCE):
+        lifespan = asyncio.ensure_future(app({"type": "lifespan"}, incoming.get, outgoing.put))
+        await incoming.put({"type": "lifespan.startup"})
+        yield await outgoing.get()
+        await incoming.put({"type": "lifespan.shutdown"})
+        await lifespan
+
+
+async def call(app: App, scope: Scope, receive: Receive = stall) -> Message:
+    """Returns the first message of the response."""
+    sent = asyncio.Queue[Message]()
+    await app(scope, receive, sent.put)
+    return sent.get_nowait()
+
+
+def test_set_up_that_cannot_work_fails_the_startup(service: str) -> None:
+    inner = FastAPI()
+    inner.add_middleware(Middleware, service, key="path:1", advertise="127.0.0.1")
+
+    async def main() -> None:
+        cases: list[tuple[App, str]] = [
+            (inner, "instead of calling add_middleware"),
+            (wrap(service, namespace="absent"), "not_found"),
+            (wrap(service, weigth=1), "unknown option"),
+            (wrap(service, advertise="0.0.0.0"), "cannot advertise"),
+        ]
+        for app, text in cases:
+            async with started(app) as response:
+                assert response["type"] == "lifespan.startup.failed"
+                assert text in response["message"]
+        with pytest.raises(RuntimeError, match="without lifespan events"):
+            await call(wrap(service), scope_of("/a"))
+
+    asyncio.run(main())
+
+
+def test_request_gets_503_after_the_hold_time_or_above_the_limit(
+    mesh: DevMesh, service: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_middleware, "_HELD_MAX", 2)
+    mesh.cli("shards", "disable", f"{service}/0", "--yes")
+
+    async def main() -> None:
+        async with started(app := wrap(service, hold=0.2)):
+            requests = [asyncio.create_task(call(app, scope_of("/a"))) for _ in range(3)]
+            await asyncio.sleep(0)
+            assert [request.done() for request in requests] == [False, False, True]
+            for response in await asyncio.gather(*requests):
+                assert (response["status"], dict(response["headers"])[b"retry-after"]) == (503, b"1")
+
+    asyncio.run(main())
+
+
+def test_only_requests_without_a_key_bypass_routing(service: str) -> None:
+    async def main() -> None:
+        async with started(app := wrap(service, no_key="local")):
+            assert (await call(app, scope_of("/")))["status"] == 200
+            assert await call(app, {**scope_of("/a"), "type": "websocket"}) == {"type": "websocket.close"}
+
+    asyncio.run(main())
+
+
+def test_stalled_client_neither_blocks_a_stop_nor_waits_forever(mesh: DevMesh, service: str) -> None:
+    async def main() -> None:
+        async with started(owner := wrap(service, drain=0.1, hold=PATIENCE)):
+            assert (await call(owner, scope_of("/a")))["status"] == 200
+            async with started(other := wrap(service, idle_timeout=0.1)):
+                assert (await call(other, scope_of("/upload", "content-length: 5")))["status"] == 408
+                assert (await call(other, scope_of("/upload", "transfer-encoding: chunked")))["status"] == 502
+            upload = asyncio.create_task(call(owner, scope_of("/upload")))
+            await asyncio.to_thread(mesh.cli, "shards", "disable", f"{service}/0", "--yes")
+            with pytest.raises(ConnectionAbortedError, match="drain time is over"):
+                await upload
+
+    asyncio.run(main())
+
+
+def test_failed_peer_ends_its_server(mesh: DevMesh, service: str) -> None:
+    mesh.cli("shards", "disable", f"{service}/0", "--yes")
+
+    class Failing:
+        def start(self, shard: int) -> None:
+            raise ValueError
+
+    async def main() -> None:
+        terminated = asyncio.Queue[None]()
+        signal.signal(signal.SIGTERM, lambda *_: terminated.put_nowait(None))
+        async with started(wrap(service, listener=Failing(), end_on_failed_start=True)):
+            await asyncio.to_thread(mesh.cli, "shards", "enable", f"{service}/0", "--yes")
+            await terminated.get()
+
+    previous = signal.getsignal(signal.SIGTERM)
+    try:
+        asyncio.run(main())
+    finally:
+        signal.signal(signal.SIGTERM, previous)
