@@ -319,11 +319,10 @@ def test_example_of_the_manual_runs_and_stops_at_ctrl_c(shared: DevMesh, tmp_pat
     assert not service.peers()
 
 
-def test_joining_in_the_gunicorn_master_fails_the_boot(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
+def test_joining_in_the_gunicorn_master_logs_an_error(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
     service = Service(shared, tmp_path, stack, 1)
     (tmp_path / "early.py").write_text(f"import meshkit\nmeshkit.Member.join({service.name!r}, '127.0.0.1:1')")
-    assert "cannot join while gunicorn preloads" in service.start(PRELOAD, "early:app").failure()
-    assert not service.peers()
+    assert "joining while gunicorn preloads" in service.start(PRELOAD, "early:app").failure()
 
 
 def test_worker_without_a_free_port_fails_the_boot(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
 import threading
 import time
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, ClassVar, TypedDict
 from meshkit import _loop
 from meshkit._clock import LEASE_CLOCK
 from meshkit._context import ContextLike
-from meshkit._errors import MeshError, invalid
+from meshkit._errors import MeshError
 from meshkit._member.claims import ClaimTable, Hold
 from meshkit._member.invoker import Invoker
 from meshkit._member.listener import find_methods
@@ -51,12 +52,14 @@ class JoinOptions(TypedDict, total=False):
     """If true, an exception in `Listener.start` ends the peer. By default only that shard is retried."""
 
 
-def _refuse_gunicorn_preload() -> None:
+def _warn_of_gunicorn_preload() -> None:
     """A peer in gunicorn's master would look healthy and own shards, but no worker could serve them."""
     for frame, _ in traceback.walk_stack(None):
         if (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("gunicorn.arbiter", "setup"):
-            hint = "use meshkit.asgi.Middleware, or join in each worker with an endpoint of its own"
-            raise invalid("cannot join while gunicorn preloads the application: its master serves no requests", hint)
+            logging.getLogger("meshkit").error(
+                "joining while gunicorn preloads the application: its master gets the shards, and no worker can serve"
+                " them; use meshkit.asgi.Middleware, or join in each worker with an endpoint of its own"
+            )
 
 
 class _BaseMember:
@@ -77,7 +80,7 @@ class _BaseMember:
             raise TypeError(
                 f"unknown option {min(unknown)!r}: expected one of {', '.join(JoinOptions.__annotations__)}"
             )
-        _refuse_gunicorn_preload()
+        _warn_of_gunicorn_preload()
         self._options = Options(service, endpoint, **options)
         methods = find_methods(listener, allow_async=self._ALLOWS_ASYNC)
         attach = methods.pop("attach", None)
