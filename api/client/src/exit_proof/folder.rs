@@ -16,9 +16,9 @@ pub(super) const EXTENSION: &str = "proof";
 /// Every sentinel has a lock on this file.
 pub(super) const SENTINEL_LOCK: &str = "sentinel.lock";
 
-/// Creates the folder that `MESH_RUN_DIR` names, or else the user's own one.
-pub(super) fn create(environment: &Environment) -> io::Result<PathBuf> {
-    let named = environment.get("MESH_RUN_DIR");
+/// Creates the chosen folder, or else that of `MESH_RUN_DIR`, or else the user's own one.
+pub(super) fn create(chosen: Option<&Path>, environment: &Environment) -> io::Result<PathBuf> {
+    let named = chosen.or(environment.get("MESH_RUN_DIR").map(Path::new));
     let folder = named.map_or_else(
         || PathBuf::from(format!("/tmp/meshkit-{}", geteuid().as_raw())),
         PathBuf::from,

@@ -1,7 +1,7 @@
 //! The peer's side: it reports its predecessor, locks its own file, and keeps a sentinel running.
 
 use std::{
-    fs::OpenOptions,
+    fs::{File, OpenOptions},
     io,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
@@ -45,9 +45,10 @@ impl Holder {
         client: Client,
         request: &JoinPeerRequest,
         restart_wait: Duration,
+        folder: Option<&Path>,
         environment: &Environment,
     ) -> Option<Self> {
-        let folder = folder::create(environment).inspect_err(warn).ok()?;
+        let folder = folder::create(folder, environment).inspect_err(warn).ok()?;
         let name = Some(&request.id)
             .filter(|id| !id.is_empty())
             .or(request.endpoints.first())?;
@@ -68,14 +69,29 @@ impl Holder {
 
     /// Reports the exit of earlier processes under this name, so that this one takes their shards over at once.
     pub(crate) async fn report_predecessors(&self) {
+        self.report_exits(SUCCESSOR_KEEP_FOR).await;
+    }
+
+    /// Frees this process's lock as its exit would, and reports that. A sentinel takes over if the report fails.
+    pub(crate) async fn report_own_crash(&self) {
+        let held = self.held.lock().take();
+        if let Some(held) = held {
+            held.unlock();
+            self.report_exits(Duration::ZERO).await;
+        }
+    }
+
+    pub(crate) fn duplicate(&self) -> Option<File> {
+        self.held.lock().as_ref()?.lock.0.as_ref()?.try_clone().ok()
+    }
+
+    async fn report_exits(&self, keep_for_min: Duration) {
         let endpoints = self.endpoints();
         for exited in Exited::all_in(&self.folder, &self.prefix) {
             if exited.identity.endpoints.iter().any(|one| endpoints.contains(one))
-                && let Err(error) = exited
-                    .report(&self.client, SUCCESSOR_KEEP_FOR, SUCCESSOR_KEEP_FOR)
-                    .await
+                && let Err(error) = exited.report(&self.client, keep_for_min, SUCCESSOR_KEEP_FOR).await
             {
-                tracing::info!(%error, "cannot report the exit of the previous process");
+                tracing::info!(%error, "cannot report the exit of a process under this name");
                 return;
             }
         }
@@ -146,7 +162,8 @@ fn check_sentinel(folder: &Path, child: &mut Option<Child>) -> io::Result<()> {
             &folder.join("sentinel.log"),
             OpenOptions::new().create(true).truncate(true),
         )?;
-        let mut command = Command::new("mesh");
+        let own = std::env::current_exe().ok().filter(|path| path.ends_with("mesh"));
+        let mut command = Command::new(own.unwrap_or_else(|| "mesh".into()));
         command.args(["sentinel", "--until-idle"]).arg(folder);
         command
             .env_clear()

@@ -38,7 +38,8 @@ const FILES_MAX: usize = 1_000;
 /// # Errors
 /// `invalid_argument` if it cannot be created, or belongs to another user.
 pub fn default_folder(environment: &Environment) -> Result<PathBuf> {
-    folder::create(environment).map_err(|error| Error::invalid(format!("cannot use {error}"), "name another folder"))
+    folder::create(None, environment)
+        .map_err(|error| Error::invalid(format!("cannot use {error}"), "name another folder"))
 }
 
 /// Watches the peers that keep their proof files in `folder`, and passes `log` one line per crash.

@@ -50,7 +50,7 @@ pub use serving::{Claim, Hold, Serving};
 pub use wire::{ClientWire, Wire};
 
 /// The default of [`Peer::stop_within`].
-const STOP_WITHIN: Duration = Duration::from_secs(25);
+pub const STOP_WITHIN: Duration = Duration::from_secs(25);
 /// The time for which the stop of a registered peer's shard waits for held claims.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -32,7 +32,15 @@ pub struct Claim {
 #[must_use = "the claim is released when this is dropped"]
 pub struct Hold {
     claim: Claim,
-    _held: watch::Receiver<()>,
+    held: watch::Receiver<()>,
+}
+
+impl Hold {
+    /// Resolves once the shard's stop waits for this hold. End a stream then, or the shard cannot move. Cancel-safe.
+    pub async fn revoked(&mut self) {
+        self.held.changed().await.ok();
+        self.held.mark_changed();
+    }
 }
 
 impl Deref for Hold {
@@ -54,6 +62,8 @@ struct Table {
     lease_until: Option<LeaseInstant>,
     /// [`Core::is_confirmed`] at the last event. The lease may have expired since.
     is_confirmed: bool,
+    /// True once the peer grants no claims any more, whatever the core says.
+    is_closed: bool,
     shards: BTreeMap<ShardKey, Entry>,
     shard_counts: BTreeMap<Arc<str>, u32>,
     meters: Meters,
@@ -84,7 +94,7 @@ impl Table {
 
     fn claim(&self, shard: ShardKey) -> Option<(Claim, &Entry)> {
         let believed = !self.is_confirmed_now();
-        let entry = self.shards.get(&shard)?;
+        let entry = self.shards.get(&shard).filter(|_| !self.is_closed)?;
         let token = entry.token(!believed)?;
         Some((Claim { shard, token, believed }, entry))
     }
@@ -93,7 +103,7 @@ impl Table {
     fn hold(&self, shard: ShardKey) -> Option<Hold> {
         self.claim(shard).map(|(claim, entry)| Hold {
             claim,
-            _held: entry.holds.subscribe(),
+            held: entry.holds.subscribe(),
         })
     }
 
@@ -196,6 +206,7 @@ impl Serving {
                 Action::Stop { .. } if statemachine_rules::is_planted("lingering-owner") => {}
                 Action::Stop { shard, .. } => {
                     if let Some(entry) = table.shards.remove(shard).filter(|entry| !entry.holds.is_closed()) {
+                        entry.holds.send_replace(());
                         held.insert(shard.clone(), entry.holds);
                     }
                     table.meters.stop(shard);
@@ -226,6 +237,11 @@ impl Serving {
         if call != Call::Start || table.shards.contains_key(shard) {
             table.failures.add(shard, call, error);
         }
+    }
+
+    /// Refuses all further claims.
+    pub(super) fn close(&self) {
+        self.table.write().is_closed = true;
     }
 
     /// Removes affinity from all shards, so that they are served only until the lease expires.

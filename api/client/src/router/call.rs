@@ -5,7 +5,7 @@ use std::{fmt::Display, time::Duration};
 use tokio::time::timeout;
 
 use super::{Route, Router};
-use crate::{Error, Result, shards::Located};
+use crate::{Error, Result};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -61,13 +61,14 @@ impl Router {
                             },
                             () = self.owner_replaced(key, &route) => "it lost the key before it responded".to_owned(),
                         };
-                        (Some(route.located.clone()), format!("peer {}: {reason}", route.peer()))
+                        let reason = format!("peer {}: {reason}", route.peer());
+                        (Some(route), reason)
                     }
                     Err(error) if error.retryable() => (None, error.detail().to_owned()),
                     Err(error) => return Err(error),
                 };
                 failure = Some(reason);
-                backoff = match timeout(backoff, self.route_changed(key, tried)).await {
+                backoff = match timeout(backoff, self.route_changed(key, tried.as_ref())).await {
                     Ok(()) => BACKOFF_MIN,
                     Err(_) => BACKOFF_MAX.min(2 * backoff),
                 };
@@ -90,8 +91,10 @@ impl Router {
         tokio::time::sleep(REPLACED_GRACE).await;
     }
 
-    async fn route_changed(&self, key: &[u8], tried: Option<Located>) {
-        let differs = || (self.owner(key).ok().map(|route| route.located) != tried).then_some(());
+    /// Waits until the route of a key differs from `known`, for retries of your own. `None` stands for a key without an owner.
+    pub async fn route_changed(&self, key: &[u8], known: Option<&Route>) {
+        let known = known.map(|route| &route.located);
+        let differs = || (self.owner(key).ok().map(|route| route.located).as_ref() != known).then_some(());
         self.map.wait_for(differs).await;
     }
 }

@@ -1,6 +1,6 @@
 //! The options of a join.
 
-use std::{future::IntoFuture, io, sync::Arc, time::Duration};
+use std::{future::IntoFuture, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use proto::v1::JoinPeerRequest;
@@ -34,6 +34,7 @@ pub struct Join {
     callback_timeout: Duration,
     stop_within: Duration,
     has_exit_proof: bool,
+    run_dir: Option<PathBuf>,
     pub(super) restart_wait: Duration,
     ends_on_failed_start: bool,
 }
@@ -54,6 +55,7 @@ impl Join {
             callback_timeout: TIMEOUT,
             stop_within: STOP_WITHIN,
             has_exit_proof: true,
+            run_dir: None,
             restart_wait: Duration::ZERO,
             ends_on_failed_start: false,
         }
@@ -149,6 +151,12 @@ impl Join {
         self
     }
 
+    /// Keeps the exit proof in this folder, instead of `MESH_RUN_DIR` or the user's default one.
+    pub fn run_dir(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.run_dir = Some(folder.into());
+        self
+    }
+
     /// Ends the peer if a shard fails to start. By default only that shard is retried, here and on other peers.
     pub fn end_on_failed_start(mut self) -> Self {
         self.ends_on_failed_start = true;
@@ -209,6 +217,7 @@ impl Join {
             serving,
             stop,
             outcome,
+            holder: None,
         })
     }
 }
@@ -225,14 +234,22 @@ impl IntoFuture for Join {
                 None => Client::new(&Context::load(&Flags::default(), &environment)?)?,
             };
             self.read_name(&environment)?;
-            let holder = self
-                .has_exit_proof
-                .then(|| Holder::new(client.clone(), &self.request, self.restart_wait, &environment));
-            let registrar: Arc<dyn Registrar> = match holder.flatten().map(Arc::new) {
+            let holder = self.has_exit_proof.then(|| {
+                Holder::new(
+                    client.clone(),
+                    &self.request,
+                    self.restart_wait,
+                    self.run_dir.as_deref(),
+                    &environment,
+                )
+            });
+            let holder = holder.flatten().map(Arc::new);
+            let registrar: Arc<dyn Registrar> = match holder.clone() {
                 Some(holder) => Arc::new(ProvingRegistrar { client, holder }),
                 None => Arc::new(client),
             };
-            self.join_with(registrar, &environment, spawn_thread).await
+            let member = self.join_with(registrar, &environment, spawn_thread).await?;
+            Ok(Member { holder, ..member })
         })
     }
 }

@@ -7,12 +7,12 @@ pub(super) mod registrar;
 mod simulated;
 mod supervisor;
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, fs::File, sync::Arc};
 
 use tokio::sync::watch;
 
 use super::{Claim, Hold, Serving, ShardKey};
-use crate::{Error, Result, shards::Token};
+use crate::{Error, Result, exit_proof::Holder, shards::Token};
 
 pub use join::Join;
 #[cfg(feature = "simulation")]
@@ -30,12 +30,24 @@ pub struct Member {
     serving: Serving,
     stop: watch::Sender<bool>,
     outcome: watch::Receiver<Option<Result<()>>>,
+    holder: Option<Arc<Holder>>,
 }
 
 impl Member {
     /// Returns the peer's name.
     pub fn id(&self) -> &str {
         &self.id
+    }
+
+    /// Returns the name of the peer's service.
+    pub fn service(&self) -> &str {
+        &self.service
+    }
+
+    /// Returns a duplicate of the [exit proof](crate::exit_proof)'s locked file, if there is one.
+    /// A subprocess that keeps it open delays the proof until it has exited too.
+    pub fn exit_proof(&self) -> Option<File> {
+        self.holder.as_ref()?.duplicate()
     }
 
     /// Returns the shards that the peer serves now, with their fencing tokens.
@@ -94,6 +106,18 @@ impl Member {
     pub async fn stop(&self) -> Result<()> {
         self.stop.send_replace(true);
         self.wait().await
+    }
+
+    /// Reports a crash, so that the shards move at once and without a hand-over. The peer then stops in the background.
+    ///
+    /// **All work on the shards must have ended**, for example because the subprocess that did it has exited.
+    /// Without an exit proof, this only begins [`Member::stop`].
+    pub async fn abort(&self) {
+        self.serving.close();
+        if let Some(holder) = &self.holder {
+            holder.report_own_crash().await;
+        }
+        self.stop.send_replace(true);
     }
 }
 

@@ -35,8 +35,14 @@ impl Join {
     /// As [`Peer::join`](crate::Peer::join).
     pub async fn simulate(mut self, client: Client, run_dir: &Path, simulator: Arc<dyn Simulator>) -> Result<Member> {
         self.request.nonce.fill_with(|| simulator.random() as u8);
-        let environment = Environment::from_iter([("MESH_RUN_DIR".to_owned(), run_dir.display().to_string())]);
-        let holder = Holder::new(client.clone(), &self.request, self.restart_wait, &environment);
+        let environment = Environment::default();
+        let holder = Holder::new(
+            client.clone(),
+            &self.request,
+            self.restart_wait,
+            Some(run_dir),
+            &environment,
+        );
         let mut holder = holder.ok_or_else(|| Error::invalid("cannot keep an exit proof", "name another folder"))?;
         holder.starts_sentinel = false;
         let holder = Arc::new(holder);
@@ -49,7 +55,7 @@ impl Join {
             simulator.spawn(call);
             Ok(())
         };
-        self.join_with(registrar, &Environment::default(), spawn).await
+        self.join_with(registrar, &environment, spawn).await
     }
 }
 
