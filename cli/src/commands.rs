@@ -94,6 +94,16 @@ pub enum Command {
     /// Collect diagnostics for troubleshooting
     #[command(subcommand)]
     Support(support::Verb),
+    /// Run a service without an SDK: join for it, route its requests, and hand its shards over
+    Agent(Box<agent::AgentOptions>),
+    /// Route requests to the agents that own their keys
+    Proxy(Box<agent::ProxyOptions>),
+    /// Run one command for an agent
+    #[command(hide = true)]
+    Keeper {
+        #[arg(last = true, required = true)]
+        command: Vec<String>,
+    },
     /// Watch the peers of this machine, and report each crash at once
     Sentinel(sentinel::Args),
     /// Show the endpoints and the credential in use
@@ -105,7 +115,24 @@ pub enum Command {
     Version(version::Args),
 }
 
-/// Runs one command. `tree` builds the whole command tree, which completions describe.
+impl Command {
+    /// Returns true for a command that runs as a daemon. It handles signals itself, and chooses its exit code.
+    pub fn is_daemon(&self) -> bool {
+        matches!(self, Self::Agent(_) | Self::Proxy(_) | Self::Keeper { .. })
+    }
+}
+
+/// Runs a command that [is a daemon](Command::is_daemon), and returns its exit code.
+pub async fn run_daemon(app: &App<'_>, command: Command) -> Result<u8, Failure> {
+    Ok(match command {
+        Command::Agent(options) => agent::run_agent(app.client()?, *options).await?,
+        Command::Proxy(options) => agent::run_proxy(app.client()?, *options).await?,
+        Command::Keeper { command } => agent::run_keeper(&command)?,
+        _ => 0,
+    })
+}
+
+/// Runs any other command. `tree` builds the whole command tree, which completions describe.
 pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Command) -> Result<(), Failure> {
     match command {
         Command::Peers(verb) => peers::run(app, verb).await,
@@ -129,6 +156,7 @@ pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Comman
         Command::Auth(verb) => auth::run(app, verb).await,
         Command::Debug(verb) => debug::run(app, verb).await,
         Command::Support(verb) => support::run(app, verb).await,
+        Command::Agent(_) | Command::Proxy(_) | Command::Keeper { .. } => Ok(()),
         Command::Sentinel(args) => sentinel::run(app, args).await,
         Command::Context(verb) => context::run(app, &verb),
         Command::Completions(args) => completions::run(app, &args, tree()),

@@ -135,10 +135,17 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
     };
     let json = format.value.is_json();
     let consistency = cli.global.consistency;
-    let mut app = app::App::new(streams, format, cli.global.flags(), environment);
+    let mut flags = cli.global.flags();
+    // A daemon has a flag `--key` of its own.
+    flags.key.take_if(|_| cli.command.is_daemon());
+    let mut app = app::App::new(streams, format, flags, environment);
     app.traceparent = traceparent;
     app.consistency = consistency;
     app.in_cluster = cli.global.in_cluster;
+    if cli.command.is_daemon() {
+        let exit = commands::run_daemon(&app, cli.command).await;
+        return exit.unwrap_or_else(|failure| errors::report(streams, &failure, json));
+    }
     let detach = app.detach_note();
     let reader_gone = app.wait_for_closed_stdout();
     let result = tokio::select! {

@@ -29,7 +29,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tests/harness", &["api/client"]),
     ("tests/e2e", &["tests/harness"]),
     ("tests/tidy", &[]),
-    ("cli", &["api/client"]),
+    ("agent", &["api/client"]),
+    ("cli", &["agent"]),
     ("fleet", &["node", "api/client"]),
     ("chaos", &["fleet", "raft", "statemachine", "tests/harness"]),
     // Any crate may use it, but only in tests.

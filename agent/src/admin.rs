@@ -1,0 +1,97 @@
+//! The listener of `--admin`: probes, metrics, and the lookup for gateways.
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering},
+};
+
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header::CONTENT_TYPE};
+use hyper::body::Incoming;
+
+use crate::{
+    http::{
+        headers,
+        reply::{Body, text},
+    },
+    metrics::Metrics,
+    routing::Relay,
+};
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub(crate) struct Admin {
+    pub metrics: Arc<Metrics>,
+    pub is_ready: AtomicBool,
+    /// Empty during the start, and under `--per-shard`.
+    pub relay: OnceLock<Arc<Relay>>,
+}
+
+impl Admin {
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self {
+            metrics: Arc::new(Metrics::new()),
+            is_ready: AtomicBool::new(false),
+            relay: OnceLock::new(),
+        })
+    }
+
+    pub fn set_ready(&self, is_ready: bool) {
+        self.is_ready.store(is_ready, Ordering::Relaxed);
+    }
+
+    pub fn respond(&self, request: &Request<Incoming>) -> Response<Body> {
+        match request.uri().path() {
+            "/livez" => text(StatusCode::OK, "alive"),
+            "/readyz" if self.is_ready.load(Ordering::Relaxed) => text(StatusCode::OK, "ready"),
+            "/readyz" => text(StatusCode::SERVICE_UNAVAILABLE, "starting or stopping"),
+            "/metrics" => {
+                let mut response = text(StatusCode::OK, self.metrics.encode().trim_end());
+                response
+                    .headers_mut()
+                    .insert(CONTENT_TYPE, HeaderValue::from_static(OPEN_METRICS));
+                response
+            }
+            path if path == "/locate" || path.starts_with("/locate/") => self.locate(request),
+            _ => text(
+                StatusCode::NOT_FOUND,
+                "the paths are /readyz, /livez, /metrics and /locate",
+            ),
+        }
+    }
+
+    /// Returns the owner for a gateway's original request. Its target is in a header, or follows `/locate`.
+    fn locate(&self, request: &Request<Incoming>) -> Response<Body> {
+        let Some(relay) = self.relay.get() else {
+            return text(StatusCode::SERVICE_UNAVAILABLE, "no shard map is loaded");
+        };
+        let named = ["x-original-uri", "x-forwarded-uri"].into_iter();
+        let named = named
+            .filter_map(|name| request.headers().get(name)?.to_str().ok())
+            .next();
+        let own = request.uri().path_and_query().map(|target| target.as_str());
+        let target = named
+            .or(own.and_then(|own| own.strip_prefix("/locate")))
+            .unwrap_or_default();
+        let target = format!("/{}", target.strip_prefix('/').unwrap_or(target));
+        let key = match target.parse::<Uri>() {
+            Ok(target) => relay.key_of(&target, request.headers()),
+            Err(_) => Err("the original request's target is invalid".to_owned()),
+        };
+        let route = match key {
+            Ok(Some(key)) => relay.router.owner(key),
+            Ok(None) => return text(StatusCode::BAD_REQUEST, &relay.missing_key()),
+            Err(why) => return text(StatusCode::BAD_REQUEST, &why),
+        };
+        match route {
+            Ok(route) => {
+                let owner = route.endpoints().first().map_or("", String::as_str);
+                let mut response = text(StatusCode::OK, owner);
+                headers::set(response.headers_mut(), headers::OWNER, owner);
+                headers::set(response.headers_mut(), headers::PEER, route.peer());
+                headers::set(response.headers_mut(), headers::SHARD, route.shard());
+                response
+            }
+            Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.detail()),
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The agent's own headers, and those that a proxy must not pass on.
+
+use std::{fmt::Display, net::IpAddr};
+
+use http::{
+    HeaderMap, HeaderName, HeaderValue,
+    header::{CONNECTION, CONTENT_TYPE, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE},
+    request::Parts,
+};
+
+pub(crate) const SHARD: HeaderName = HeaderName::from_static("mesh-shard");
+pub(crate) const TOKEN: HeaderName = HeaderName::from_static("mesh-token");
+pub(crate) const HOP: HeaderName = HeaderName::from_static("mesh-hop");
+pub(crate) const NAMESPACE: HeaderName = HeaderName::from_static("mesh-namespace");
+pub(crate) const PEER: HeaderName = HeaderName::from_static("mesh-peer");
+pub(crate) const OWNER: HeaderName = HeaderName::from_static("mesh-owner");
+pub(crate) const REFUSED: HeaderName = HeaderName::from_static("mesh-refused");
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// Sets a header. Ids, endpoints and numbers are always valid values.
+pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
+    if let Ok(value) = HeaderValue::try_from(value.to_string()) {
+        headers.insert(name, value);
+    }
+}
+
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+    kind.starts_with(b"application/grpc") && !kind.starts_with(b"application/grpc-web")
+}
+
+pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
+    let upgrade = headers.get(UPGRADE);
+    upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// Removes the headers that describe only one connection (RFC 9110, section 7.6.1). An upgrade to WebSocket stays.
+pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let upgrades = is_websocket(headers);
+    let listed = headers.get_all(CONNECTION).iter().flat_map(HeaderValue::to_str);
+    let listed = listed.flat_map(|list| list.split(',')).map(str::trim);
+    let listed = listed.filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
+    for name in Vec::from_iter(listed.flat_map(HeaderName::try_from)) {
+        headers.remove(name);
+    }
+    let others = ["keep-alive", "proxy-connection"].map(HeaderName::from_static);
+    for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE].into_iter().chain(others) {
+        headers.remove(name);
+    }
+    if headers.get(TE).is_some_and(|value| value != "trailers") {
+        headers.remove(TE);
+    }
+    if upgrades {
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    }
+}
+
+/// Removes the headers that only an agent may set. Some servers read `Mesh_Token` as `Mesh-Token`.
+pub(crate) fn remove_own(headers: &mut HeaderMap) {
+    let is_own = |name: &&HeaderName| name.as_str().starts_with("mesh-") || name.as_str().starts_with("mesh_");
+    for name in Vec::from_iter(headers.keys().filter(is_own).cloned()) {
+        headers.remove(name);
+    }
+}
+
+/// Gives an HTTP/2 request the headers that HTTP/1.1 needs: a host, and all cookies in one.
+pub(crate) fn add_http1_headers(head: &mut Parts) {
+    if let Some(authority) = head.uri.authority() {
+        set(&mut head.headers, HOST, authority);
+    }
+    if head.headers.get_all(COOKIE).iter().nth(1).is_some() {
+        join(&mut head.headers, COOKIE, "; ", None);
+    }
+}
+
+/// Appends the client's address to `X-Forwarded-For`.
+pub(crate) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
+    join(headers, FORWARDED_FOR, ", ", Some(&client.to_canonical().to_string()));
+}
+
+fn join(headers: &mut HeaderMap, name: HeaderName, separator: &str, last: Option<&str>) {
+    let values = headers.get_all(&name).iter().map(HeaderValue::as_bytes);
+    let joined = Vec::from_iter(values.chain(last.map(str::as_bytes))).join(separator.as_bytes());
+    if let Ok(joined) = HeaderValue::try_from(joined) {
+        headers.insert(name, joined);
+    }
+}

@@ -1,0 +1,157 @@
+//! Accepts connections of HTTP/1.1 and HTTP/2, and closes them gracefully.
+
+use std::{
+    convert::Infallible,
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use api_client::{Error, Result};
+use futures::FutureExt as _;
+use http::{Request, Response};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+};
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    time::{sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
+
+use super::reply::Body;
+
+/// Further connections are closed at once.
+const CONNECTIONS_MAX: usize = 30_000;
+const BACKLOG: u32 = 4_096;
+/// The time that a client has for the TLS handshake, and then for its first request.
+const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(30);
+/// The time for each later request's headers, pause included. It is above the 60 s of common load balancers.
+const NEXT_REQUEST_WITHIN: Duration = Duration::from_secs(75);
+const HEADER_BYTES_MAX: u32 = 64 * 1024;
+/// The pause after a failed accept, such as when no descriptor is free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A bound socket that does not accept yet.
+pub(crate) struct Listener {
+    socket: TcpListener,
+    pub address: SocketAddr,
+    tls: Option<TlsAcceptor>,
+}
+
+/// A listener that accepts.
+#[derive(Clone, Default)]
+pub(crate) struct Server {
+    closing: CancellationToken,
+    connections: TaskTracker,
+}
+
+impl Listener {
+    pub fn bind(flag: &str, address: SocketAddr, tls: Option<TlsAcceptor>) -> Result<Self> {
+        let bind = || {
+            let socket = if address.is_ipv4() {
+                TcpSocket::new_v4()
+            } else {
+                TcpSocket::new_v6()
+            }?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            let socket = socket.listen(BACKLOG)?;
+            socket.local_addr().map(|address| Self { socket, address, tls })
+        };
+        bind().map_err(|error| {
+            let hint = format!("give {flag} a free port, at an address of this machine");
+            Error::invalid(format!("cannot listen on {address}: {error}"), hint)
+        })
+    }
+
+    pub fn serve<H, F>(self, handle: H) -> Server
+    where
+        H: Fn(Request<Incoming>, IpAddr) -> F + Clone + Send + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        let server = Server::default();
+        let own = server.clone();
+        tokio::spawn(server.closing.clone().run_until_cancelled_owned(async move {
+            loop {
+                match self.socket.accept().await {
+                    Ok((stream, client)) if own.connections.len() < CONNECTIONS_MAX => {
+                        let (tls, handle) = (self.tls.clone(), handle.clone());
+                        let handle = move |request| handle(request, client.ip());
+                        own.connections
+                            .spawn(serve_connection(stream, tls, own.closing.clone(), handle));
+                    }
+                    Ok(_) => {}
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept a connection");
+                        sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        }));
+        server
+    }
+}
+
+impl Server {
+    /// Stops accepting, and waits for the running requests until a time limit.
+    pub async fn close(&self, within: Duration) {
+        self.closing.cancel();
+        self.connections.close();
+        timeout(within, self.connections.wait()).await.ok();
+    }
+}
+
+async fn serve_connection<F>(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    closing: CancellationToken,
+    handle: impl Fn(Request<Incoming>) -> F + Send + 'static,
+) where
+    F: Future<Output = Response<Body>> + Send + 'static,
+{
+    stream.set_nodelay(true).ok();
+    let stream = match tls {
+        None => Either::Left(stream),
+        Some(tls) => match timeout(FIRST_REQUEST_WITHIN, Box::pin(tls.accept(stream))).await {
+            Ok(Ok(stream)) => Either::Right(Box::new(stream)),
+            Ok(Err(_)) | Err(_) => return,
+        },
+    };
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(NEXT_REQUEST_WITHIN)
+        .max_buf_size(HEADER_BYTES_MAX as usize);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(NEXT_REQUEST_WITHIN)
+        .max_header_list_size(HEADER_BYTES_MAX);
+    let is_used = Arc::new(AtomicBool::new(false));
+    let mark = Arc::clone(&is_used);
+    let service = service_fn(move |request| {
+        mark.store(true, Ordering::Relaxed);
+        handle(request).map(Ok::<_, Infallible>)
+    });
+    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let stays_unused = async {
+        sleep(FIRST_REQUEST_WITHIN).await;
+        !is_used.load(Ordering::Relaxed)
+    };
+    tokio::select! {
+        biased;
+        _ = &mut connection => return,
+        true = stays_unused => return,
+        () = closing.cancelled() => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await.ok();
+}
