@@ -6,10 +6,11 @@
 #   - actionlint   lints the workflows
 #   - cargo-deny   enforces deny.toml
 #   - kubernetes   etcd, kube-apiserver, kube-controller-manager and kubectl, which test deploy/kubernetes/roll.sh
+#   - nginx        and traefik, which test the recipes of docs/gateways.md
 #   - prometheus   the server, which tests the printed scrape configuration
 #   - promtool     tests the alert rules and checks the metrics' format
 #
-# Prometheus' programs are unpacked from Debian's or Ubuntu's packages. The others come from conda-forge, through
+# nginx and Prometheus' programs are unpacked from Debian's or Ubuntu's packages. The others come from conda-forge, through
 # micromamba. Without micromamba, cargo-deny is compiled. If a tool is unavailable, the script exits with 1, and the last
 # line on stderr is the reason.
 set -euo pipefail
@@ -23,9 +24,10 @@ kubernetes)
     version=1.34.3 packages=("kubernetes-server=$version" "kubernetes-client=$version" etcd=3.4.16)
     programs=(etcd kube-apiserver kube-controller-manager kubectl)
     ;;
-prometheus | promtool) sources=(from_debian) remedy='use Debian or Ubuntu, with access to its packages' ;;
+traefik) version=3.7.1 packages=("traefik=$version") ;;
+nginx | prometheus | promtool) sources=(from_debian) remedy='use Debian or Ubuntu, with access to its packages' ;;
 *)
-    echo "tool: unknown tool '$name'; the tools are actionlint, cargo-deny, kubernetes, prometheus and promtool" >&2
+    echo "tool: unknown tool '$name'; the tools are actionlint, cargo-deny, kubernetes, nginx, prometheus, promtool and traefik" >&2
     exit 2
     ;;
 esac
@@ -44,7 +46,7 @@ from_conda_forge() {
         --root-prefix "$work/root" --prefix "$work/usr" --override-channels --channel conda-forge "${packages[@]}"
 }
 
-# The package is only unpacked, because installing it would start a Prometheus server. Private package lists need
+# The package is only unpacked, because installing it would start a server. Private package lists need
 # neither root nor apt's lock.
 from_debian() {
     local package apt=(timeout --kill-after=10 300 apt-get -qq -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work/cache")
@@ -55,6 +57,7 @@ from_debian() {
     # Debian 13 has a package for promtool; earlier releases ship it with the server.
     for package in "$name" prometheus; do
         (cd "$work" && "${apt[@]}" download "$package" 2>/dev/null && dpkg-deb -x "$package"_*.deb .) &&
+            { [[ ! -x $work/usr/sbin/$name ]] || install -D "$work/usr/"{sbin,bin}"/$name"; } &&
             [[ -x $work/usr/bin/$name ]] && return
     done
     return 1

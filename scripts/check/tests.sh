@@ -49,10 +49,20 @@ conclude() {
 }
 
 # The tests of the Python package.
-step_pytest() {
-    local code=0 output=$log/pytest.output where why
+step_pytest() { pytest_in api/python; }
+
+# Runs `mesh agent` and `mesh proxy` with real services.
+step_agent() { pytest_in agent/tests; }
+
+step_gateways() {
+    needs nginx haproxy traefik typescript
+    pytest_in agent/tests/gateways.py
+}
+
+pytest_in() {
+    local code=0 output=$log/$step.output where why
     needs sdk
-    MESHKIT_BIN=$PROGRAMS limited scripts/python.sh -m pytest -q -rpfEs --no-fold-skipped --basetemp "$log/pytest" api/python 2>&1 |
+    MESHKIT_BIN=$PROGRAMS limited scripts/python.sh -m pytest -q -rpfEs --no-fold-skipped --basetemp "$log/$step-files" "$1" 2>&1 |
         tee "$output" || code=$?
     while read -r _ where why; do skip "$where" "$why"; done < <(grep '^SKIPPED ' "$output")
     grep -E '^(FAILED|ERROR) [^ ]*\.py' "$output" >>"$log/failures" || true

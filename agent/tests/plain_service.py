@@ -1,0 +1,122 @@
+"""An HTTP service that knows nothing of MeshKit. Usage: plain_service.py PORT FOLDER CACHE
+
+Its counters are files in FOLDER. CACHE is `none`, `naive`, `token` or `hooks`.
+"""
+
+import hashlib
+import json
+import os
+import sys
+import threading
+import time
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+PORT, FOLDER, CACHE = int(sys.argv[1]), Path(sys.argv[2]), sys.argv[3]
+CHUNK = 1 << 16
+lock = threading.Lock()
+# Each key's shard, token and value.
+cached: dict[str, tuple[str, str, int]] = {}
+
+
+def note(name: str, line: str) -> None:
+    with (FOLDER / name).open("a") as log:
+        log.write(f"{line}\n")
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def log_message(self, *_: Any, **__: Any) -> None:
+        pass
+
+    def reply(self, status: int = 200, **fields: object) -> None:
+        body = json.dumps({"pid": os.getpid(), **fields}).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def handle_one_request(self) -> None:
+        with suppress(ConnectionError):
+            super().handle_one_request()
+
+    def do_GET(self) -> None:
+        _, verb, key, *_ = f"{self.path}/".split("/")
+        getattr(self, f"serve_{verb}")(key)
+
+    do_POST = do_GET
+
+    def serve_health(self, _: str) -> None:
+        self.reply(500 if (FOLDER / f"sick-{os.getpid()}").exists() else 200)
+
+    def serve_hooks(self, name: str) -> None:
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        note("hooks", json.dumps({"hook": name, **body}))
+        while (FOLDER / f"hang-{name}").exists():
+            time.sleep(0.02)
+        with lock:
+            for key in [key for key, (shard, _, _) in cached.items() if shard == str(body["shard"])]:
+                del cached[key]
+        self.reply()
+
+    def serve_count(self, key: str) -> None:
+        path, shard, token = FOLDER / f"count-{key}", self.headers["Mesh-Shard"], self.headers["Mesh-Token"]
+        with lock:
+            if CACHE == "none" or key not in cached or (CACHE == "token" and cached[key][1] != token):
+                cached[key] = (shard, token, int(path.read_text()) if path.exists() else 0)
+            value = cached[key][2] + 1
+            # A second owner would read the old value now.
+            time.sleep(0.002)
+            draft = path.with_suffix(f".{os.getpid()}")
+            draft.write_text(str(value))
+            draft.rename(path)
+            cached[key] = (shard, token, value)
+        self.reply(value=value)
+
+    def serve_echo(self, _: str) -> None:
+        digest, left = hashlib.sha256(), int(self.headers.get("Content-Length", 0))
+        while left and (chunk := self.rfile.read(min(left, CHUNK))):
+            digest.update(chunk)
+            left -= len(chunk)
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        self.reply(path=self.path, headers=headers, sha256=digest.hexdigest())
+
+    def serve_zeros(self, _: str) -> None:
+        chunks = int(self.headers["Chunks"])
+        self.send_response(200)
+        self.send_header("Content-Length", str(chunks * CHUNK))
+        self.end_headers()
+        for _chunk in range(chunks):
+            self.wfile.write(bytes(CHUNK))
+
+    def serve_gated(self, key: str) -> None:
+        note("gated", key)
+        while not (FOLDER / "gate").exists():
+            time.sleep(0.02)
+        self.reply()
+
+    def serve_crash(self, key: str) -> None:
+        note("crashes", key)
+        os._exit(7)
+
+    def serve_socket(self, _: str) -> None:
+        """Sends each short frame back."""
+        self.send_response(101)
+        self.send_header("Connection", "Upgrade")
+        self.send_header("Upgrade", "websocket")
+        self.end_headers()
+        self.close_connection = True
+        while len(header := self.rfile.read(6)) == 6:
+            # The tests' mask is zero.
+            self.wfile.write(bytes([header[0], header[1] & 127]) + self.rfile.read(header[1] & 127))
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 1024
+
+
+Server(("127.0.0.1", PORT), Handler).serve_forever()

@@ -1,0 +1,136 @@
+"""Commands that fail, and agents that are killed or frozen."""
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+from agents import HERE, HOST, Agent, Service, free_port, is_running, request
+from devmesh import PATIENCE, ROOT, wait_for
+
+# It appends its shard, its token and its process id to a file, and has a child that leaves its session.
+WORKER = 'setsid sleep 600 & echo "{shard} $MESH_SHARD $MESH_FENCING_TOKEN $$ $!" >>"$0"; exec sleep 600'
+
+
+def assert_fails(agent: Agent, cause: str) -> None:
+    assert agent.process.wait(PATIENCE) == 2
+    assert cause in agent.log.read_text()
+
+
+def in_shell(service: Service, prelude: str) -> list[str]:
+    program = f'"{sys.executable}" "{HERE}/plain_service.py" {{port}} "{service.folder}" none'
+    return ["sh", "-c", f"{prelude}; exec {program}"]
+
+
+@pytest.mark.parametrize(
+    ("command", "cause"),
+    [
+        (["no-such-program"], "cannot run `no-such-program`: No such file"),
+        (["false"], "it exited with code 1 before it was healthy"),
+        (["sleep", "600"], "it is not healthy after 1s: cannot connect"),
+    ],
+)
+def test_command_that_does_not_start_is_named(service: Service, command: list[str], cause: str) -> None:
+    service.create(1)
+    timeout = "1s" if "sleep" in command else "60s"
+    assert_fails(service.launch("a", "--start-timeout", timeout, command=command), cause)
+    assert service.shards()[0].owner == ""
+
+
+def test_wrong_set_up_is_named_before_the_command_runs(service: Service) -> None:
+    assert_fails(service.launch("a", "--key", "path:0"), "segments count from 1")
+    missing = service.launch("b")
+    assert missing.process.wait(PATIENCE) != 0
+    assert "mesh namespaces create" in missing.log.read_text()
+    service.create(1)
+    addresses = ("--listen", f"{HOST}:{free_port()}", "--upstream", "127.0.0.1:1")
+    agent = service.spawn("c", 0, "agent", "--service", service.name, *addresses, "--key", "path:1", "--", "true")
+    assert_fails(agent, "--cache is missing")
+
+
+def test_request_that_crashes_the_service_is_not_repeated_and_the_keys_move(service: Service) -> None:
+    owner, other = service.pair(command=in_shell(service, f'setsid sleep 600 & echo $! >>"{service.folder}/left"'))
+    assert request(other.port, "/crash/k").status == 502
+    assert request(other.port, "/echo/k").json()["headers"]["mesh-token"] == service.token(2)
+    assert not is_running(int(service.lines("left")[0]))
+    assert (owner.process.wait(PATIENCE), service.lines("crashes")) == (7, ["k"])
+    assert "its process has exited" in service.mesh.cli("audit", "list", "--target", f"peer/{owner.name}", "-o", "json")
+
+
+def test_killed_agent_takes_its_service_with_it(service: Service) -> None:
+    owner, other = service.pair()
+    pid = request(owner.port, "/echo/k").json()["pid"]
+    owner.process.kill()
+    owner.process.wait(PATIENCE)
+    assert request(other.port, "/echo/k").json()["pid"] != pid
+    assert not is_running(pid)
+
+
+def test_unhealthy_service_hands_over_and_is_killed(service: Service) -> None:
+    owner, other = service.pair("--health", "http:/health")
+    pid = request(owner.port, "/echo/k").json()["pid"]
+    (service.folder / f"sick-{pid}").touch()
+    assert (owner.process.wait(PATIENCE), is_running(pid)) == (1, False)
+    assert "/health responded with 500" in owner.log.read_text()
+    request(other.port, "/echo/k").json()
+
+
+def test_service_gets_sigterm_after_the_hand_over_and_is_killed_if_it_ignores_it(service: Service) -> None:
+    owner, other = service.pair("--drain", "500ms", command=in_shell(service, "trap '' TERM"))
+    assert owner.stop() == 128 + signal.SIGKILL
+    assert service.shards()[0].owner == other.name
+
+
+def per_shard(service: Service, name: str, *flags: str, command: tuple[str | Path, ...] = ()) -> Agent:
+    command = command or ("sh", "-c", WORKER, service.folder / "workers")
+    agent = service.spawn(name, 0, "agent", "--service", service.name, "--per-shard", *flags, "--", *command)
+    wait_for(agent.is_ready)
+    return agent
+
+
+def workers(service: Service, count: int) -> list[list[str]]:
+    wait_for(lambda: len(service.lines("workers")) >= count)
+    return [line.split() for line in service.lines("workers")]
+
+
+@pytest.mark.parametrize("fault", [signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP])
+def test_singleton_has_ended_with_all_its_children_before_the_next_one_starts(service: Service, fault: int) -> None:
+    service.create(1)
+    first = per_shard(service, "a", "--lease", "3s")
+    [[*names, pid, child]] = workers(service, 1)
+    assert names == ["0", "0", service.token(1)]
+    per_shard(service, "b")
+    first.process.send_signal(fault)
+    assert workers(service, 2)[1][:3] == ["0", "0", service.token(2)]
+    assert not is_running(int(pid))
+    assert not is_running(int(child))
+
+
+def test_each_shard_has_one_process_which_is_restarted_if_it_exits(service: Service) -> None:
+    service.create(3)
+    agent = per_shard(service, "a")
+    started = sorted(workers(service, 3))
+    assert [worker[0] for worker in started] == ["0", "1", "2"]
+    os.kill(int(started[1][3]), signal.SIGKILL)
+    assert workers(service, 4)[3][:3] == started[1][:3]
+    assert agent.stop() == 0
+    assert not any(is_running(int(pid)) for worker in workers(service, 4) for pid in worker[3:])
+
+
+def test_shard_whose_process_exits_at_once_is_named(service: Service) -> None:
+    service.create(1)
+    per_shard(service, "a", command=("false",))
+    service.wait_for_finding("the command exited")
+
+
+def test_consumer_sample_handles_each_job_once(service: Service) -> None:
+    queue = service.folder / "queue"
+    jobs = [queue / str(number % 2) / f"{number}.job" for number in range(10)]
+    for job in jobs:
+        job.parent.mkdir(parents=True, exist_ok=True)
+        job.write_text(job.stem)
+    service.create(2)
+    agent = per_shard(service, "a", command=(sys.executable, ROOT / "samples/consumer/consumer.py", queue / "{shard}"))
+    wait_for(lambda: not any(job.exists() for job in jobs))
+    assert agent.log.read_text().count("handled") == len(jobs)
