@@ -1,4 +1,4 @@
-//! Checks the metrics and labels in a PromQL expression against `docs/metrics.md`.
+//! Checks the metrics and labels in a PromQL expression against `docs/metrics.md` and `docs/agent.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,9 @@ pub struct Metrics(BTreeMap<String, BTreeSet<String>>);
 impl Metrics {
     pub fn documented(files: &[File]) -> Self {
         let mut series = BTreeMap::from([("up".to_owned(), BTreeSet::new())]);
-        let pages = files.iter().filter(|file| file.path == "docs/metrics.md");
+        let pages = files
+            .iter()
+            .filter(|file| matches!(&*file.path, "docs/metrics.md" | "docs/agent.md"));
         for row in pages.flat_map(|page| page.text.lines()) {
             let cells: Vec<&str> = row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
             let ["", name, kind, labels, ..] = cells[..] else {

@@ -5,6 +5,7 @@ import json
 import sys
 from pathlib import Path
 
+import agent_dashboard
 import mesh_dashboard
 import node_dashboard
 import replication_dashboard
@@ -19,7 +20,7 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="write nothing, and exit with 1 if a file differs")
     check = parser.parse_args().check
     code = 0
-    for module in (mesh_dashboard, shards_dashboard, replication_dashboard, node_dashboard):
+    for module in (mesh_dashboard, shards_dashboard, replication_dashboard, node_dashboard, agent_dashboard):
         path = OUTPUT / f"{module.__name__.removesuffix('_dashboard')}.json"
         text = json.dumps(module.DASHBOARD, indent=2) + "\n"
         if not check:

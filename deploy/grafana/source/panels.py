@@ -132,6 +132,7 @@ def _variable(name: str, label: str, query: str, multi: bool) -> Json:
 
 
 MESH_VARIABLE = _variable("mesh", "Mesh", "label_values(meshkit_revision, job)", multi=False)
+SERVICE_VARIABLE = _variable("mesh", "Service", "label_values(meshkit_agent_requests_total, job)", multi=False)
 CLUSTER_VARIABLE = _variable("cluster", "Cluster", f"label_values(up{{{MESH}}}, node_cluster)", multi=True)
 NODE_VARIABLE = _variable("node", "Node", f"label_values(up{{{CLUSTER}}}, instance)", multi=True)
 
