@@ -29,58 +29,63 @@ show_at() {
 
 now_ms() { date +%s%3N; }
 
-# Succeeds if three peers own the lease service's shards, and no plan still moves them.
+# Succeeds if three peers own the sample's shards, and no plan still moves them.
 keys_are_shared() {
-    [[ $(mesh shards list --namespace leases -o json | grep -o '"owner": *"[^"]\+"' | sort -u | wc -l) -eq 3 ]] &&
+    [[ $(mesh shards list --namespace visits -o json | grep -o '"owner": *"[^"]\+"' | sort -u | wc -l) -eq 3 ]] &&
         [[ -z $(mesh shards rebalance list --state executing -o name) ]]
 }
 
-# Shows the owner of the key "printer", and sets owner and token.
-locate_printer() {
+# Shows the owner of the key "home", and sets owner and token.
+locate_home() {
     local shard
-    typed mesh shards locate leases printer
-    shard=$(mesh shards locate leases printer) || fail "the key could not be located."
+    typed mesh shards locate visits home
+    shard=$(mesh shards locate visits home) || fail "the key could not be located."
     tell "$shard"
     owner=$(sed -n 's/^owner: *//p' <<<"$shard") token=$(sed -n 's/^token: *//p' <<<"$shard")
 }
 
-# acquire_printer HOLDER REPLY: shows a client's request, and fails on another reply.
-acquire_printer() {
-    local reply
-    typed meshkit-sample-lease acquire printer "$1" 600
-    reply=$(meshkit-sample-lease acquire printer "$1" 600) || fail "the request of $1 failed."
-    tell "$reply"
-    [[ $reply == "$2" ]] || fail "the reply should be: $2"
+# visit_home PORT: shows an agent's response for the page "home", and sets count and process. The machine may lack curl.
+visit_home() {
+    local body
+    body=$({ printf 'GET /pages/home HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n' >&3 &&
+        timeout 30 sed '1,/^\r$/d' <&3; } 3<>"/dev/tcp/127.0.0.1/$1") || fail "the agent on port $1 did not respond."
+    tell "GET http://127.0.0.1:$1/pages/home  ->  $body"
+    [[ $body =~ ^visit\ ([0-9]+)\ .*\ ([0-9]+)$ ]] || fail "that is no response of the service."
+    count=${BASH_REMATCH[1]} process=${BASH_REMATCH[2]}
 }
 
 tour_service() {
-    local name store owner token old_owner old_token killed deadline=$((SECONDS + 60))
-    chapter "Three processes of a lease service (samples/lease) join the mesh, and share its keys"
-    start_sample store store 127.0.0.1:0
-    store=$(sed -n 's/.* serves on //p' "$data_dir/store.log")
-    for name in peer-1 peer-2 peer-3; do start_sample "$name" serve 127.0.0.1:0 "$store"; done
+    local n port count process owner token old_owner old_token survivor killed took deadline=$((SECONDS + 60))
+    chapter "A web server that knows nothing of MeshKit (samples/visits) runs three times, each under an agent"
+    for n in 1 2 3; do start_agent "$n"; done
     until keys_are_shared; do
         [[ $SECONDS -lt $deadline ]] || fail "the three processes do not share the keys."
         sleep 0.2
     done
-    show mesh namespaces get leases
-    chapter "A client sends its request to the one process that owns the key"
-    acquire_printer alice "printer is granted to alice"
-    locate_printer
+    show mesh namespaces get visits
+    chapter "Each process counts visits in its own memory. Any agent sends a request to the one process that owns its page"
+    n=0
+    for port in "${!agent_pids[@]}"; do
+        visit_home "$port"
+        [[ $count -eq $((++n)) ]] || fail "that should be visit $n."
+    done
+    locate_home
     old_owner=$owner old_token=$token
-    chapter "Kill that owner. A file lock proves that it has exited, so its keys move at once and never have two owners"
-    name=$(basename "$(grep -lF "$owner serves on " "$data_dir"/peer-?.log)" .log)
-    [[ -n $name ]] || fail "the owner '$owner' is none of the three processes."
-    typed kill -9 "${sample_pids[$name]}"
-    kill_sample "$name"
-    killed=$SECONDS
-    acquire_printer bob "printer is held by alice"
-    locate_printer
+    for port in "${!agent_pids[@]}"; do [[ $owner == *-$port ]] || survivor=$port; done
+    chapter "Kill that process. Its agent reports the exit, so its keys move at once and never have two owners"
+    killed=$(now_ms)
+    show kill -9 "$process"
+    # A request that reaches the process while it dies would get 502.
+    while kill -0 "$process" 2>/dev/null && [[ $SECONDS -lt $deadline ]]; do sleep 0.01; done
+    visit_home "$survivor"
+    took=$(($(now_ms) - killed))
+    locate_home
     [[ -n $owner && $owner != "$old_owner" ]] || fail "the key has no new owner."
     printf '%s\n' "$old_token" "$token" | sort --check=quiet --unique --version-sort ||
         fail "the fencing token went from $old_token to $token, and should have risen."
-    tell "After $((SECONDS - killed)) s the key has a new owner, and its fencing token rose from $old_token to $token."
-    tell "The store now refuses any late write under $old_token. The tour continues with an empty mesh."
+    tell "A new owner served the key $took ms after the kill. It counts from 1, because MeshKit does not copy data."
+    tell "The fencing token rose from $old_token to $token, so a store can refuse a late write of the old owner."
+    tell "The tour continues with an empty mesh."
 }
 
 # Prints the load of the fleet's hot peer in percent of its fair share, from its latest heartbeat.
@@ -212,7 +217,7 @@ tour_audit() {
 # Runs all chapters, and leaves the last mesh running.
 tour() {
     local leader
-    start_mesh --service leases --nodes 1
+    start_mesh --service visits --nodes 1
     tour_service
     stop_mesh
 
