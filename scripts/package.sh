@@ -3,7 +3,7 @@
 #
 #   scripts/package.sh [--programs DIR] [--out DIR] [--base IMAGE] [--fast]
 #
-#   --programs DIR   package the meshkit-node and mesh in DIR instead of building them.
+#   --programs DIR   package the meshkit-node, mesh and static/mesh in DIR instead of building them.
 #   --out DIR        write the files there, replacing those of an earlier run (default: target/packages).
 #   --base IMAGE     base of the container image (default: debian:12-slim).
 #   --fast           compress lightly and build no image, for tests.
@@ -25,22 +25,34 @@ build_programs() {
     programs=$TARGET_DIR/dist-pgo
 }
 
+# stage_program NAME FILE: copies a program of this version, without its symbols.
+stage_program() {
+    local program=$programs/$1
+    [[ -x $program ]] || fail "cannot package $program: there is no such program"
+    [[ $("$program" --version | cut -d' ' -f2) == "$version" ]] || fail "cannot package $program: its version is not $version"
+    strip --remove-section=.comment -o "$2" "$program"
+    chmod 755 "$2"
+}
+
 # Lays out the files that go under /usr (Debian package) or /usr/local (tarball).
 stage_prefix() {
-    local program share=$prefix/share
-    mkdir -p "$prefix/bin" "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
-    for program in meshkit-node mesh; do
-        [[ -x $programs/$program ]] || fail "cannot package $programs/$program: there is no such program"
-        [[ $("$programs/$program" --version | cut -d' ' -f2) == "$version" ]] ||
-            fail "cannot package $programs/$program: its version is not $version"
-        strip --remove-section=.comment -o "$prefix/bin/$program" "$programs/$program"
-        chmod 755 "$prefix/bin/$program"
-    done
+    local sample share=$prefix/share
+    mkdir -p "$prefix"/{bin,lib/meshkit/static} "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
+    stage_program meshkit-node "$prefix/bin/meshkit-node"
+    stage_program mesh "$prefix/bin/mesh"
+    if [[ -e $programs/static/mesh ]]; then
+        stage_program static/mesh "$prefix/lib/meshkit/static/mesh"
+    else
+        echo "package: the files will have no static mesh, because $programs/static/mesh is missing" >&2
+    fi
     "$prefix/bin/mesh" completions bash >"$share/bash-completion/completions/mesh"
     "$prefix/bin/mesh" completions zsh >"$share/zsh/vendor-completions/_mesh"
     "$prefix/bin/mesh" completions fish >"$share/fish/vendor_completions.d/mesh.fish"
     install -D -m 644 -t "$prefix/lib/systemd/system" "$root"/deploy/systemd/*.service
-    install -D -m 644 -t "$share/meshkit/cache" "$root"/samples/cache/*.py
+    install -D -m 644 -t "$share/meshkit/samples/cache" "$root"/samples/cache/*.py
+    for sample in visits greeter consumer; do
+        install -D -m 644 -t "$share/meshkit/samples/$sample" "$root/samples/$sample"/*.*
+    done
     install -D -m 644 -t "$share/doc/meshkit" "$root"/{README.md,NOTICE}
     install -m 644 "$root/deploy/regions/witness.toml" "$share/meshkit"
     "$prefix/bin/meshkit-node" config print-default >"$share/meshkit/node.toml"

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Runs a page's `console` and `python` blocks as printed, in order, in one shell in the current folder.
+# Runs the `console` and `python` blocks of pages as printed, in order, in one shell in the current folder.
 #
-#   quick-start.sh PAGE [ROOT]
+#   [UNPACKED=ROOT] quick-start.sh PAGE...
 #
-# The page is README.md or docs/install.md. Each line of output that it shows must appear, with any numbers.
-# Its `kill -9` must give the key a new owner under a higher token, and its last command must stop everything.
+# The pages are README.md, or docs/install.md and then README.md. Each line of output that they show must appear, with
+# any numbers. Their `kill -9` must give the key a new owner under a higher token, and the last command must stop everything.
 #
-# With ROOT, the packages are already unpacked there, and the command that installs them is skipped.
+# With UNPACKED, the packages are already unpacked there, and the command that installs them is skipped.
 # The callers run this in a PID namespace, so a failure leaves no process behind.
 set -euo pipefail
-page=$1 unpacked=${2:-}
+unpacked=${UNPACKED:-}
 screen=$PWD/screen.log
+screen_start=1 # the first byte of the latest command's output
 
 fail() {
     echo "quick start: $*" >&3
@@ -29,42 +30,56 @@ await() {
 
 # shared_by N: succeeds if exactly N processes own shards, and no plan still moves them.
 shared_by() {
-    [[ $(mesh shards list --namespace orders -o json | grep -o '"owner": *"[^"]\+"' | sort -u | wc -l) -eq $1 ]] &&
+    agents_left "$1" || fail "$1 agents should be running"
+    [[ $(mesh shards list --namespace visits -o json | grep -o '"owner": *"[^"]\+"' | sort -u | wc -l) -eq $1 ]] &&
         [[ -z $(mesh shards rebalance list --state executing -o name) ]]
 }
 
-# Sets owner and token from the router's last line. Succeeds if the control plane has that owner on record.
-router_is_current() {
-    read -r owner token < <(sed -n 's/.*customer-17 lives on .*(peer \([^,]*\),.* token \([0-9.]*\).*/\1 \2/p' "$screen" | tail -n 1) &&
-        mesh shards locate orders customer-17 -o json | grep "\"owner\": *\"$owner\"" >/dev/null
-}
+# located FIELD: prints a field of the key's shard.
+located() { mesh shards locate visits home | sed -n "s/^$1: *//p"; }
 
-owner_differs_from() { router_is_current && [[ $owner != "$1" ]]; }
+latest_output() { tail -c "+$screen_start" "$screen"; }
 
-# is_printed LINE: succeeds if the screen has the line, with any numbers.
-is_printed() { tr -d 0-9 <"$screen" | grep -F -- "${1//[0-9]/}" >/dev/null; }
+# expect_line LINE: fails unless the latest command has printed the line, with any numbers.
+expect_line() { latest_output | tr -d 0-9 | grep -F -- "${1//[0-9]/}" >/dev/null || fail "no line is like: $1"; }
 
-is_all_stopped() { [[ -z $(jobs -pr) ]] && flock --nonblock .meshkit-dev/dev-1/node-1/data/LOCK true; }
+agents_left() { [[ $(jobs -pr | wc -l) -eq $1 ]]; }
+
+is_all_stopped() { agents_left 0 && flock --nonblock .meshkit-dev/dev-1/node-1/data/LOCK true; }
 
 type_in() {
     local command=$1
     [[ -z $unpacked ]] || command=${command//\/usr\/share/\"\$unpacked\"/usr/share}
+    screen_start=$(($(stat -c %s "$screen") + 1))
     eval "$command" >>"$screen" 2>&1 </dev/null
     printf '%4d s  $ %s\n' "$SECONDS" "$1"
 }
 
+# ask_agents COMMAND: runs a curl to all agents. One process must count the requests of all that still run.
+ask_agents() {
+    local counts
+    await "$agents processes share the keys" shared_by "$agents"
+    # curl's exit code 7 means that the last agent has exited.
+    type_in "$1 || [[ \$? -eq 7 ]]"
+    counts=$(latest_output | sed -n 's/^visit \([0-9]*\) .*/\1/p')
+    [[ $counts == "$(seq "$agents")" ]] || fail "the counts should run from 1 to $agents"
+}
+
 # kill_owner COMMAND: runs the command that kills the key's owner, and checks its effect.
 kill_owner() {
-    await "five processes share the keys" shared_by 5
-    await "the router prints the owner" router_is_current
-    killed=$owner
-    local old_token=$token
+    local old_token started took_ms
+    killed=$(located owner) old_token=$(located token) started=$(date +%s%3N)
     type_in "$1"
-    await "the router prints another owner" owner_differs_from "$killed"
-    printf '%s\n' "$old_token" "$token" | sort --check=quiet --unique --version-sort ||
-        fail "the token went from $old_token to $token"
-    await "four processes share the keys" shared_by 4
+    await "the key has another owner" has_new_owner
+    took_ms=$(($(date +%s%3N) - started))
+    # This allows for a busy machine, and is still well below the lease.
+    [[ $took_ms -lt 6000 ]] || fail "the key had no owner for $took_ms ms"
+    printf '%s\n' "$old_token" "$(located token)" | sort --check=quiet --unique --version-sort ||
+        fail "the token has not risen from $old_token"
+    await "the owner's agent has exited" agents_left $((--agents))
 }
+
+has_new_owner() { [[ $(located owner) == visits-* && $(located owner) != "$killed" ]]; }
 
 run_program() {
     timeout 120 python3 -c "$1" >>"$screen" 2>&1 </dev/null
@@ -75,8 +90,9 @@ exec 3>&1
 trap '[[ $? -eq 0 ]] || { echo "quick start: the screen ended with:"; tail -n 40 "$screen"; } >&3' EXIT
 : >"$screen"
 [[ -z $unpacked ]] || export PATH=$unpacked/usr/bin:/usr/bin:/bin PYTHONPATH=$unpacked/usr/lib/python3/dist-packages
-mapfile -t lines <"$page"
-block='' program='' killed=''
+# Joins each line that ends in a backslash with the next.
+mapfile -t lines < <(sed -e :a -e '/\\$/{N; s/\\\n *//; ba}' "$@")
+block='' program='' killed='' agents=3
 for line in "${lines[@]}"; do
     # shellcheck disable=SC2016 # The backquotes are Markdown.
     case $block:$line in
@@ -87,10 +103,12 @@ for line in "${lines[@]}"; do
     *:'```'*) block=${line#'```'} ;;
     python:*) program+=$line$'\n' ;;
     'console:$ sudo apt '*) [[ -n $unpacked ]] || type_in "${line#'$ '}" ;;
+    'console:$ '*'pip install'*) [[ ! -d api/python ]] || type_in "${line#'$ '}" ;;
+    'console:$ curl '*) ask_agents "${line#'$ '}" ;;
     'console:$ kill -9 '*) kill_owner "${line#'$ '}" ;;
     'console:$ '*) type_in "${line#'$ '}" ;;
-    console:*) await "the screen has a line like: $line" is_printed "$line" ;;
+    console:*) expect_line "$line" ;;
     esac
 done
-[[ -n $killed ]] || fail "$page kills no owner: has the form of its blocks changed?"
+[[ -n $killed ]] || fail "no page kills an owner: has the form of the blocks changed?"
 await "everything has stopped" is_all_stopped

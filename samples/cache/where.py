@@ -2,23 +2,17 @@
 """Prints where a key lives, and prints it again whenever that changes."""
 
 import argparse
-import json
 import signal
 import sys
 import time
 from contextlib import suppress
 
 from meshkit import MeshError, NoOwner, Owner, Router
-from transport import request
 
 
 def describe(key: str, owner: Owner) -> str:
     details = f"peer {owner.peer}, shard {owner.shard}, token {owner.token}" + (", believed" if owner.believed else "")
     return f"{key} lives on {owner.endpoints[0]} ({details})"
-
-
-def process_id(owner: Owner) -> int:
-    return int(json.loads(request(owner.endpoints[0], "GET", "/status").text)["pid"])
 
 
 def follow(router: Router, key: str) -> None:
@@ -39,14 +33,11 @@ def main() -> None:
     parser.add_argument("key")
     parser.add_argument("--service", default="orders")
     parser.add_argument("--once", action="store_true", help="wait up to 30 s for an owner, print it, and exit")
-    parser.add_argument("--pid", action="store_true", help="like --once, but print only the owner's process id")
     args = parser.parse_args()
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # ends quietly in `| head`
     try:
         router = Router.connect(args.service)
-        if args.pid:
-            print(router.call(args.key, process_id))
-        elif args.once:
+        if args.once:
             print(router.call(args.key, lambda owner: describe(args.key, owner)))
         else:
             follow(router, args.key)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Times the quick start of docs/install.md on a clean Debian 12, as a user with sudo. Then tests reinstallation, removal and purge.
+# Times docs/install.md and the README on a clean Debian 12, as a user with sudo. Then tests reinstallation, removal and purge.
 #
 #   sudo scripts/package/clean-debian.sh [PACKAGES]      PACKAGES is the output of scripts/package.sh (target/packages)
 #
@@ -38,7 +38,7 @@ trap 'rm -rf --one-file-system "$system"' EXIT
 cp -a "$base/." "$system"
 cp /etc/resolv.conf "$system/etc"
 echo "127.0.0.1 localhost $(hostname)" >"$system/etc/hosts"
-install -D -m 644 -t "$system/home/user" "$packages"/*.deb "$root/docs/install.md" "$root/scripts/quick-start.sh"
+install -D -m 644 -t "$system/home/user" "$packages"/*.deb "$root"/{docs/install.md,README.md} "$root/scripts/quick-start.sh"
 
 inside <<'END'
 useradd --shell /bin/bash user
@@ -46,7 +46,7 @@ chown -R user: /home/user
 echo 'user ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/user
 # Remove the package lists of debootstrap: a new machine may have none.
 find /var/lib/apt/lists -type f -delete
-su --login user --command 'bash quick-start.sh install.md'
+su --login user --command 'bash quick-start.sh install.md README.md'
 END
 
 inside <<'END'
