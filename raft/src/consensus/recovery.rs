@@ -44,6 +44,8 @@ pub(crate) struct Recovery {
     threads: Threads,
     fatal: FatalLatch,
     recovering: AtomicBool,
+    /// True if the node was recovering at this process's start. No earlier process can then have promised a lease.
+    started_new: bool,
     own: NodeId,
     incarnation: Arc<OwnIncarnation>,
     /// The time at which all leases granted before this process started have expired.
@@ -66,6 +68,7 @@ impl Recovery {
             threads,
             fatal,
             recovering: AtomicBool::new(recovering),
+            started_new: recovering,
             own,
             incarnation: Arc::new(OwnIncarnation::new(incarnation, recovering)),
             leases_expire_at: leases_over,
@@ -124,9 +127,9 @@ impl Recovery {
             }
             return Ok((!forming).then_some("its log is new and still lacks acknowledged entries"));
         }
-        // A node without a log has had no leader.
-        let may_vote =
-            own_last.is_none() || own_last == Some(0) || is_transfer || Instant::now() >= self.leases_expire_at;
+        // `own_last` alone proves nothing: openraft reports no log until its first round after a start.
+        let is_forming = self.started_new && own_last.is_none_or(|index| index == 0);
+        let may_vote = is_forming || is_transfer || Instant::now() >= self.leases_expire_at;
         Ok((!may_vote).then_some("it has just started, and a leader's lease may still depend on it"))
     }
 

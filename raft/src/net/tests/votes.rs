@@ -60,6 +60,17 @@ async fn restarted_node_does_not_vote_until_lease_expires() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_node_does_not_vote_before_it_has_read_its_log() {
+    let mut world = World::start(1, config()).await;
+    world.stop(1).await;
+    world.config.election_timeout_max = Duration::from_secs(60);
+    world.boot(1).await;
+    let recovery = &world.nodes[&1].node.recovery;
+    let denial = recovery.vote_denial_reason(false, None, Some(9), false).await;
+    assert!(denial.unwrap().is_some());
+}
+
 /// openraft's own lease is longer, since it cannot follow the round trips.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_votes_only_after_leader_lease_expires() {
