@@ -1,6 +1,9 @@
 //! Errors that prevent a run. A violation is a result, not an error.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// An error that prevents a run.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +63,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns a function that adds a file's path to an I/O error.
+    pub(crate) fn file(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+        let path = path.to_owned();
+        move |error| Self::File { path, error }
+    }
+
     /// Returns the error for a wait that timed out.
     pub fn timeout(what: &str, after: Duration) -> Self {
         Self::Timeout {

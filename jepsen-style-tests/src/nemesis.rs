@@ -15,7 +15,7 @@ use std::{
 
 use api_client::Client;
 use clap::ValueEnum;
-use harness::Programs;
+use harness::{Programs, Signal};
 use proto::v1::Status;
 use rand::{Rng as _, rngs::StdRng, seq::SliceRandom as _};
 
@@ -72,12 +72,16 @@ pub enum Fault {
     Membership,
     /// The active region is lost, a standby is promoted, and the region returns.
     RegionLoss,
-    /// A member process gets SIGKILL.
+    /// The members of a host get SIGKILL.
     KillMember,
-    /// A member process gets SIGSTOP until others serve its keys.
+    /// The members of a host get SIGSTOP until others serve their keys.
     PauseMember,
-    /// A member process is cut off from the nodes until others serve its keys.
+    /// The members of a host are cut off from all other hosts until others serve their keys.
     CutMember,
+    /// The services behind a host's agents get SIGKILL.
+    KillService,
+    /// The services behind a host's agents get SIGSTOP until the agents kill them.
+    PauseService,
 }
 
 impl fmt::Display for Fault {
@@ -90,6 +94,11 @@ impl Fault {
     /// Returns true if it strikes the member processes of a workload.
     pub fn needs_members(self) -> bool {
         matches!(self, Self::KillMember | Self::PauseMember | Self::CutMember)
+    }
+
+    /// Returns true if it strikes the services behind agents.
+    pub fn needs_agents(self) -> bool {
+        matches!(self, Self::KillService | Self::PauseService)
     }
 
     /// Returns true if it changes the network or mounts a disk.
@@ -183,6 +192,8 @@ impl Nemesis<'_> {
             Fault::KillMember => self.kill_member(),
             Fault::PauseMember => self.pause_member(),
             Fault::CutMember => self.cut_member(),
+            Fault::KillService => self.strike_services(Signal::KILL),
+            Fault::PauseService => self.strike_services(Signal::STOP),
         };
         let detail = proof
             .as_ref()

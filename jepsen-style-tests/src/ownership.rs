@@ -2,8 +2,12 @@
 //!
 //! Two services each have three processes of both SDKs, with different leases and with listeners that fail. An
 //! operator keeps moving their shards, and a supervisor restarts them. [`check`] then looks for two owners of one key.
+//!
+//! In the agents workload, the peers are `mesh agent` processes. Clients increment counters in their services, and no
+//! update may be lost.
 
 pub mod check;
+mod counters;
 mod fleet;
 mod mover;
 mod peer;
@@ -27,13 +31,14 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use self::{
     check::Expectations,
-    fleet::{Fleet, Launcher, PEERS, peer_name},
+    counters::Counters,
+    fleet::{Fleet, Launcher, Peer},
     store::{Store, Write},
 };
 use crate::{
     Error, Result,
     error::Doing as _,
-    record::Record,
+    record::{Outcome, Record, Request},
     workload::{Fork, Members, Setup, Workload},
 };
 
@@ -45,7 +50,10 @@ const SHARDS: u32 = 6;
 /// Every shard must be served this soon after each fault. A dead owner is replaced after about 12 s.
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
 
-/// One peer hands over and is started again after this many faults.
+/// Time limit for a new peer to serve a key. It may have to wait until the mover chooses it.
+const OWNER_WITHIN: Duration = Duration::from_secs(180);
+
+/// The peers of one host hand over and are started again after this many faults.
 const REDEPLOY_AFTER: usize = 3;
 
 /// A peer owns a key if it has served it this recently. Requests are much shorter.
@@ -58,53 +66,76 @@ pub fn missing() -> Option<String> {
     fleet::python().err()
 }
 
-/// Creates the services, starts their peers, and waits until each of them has served a key.
+/// Starts the ownership workload.
 ///
 /// # Errors
 /// A namespace cannot be created, or a peer does not start.
-pub fn start(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
+pub fn start_peers(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
+    start("ownership", setup, mesh, fleet::sdk_peers(), None)
+}
+
+/// Starts the agents workload.
+///
+/// # Errors
+/// A namespace cannot be created, or the store or an agent does not start.
+pub fn start_agents(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
+    let agents = fleet::agents(setup, mesh)?;
+    let counters = Counters::start(setup, &agents)?;
+    start("agents", setup, mesh, agents, Some(counters))
+}
+
+/// Creates the services, starts their peers, and waits until each of them has served a key.
+fn start(
+    name: &'static str,
+    setup: &Setup,
+    mesh: &Mesh,
+    peers: Vec<Peer>,
+    counters: Option<Counters>,
+) -> Result<Box<dyn Workload>> {
     let client = setup.runtime.block_on(async { setup.cluster.client_at(0) })?;
-    let services: BTreeSet<_> = PEERS.iter().map(|(service, _)| *service).collect();
+    let services: BTreeSet<_> = peers.iter().map(|peer| peer.service).collect();
     let mut tokens = BTreeMap::new();
     for &service in &services {
-        tokens.insert(service, create_service(setup, mesh, &client, service)?);
+        let replicas = u32::from(service == peers[0].service);
+        tokens.insert(service, create_service(setup, mesh, &client, service, replicas)?);
     }
-    let path = setup.out.join("ownership.jsonl");
+    let path = setup.out.join(format!("{name}.jsonl"));
     let store = Store::create(&path, setup.recorder.now_us())?;
-    let fleet = Fleet::start(Launcher {
+    let launcher = Launcher {
         setup: setup.clone(),
         tokens,
         rust: std::env::current_exe()
             .map_err(|error| harness::Error::new(format!("cannot find this program: {error}")))?,
         python: fleet::python().map_err(harness::Error::new)?,
         store: path,
-    })?;
+    };
+    let fleet = Fleet::start(launcher, peers.clone())?;
     let (client, clients) = watch::channel(client);
     let is_quiet = Arc::default();
     let mut workload = Ownership {
+        name,
+        counters,
         keys: services.into_iter().flat_map(keys).collect(),
         store: RefCell::new(store),
         fleet,
         mover: setup
             .runtime
-            .spawn(mover::move_shards(clients, Arc::clone(&is_quiet), setup.seed)),
+            .spawn(mover::move_shards(peers, clients, Arc::clone(&is_quiet), setup.seed)),
         is_quiet,
         client,
         faults: 0,
     };
-    for peer in 0..PEERS.len() {
-        workload.wait_owner(peer, SERVED_WITHIN)?;
-    }
+    workload.wait_owners(workload.fleet.names(|_| true))?;
     Ok(Box::new(workload))
 }
 
 /// Creates a service's exclusive namespace. Returns the file of its token.
-fn create_service(setup: &Setup, mesh: &Mesh, client: &Client, service: &str) -> Result<PathBuf> {
+fn create_service(setup: &Setup, mesh: &Mesh, client: &Client, service: &str, replicas: u32) -> Result<PathBuf> {
     let creating = client.create_namespace(CreateNamespaceRequest {
         id: service.to_owned(),
         service: service.to_owned(),
         shards: SHARDS,
-        replicas: u32::from(service == PEERS[0].0),
+        replicas,
         reason: "the ownership workload".to_owned(),
         ..CreateNamespaceRequest::default()
     });
@@ -125,6 +156,9 @@ fn keys(service: &str) -> impl Iterator<Item = String> {
 }
 
 struct Ownership {
+    name: &'static str,
+    /// The clients and the store of the agents workload.
+    counters: Option<Counters>,
     keys: Vec<String>,
     store: RefCell<Store>,
     fleet: Fleet,
@@ -149,9 +183,14 @@ impl Ownership {
         self.fleet.launcher.setup.recorder.now_us()
     }
 
-    /// Supervises all peers but `except`, until `suffices` accepts the claims since this call. Returns false after
-    /// `within`.
-    fn wait(&mut self, except: Option<usize>, within: Duration, suffices: impl Fn(&[&Write]) -> bool) -> Result<bool> {
+    /// Supervises the peers of all hosts but `except`, until `suffices` accepts the claims since this call. Returns false
+    /// after `within`.
+    fn wait(
+        &mut self,
+        except: Option<usize>,
+        within: Duration,
+        mut suffices: impl FnMut(&[&Write]) -> bool,
+    ) -> Result<bool> {
         let (start, start_us) = (Instant::now(), self.now_us());
         while start.elapsed() < within {
             self.fleet.supervise(except)?;
@@ -163,19 +202,26 @@ impl Ownership {
         Ok(false)
     }
 
-    /// Waits until peers other than `except` have served every key. Returns false after `within`.
+    /// Waits until the peers of other hosts than `except` have served every key. Returns false after `within`.
     fn wait_served(&mut self, except: Option<usize>, within: Duration) -> Result<bool> {
-        let (count, name) = (self.keys.len(), except.map(peer_name));
+        let (count, names) = (self.keys.len(), self.fleet.names(|host| Some(host) != except));
         self.wait(except, within, |writes| {
-            let others = writes.iter().filter(|write| Some(&write.peer) != name.as_ref());
+            let others = writes.iter().filter(|write| names.contains(&write.peer));
             others.map(|write| &write.key).collect::<BTreeSet<_>>().len() == count
         })
     }
 
-    fn wait_owner(&mut self, peer: usize, within: Duration) -> Result<()> {
-        let name = peer_name(peer);
-        let is_owner = self.wait(None, within, |writes| writes.iter().any(|write| write.peer == name))?;
-        in_time(is_owner, &format!("{name} to serve a key; see {name}.log"), within)
+    /// Waits until each of these peers has served a key.
+    fn wait_owners(&mut self, mut names: Vec<String>) -> Result<()> {
+        let have_served = self.wait(None, OWNER_WITHIN, |writes| {
+            names.retain(|name| writes.iter().all(|write| write.peer != *name));
+            names.is_empty()
+        })?;
+        in_time(
+            have_served,
+            &format!("{} to serve a key; see the logs", names.join(", ")),
+            OWNER_WITHIN,
+        )
     }
 }
 
@@ -195,9 +241,10 @@ impl Workload for Ownership {
         in_time(self.wait_served(None, within)?, "every key to be served", within)?;
         self.faults += 1;
         if self.faults.is_multiple_of(REDEPLOY_AFTER) {
-            let peer = self.faults / REDEPLOY_AFTER % PEERS.len();
-            self.fleet.redeploy(peer)?;
-            self.wait_owner(peer, within)?;
+            let hosts = self.fleet.hosts();
+            let host = hosts[self.faults / REDEPLOY_AFTER % hosts.len()];
+            self.fleet.redeploy(host)?;
+            self.wait_owners(self.fleet.names(|other| other == host))?;
         }
         Ok(())
     }
@@ -219,24 +266,40 @@ impl Workload for Ownership {
     }
 
     fn finish(mut self: Box<Self>, record: &mut Record) -> Result<()> {
+        let counters = self.counters.take();
+        // A short run may need more moves. The check reports what is still missing.
+        let covered = self.wait(None, SERVED_WITHIN, |_| {
+            counters.as_ref().is_none_or(Counters::is_covered)
+        });
         self.mover.abort();
         let healed_us = self.now_us();
         // The check reports the keys that stay unserved.
         let waited = self.wait_served(None, SERVED_WITHIN);
         let expected = Expectations {
+            workload: self.name,
             keys: &self.keys,
-            peers: &(0..PEERS.len()).map(peer_name).collect::<Vec<_>>(),
+            peers: &self.fleet.names(|_| true),
             healed_us,
             ended_us: self.now_us(),
         };
-        check::check(self.store.borrow_mut().read()?, &expected, record);
-        let exits = self.fleet.exits;
+        let writes = self.store.get_mut().read()?;
+        check::check(writes, &expected, record);
+        let (name, exits) = (self.name, self.fleet.exits);
         if exits > 0 {
             record.checked.push(format!(
-                "ownership: {exits} peers exited by themselves, and were restarted"
+                "{name}: {exits} peers exited by themselves, and were restarted"
             ));
         }
-        waited.map(drop)
+        match counters {
+            Some(counters) => counters.finish(record)?,
+            None => record.requests.extend(writes.iter().map(|write| Request {
+                kind: "held claim",
+                began_us: write.asked_us,
+                ended_us: write.written_us,
+                outcome: Outcome::Served,
+            })),
+        }
+        covered.and(waited).map(drop)
     }
 }
 
@@ -248,21 +311,22 @@ impl Members for Ownership {
         let recent: BTreeSet<_> = since(writes, self.now_us().saturating_sub(RECENT_US))
             .map(|write| &write.peer)
             .collect();
-        (0..PEERS.len())
-            .filter(|peer| recent.contains(&peer_name(*peer)))
-            .collect()
+        let idle = self.fleet.peers.iter().filter(|peer| !recent.contains(&peer.name));
+        let mut hosts = self.fleet.hosts();
+        idle.for_each(|peer| hosts.retain(|host| *host != peer.host));
+        hosts
     }
 
-    fn process(&mut self, member: usize) -> &mut Running {
-        self.fleet.process(member)
+    fn processes(&mut self, host: usize) -> Vec<&mut Running> {
+        self.fleet.processes(host)
     }
 
-    fn restart(&mut self, member: usize) -> Result<()> {
-        self.fleet.restart(member)
+    fn restart(&mut self, host: usize) -> Result<()> {
+        self.fleet.restart(host)
     }
 
-    fn wait_replaced(&mut self, member: usize, within: Duration) -> Result<()> {
-        let what = format!("other peers to serve the keys of {}", peer_name(member));
-        in_time(self.wait_served(Some(member), within)?, &what, within)
+    fn wait_replaced(&mut self, host: usize, within: Duration) -> Result<()> {
+        let what = format!("other peers to serve the keys of host {host}");
+        in_time(self.wait_served(Some(host), within)?, &what, within)
     }
 }

@@ -5,7 +5,7 @@ mod summary;
 mod workloads;
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     thread::sleep,
     time::{Duration, Instant},
@@ -26,7 +26,7 @@ use crate::{
     register_clients::Load,
     report,
     testbed::{Layout, Testbed},
-    workload::{MEMBERS_MAX, Setup},
+    workload::{MEMBER_HOSTS, Setup},
 };
 
 /// Time without a fault after each recovery.
@@ -60,11 +60,11 @@ pub struct Plan {
 /// # Errors
 /// The programs are missing, or the results cannot be written. Other errors are in the record.
 pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
-    std::fs::create_dir_all(&plan.out).map_err(file_error(&plan.out))?;
+    std::fs::create_dir_all(&plan.out).map_err(Error::file(&plan.out))?;
     let [verdict, skipped, page] = ["verdict.txt", "skipped.tsv", "report.html"].map(|name| plan.out.join(name));
     // An interrupted run must not leave the results of an earlier one.
     for path in [&verdict, &skipped, &page].into_iter().filter(|path| path.exists()) {
-        std::fs::remove_file(path).map_err(file_error(path))?;
+        std::fs::remove_file(path).map_err(Error::file(path))?;
     }
     let mut record = Record {
         title: "Live faults".to_owned(),
@@ -90,15 +90,10 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
     let skips = record.skipped.iter();
     let skips = skips.map(|skip| format!("{}\t{}\n", skip.name, skip.reason)).collect();
     for (path, text) in [(verdict, summary(&record)), (skipped, skips)] {
-        std::fs::write(&path, text).map_err(file_error(&path))?;
+        std::fs::write(&path, text).map_err(Error::file(&path))?;
     }
     report::write(&record, &page)?;
     Ok(record)
-}
-
-fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
-    let path = path.to_owned();
-    move |error| Error::File { path, error }
 }
 
 /// Returns the plan with the workloads and nemeses that can run, and records the others.
@@ -119,7 +114,6 @@ fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan 
     }
     .to_vec();
     workloads.retain(|kind| can_run(kind.to_string(), all_kinds, kind.missing()));
-    let has_members = workloads.iter().any(|kind| kind.has_members());
     let mut nemeses = if all_faults {
         Fault::value_variants()
     } else {
@@ -127,7 +121,7 @@ fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan 
     }
     .to_vec();
     nemeses.retain(|fault| {
-        let reason = (fault.needs_members() && !has_members).then(|| "needs the ownership workload".to_owned());
+        let reason = missing_workload(*fault, &workloads).map(str::to_owned);
         let reason = reason.or_else(|| plan.no_namespaces.clone().filter(|_| fault.needs_namespaces()));
         can_run(
             fault.to_string(),
@@ -142,11 +136,20 @@ fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan 
     }
 }
 
+/// Returns the reason why a nemesis has no target among these workloads, if it has none.
+fn missing_workload(fault: Fault, workloads: &[Kind]) -> Option<&'static str> {
+    if fault.needs_agents() && !workloads.contains(&Kind::Agents) {
+        return Some("needs the agents workload");
+    }
+    let has_members = workloads.iter().any(|kind| kind.has_members());
+    (fault.needs_members() && !has_members).then_some("needs the ownership or the agents workload")
+}
+
 fn layout(plan: &Plan) -> Layout {
     let has_members = plan.workloads.iter().any(|kind| kind.has_members());
     Layout {
         nodes: plan.nodes.into(),
-        members: if has_members { MEMBERS_MAX as u64 } else { 0 },
+        members: if has_members { MEMBER_HOSTS as u64 } else { 0 },
         namespaces: plan.no_namespaces.is_none(),
         relays: plan.nemeses.contains(&Fault::HeldBytes),
         clocks: plan.nemeses.contains(&Fault::ClockSkew),
@@ -275,6 +278,8 @@ fn verify_audit(testbed: &Testbed, record: &mut Record) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     #[test]
@@ -305,6 +310,7 @@ mod tests {
             "upgrade: none/released",
             "held-bytes: needs namespaces",
             "kill-member: needs the ownership",
+            "pause-service: needs the agents",
         ] {
             assert!(text.contains(line) && record.passed(), "{text}");
         }

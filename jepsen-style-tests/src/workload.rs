@@ -16,8 +16,8 @@ use tokio::runtime::Handle;
 
 use crate::{Result, cluster::Cluster, history::Recorder, record::Record};
 
-/// Number of member processes that can each have a network namespace.
-pub const MEMBERS_MAX: usize = 8;
+/// Number of hosts for the member processes of all workloads. Each can have a network namespace.
+pub const MEMBER_HOSTS: usize = 9;
 
 /// Everything that a workload starts with.
 #[derive(Debug, Clone)]
@@ -36,15 +36,15 @@ pub struct Setup {
     pub scratch: PathBuf,
     /// Seed for the workload's choices.
     pub seed: u64,
-    /// The network slot of member 0, if the run has namespaces. The other members' slots follow it.
+    /// The network slot of host 0, if the run has namespaces. The other hosts' slots follow it.
     pub first_member_slot: Option<u64>,
 }
 
 impl Setup {
     /// Returns a command that runs `program` on a member's host, without an intermediate process. The host reaches the
     /// nodes, but not the runner's loopback interface.
-    pub fn member_command(&self, member: usize, program: impl AsRef<OsStr>) -> Command {
-        let command = match self.member_slot(member) {
+    pub fn member_command(&self, host: usize, program: impl AsRef<OsStr>) -> Command {
+        let command = match self.member_slot(host) {
             Some(slot) => Network::command(slot, Path::new(&program)),
             None => Command::new(program),
         };
@@ -52,8 +52,8 @@ impl Setup {
     }
 
     /// Returns the network slot of a member's host, if the run has namespaces.
-    pub fn member_slot(&self, member: usize) -> Option<u64> {
-        self.first_member_slot.map(|first| first + member as u64)
+    pub fn member_slot(&self, host: usize) -> Option<u64> {
+        self.first_member_slot.map(|first| first + host as u64)
     }
 }
 
@@ -108,23 +108,23 @@ pub trait Workload {
     fn finish(self: Box<Self>, record: &mut Record) -> Result<()>;
 }
 
-/// Member processes that nemeses kill, stop and cut off. They are numbered from 0, below [`MEMBERS_MAX`].
+/// Member processes that nemeses kill, stop and cut off, host by host. The hosts' numbers are below [`MEMBER_HOSTS`].
 pub trait Members {
-    /// Returns the members that own a key now.
+    /// Returns the hosts whose members all own a key now.
     fn owners(&self) -> Vec<usize>;
 
-    /// Returns a member's process.
-    fn process(&mut self, member: usize) -> &mut Running;
+    /// Returns the processes of a host's members.
+    fn processes(&mut self, host: usize) -> Vec<&mut Running>;
 
-    /// Starts a member again, under its name, after its process has exited.
+    /// Waits until a host's members have exited, and starts them again under their names.
     ///
     /// # Errors
-    /// The process cannot be started.
-    fn restart(&mut self, member: usize) -> Result<()>;
+    /// A process does not exit, or cannot be started.
+    fn restart(&mut self, host: usize) -> Result<()>;
 
-    /// Waits until other members serve all keys.
+    /// Waits until members on other hosts serve all keys.
     ///
     /// # Errors
     /// That takes longer than `within`.
-    fn wait_replaced(&mut self, member: usize, within: Duration) -> Result<()>;
+    fn wait_replaced(&mut self, host: usize, within: Duration) -> Result<()>;
 }

@@ -1,63 +1,127 @@
-//! Faults of a workload's member processes. Each strikes a member that owns a key.
+//! Faults of the workloads' member processes. Each strikes one host of every workload, whose members all own a key.
 
-use harness::{Signal, wait_for};
+use std::{fs, path::Path};
+
+use harness::{Signal, wait_for, wait_until};
 use rand::{Rng as _, seq::IndexedRandom as _};
+use rustix::process::{Pid, kill_process};
 
 use super::{DEADLINE, Nemesis};
 use crate::{Error, Result, workload::Members};
 
-/// The proof that a fault outlasted a member's lease.
-const REPLACED: &str = "other members took over its keys";
+/// The proof that a fault outlasted the members' leases.
+const REPLACED: &str = "other members took over the keys";
 
 impl Nemesis<'_> {
-    /// Half of the members restart at once, and so take over their own name while its lease runs.
+    /// Half of the members restart at once, and so take over their own name while its lease runs. An agent's keeper
+    /// must kill its service.
     pub(super) fn kill_member(&mut self) -> Result<String> {
-        let (member, at_once) = (self.strike_owner()?, self.rng.random_bool(0.5));
-        let members = self.members()?;
-        members.process(member).signal(Signal::KILL)?;
-        members.process(member).wait(DEADLINE)?;
+        let (hosts, at_once) = (self.strike_owners()?, self.rng.random_bool(0.5));
+        self.signal_members(&hosts, Signal::KILL)?;
         if !at_once {
-            members.wait_replaced(member, DEADLINE)?;
+            self.wait_replaced(&hosts)?;
         }
-        members.restart(member)?;
-        let then = if at_once { "it restarted at once" } else { REPLACED };
-        Ok(format!("the process exited; {then}"))
+        self.on_each(&hosts, |members, host| members.restart(host))?;
+        let then = if at_once { "they restarted at once" } else { REPLACED };
+        Ok(format!("the processes exited; {then}"))
     }
 
+    /// A service freezes with its agent, and wakes in the middle of requests for keys that it has lost.
     pub(super) fn pause_member(&mut self) -> Result<String> {
-        let member = self.strike_owner()?;
-        let members = self.members()?;
-        members.process(member).signal(Signal::STOP)?;
-        members.wait_replaced(member, DEADLINE)?;
-        members.process(member).signal(Signal::CONT)?;
+        let hosts = self.strike_owners()?;
+        let services = self.services(&hosts)?;
+        self.signal_members(&hosts, Signal::STOP)?;
+        signal_services(&services, Signal::STOP);
+        self.wait_replaced(&hosts)?;
+        signal_services(&services, Signal::CONT);
+        self.signal_members(&hosts, Signal::CONT)?;
         Ok(REPLACED.to_owned())
     }
 
-    /// The member keeps running, and still reaches the store.
+    /// The members keep running, and still reach the store. Clients still reach the agents.
     pub(super) fn cut_member(&mut self) -> Result<String> {
-        let (member, network) = (self.strike_owner()?, self.testbed.mesh().network()?.clone());
-        let slot = self.setup.member_slot(member);
-        let slot = slot.ok_or_else(|| Error::NoEffect("the members have no namespaces".to_owned()))?;
-        network.isolate(slot)?;
-        self.members()?.wait_replaced(member, DEADLINE)?;
+        let (hosts, network) = (self.strike_owners()?, self.testbed.mesh().network()?.clone());
+        let slots: Option<Vec<_>> = hosts.iter().map(|host| self.setup.member_slot(*host)).collect();
+        let slots = slots.ok_or_else(|| Error::NoEffect("the members have no namespaces".to_owned()))?;
+        slots.iter().try_for_each(|slot| network.isolate(*slot))?;
+        self.wait_replaced(&hosts)?;
         self.linger(2_000);
-        network.reconnect(slot)?;
+        slots.iter().try_for_each(|slot| network.reconnect(*slot))?;
         Ok(REPLACED.to_owned())
     }
 
-    /// Chooses a member that owns a key, and records the strike.
-    fn strike_owner(&mut self) -> Result<usize> {
-        let members = self.members()?;
-        let owners = wait_for(DEADLINE, "an owner", || {
-            Some(members.owners()).filter(|all| !all.is_empty())
-        })?;
-        let member = owners.choose(&mut self.rng).copied().unwrap_or_default();
-        self.strike(format!("member {member}"));
-        Ok(member)
+    /// Kills or freezes services, but not their agents. An agent must kill a frozen service.
+    pub(super) fn strike_services(&mut self, signal: Signal) -> Result<String> {
+        let hosts = self.strike_owners()?;
+        let services = signal_services(&self.services(&hosts)?, signal);
+        if services.is_empty() {
+            return Err(Error::NoEffect("no agent had a service".to_owned()));
+        }
+        let is_gone = |service: &Pid| !Path::new(&format!("/proc/{}", service.as_raw_nonzero())).exists();
+        wait_until(DEADLINE, "the end of the services", || services.iter().all(is_gone))?;
+        Ok(format!("{} services were killed", services.len()))
     }
 
-    fn members(&mut self) -> Result<&mut dyn Members> {
-        let members = self.workloads.iter_mut().find_map(|workload| workload.members());
-        members.ok_or_else(|| Error::NoEffect("no workload has members".to_owned()))
+    /// Chooses a host of each workload with members, and records the strike.
+    fn strike_owners(&mut self) -> Result<Vec<usize>> {
+        let owners: Vec<_> = wait_for(DEADLINE, "an owner", || {
+            let members = self.workloads.iter_mut().filter_map(|workload| workload.members());
+            let owners = members.map(|members| Some(members.owners()).filter(|all| !all.is_empty()));
+            owners.collect()
+        })?;
+        let hosts = Vec::from_iter(owners.iter().filter_map(|all| all.choose(&mut self.rng).copied()));
+        if hosts.is_empty() {
+            return Err(Error::NoEffect("no workload has members".to_owned()));
+        }
+        self.strike(format!("hosts {hosts:?}"));
+        Ok(hosts)
     }
+
+    /// Calls `act` for each workload with members, and its host.
+    fn on_each(&mut self, hosts: &[usize], mut act: impl FnMut(&mut dyn Members, usize) -> Result<()>) -> Result<()> {
+        let members = self.workloads.iter_mut().filter_map(|workload| workload.members());
+        members.zip(hosts).try_for_each(|(members, host)| act(members, *host))
+    }
+
+    fn signal_members(&mut self, hosts: &[usize], signal: Signal) -> Result<()> {
+        self.on_each(hosts, |members, host| {
+            let mut processes = members.processes(host).into_iter();
+            Ok(processes.try_for_each(|process| process.signal(signal))?)
+        })
+    }
+
+    fn wait_replaced(&mut self, hosts: &[usize]) -> Result<()> {
+        self.on_each(hosts, |members, host| members.wait_replaced(host, DEADLINE))
+    }
+
+    /// Returns the services on these hosts. Each is a child of an agent's keeper.
+    fn services(&mut self, hosts: &[usize]) -> Result<Vec<Pid>> {
+        let is_keeper = |process: &u32| read(format!("/proc/{process}/cmdline")).starts_with("mesh\0keeper\0");
+        let mut services = Vec::new();
+        self.on_each(hosts, |members, host| {
+            let processes = members.processes(host).into_iter();
+            let keepers = processes.flat_map(|process| children(process.pid())).filter(is_keeper);
+            let ids = keepers.flat_map(children);
+            services.extend(ids.filter_map(|id| Pid::from_raw(id.try_into().ok()?)));
+            Ok(())
+        })?;
+        Ok(services)
+    }
+}
+
+/// Returns the services that got the signal. Under `--cache restart`, one can exit at any time.
+fn signal_services(services: &[Pid], signal: Signal) -> Vec<Pid> {
+    let services = services.iter().copied();
+    services.filter(|id| kill_process(*id, signal).is_ok()).collect()
+}
+
+fn children(process: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
+    let ids = String::from_iter(threads.flatten().map(|thread| read(thread.path().join("children"))));
+    ids.split_whitespace().filter_map(|id| id.parse().ok()).collect()
+}
+
+/// Reads a file of `/proc`. It is empty if its process has exited.
+fn read(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap_or_default()
 }

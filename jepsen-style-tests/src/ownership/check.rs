@@ -9,18 +9,20 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::store::Write;
-use crate::record::{Outcome, Record, Request, Span, Violation};
+use crate::record::{Record, Span, Violation};
 
 /// A hold does not extend the lease, but the mesh waits for `presence.drift` after the lease. On one machine no clock
 /// drifts, so every hold is exclusive for this long per second of lease.
 const EXCLUSIVE_US: u64 = 100_000;
 
 /// A longer pause between two claims interrupts a tenure on the timeline.
-const TENURE_PAUSE_US: u64 = 250_000;
+const TENURE_PAUSE_US: u64 = 1_000_000;
 
 /// The things that a run must have done to count.
 #[derive(Debug)]
 pub struct Expectations<'a> {
+    /// The workload's name.
+    pub workload: &'a str,
     /// All keys.
     pub keys: &'a [String],
     /// All peers. Each must have owned a key.
@@ -31,7 +33,7 @@ pub struct Expectations<'a> {
     pub ended_us: u64,
 }
 
-/// Adds the requests, the owners, the violations and the unmet coverage of these writes to the record.
+/// Adds the owners, the violations and the unmet coverage of these writes to the record.
 pub fn check(writes: &[Write], expected: &Expectations<'_>, record: &mut Record) {
     let (mut changes, mut late, mut unserved_us) = (0, 0, 0);
     for key in expected.keys {
@@ -53,23 +55,18 @@ pub fn check(writes: &[Write], expected: &Expectations<'_>, record: &mut Record)
         unserved_us = pauses.fold(unserved_us, u64::max);
         record.owners.extend(tenures);
     }
-    record.requests.extend(writes.iter().map(|write| Request {
-        kind: "held claim",
-        began_us: write.asked_us,
-        ended_us: write.written_us,
-        outcome: Outcome::Served,
-    }));
+    let workload = expected.workload;
     if changes == 0 {
-        record.missing.push("ownership: no key changed its owner".to_owned());
+        record.missing.push(format!("{workload}: no key changed its owner"));
     }
     for peer in expected.peers {
         if !writes.iter().any(|write| write.peer == *peer) {
-            record.missing.push(format!("ownership: {peer} never owned a key"));
+            record.missing.push(format!("{workload}: {peer} never owned a key"));
         }
     }
     let processes: BTreeSet<_> = writes.iter().map(Write::writer).collect();
     record.checked.push(format!(
-        "ownership: {} held claims of {} processes on {} keys, with {changes} changes of owner; {late} writes arrived \
+        "{workload}: {} held claims of {} processes on {} keys, with {changes} changes of owner; {late} writes arrived \
          after a higher token; a key was unserved for at most {:.1} s",
         writes.len(),
         processes.len(),
@@ -87,6 +84,11 @@ impl Write {
     /// while it asked.
     fn exclusive_until_us(&self) -> u64 {
         self.written_us.min(self.asked_us + EXCLUSIVE_US * self.lease_s)
+    }
+
+    /// Returns true if the claim was surely exclusive when it was granted. A freeze or a held request leaves that open.
+    fn is_certain(&self) -> bool {
+        self.granted_us <= self.exclusive_until_us()
     }
 
     fn token_text(&self) -> String {
@@ -113,9 +115,7 @@ fn violation(guarantee: &str, problem: String, pair: [&Write; 2]) -> Violation {
 
 /// Finds the first two processes that held a key at one instant. `claims` are in the order of their grants.
 fn two_owners(claims: &[&Write]) -> Option<Violation> {
-    let mut certain = claims
-        .iter()
-        .filter(|claim| claim.granted_us <= claim.exclusive_until_us());
+    let mut certain = claims.iter().filter(|claim| claim.is_certain());
     let mut longest = certain.next()?;
     for claim in certain {
         if claim.writer() != longest.writer() && claim.granted_us < longest.exclusive_until_us() {
@@ -195,7 +195,7 @@ fn late_writes(writes: &[&Write]) -> usize {
     writes.iter().filter(is_late).count()
 }
 
-/// Joins consecutive claims of one peer under one token.
+/// Joins consecutive, certain claims of one peer under one token.
 fn tenures(claims: &[&Write]) -> Vec<Span> {
     let continues = |one: &&Write, next: &&Write| {
         (one.writer(), one.token) == (next.writer(), next.token)
@@ -205,11 +205,12 @@ fn tenures(claims: &[&Write]) -> Vec<Span> {
         let (first, last) = (tenure.first()?, tenure.last()?);
         Some(Span {
             lane: first.key.clone(),
-            from_us: first.asked_us,
+            from_us: first.granted_us,
             until_us: last.exclusive_until_us(),
             label: first.peer.clone(),
             detail: first.token_text(),
         })
     };
-    claims.chunk_by(continues).filter_map(span).collect()
+    let certain = Vec::from_iter(claims.iter().copied().filter(|claim| claim.is_certain()));
+    certain.chunk_by(continues).filter_map(span).collect()
 }

@@ -8,23 +8,23 @@ use std::{
     time::Duration,
 };
 
-use harness::Running;
+use harness::{Mesh, Running, Signal};
 
 use crate::{
     Error, Result,
-    workload::{MEMBERS_MAX, Setup},
+    workload::{MEMBER_HOSTS, Setup},
 };
 
-/// The service and the SDK of each peer.
-pub(super) const PEERS: [(&str, Sdk); 6] = [
-    ("orders", Sdk::Rust),
-    ("orders", Sdk::Python),
-    ("orders", Sdk::Rust),
-    ("carts", Sdk::Python),
-    ("carts", Sdk::Rust),
-    ("carts", Sdk::Python),
+/// The service and the SDK of the peer on each of the first hosts. Each other host has one agent of every mode.
+const SDK_PEERS: [(&str, Program); 6] = [
+    ("orders", Program::Rust),
+    ("orders", Program::Python),
+    ("orders", Program::Rust),
+    ("carts", Program::Python),
+    ("carts", Program::Rust),
+    ("carts", Program::Python),
 ];
-const _: () = assert!(PEERS.len() <= MEMBERS_MAX);
+const _: () = assert!(SDK_PEERS.len() + TERMS.len() == MEMBER_HOSTS);
 
 /// The lease and the `restart_wait` of each service's peers, in seconds. The first has the defaults.
 const TERMS: [[u64; 2]; 3] = [[10, 0], [3, 0], [10, 2]];
@@ -32,16 +32,100 @@ const TERMS: [[u64; 2]; 3] = [[10, 0], [3, 0], [10, 2]];
 /// Time limit for a peer to hand its shards over and exit. The SDKs give up earlier.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Sdk {
-    Rust,
-    Python,
+/// A service, and the way in which it forgets a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Mode {
+    pub(super) service: &'static str,
+    /// The agent's `--cache`.
+    pub(super) cache: &'static str,
+    /// The life of a value in the service's cache.
+    pub(super) keeps: &'static str,
 }
 
-/// Returns a name such as `orders-rust-0`.
-pub(super) fn peer_name(peer: usize) -> String {
-    let (service, sdk) = PEERS[peer];
-    format!("{service}-{sdk:?}-{peer}").to_lowercase()
+const fn mode(service: &'static str, cache: &'static str, keeps: &'static str) -> Mode {
+    Mode { service, cache, keeps }
+}
+
+/// A service that caches although its agent is told otherwise. It must lose updates.
+pub(super) const CONTROL: Mode = mode("control", "none", "always");
+
+pub(super) const MODES: [Mode; 5] = [
+    mode("none", "none", "never"),
+    mode("token", "token", "per-token"),
+    mode("hooks", "hooks", "always"),
+    mode("restart", "restart", "always"),
+    CONTROL,
+];
+
+#[derive(Debug, Clone)]
+pub(super) enum Program {
+    Rust,
+    Python,
+    /// `mesh agent` with the counter service.
+    Agent {
+        mode: Mode,
+        /// The agent's address for clients and other agents.
+        listen: String,
+        /// The service's address.
+        upstream: String,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Peer {
+    pub(super) service: &'static str,
+    /// A name such as `orders-rust-0`, which ends with the host.
+    pub(super) name: String,
+    pub(super) host: usize,
+    pub(super) program: Program,
+}
+
+impl Peer {
+    fn new(service: &'static str, host: usize, program: Program) -> Self {
+        let kind = match program {
+            Program::Rust => "rust",
+            Program::Python => "python",
+            Program::Agent { .. } => "agent",
+        };
+        Self {
+            service,
+            name: format!("{service}-{kind}-{host}"),
+            host,
+            program,
+        }
+    }
+}
+
+pub(super) fn sdk_peers() -> Vec<Peer> {
+    let peers = SDK_PEERS.into_iter().enumerate();
+    peers
+        .map(|(host, (service, sdk))| Peer::new(service, host, sdk))
+        .collect()
+}
+
+/// Returns the agents. They share their hosts, so that each fault strikes every mode.
+pub(super) fn agents(setup: &Setup, mesh: &Mesh) -> Result<Vec<Peer>> {
+    let mut agents = Vec::new();
+    for host in SDK_PEERS.len()..MEMBER_HOSTS {
+        for mode in MODES {
+            let [mut listen, upstream] = harness::free_addresses()?;
+            if let Some(slot) = setup.member_slot(host) {
+                listen = format!("{}:{}", split(&mesh.network()?.api(slot)).0, split(&listen).1);
+            }
+            agents.push(Peer::new(mode.service, host, Program::Agent { mode, listen, upstream }));
+        }
+    }
+    Ok(agents)
+}
+
+/// Returns the socket of the counters' store.
+pub(super) fn socket(setup: &Setup) -> PathBuf {
+    setup.scratch.join("counters.sock")
+}
+
+/// Returns the host and the port of an address.
+fn split(address: &str) -> (&str, &str) {
+    address.rsplit_once(':').unwrap_or_default()
 }
 
 /// Returns the Python interpreter that has the SDK's dependencies, or the reason why there is none.
@@ -76,25 +160,52 @@ pub(super) struct Launcher {
 /// A peer's current process.
 struct Process {
     running: Running,
-    /// The peer hands over and exits once this is closed, so it never outlives the runner.
+    /// An SDK's peer hands over and exits once this is closed, so it never outlives the runner.
     input: Option<ChildStdin>,
 }
 
 impl Launcher {
-    fn start(&self, peer: usize) -> Result<Process> {
-        let ((service, sdk), name, setup) = (PEERS[peer], peer_name(peer), &self.setup);
+    fn command(&self, peer: &Peer) -> Command {
+        let [lease, restart_wait] = TERMS[peer.host % TERMS.len()].map(|seconds| seconds.to_string());
+        let scripts = harness::root().join("jepsen-style-tests/src/ownership");
         let mut command;
-        match sdk {
-            Sdk::Rust => {
-                command = setup.member_command(peer, &self.rust);
+        match &peer.program {
+            Program::Rust => {
+                command = self.setup.member_command(peer.host, &self.rust);
                 command.arg("peer");
             }
-            Sdk::Python => {
-                command = setup.member_command(peer, &self.python);
-                command.arg(harness::root().join("jepsen-style-tests/src/ownership/ownership_peer.py"));
+            Program::Python => {
+                command = self.setup.member_command(peer.host, &self.python);
+                command.arg(scripts.join("ownership_peer.py"));
                 command.env("PYTHONPATH", harness::root().join("api/python/src"));
             }
+            Program::Agent { mode, listen, upstream } => {
+                let flags = format!(
+                    "agent --service {} --listen {listen} --upstream {upstream} --key header:Key --cache {} \
+                     --health http:/health --lease {lease}s --restart-wait {restart_wait}s --linger 500ms \
+                     --start-timeout 20s",
+                    peer.service, mode.cache
+                );
+                command = self.setup.member_command(peer.host, self.setup.programs.path("mesh"));
+                command.args(flags.split(' '));
+                command.args((mode.cache == "hooks").then(|| format!("--hooks=http://{upstream}/hooks")));
+                // With these flags, Python finds only its standard library.
+                command.arg("--").arg(&self.python).args(["-I", "-S"]);
+                command.arg(scripts.join("counter_service.py"));
+                command.args([split(upstream).1, mode.keeps]);
+                command
+                    .args([&socket(&self.setup), &self.store])
+                    .args([&peer.name, &lease]);
+                return command;
+            }
         }
+        command.arg(peer.service).arg(&self.store).args([lease, restart_wait]);
+        command.args(super::keys(peer.service));
+        command
+    }
+
+    fn start(&self, peer: &Peer) -> Result<Process> {
+        let (Peer { service, name, .. }, setup, mut command) = (peer, &self.setup, self.command(peer));
         let path = setup.out.join(format!("{name}.log"));
         let log = File::options().create(true).append(true).open(&path);
         let log = log.map_err(|error| Error::File { path, error })?;
@@ -103,13 +214,9 @@ impl Launcher {
         search_path.push(":");
         search_path.push(std::env::var_os("PATH").unwrap_or_default());
         command
-            .arg(service)
-            .arg(&self.store)
-            .args(TERMS[peer % TERMS.len()].map(|seconds| seconds.to_string()))
-            .args(super::keys(service))
             .env("MESH_CONTEXT", setup.cluster.context())
             .env("MESH_TOKEN_FILE", &self.tokens[service])
-            .env("MESH_PEER_NAME", &name)
+            .env("MESH_PEER_NAME", name)
             // Each peer has its own sentinel, which shares its network.
             .env("MESH_RUN_DIR", setup.out.join(format!("run-{name}")))
             .env("PATH", search_path)
@@ -125,44 +232,72 @@ impl Launcher {
 /// All peers. Dropping it kills them.
 pub(super) struct Fleet {
     pub(super) launcher: Launcher,
+    pub(super) peers: Vec<Peer>,
+    /// The process of each peer.
     processes: Vec<Process>,
     /// Number of processes that exited by themselves, such as after a join that timed out.
     pub(super) exits: usize,
 }
 
 impl Fleet {
-    pub(super) fn start(launcher: Launcher) -> Result<Self> {
-        let processes = (0..PEERS.len()).map(|peer| launcher.start(peer));
+    pub(super) fn start(launcher: Launcher, peers: Vec<Peer>) -> Result<Self> {
+        let processes = peers.iter().map(|peer| launcher.start(peer));
         Ok(Self {
             processes: processes.collect::<Result<_>>()?,
             launcher,
+            peers,
             exits: 0,
         })
     }
 
-    pub(super) fn process(&mut self, peer: usize) -> &mut Running {
-        &mut self.processes[peer].running
+    pub(super) fn hosts(&self) -> Vec<usize> {
+        let hosts = self.peers.chunk_by(|one, next| one.host == next.host);
+        hosts.map(|peers| peers[0].host).collect()
     }
 
-    /// Starts a new process under the peer's name.
-    pub(super) fn restart(&mut self, peer: usize) -> Result<()> {
-        self.processes[peer] = self.launcher.start(peer)?;
+    /// Returns the names of the peers on the hosts that `is_chosen` accepts.
+    pub(super) fn names(&self, is_chosen: impl Fn(usize) -> bool) -> Vec<String> {
+        let peers = self.peers.iter().filter(|peer| is_chosen(peer.host));
+        peers.map(|peer| peer.name.clone()).collect()
+    }
+
+    pub(super) fn processes(&mut self, host: usize) -> Vec<&mut Running> {
+        let all = self.peers.iter().zip(&mut self.processes);
+        all.filter(|(peer, _)| peer.host == host)
+            .map(|(_, process)| &mut process.running)
+            .collect()
+    }
+
+    /// Waits until a host's peers have exited, and starts new processes under their names.
+    pub(super) fn restart(&mut self, host: usize) -> Result<()> {
+        for (peer, process) in self.peers.iter().zip(&mut self.processes) {
+            if peer.host == host {
+                process.running.wait(STOP_TIMEOUT)?;
+                *process = self.launcher.start(peer)?;
+            }
+        }
         Ok(())
     }
 
-    /// Lets a peer hand its shards over and leave, and then starts it again.
-    pub(super) fn redeploy(&mut self, peer: usize) -> Result<()> {
-        drop(self.processes[peer].input.take());
-        self.process(peer).wait(STOP_TIMEOUT)?;
-        self.restart(peer)
+    /// Lets a host's peers hand their shards over and leave, and then starts them again.
+    pub(super) fn redeploy(&mut self, host: usize) -> Result<()> {
+        for (peer, process) in self.peers.iter().zip(&mut self.processes) {
+            if peer.host == host && process.running.exit_status()?.is_none() {
+                match peer.program {
+                    Program::Rust | Program::Python => drop(process.input.take()),
+                    Program::Agent { .. } => process.running.signal(Signal::TERM)?,
+                }
+            }
+        }
+        self.restart(host)
     }
 
-    /// Restarts every peer that has exited, unless it is `except`.
+    /// Restarts every peer that has exited, unless its host is `except`.
     pub(super) fn supervise(&mut self, except: Option<usize>) -> Result<()> {
-        for peer in (0..PEERS.len()).filter(|peer| Some(*peer) != except) {
-            if self.process(peer).exit_status()?.is_some() {
+        for (peer, process) in self.peers.iter().zip(&mut self.processes) {
+            if Some(peer.host) != except && process.running.exit_status()?.is_some() {
                 self.exits += 1;
-                self.restart(peer)?;
+                *process = self.launcher.start(peer)?;
             }
         }
         Ok(())

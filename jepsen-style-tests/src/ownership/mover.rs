@@ -13,27 +13,29 @@ use proto::v1::MoveShardRequest;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::sync::watch;
 
-use super::{
-    SHARDS,
-    fleet::{PEERS, peer_name},
-};
+use super::{SHARDS, fleet::Peer};
 
-/// The pause between two requests.
-const PAUSE: Duration = Duration::from_millis(400);
+/// The mean time between two requests for a move to one peer.
+const PERIOD: Duration = Duration::from_millis(2_400);
 
 /// Asks again and again for a random shard to move to a random peer of its service.
-pub(super) async fn move_shards(client: watch::Receiver<Client>, is_quiet: Arc<AtomicBool>, seed: u64) {
+pub(super) async fn move_shards(
+    peers: Vec<Peer>,
+    client: watch::Receiver<Client>,
+    is_quiet: Arc<AtomicBool>,
+    seed: u64,
+) {
     let mut rng = StdRng::seed_from_u64(seed);
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PERIOD / peers.len() as u32).await;
         if is_quiet.load(Ordering::Relaxed) {
             continue;
         }
-        let to = rng.random_range(0..PEERS.len());
+        let to = &peers[rng.random_range(0..peers.len())];
         let request = MoveShardRequest {
-            namespace: PEERS[to].0.to_owned(),
+            namespace: to.service.to_owned(),
             shard: rng.random_range(0..SHARDS),
-            to: peer_name(to),
+            to: to.name.clone(),
             reason: "the ownership workload".to_owned(),
             ..MoveShardRequest::default()
         };

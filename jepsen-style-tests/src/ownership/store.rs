@@ -19,7 +19,7 @@ use crate::{Error, Result};
 pub struct Write {
     /// The peer's name, which its next process uses again.
     pub peer: String,
-    /// The process id.
+    /// The id of the peer's process. For a service, that is its agent.
     pub process: u32,
     /// The lease that the peer asked for, in seconds.
     pub lease_s: u64,
@@ -27,7 +27,7 @@ pub struct Write {
     pub key: String,
     /// The claim's fencing token: the mesh's epoch and the shard's.
     pub token: (u64, u64),
-    /// The time before the peer asked its SDK for the claim.
+    /// The time before the peer asked its SDK for the claim, or the client sent its request to an agent.
     pub asked_us: u64,
     /// The time after it got the claim.
     pub granted_us: u64,

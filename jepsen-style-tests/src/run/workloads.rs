@@ -21,6 +21,8 @@ pub enum Kind {
     Watches,
     /// Rust and Python peers hold claims, and every key must have one owner.
     Ownership,
+    /// Agents run counter services in every `--cache` mode. No update may be lost, and every key must have one owner.
+    Agents,
 }
 
 impl fmt::Display for Kind {
@@ -34,7 +36,7 @@ impl Kind {
     pub(super) fn missing(self) -> Option<String> {
         match self {
             Self::Registers | Self::Watches => None,
-            Self::Ownership => ownership::missing(),
+            Self::Ownership | Self::Agents => ownership::missing(),
         }
     }
 
@@ -42,7 +44,7 @@ impl Kind {
     pub(super) fn has_members(self) -> bool {
         match self {
             Self::Registers | Self::Watches => false,
-            Self::Ownership => true,
+            Self::Ownership | Self::Agents => true,
         }
     }
 
@@ -50,7 +52,8 @@ impl Kind {
         match self {
             Self::Registers => register_clients::start(setup, load),
             Self::Watches => watches::start(setup, mesh),
-            Self::Ownership => ownership::start(setup, mesh),
+            Self::Ownership => ownership::start_peers(setup, mesh),
+            Self::Agents => ownership::start_agents(setup, mesh),
         }
     }
 }

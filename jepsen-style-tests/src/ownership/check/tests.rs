@@ -30,6 +30,7 @@ fn correct() -> Vec<Write> {
 fn checked(writes: &[Write]) -> Record {
     let mut record = Record::default();
     let expected = Expectations {
+        workload: "ownership",
         keys: &["k".into()],
         peers: &["rust".into(), "python".into()],
         healed_us: 25_000_000,

@@ -1,0 +1,266 @@
+//! The counters of the agents workload: clients that increment them through any agent, and a store that checks tokens.
+//!
+//! The store listens on a Unix socket. So no fault of the network delays it, and a frozen service holds no lock in it.
+
+mod check;
+
+use std::{collections::BTreeMap, convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpStream, UnixListener, UnixStream},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use super::{
+    fleet::{self, MODES, Peer, Program},
+    store::machine_time_us,
+};
+use crate::{
+    Error, Result,
+    history::Recorder,
+    record::{Outcome, Record, Request},
+    workload::Setup,
+};
+
+/// The longest pause between two updates of a client, in milliseconds.
+const PAUSE_MS_MAX: u64 = 1_000;
+
+/// The time for which a client waits. It outlasts the default of `--hold`.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// One in this many clients leaves within [`IMPATIENCE_MS_MAX`], mostly while the service works on its request.
+const LEAVES_ONE_IN: u32 = 20;
+const IMPATIENCE_MS_MAX: u64 = 200;
+
+/// One increment, as its client saw it.
+#[derive(Debug, Clone, Serialize)]
+struct Update {
+    key: String,
+    /// The agent that the client called.
+    entry: String,
+    began_us: u64,
+    ended_us: u64,
+    reply: Reply,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+enum Reply {
+    /// The counter's new value.
+    Value(u64),
+    /// Any status but 200.
+    Status(u16),
+    /// The client could not connect.
+    NotSent,
+    /// The response is outstanding or incomplete, or the client has left.
+    Unknown,
+}
+
+impl Reply {
+    /// Returns `None` for a status that a valid request must never get.
+    fn outcome(self) -> Option<Outcome> {
+        match self {
+            Self::Value(_) => Some(Outcome::Served),
+            // The service responds with 409 if the store has refused its token.
+            Self::NotSent | Self::Status(409 | 503) => Some(Outcome::Failed),
+            Self::Unknown | Self::Status(502 | 504) => Some(Outcome::Unknown),
+            Self::Status(_) => None,
+        }
+    }
+
+    fn parse(response: &str) -> Option<Self> {
+        let (head, body) = response.split_once("\r\n\r\n")?;
+        match head.split(' ').nth(1)?.parse().ok()? {
+            200 => body.strip_suffix('\n')?.parse().ok().map(Self::Value),
+            status => Some(Self::Status(status)),
+        }
+    }
+}
+
+/// A service's call to the store. Without a change, it is a read.
+#[derive(Debug, Deserialize)]
+struct Call {
+    key: String,
+    token: (u64, u64),
+    change: Option<Change>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Change {
+    /// The index of the client's update.
+    update: usize,
+    value: u64,
+    /// The agent's name and process id.
+    peer: String,
+    process: u32,
+}
+
+/// A change that the store has accepted.
+#[derive(Debug, Clone, Serialize)]
+struct Commit {
+    at_us: u64,
+    token: (u64, u64),
+    #[serde(flatten)]
+    change: Change,
+}
+
+/// The store's state of one key.
+#[derive(Debug, Default, Serialize)]
+struct Counter {
+    highest_token: (u64, u64),
+    commits: Vec<Commit>,
+    /// Number of calls under a lower token.
+    refusals: usize,
+}
+
+/// The records of the clients and of the store. One lock guards both, so they can be checked at any time.
+#[derive(Debug, Default, Serialize)]
+struct History {
+    updates: Vec<Update>,
+    counters: BTreeMap<String, Counter>,
+}
+
+impl History {
+    /// Returns the counter's value after the call, or `None` if it has seen a higher token.
+    ///
+    /// A read raises the token too. Otherwise the former owner could write between its successor's read and write.
+    fn apply(&mut self, Call { key, token, change }: Call, at_us: u64) -> Option<u64> {
+        let counter = self.counters.entry(key).or_default();
+        if token < counter.highest_token {
+            counter.refusals += 1;
+            return None;
+        }
+        counter.highest_token = token;
+        let commit = change.map(|change| Commit { at_us, token, change });
+        counter.commits.extend(commit);
+        Some(counter.commits.last().map_or(0, |commit| commit.change.value))
+    }
+}
+
+/// The history and its clock.
+#[derive(Clone)]
+struct Journal {
+    history: Arc<Mutex<History>>,
+    clock: Arc<Recorder>,
+}
+
+/// The running store and clients. Dropping it stops them.
+pub(super) struct Counters {
+    journal: Journal,
+    path: PathBuf,
+    _tasks: JoinSet<Infallible>,
+}
+
+impl Counters {
+    /// Starts the store, and one client for each agent and each key of its service.
+    pub(super) fn start(setup: &Setup, peers: &[Peer]) -> Result<Self> {
+        let _runtime = setup.runtime.enter();
+        let journal = Journal {
+            history: Arc::default(),
+            clock: Arc::clone(&setup.recorder),
+        };
+        let socket = fleet::socket(setup);
+        let listener = UnixListener::bind(&socket).map_err(Error::file(&socket))?;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(journal.clone().serve_store(listener));
+        for peer in peers {
+            if let Program::Agent { listen, .. } = &peer.program {
+                for key in super::keys(peer.service) {
+                    tasks.spawn(journal.clone().run_client(key, peer.name.clone(), listen.clone()));
+                }
+            }
+        }
+        Ok(Self {
+            journal,
+            path: setup.out.join("counters.json"),
+            _tasks: tasks,
+        })
+    }
+
+    /// Returns true if the run has done enough to count.
+    pub(super) fn is_covered(&self) -> bool {
+        let mut record = Record::default();
+        check::check(&self.journal.history.lock(), &MODES, &mut record);
+        record.missing.is_empty()
+    }
+
+    /// Checks the history, and saves it.
+    pub(super) fn finish(&self, record: &mut Record) -> Result<()> {
+        let history = self.journal.history.lock();
+        check::check(&history, &MODES, record);
+        record.requests.extend(history.updates.iter().map(|update| Request {
+            kind: "update through an agent",
+            began_us: update.began_us,
+            ended_us: update.ended_us,
+            outcome: update.reply.outcome().unwrap_or(Outcome::Unknown),
+        }));
+        let json = serde_json::to_vec(&*history).map_err(io::Error::from);
+        let saved = json.and_then(|json| std::fs::write(&self.path, json));
+        saved.map_err(Error::file(&self.path))
+    }
+}
+
+impl Journal {
+    async fn serve_store(self, listener: UnixListener) -> Infallible {
+        loop {
+            // A call fails if its service is killed. If all calls fail, the keys stay unserved.
+            if let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(self.clone().serve_call(stream));
+            }
+        }
+    }
+
+    async fn serve_call(self, mut stream: UnixStream) -> io::Result<()> {
+        let mut line = String::new();
+        BufReader::new(&mut stream).read_line(&mut line).await?;
+        let call = serde_json::from_str(&line)?;
+        let value = self.history.lock().apply(call, self.clock.now_us());
+        stream.write_all(&serde_json::to_vec(&value)?).await
+    }
+
+    /// Sends one update after another, and never repeats one.
+    async fn run_client(self, key: String, entry: String, address: String) -> Infallible {
+        loop {
+            sleep(Duration::from_millis(rand::random_range(0..PAUSE_MS_MAX))).await;
+            let began_us = self.clock.now_us();
+            let index = {
+                let updates = &mut self.history.lock().updates;
+                updates.push(Update {
+                    key: key.clone(),
+                    entry: entry.clone(),
+                    began_us,
+                    ended_us: began_us,
+                    reply: Reply::Unknown,
+                });
+                updates.len() - 1
+            };
+            let patience = match rand::random_ratio(1, LEAVES_ONE_IN) {
+                true => Duration::from_millis(rand::random_range(0..IMPATIENCE_MS_MAX)),
+                false => PATIENCE,
+            };
+            let reply = timeout(patience, send_update(&address, &key, index)).await;
+            let update = &mut self.history.lock().updates[index];
+            update.ended_us = self.clock.now_us();
+            update.reply = reply.ok().flatten().unwrap_or(Reply::Unknown);
+        }
+    }
+}
+
+/// Returns `None` if the response is incomplete.
+async fn send_update(address: &str, key: &str, update: usize) -> Option<Reply> {
+    let Ok(mut stream) = TcpStream::connect(address).await else {
+        return Some(Reply::NotSent);
+    };
+    let request = format!(
+        "POST /increment HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: 0\r\n\
+         Key: {key}\r\nUpdate: {update}\r\nSent-Us: {}\r\n\r\n",
+        machine_time_us()
+    );
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+    Reply::parse(&response)
+}

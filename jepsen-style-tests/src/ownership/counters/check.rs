@@ -1,0 +1,140 @@
+//! Checks the clients' updates against the store's commits: no update is lost, and none is applied twice.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Commit, History, Reply, Update};
+use crate::{
+    ownership::fleet::{CONTROL, Mode},
+    record::{Outcome, Record, Span, Violation},
+};
+
+/// The guarantee that the control must break.
+const NO_LOST_UPDATE: &str = "no lost update";
+
+/// The figures of one service.
+#[derive(Default)]
+struct Tally {
+    acknowledged: usize,
+    /// Acknowledged updates that entered at another agent than the owner's.
+    forwarded: usize,
+    failed: usize,
+    unknown: usize,
+    /// Commits that the final values do not include.
+    lost: u64,
+    /// Number of times that a key came back to an agent after another had changed it.
+    returns: usize,
+    refusals: usize,
+}
+
+/// Adds each service's figures, violations and unmet coverage to the record.
+pub(super) fn check(history: &History, modes: &[Mode], record: &mut Record) {
+    for mode in modes {
+        let (service, is_control) = (mode.service, *mode == CONTROL);
+        let (tally, mut violations) = check_service(history, service);
+        violations.retain(|found| !(is_control && found.guarantee == NO_LOST_UPDATE));
+        record.violations.extend(violations);
+        let gaps = [
+            (tally.forwarded == 0, "forwarded no update"),
+            (tally.returns == 0, "had no key that returned to an agent"),
+            (is_control && tally.lost == 0, "lost no update"),
+        ];
+        for (_, gap) in gaps.iter().filter(|(is_open, _)| *is_open) {
+            record.missing.push(format!("agents: the service `{service}` {gap}"));
+        }
+        record.checked.push(format!(
+            "agents, service `{service}`: {} updates lost; {} acknowledged, {} of them forwarded; {} failed, {} unknown; \
+             {} returns of a key; the store refused {} calls",
+            tally.lost, tally.acknowledged, tally.forwarded, tally.failed, tally.unknown, tally.returns, tally.refusals,
+        ));
+    }
+}
+
+fn check_service(history: &History, service: &str) -> (Tally, Vec<Violation>) {
+    let is_own = |key: &str| key.split('/').next() == Some(service);
+    let (mut tally, mut violations) = (Tally::default(), Vec::new());
+    let mut applied = BTreeMap::<(usize, &str), Vec<&Commit>>::new();
+    for (key, counter) in history.counters.iter().filter(|(key, _)| is_own(key)) {
+        let commits = &counter.commits[..];
+        let value = commits.last().map_or(0, |last| last.change.value);
+        tally.lost += (commits.len() as u64).saturating_sub(value);
+        tally.returns += returns(commits);
+        tally.refusals += counter.refusals;
+        violations.extend(overwrite(key, commits));
+        for commit in commits {
+            applied.entry((commit.change.update, key)).or_default().push(commit);
+        }
+    }
+    let updates = history.updates.iter().enumerate();
+    for (index, update) in updates.filter(|(_, update)| is_own(&update.key)) {
+        let commits = applied.remove(&(index, &update.key)).unwrap_or_default();
+        match update.reply.outcome() {
+            Some(Outcome::Served) => {
+                tally.acknowledged += 1;
+                tally.forwarded += usize::from(commits.iter().any(|commit| commit.change.peer != update.entry));
+            }
+            Some(Outcome::Failed) => tally.failed += 1,
+            Some(Outcome::Unknown) | None => tally.unknown += 1,
+        }
+        violations.extend(mismatch(index, update, &commits));
+    }
+    (tally, violations)
+}
+
+/// Finds the first commit that did not raise its counter by one.
+fn overwrite(key: &str, commits: &[Commit]) -> Option<Violation> {
+    let index = (0..commits.len()).find(|index| commits[*index].change.value != *index as u64 + 1)?;
+    let Commit { change, .. } = &commits[index];
+    let problem = format!("{} wrote {} to {key}, which was {index}", change.peer, change.value);
+    Some(Violation {
+        history: commits[index.saturating_sub(1)..=index].iter().map(step).collect(),
+        ..Violation::new(NO_LOST_UPDATE, problem)
+    })
+}
+
+/// Compares the reply to an update with its commits.
+fn mismatch(index: usize, update: &Update, commits: &[&Commit]) -> Option<Violation> {
+    let (guarantee, problem) = match (update.reply.outcome(), commits) {
+        (_, [_, _, ..]) => ("at most once", "was applied more than once"),
+        (Some(Outcome::Served), [commit]) if update.reply == Reply::Value(commit.change.value) => return None,
+        (Some(Outcome::Served), _) => (
+            "truthful responses",
+            "was acknowledged with a value that it did not write",
+        ),
+        (Some(Outcome::Failed), [_]) => ("truthful responses", "was refused, but applied"),
+        (Some(Outcome::Failed | Outcome::Unknown), _) => return None,
+        (None, _) => ("truthful responses", "got an undocumented status"),
+    };
+    let call = Span {
+        lane: format!("client of {}", update.entry),
+        from_us: update.began_us,
+        until_us: update.ended_us,
+        label: format!("sends update {index}"),
+        detail: format!("{:?}", update.reply),
+    };
+    Some(Violation {
+        history: [call].into_iter().chain(commits.iter().copied().map(step)).collect(),
+        ..Violation::new(guarantee, format!("update {index} of {} {problem}", update.key))
+    })
+}
+
+/// Counts the tenures of agents that had served the key before. Only these can meet stale memory.
+fn returns(commits: &[Commit]) -> usize {
+    let tenures = commits.chunk_by(|one, next| one.change.process == next.change.process);
+    let mut served = BTreeSet::new();
+    tenures
+        .filter(|tenure| !served.insert(tenure[0].change.process))
+        .count()
+}
+
+fn step(Commit { at_us, token, change }: &Commit) -> Span {
+    Span {
+        lane: format!("{}, process {}", change.peer, change.process),
+        from_us: *at_us,
+        until_us: *at_us,
+        label: format!("writes {} for update {}", change.value, change.update),
+        detail: format!("token {}.{}", token.0, token.1),
+    }
+}
