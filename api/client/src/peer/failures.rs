@@ -42,8 +42,19 @@ impl Failures {
     }
 }
 
-/// Returns `panicked`, with the panic's message if it has one.
+/// The payload of [`fail_stop`].
+struct StopFailure(String);
+
+/// Ends a [`Duty::stop`](super::Duty::stop) whose work may still be running. It unwinds as a panic does, but prints nothing.
+pub fn fail_stop(why: impl Into<String>) -> ! {
+    std::panic::resume_unwind(Box::new(StopFailure(why.into())))
+}
+
+/// Returns `failed` or `panicked`, with the message if there is one.
 pub(super) fn describe_panic(payload: &(dyn Any + Send)) -> String {
+    if let Some(StopFailure(why)) = payload.downcast_ref() {
+        return format!("failed: {why}");
+    }
     let message = payload.downcast_ref::<String>().map(String::as_str);
     let message = message.or_else(|| payload.downcast_ref::<&str>().copied());
     message.map_or_else(|| "panicked".to_owned(), |message| format!("panicked: {message}"))

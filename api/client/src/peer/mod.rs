@@ -43,6 +43,7 @@ use self::callbacks::{Callbacks, Inline};
 use crate::{Client, Error, shards::Token};
 
 pub use event::{Condition, Owner, ShardKey, Why};
+pub use failures::fail_stop;
 #[cfg(feature = "simulation")]
 pub use member::Simulator;
 pub use member::{Join, Member};
@@ -106,7 +107,7 @@ pub trait Duty: Send + Sync + 'static {
     /// Stops serving the shard. No claim to it is granted or held any more. The future resolves when other work in
     /// progress has ended. In a planned move, the next owner starts only then.
     ///
-    /// If it panics, that work may still be running, so the stop is not reported to the mesh. A planned move is then
+    /// If it panics or calls [`fail_stop`], that work may still be running, so the stop is not reported. A planned move is then
     /// cancelled, and the shard is started here again.
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()>;
 

@@ -206,7 +206,7 @@ impl PeerTask {
                     tracing::warn!(peer = self.peer.id, %error, "view dropped: the mesh does not continue its history");
                     self.core.forget_history(self.started.elapsed());
                     self.handle_event(Event::Tick);
-                } else {
+                } else if !self.peer.serving.is_closed() {
                     tracing::info!(peer = self.peer.id, %error, "shard watch interrupted");
                 }
                 self.contact.send_modify(|contact| contact.last_error = Some(error));
@@ -356,7 +356,7 @@ impl PeerTask {
         // Read the clock before sending, so that retries count against the lease.
         let sent = self.started.elapsed();
         let response = self.peer.wire.heartbeat(request);
-        let (peer, contact) = (self.peer.id.clone(), self.contact.clone());
+        let (peer, contact, serving) = (self.peer.id.clone(), self.contact.clone(), self.peer.serving.clone());
         self.tasks.spawn(async move {
             match response.await {
                 Ok(response) if handing_over && response.hand_over_ended => Event::Leave,
@@ -372,7 +372,10 @@ impl PeerTask {
                     Event::HandOverUnsupported
                 }
                 Err(error) => {
-                    tracing::info!(peer, %error, "heartbeat failed");
+                    // A peer that has reported its own crash expects refusals.
+                    if !serving.is_closed() {
+                        tracing::info!(peer, %error, "heartbeat failed");
+                    }
                     contact.send_modify(|contact| contact.last_error = Some(error.clone()));
                     if is_refusal(&error) {
                         Event::Refused

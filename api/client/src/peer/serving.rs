@@ -244,6 +244,10 @@ impl Serving {
         self.table.write().is_closed = true;
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.table.read().is_closed
+    }
+
     /// Removes affinity from all shards, so that they are served only until the lease expires.
     pub(super) fn end_affinity(&self) {
         let mut table = self.table.write();

@@ -163,6 +163,18 @@ impl Join {
         self
     }
 
+    /// Returns the service's name, and the client that this join uses: that of [`Join::client`], or the environment's.
+    ///
+    /// # Errors
+    /// The environment names no usable context.
+    pub fn target(&mut self) -> Result<(&str, Client)> {
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => Client::new(&Context::load(&Flags::default(), &Environment::from_process())?)?,
+        };
+        Ok((&self.request.service, self.client.insert(client).clone()))
+    }
+
     fn read_name(&mut self, environment: &Environment) -> Result<()> {
         if self.request.id.is_empty() {
             self.request.id = environment.read("MESH_PEER_NAME")?.unwrap_or_default().to_owned();
@@ -229,10 +241,7 @@ impl IntoFuture for Join {
     fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
             let environment = Environment::from_process();
-            let client = match self.client.take() {
-                Some(client) => client,
-                None => Client::new(&Context::load(&Flags::default(), &environment)?)?,
-            };
+            let (_, client) = self.target()?;
             self.read_name(&environment)?;
             let holder = self.has_exit_proof.then(|| {
                 Holder::new(
