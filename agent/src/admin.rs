@@ -19,6 +19,13 @@ use crate::{
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
+pub(crate) fn readiness(is_ready: bool) -> Response<Body> {
+    match is_ready {
+        true => text(StatusCode::OK, "ready"),
+        false => text(StatusCode::SERVICE_UNAVAILABLE, "starting or stopping"),
+    }
+}
+
 pub(crate) struct Admin {
     pub metrics: Arc<Metrics>,
     pub is_ready: AtomicBool,
@@ -42,8 +49,7 @@ impl Admin {
     pub fn respond(&self, request: &Request<Incoming>) -> Response<Body> {
         match request.uri().path() {
             "/livez" => text(StatusCode::OK, "alive"),
-            "/readyz" if self.is_ready.load(Ordering::Relaxed) => text(StatusCode::OK, "ready"),
-            "/readyz" => text(StatusCode::SERVICE_UNAVAILABLE, "starting or stopping"),
+            "/readyz" => readiness(self.is_ready.load(Ordering::Relaxed)),
             "/metrics" => {
                 let mut response = text(StatusCode::OK, self.metrics.encode().trim_end());
                 response

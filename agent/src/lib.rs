@@ -1,17 +1,20 @@
 //! `mesh agent` and `mesh proxy`: shards, routing and hand-over for a service without an SDK. See `docs/agent.md`.
 //!
 //! The rules of ownership are the Rust SDK's. This crate adds the service's processes (`process`), the way of a request
-//! (`routing`), and the protocols (`http`). It does not fence the service's writes: only its store can.
+//! (`routing`), and the protocols (`http`). [`layer`] takes the same way inside a Rust server.
+//! Nothing here fences the service's writes: only its store can.
 
 mod admin;
 mod health;
 mod http;
 mod key;
+pub mod layer;
 mod lifecycle;
 mod metrics;
 mod options;
 mod process;
 mod routing;
+mod signals;
 
 pub use self::{
     lifecycle::{run_agent, run_proxy},

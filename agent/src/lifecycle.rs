@@ -1,10 +1,11 @@
 //! The order in which an agent and a proxy start and stop.
 
 use std::{
-    future::ready,
-    io::IsTerminal as _,
+    future::{pending, ready},
+    io::{self, IsTerminal as _},
     net::{SocketAddr, UdpSocket},
     sync::Arc,
+    thread,
     time::Duration,
 };
 
@@ -12,10 +13,9 @@ use api_client::{
     Client, Error, Peer, Result, Router,
     peer::{Duty, Member},
 };
-use proto::v1::{GetNamespaceRequest, namespace::Ownership};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
+    runtime::{Builder, Handle},
     time::{sleep, timeout},
 };
 use tracing_subscriber::EnvFilter;
@@ -23,14 +23,19 @@ use tracing_subscriber::EnvFilter;
 use crate::{
     admin::Admin,
     health::Check,
-    http::listener::{Listener, Server},
+    http::{
+        self,
+        listener::{Listener, Server},
+        sockets::Socket,
+    },
     options::{AgentOptions, NoKey, ProxyOptions, RoutingOptions},
     process::{
         duty::ServiceDuty,
         per_shard::{Joined, PerShard},
         service::{Ending, Service},
     },
-    routing::{Relay, local::Local},
+    routing::{Namespace, Relay},
+    signals::Signals,
 };
 
 /// Added to the time limits that the flags give, for the agent's own work.
@@ -38,33 +43,12 @@ const MARGIN: Duration = Duration::from_secs(5);
 /// The time for the last frames of forwarded WebSockets.
 const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 
-/// The requests to stop: `SIGTERM` and `SIGINT`.
-struct Signals([Signal; 2]);
-
-impl Signals {
-    async fn next(&mut self) {
-        let [terminate, interrupt] = &mut self.0;
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    }
-
-    /// Runs `work`, unless a signal comes first.
-    async fn or<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            () = self.next() => None,
-            result = work => Some(result),
-        }
-    }
-}
-
 /// Sets up the log, the signals and the listener of `--admin`.
 fn set_up(options: &RoutingOptions) -> Result<(Signals, Arc<Admin>)> {
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_from_env("MESH_LOG").unwrap_or_else(|_| EnvFilter::new("info")))
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
+        .with_ansi(io::stderr().is_terminal())
+        .with_writer(io::stderr)
         .try_init()
         .ok();
     // The usual limit of 1,024 descriptors is too low for a proxy.
@@ -77,25 +61,39 @@ fn set_up(options: &RoutingOptions) -> Result<(Signals, Arc<Admin>)> {
         },
     )
     .ok();
-    let listen = |kind| signal(kind).map_err(|error| Error::invalid(format!("cannot handle signals: {error}"), ""));
-    let signals = Signals([listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?]);
+    let signals = Signals::listen()?;
     let admin = Admin::new();
     if let Some(address) = options.admin {
         let admin = Arc::clone(&admin);
-        Listener::bind("--admin", address, None)?.serve(move |request, _| ready(admin.respond(&request)));
+        Listener::bind("--admin", address, None)?.serve(Socket::own, move |request, _| ready(admin.respond(&request)));
     }
     Ok((signals, admin))
 }
 
+/// Binds `--listen` on a thread of its own, so that no crowd of requests delays a heartbeat or a health check.
 fn bind(address: SocketAddr, options: &RoutingOptions) -> Result<Listener> {
-    options.key_sources()?;
+    options.rules(NoKey::Refuse)?;
+    let requests = start_runtime("requests")
+        .map_err(|error| Error::invalid(format!("cannot start a thread: {error}"), "raise `ulimit -u`"))?;
+    let _runtime = requests.enter();
     Listener::bind("--listen", address, options.tls.acceptor()?)
 }
 
-fn serve(listener: Listener, relay: &Arc<Relay>) -> Server {
+fn start_runtime(name: &str) -> io::Result<Handle> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = thread::Builder::new().name(name.to_owned());
+    thread.spawn(move || runtime.block_on(pending::<()>()))?;
+    Ok(handle)
+}
+
+fn serve(listener: Listener, relay: &Arc<Relay>, service: Option<Arc<Service>>) -> Server {
     tracing::info!(address = %listener.address, "accepting requests");
     let relay = Arc::clone(relay);
-    listener.serve(move |request, client| Arc::clone(&relay).handle(request, client))
+    listener.serve(Socket::incoming, move |request, client| {
+        let (relay, mut service) = (Arc::clone(&relay), service.clone());
+        async move { relay.handle(request, Some(client), &mut service).await }
+    })
 }
 
 /// Forwards requests for the time of `--linger`, and then finishes the running ones.
@@ -120,9 +118,18 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
     else {
         return Ok(0);
     };
-    let relay = Relay::new(routing, (router?, &options.namespace), None, Arc::clone(&admin.metrics))?;
+    let (rules, agents) = (routing.rules(NoKey::Refuse)?, http::client::Client::new(&routing.tls)?);
+    let relay = Arc::new(Relay::new(
+        rules,
+        router?,
+        &options.namespace,
+        agents,
+        Arc::clone(&admin.metrics),
+    ));
     admin.relay.set(Arc::clone(&relay)).ok();
-    let server = listener.map(|listener| serve(listener, &relay)).unwrap_or_default();
+    let server = listener
+        .map(|listener| serve(listener, &relay, None))
+        .unwrap_or_default();
     admin.set_ready(true);
     signals.next().await;
     admin.set_ready(false);
@@ -206,8 +213,9 @@ async fn start(
             "give --tls-cert, --tls-key and --tls-ca together",
         ));
     }
-    let (router, is_exclusive) = connect(client, &options.service, namespace).await?;
-    if is_exclusive && options.cache.is_none() {
+    let (rules, agents) = (routing.rules(options.no_key)?, http::client::Client::new(&routing.tls)?);
+    let found = Namespace::connect(client, &options.service, namespace).await?;
+    if found.is_exclusive && options.cache.is_none() {
         let detail = format!(
             "cannot serve {namespace}: --cache is missing, and a service that remembers a shard can lose updates"
         );
@@ -230,23 +238,22 @@ async fn start(
     if let Some(proof) = member.exit_proof() {
         service.share_proof(proof);
     }
-    let local = Arc::new(Local {
-        member: member.clone(),
-        service: Arc::clone(service),
-        drain: routing.drain,
-        takes_keyless: options.no_key == NoKey::Local,
-        is_exclusive,
-    });
-    let relay = Relay::new(routing, (router, namespace), Some(local), Arc::clone(&admin.metrics))?;
+    let relay = Arc::new(Relay::of_peer(
+        rules,
+        found,
+        member.clone(),
+        agents,
+        Arc::clone(&admin.metrics),
+    ));
     admin.relay.set(Arc::clone(&relay)).ok();
-    let server = serve(listener, &relay);
+    let server = serve(listener, &relay, Some(Arc::clone(service)));
     Ok((member, relay, server))
 }
 
 async fn run_per_shard(client: &Client, options: &AgentOptions, signals: &mut Signals, admin: &Admin) -> Result<u8> {
     let duty = PerShard::new(options);
     let start = async {
-        let (_, is_exclusive) = connect(client, &options.service, &options.service).await?;
+        let Namespace { is_exclusive, .. } = Namespace::connect(client, &options.service, &options.service).await?;
         // No request comes here, but the peer's name derives from its endpoint. This port is free, and stays so.
         let listener = Listener::bind("--advertise", ([0, 0, 0, 0], 0).into(), None)?;
         let own = own_address(client, listener.address)?;
@@ -269,20 +276,6 @@ async fn run_per_shard(client: &Client, options: &AgentOptions, signals: &mut Si
     result.map(|()| 0)
 }
 
-/// Waits for the mesh. Returns the router of a service's namespace, and true if that is exclusive.
-async fn connect(client: &Client, service: &str, namespace: &str) -> Result<(Router, bool)> {
-    let router = Router::connect(namespace).client(client.clone()).await?;
-    let found = client
-        .get_namespace(GetNamespaceRequest { id: namespace.into() })
-        .await?
-        .message;
-    if !found.service.is_empty() && found.service != service {
-        let detail = format!("cannot serve {namespace}: it belongs to the service {}", found.service);
-        return Err(Error::invalid(detail, "correct --service or --namespace"));
-    }
-    Ok((router, found.ownership() != Ownership::Affinity))
-}
-
 async fn join(client: &Client, options: &AgentOptions, own: String, duty: Arc<dyn Duty>) -> Result<Member> {
     let drain = options.routing.drain;
     let mut join = Peer::join(&options.service, options.advertise.clone().unwrap_or(own))
@@ -294,6 +287,9 @@ async fn join(client: &Client, options: &AgentOptions, own: String, duty: Arc<dy
         .callback_timeout(2 * drain + options.start_timeout + options.hook_timeout + MARGIN);
     if let Some(lease) = options.lease {
         join = join.lease(lease);
+    }
+    if let Some(weight) = options.weight {
+        join = join.weight(weight);
     }
     if let Some(folder) = &options.state_dir {
         join = join.run_dir(folder);

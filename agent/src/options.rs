@@ -6,7 +6,7 @@ use api_client::{Error, Result};
 use clap::{Args, ValueEnum};
 use http::Uri;
 
-use crate::{health::Check, http::tls::TlsOptions, key::KeySource};
+use crate::{health::Check, http::tls::TlsOptions, key::KeySource, routing::Rules};
 
 /// The longest value of any duration.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
@@ -30,7 +30,7 @@ pub struct AgentOptions {
     #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard")]
     pub(crate) upstream: Option<SocketAddr>,
     /// The address at which others reach --listen [default: this machine's address toward the mesh]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     pub(crate) advertise: Option<String>,
     /// The way in which the service forgets a shard that it has lost; required for an exclusive namespace
     #[arg(long, value_name = "HOW", value_enum)]
@@ -42,7 +42,7 @@ pub struct AgentOptions {
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
     pub(crate) hook_timeout: Duration,
     /// Keep the owned shards in this JSON file
-    #[arg(long, value_name = "FILE", conflicts_with = "per_shard")]
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, conflicts_with = "per_shard")]
     pub(crate) shards_file: Option<PathBuf>,
     /// The health check: tcp, http:PATH or grpc
     #[arg(long, value_name = "CHECK", default_value = "tcp")]
@@ -62,8 +62,11 @@ pub struct AgentOptions {
     /// The peer's zone
     #[arg(long, value_name = "NAME")]
     pub(crate) zone: Option<String>,
+    /// The peer's relative capacity: twice the weight, twice the shards [default: 100]
+    #[arg(long, value_name = "N")]
+    pub(crate) weight: Option<u32>,
     /// The folder of exit proofs [default: $MESH_RUN_DIR, or /tmp/meshkit-UID]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = api_input::path::parse)]
     pub(crate) state_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) routing: RoutingOptions,
@@ -111,15 +114,19 @@ pub(crate) struct RoutingOptions {
 }
 
 impl RoutingOptions {
-    pub fn key_sources(&self) -> Result<Vec<KeySource>> {
-        let sources = Vec::from_iter(self.key.iter().filter_map(|text| text.to_str()?.parse().ok()));
-        match sources.is_empty() {
-            true => Err(Error::invalid(
-                "cannot route requests: --key is missing",
-                "name the key's place, such as --key path:2 for /orders/42",
-            )),
-            false => Ok(sources),
+    pub fn rules(&self, no_key: NoKey) -> Result<Rules> {
+        let keys = Vec::from_iter(self.key.iter().filter_map(|text| text.to_str()?.parse().ok()));
+        if keys.is_empty() {
+            let hint = "name the key's place, such as --key path:2 for /orders/42";
+            return Err(Error::invalid("cannot route requests: --key is missing", hint));
         }
+        Ok(Rules {
+            keys,
+            takes_keyless: no_key == NoKey::Local,
+            hold: self.hold,
+            drain: self.drain,
+            response_timeout: self.response_timeout,
+        })
     }
 }
 

@@ -88,6 +88,8 @@ class Service:
     def __init__(self, mesh: DevMesh, folder: Path, stack: ExitStack) -> None:
         self.mesh, self.folder, self.stack = mesh, folder, stack
         self.name = f"s{os.urandom(4).hex()}"
+        # The words before `mesh` in each command.
+        self.prefix: list[str] = []
         self.admin = stack.enter_context(Client(mesh.context))
 
     def create(self, shards: int) -> None:
@@ -104,7 +106,8 @@ class Service:
         env = {variable: value for variable, value in os.environ.items() if not variable.startswith("MESH_")}
         env.update(MESH_CONTEXT=str(self.mesh.context), MESH_PEER_NAME=f"{self.name}-{name}")
         env.update(MESH_RUN_DIR=str(self.folder / "run"))
-        command = [PROGRAMS / "mesh", arguments[0], "--admin", admin or f"{HOST}:{admin_port}", *arguments[1:]]
+        command = [*self.prefix, PROGRAMS / "mesh", arguments[0], "--admin", admin or f"{HOST}:{admin_port}"]
+        command += arguments[1:]
         with log.open("ab") as output:
             process = self.stack.enter_context(subprocess.Popen(command, stdout=output, stderr=output, env=env))
         self.stack.callback(process.kill)

@@ -5,7 +5,7 @@ import os
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
@@ -171,3 +171,17 @@ def test_agents_serve_and_forward_over_tls(service: Service) -> None:
         assert connection.getresponse().status == 200
     proxy = service.proxy("--key", "path:2", "--tls-ca", ca, "--tls-name", "another", "--hold", "100ms")
     assert b"not valid for name" in request(proxy.port, "/echo/k").body
+
+
+def test_a_crowd_of_clients_leaves_descriptors_for_probes_and_requests(service: Service) -> None:
+    service.create(1)
+    service.prefix = ["prlimit", "--nofile=400"]
+    agent = service.start("a")
+    service.wait_for_owners(agent)
+    with ExitStack() as stack:
+        crowd = [stack.enter_context(socket.create_connection((HOST, agent.port), PATIENCE)) for _ in range(500)]
+        assert crowd[-1].recv(1) == b""
+        crowd[0].sendall(b"GET /echo/k HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert crowd[0].recv(12) == b"HTTP/1.1 200"
+        assert agent.is_ready()
+    assert agent.log.read_text().count("raise `ulimit -n`") == 1

@@ -21,7 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api/server", &["raft", "api/records", "api/quic"]),
     ("replication", &["raft", "api/records"]),
     ("api/client", &["api/records", "api/quic"]),
-    ("api/meshkit", &["api/client"]),
+    ("api/meshkit", &["agent"]),
     (
         "node",
         &["controllers", "replication", "api/server", "api/quic", "raft/rocksdb"],

@@ -2,23 +2,16 @@
 
 use std::{
     io,
-    pin::Pin,
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures::future::BoxFuture;
 use http::{Request, Response, Uri, Version, header::HOST, request::Parts, uri::Scheme};
-use hyper::{
-    body::Incoming,
-    rt::{Read, ReadBufCursor, Write},
-};
+use hyper::body::Incoming;
 use hyper_util::{
-    client::legacy::{
-        Client as Pool,
-        connect::{Connected, Connection},
-    },
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    client::legacy::Client as Pool,
+    rt::{TokioExecutor, TokioTimer},
 };
 use rustls_pki_types::ServerName;
 use tokio::{net::TcpStream, time::timeout};
@@ -28,6 +21,7 @@ use tokio_util::either::Either;
 use super::{
     replay::Attempt,
     root_cause,
+    sockets::{Socket, Stream, Take},
     tls::{TlsClient, TlsOptions},
 };
 
@@ -52,24 +46,29 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Returns a client for the agent's own requests. They work even if clients have used up all sockets.
+    pub fn own() -> Self {
+        Self::with(None, None, Socket::own)
+    }
+
     pub fn plain() -> Self {
-        Self::with(None, None)
+        Self::with(None, None, Socket::outgoing)
     }
 
     /// Returns a client that uses TLS if the options name an authority.
     pub fn new(tls: &TlsOptions) -> api_client::Result<Self> {
-        Ok(Self::with(tls.client("http/1.1")?, tls.client("h2")?))
+        Ok(Self::with(tls.client("http/1.1")?, tls.client("h2")?, Socket::outgoing))
     }
 
-    fn with(http1: Option<TlsClient>, http2: Option<TlsClient>) -> Self {
+    fn with(http1: Option<TlsClient>, http2: Option<TlsClient>, take: Take) -> Self {
         let mut builder = Pool::builder(TokioExecutor::new());
         builder
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_MAX)
             .http1_max_buf_size(BUFFER_BYTES_MAX);
         Self {
-            http1: builder.build(Connector(http1)),
-            http2: builder.http2_only(true).build(Connector(http2)),
+            http1: builder.build(Connector { tls: http1, take }),
+            http2: builder.http2_only(true).build(Connector { tls: http2, take }),
         }
     }
 
@@ -95,59 +94,34 @@ impl Client {
 }
 
 #[derive(Clone)]
-struct Connector(Option<TlsClient>);
+struct Connector {
+    tls: Option<TlsClient>,
+    take: Take,
+}
 
 impl tower::Service<Uri> for Connector {
-    type Response = Stream;
+    type Response = Stream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Stream>>;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let tls = self.0.clone();
+        let Self { tls, take } = self.clone();
         let connect = async move {
+            let socket = take().ok_or_else(|| io::Error::other("the limit of open files is reached"))?;
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
             let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(80))).await?;
             stream.set_nodelay(true)?;
             let Some(TlsClient { connector, name }) = tls else {
-                return Ok(Stream(TokioIo::new(Either::Left(stream))));
+                return Ok(socket.carry(Either::Left(stream)));
             };
             let name = name.map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
             let stream = connector.connect(name.map_err(io::Error::other)?, stream).await?;
-            Ok(Stream(TokioIo::new(Either::Right(Box::new(stream)))))
+            Ok(socket.carry(Either::Right(Box::new(stream))))
         };
         Box::pin(async { timeout(CONNECT_TIMEOUT, connect).await? })
-    }
-}
-
-/// A connection with or without TLS, in the form that the pool needs.
-struct Stream(TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>);
-
-impl Connection for Stream {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl Read for Stream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl Write for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

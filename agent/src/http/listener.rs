@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    io,
     net::{IpAddr, SocketAddr},
     pin::pin,
     sync::{
@@ -16,17 +17,21 @@ use futures::FutureExt as _;
 use http::{Request, Response};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioExecutor, TokioTimer},
     server::conn::auto::Builder,
 };
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
-    time::{sleep, timeout},
+    runtime::Handle,
+    time::{Instant, sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 
-use super::reply::Body;
+use super::{
+    reply::Body,
+    sockets::{Socket, Take},
+};
 
 /// Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 30_000;
@@ -38,9 +43,11 @@ const NEXT_REQUEST_WITHIN: Duration = Duration::from_secs(75);
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// The pause after a failed accept, such as when no descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// A bound socket that does not accept yet.
+/// A bound socket that does not accept yet. Its connections will run on the runtime that bound it.
 pub(crate) struct Listener {
+    runtime: Handle,
     socket: TcpListener,
     pub address: SocketAddr,
     tls: Option<TlsAcceptor>,
@@ -64,38 +71,56 @@ impl Listener {
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             let socket = socket.listen(BACKLOG)?;
-            socket.local_addr().map(|address| Self { socket, address, tls })
+            Ok(Self {
+                runtime: Handle::current(),
+                address: socket.local_addr()?,
+                socket,
+                tls,
+            })
         };
-        bind().map_err(|error| {
+        bind().map_err(|error: io::Error| {
             let hint = format!("give {flag} a free port, at an address of this machine");
             Error::invalid(format!("cannot listen on {address}: {error}"), hint)
         })
     }
 
-    pub fn serve<H, F>(self, handle: H) -> Server
+    pub fn serve<H, F>(self, take: Take, handle: H) -> Server
     where
         H: Fn(Request<Incoming>, IpAddr) -> F + Clone + Send + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let server = Server::default();
         let own = server.clone();
-        tokio::spawn(server.closing.clone().run_until_cancelled_owned(async move {
-            loop {
-                match self.socket.accept().await {
-                    Ok((stream, client)) if own.connections.len() < CONNECTIONS_MAX => {
-                        let (tls, handle) = (self.tls.clone(), handle.clone());
-                        let handle = move |request| handle(request, client.ip());
-                        own.connections
-                            .spawn(serve_connection(stream, tls, own.closing.clone(), handle));
-                    }
-                    Ok(_) => {}
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection");
-                        sleep(ACCEPT_PAUSE).await;
+        self.runtime
+            .spawn(server.closing.clone().run_until_cancelled_owned(async move {
+                let mut warned: Option<Instant> = None;
+                loop {
+                    match self.socket.accept().await {
+                        Ok((stream, client)) => {
+                            let socket = take().filter(|_| own.connections.len() < CONNECTIONS_MAX);
+                            let Some(socket) = socket else {
+                                if warned.is_none_or(|time| time.elapsed() > WARN_EVERY) {
+                                    warned = Some(Instant::now());
+                                    let open = own.connections.len();
+                                    tracing::warn!(
+                                        open,
+                                        "closing new connections at once: add agents, or raise `ulimit -n`"
+                                    );
+                                }
+                                continue;
+                            };
+                            let (tls, handle) = (self.tls.clone(), handle.clone());
+                            let handle = move |request| handle(request, client.ip());
+                            own.connections
+                                .spawn(serve_connection((stream, socket), tls, own.closing.clone(), handle));
+                        }
+                        Err(error) => {
+                            tracing::warn!(%error, "cannot accept a connection");
+                            sleep(ACCEPT_PAUSE).await;
+                        }
                     }
                 }
-            }
-        }));
+            }));
         server
     }
 }
@@ -110,7 +135,7 @@ impl Server {
 }
 
 async fn serve_connection<F>(
-    stream: TcpStream,
+    (stream, socket): (TcpStream, Socket),
     tls: Option<TlsAcceptor>,
     closing: CancellationToken,
     handle: impl Fn(Request<Incoming>) -> F + Send + 'static,
@@ -142,7 +167,7 @@ async fn serve_connection<F>(
         mark.store(true, Ordering::Relaxed);
         handle(request).map(Ok::<_, Infallible>)
     });
-    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(socket.carry(stream), service));
     let stays_unused = async {
         sleep(FIRST_REQUEST_WITHIN).await;
         !is_used.load(Ordering::Relaxed)

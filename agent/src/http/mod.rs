@@ -5,10 +5,24 @@ pub(crate) mod headers;
 pub(crate) mod listener;
 pub(crate) mod replay;
 pub(crate) mod reply;
+pub(crate) mod sockets;
 pub(crate) mod tls;
 pub(crate) mod websocket;
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
+
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
+
+/// The body of a request or response of any server or client.
+pub trait AnyBody: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static {}
+
+impl<B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static> AnyBody for B {}
+
+fn boxed(body: impl AnyBody) -> BoxBody {
+    body.map_err(Into::into).boxed_unsync()
+}
 
 /// Returns the innermost cause of an error. The outer ones name only the library's layers.
 pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {

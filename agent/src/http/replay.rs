@@ -10,11 +10,10 @@ use std::{
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
 
-use super::BoxError;
+use super::{AnyBody, BoxBody, BoxError, boxed};
 
 /// A body is kept up to this size.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
@@ -27,7 +26,7 @@ pub(crate) struct Upload(Option<Arc<Mutex<State>>>);
 
 struct State {
     /// `None` once it has ended, or if the agent wrote the body itself.
-    source: Option<Incoming>,
+    source: Option<BoxBody>,
     size: SizeHint,
     /// The data read so far; `None` once it is too much, or the client has failed.
     kept: Option<Vec<u8>>,
@@ -37,9 +36,9 @@ struct State {
     may_pause: bool,
 }
 
-/// The body of one attempt.
+/// A request's body, for one attempt to serve it.
 #[derive(Default)]
-pub(crate) struct Attempt {
+pub struct Attempt {
     upload: Upload,
     number: u32,
     /// The data that earlier attempts have read.
@@ -50,11 +49,11 @@ pub(crate) struct Attempt {
 
 impl Upload {
     /// Wraps a client's body. A gRPC stream `may_pause` for any time.
-    pub fn new(source: Incoming, may_pause: bool) -> Self {
+    pub fn new(source: impl AnyBody, may_pause: bool) -> Self {
         Self((!source.is_end_stream()).then(|| {
             Arc::new(Mutex::new(State {
                 size: source.size_hint(),
-                source: Some(source),
+                source: Some(boxed(source)),
                 kept: Some(Vec::new()),
                 trailers: None,
                 attempt: 0,

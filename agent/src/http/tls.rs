@@ -15,20 +15,20 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct TlsOptions {
     /// Serve TLS on --listen with this certificate (PEM)
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
     /// The key of that certificate (PEM)
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
     /// Forward to agents over TLS, and trust this authority (PEM)
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse)]
     pub tls_ca: Option<PathBuf>,
     /// The name in the agents' certificates [default: the host of each agent's address]
     #[arg(long, value_name = "NAME", requires = "tls_ca", value_parser = |name: &str| ServerName::try_from(name.to_owned()))]
-    tls_name: Option<ServerName<'static>>,
+    pub tls_name: Option<ServerName<'static>>,
 }
 
 /// The settings of a TLS client.

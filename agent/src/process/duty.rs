@@ -3,14 +3,13 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    panic::resume_unwind,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use api_client::{
-    peer::{Duty, Owner, ShardKey, Why},
+    peer::{Duty, Owner, ShardKey, Why, fail_stop},
     shards::Token,
 };
 use bytes::Bytes;
@@ -144,7 +143,7 @@ impl Duty for ServiceDuty {
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()> {
         let overdue = self.hooks.service.count_overdue(shard);
         if overdue > 0 {
-            fail_stop(format!("failed: requests still run after --drain: {overdue}"));
+            fail_stop(format!("requests still run after --drain: {overdue}"));
         }
         if let Err(why) = self.change_started(|started| _ = started.remove(shard)) {
             tracing::warn!(why, "the shards file is out of date");
@@ -153,9 +152,4 @@ impl Duty for ServiceDuty {
         let posted = self.hooks.clone().post("stop", shard.clone(), fields);
         posted.map(|posted| posted.unwrap_or_else(|why| fail_stop(why))).boxed()
     }
-}
-
-/// Makes a stop fail, which cancels the shard's move. This skips the message of a panic.
-fn fail_stop(why: String) -> ! {
-    resume_unwind(Box::new(why))
 }

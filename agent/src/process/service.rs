@@ -11,7 +11,7 @@ use api_client::{Error, Result, peer::ShardKey};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
 use super::child::Child;
@@ -26,7 +26,9 @@ const FAILURES_MAX: u32 = 3;
 
 pub(crate) struct Service {
     pub address: String,
+    /// The client for health checks and hooks.
     pub client: Client,
+    pub requests: Client,
     command: Vec<String>,
     check: Check,
     start_timeout: Duration,
@@ -64,7 +66,8 @@ impl Service {
     pub fn new(options: &AgentOptions) -> Arc<Self> {
         Arc::new(Self {
             address: options.upstream.map(|address| address.to_string()).unwrap_or_default(),
-            client: Client::plain(),
+            client: Client::own(),
+            requests: Client::plain(),
             command: options.command.clone(),
             check: options.health.clone(),
             start_timeout: options.start_timeout,
@@ -194,9 +197,10 @@ impl Service {
     }
 
     async fn until_unhealthy(&self) -> String {
-        let mut failures = 0;
+        let (mut failures, mut next) = (0, Instant::now() + CHECK_EVERY);
         loop {
-            sleep(CHECK_EVERY).await;
+            sleep_until(next).await;
+            next = Instant::now() + CHECK_EVERY;
             match self.check.run(&self.client, &self.address).await {
                 Ok(()) => failures = 0,
                 Err(why) if failures + 1 == FAILURES_MAX => return why,

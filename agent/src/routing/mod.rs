@@ -2,11 +2,14 @@
 //!
 //! A request is repeated only if it has provably not reached a service.
 
-pub(crate) mod local;
-mod running;
+mod call;
+mod held;
+mod local;
+pub(crate) mod running;
 
 use std::{
     net::IpAddr,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -14,47 +17,82 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Result, Route, Router};
-use http::{
-    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
-    header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING},
-    request::Parts,
+use api_client::{Error, Result, Route, Router, peer::Member};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header::CONNECTION};
+use proto::v1::{GetNamespaceRequest, namespace::Ownership};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, timeout},
 };
-use hyper::{body::Incoming, upgrade::OnUpgrade};
-use prometheus_client::metrics::gauge::Gauge;
-use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::local::Local;
+pub(crate) use self::call::{Call, Failure, Outcome};
+use self::{
+    held::Held,
+    running::{Owner, Running},
+};
 use crate::{
     http::{
-        client::{Client, SendError},
+        AnyBody,
+        client::Client,
         headers,
-        replay::{Attempt, Upload},
+        replay::Upload,
         reply::{self, Body},
         websocket,
     },
     key::KeySource,
     metrics::Metrics,
-    options::RoutingOptions,
 };
 
-/// Maximum number of requests that wait for an owner.
-const HELD_MAX: i64 = 10_000;
-/// The first and the longest pause between two attempts. A change of the key's route ends a pause.
-const BACKOFF_MIN: Duration = Duration::from_millis(4);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The keys' places, and the time limits.
+pub(crate) struct Rules {
+    pub keys: Vec<KeySource>,
+    /// True if a request without a key is served here.
+    pub takes_keyless: bool,
+    pub hold: Duration,
+    pub drain: Duration,
+    pub response_timeout: Duration,
+}
+
+/// The service that gets the requests whose key this peer serves.
+pub(crate) trait Serve {
+    /// Returns [`Failure::Refused`] only if the service has not seen the request.
+    fn serve(&mut self, running: Running, call: &mut Call) -> impl Future<Output = Outcome> + Send;
+}
+
+/// A namespace and its shard map.
+pub(crate) struct Namespace {
+    name: String,
+    router: Router,
+    pub is_exclusive: bool,
+}
+
+impl Namespace {
+    /// Waits for the mesh. Fails if the namespace belongs to another service than the given one.
+    pub async fn connect(client: &api_client::Client, service: &str, name: &str) -> Result<Self> {
+        let router = Router::connect(name).client(client.clone()).await?;
+        let request = GetNamespaceRequest { id: name.into() };
+        let found = client.get_namespace(request).await?.message;
+        if !found.service.is_empty() && found.service != service {
+            let detail = format!("cannot serve {name}: it belongs to the service {}", found.service);
+            return Err(Error::invalid(detail, "correct the service's or the namespace's name"));
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            router,
+            is_exclusive: found.ownership() != Ownership::Affinity,
+        })
+    }
+}
 
 pub(crate) struct Relay {
     pub router: Router,
     namespace: String,
-    keys: Vec<KeySource>,
+    rules: Rules,
     /// `None` in a proxy.
-    local: Option<Arc<Local>>,
+    owner: Option<Arc<Owner>>,
     agents: Client,
-    hold: Duration,
-    drain: Duration,
-    response_timeout: Duration,
+    turns: Semaphore,
     metrics: Arc<Metrics>,
     /// True once clients should move to another connection.
     is_leaving: AtomicBool,
@@ -62,66 +100,33 @@ pub(crate) struct Relay {
     pub closing: CancellationToken,
 }
 
-/// A request without the headers of its connection, and without any that a client may have forged.
-struct Call {
-    head: Parts,
-    upload: Upload,
-    upgrade: Option<OnUpgrade>,
-    is_grpc: bool,
-}
-
-/// The reason why a request gets no response from a service.
-enum Failure {
-    Invalid(String),
-    /// It was forwarded to this agent, which does not own its key.
-    NotOwner,
-    /// It has not reached a service.
-    Refused(String),
-    /// It may have had an effect.
-    Broken(String),
-    TimedOut,
-}
-
-impl From<SendError> for Failure {
-    fn from(error: SendError) -> Self {
-        match error {
-            SendError::NotSent(why) => Self::Refused(why),
-            SendError::Broken(why) => Self::Broken(why),
-        }
-    }
-}
-
-type Outcome = std::result::Result<Response<Body>, Failure>;
-
-/// Counts one request as held.
-struct HeldRequest<'a>(&'a Gauge);
-
-impl Drop for HeldRequest<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
-}
-
 impl Relay {
-    pub fn new(
-        options: &RoutingOptions,
-        (router, namespace): (Router, &str),
-        local: Option<Arc<Local>>,
-        metrics: Arc<Metrics>,
-    ) -> Result<Arc<Self>> {
-        Ok(Arc::new(Self {
+    /// Returns the relay of a proxy, which forwards every request.
+    pub fn new(rules: Rules, router: Router, namespace: &str, agents: Client, metrics: Arc<Metrics>) -> Self {
+        Self {
             router,
             namespace: namespace.to_owned(),
-            keys: options.key_sources()?,
-            local,
-            agents: Client::new(&options.tls)?,
-            hold: options.hold,
-            drain: options.drain,
-            response_timeout: options.response_timeout,
+            rules,
+            owner: None,
+            agents,
+            turns: Semaphore::new(held::TURNS),
             metrics,
             is_leaving: AtomicBool::new(false),
             closing: CancellationToken::new(),
-        }))
+        }
+    }
+
+    /// Returns the relay of a peer.
+    pub fn of_peer(rules: Rules, namespace: Namespace, member: Member, agents: Client, metrics: Arc<Metrics>) -> Self {
+        let owner = Owner {
+            member,
+            drain: rules.drain,
+            is_exclusive: namespace.is_exclusive,
+        };
+        Self {
+            owner: Some(Arc::new(owner)),
+            ..Self::new(rules, namespace.router, &namespace.name, agents, metrics)
+        }
     }
 
     /// Makes each further HTTP/1.1 response close its connection, so that no client sends into a closing one later.
@@ -130,19 +135,28 @@ impl Relay {
     }
 
     pub fn key_of(&self, target: &Uri, headers: &HeaderMap) -> std::result::Result<Option<Vec<u8>>, String> {
-        let mut found = self.keys.iter().map(|source| source.find(target, headers).transpose());
+        let mut found = self
+            .rules
+            .keys
+            .iter()
+            .map(|source| source.find(target, headers).transpose());
         found.find_map(|key| key).transpose()
     }
 
     pub fn missing_key(&self) -> String {
-        let places = Vec::from_iter(self.keys.iter().map(ToString::to_string));
+        let places = Vec::from_iter(self.rules.keys.iter().map(ToString::to_string));
         format!("the request has no key in {}", places.join(" or "))
     }
 
-    pub async fn handle(self: Arc<Self>, request: Request<Incoming>, client: IpAddr) -> Response<Body> {
+    pub async fn handle(
+        &self,
+        request: Request<impl AnyBody>,
+        client: Option<IpAddr>,
+        local: &mut impl Serve,
+    ) -> Response<Body> {
         let (began, version, is_grpc) = (Instant::now(), request.version(), headers::is_grpc(request.headers()));
         let metrics = &self.metrics;
-        let mut response = self.route(request, client).await.unwrap_or_else(|failure| {
+        let mut response = self.route(request, client, local).await.unwrap_or_else(|failure| {
             let (counter, status, why) = match failure {
                 Failure::Invalid(why) => (&metrics.invalid, StatusCode::BAD_REQUEST, why),
                 Failure::Refused(why) => (&metrics.refused, StatusCode::SERVICE_UNAVAILABLE, why),
@@ -171,67 +185,64 @@ impl Relay {
         response
     }
 
-    async fn route(&self, request: Request<Incoming>, client: IpAddr) -> Outcome {
+    async fn route(&self, request: Request<impl AnyBody>, client: Option<IpAddr>, local: &mut impl Serve) -> Outcome {
         let is_forwarded = request.headers().contains_key(headers::HOP);
-        let is_for = |name, own: &str| request.headers().get(name).is_none_or(|meant| meant == own);
-        let is_for_this_peer = |local: &Arc<Local>| is_for(headers::PEER, local.member.id());
-        if is_forwarded && !(is_for(headers::NAMESPACE, &self.namespace) && self.local.iter().any(is_for_this_peer)) {
+        if is_forwarded && !self.is_receiver(request.headers()) {
             return Err(Failure::NotOwner);
         }
         let mut call = Call::of(request)?;
-        if !is_forwarded {
+        if let Some(client) = client.filter(|_| !is_forwarded) {
             headers::add_client(&mut call.head.headers, client);
         }
         let key = self
             .key_of(&call.head.uri, &call.head.headers)
             .map_err(Failure::Invalid)?;
-        if key.is_none() && !self.local.as_ref().is_some_and(|local| local.takes_keyless) {
+        if key.is_none() && !self.rules.takes_keyless {
             return Err(Failure::Invalid(self.missing_key()));
         }
-        let (mut backoff, mut held) = (BACKOFF_MIN, None);
+        let (key, mut held, mut turn) = (key.as_deref(), None, None);
         loop {
-            let (why, tried) = match self.attempt(&mut call, key.as_deref(), is_forwarded).await {
+            let attempt = self.attempt(&mut call, key, is_forwarded, local);
+            let (why, tried) = match held::in_turn(turn.take(), pin!(attempt)).await {
                 (Err(Failure::Refused(_)), _) if is_forwarded => return Err(Failure::NotOwner),
                 (Err(Failure::Refused(why)), tried) => (why, tried),
                 (outcome, _) => return outcome,
             };
-            let (deadline, _) = match &held {
-                Some(held) => held,
-                None => held.insert((Instant::now() + self.hold, self.count_held()?)),
-            };
-            if Instant::now() >= *deadline || call.upload.attempt().is_none() {
+            if call.upload.attempt().is_some() {
+                let held = match &mut held {
+                    Some(held) => held,
+                    None => held.insert(Held::new(self)?),
+                };
+                turn = held.next_turn(key, tried.as_ref()).await;
+            }
+            if turn.is_none() {
                 return Err(Failure::Refused(why));
             }
-            let changed = self
-                .router
-                .route_changed(key.as_deref().unwrap_or_default(), tried.as_ref());
-            backoff = match timeout(backoff, changed).await {
-                Ok(()) => BACKOFF_MIN,
-                Err(_) => BACKOFF_MAX.min(2 * backoff),
-            };
         }
     }
 
-    fn count_held(&self) -> std::result::Result<HeldRequest<'_>, Failure> {
-        let (others, held) = (self.metrics.waiting.inc(), HeldRequest(&self.metrics.waiting));
-        if others >= HELD_MAX {
-            return Err(Failure::Refused(format!(
-                "{HELD_MAX} requests wait for an owner already"
-            )));
-        }
-        self.metrics.held.inc();
-        Ok(held)
+    /// Returns true if a forwarded request is meant for this peer.
+    fn is_receiver(&self, headers: &HeaderMap) -> bool {
+        let is_for = |name, own: &str| headers.get(name).is_none_or(|meant| meant == own);
+        let is_for_this_peer = |owner: &Arc<Owner>| is_for(headers::PEER, owner.member.id());
+        is_for(headers::NAMESPACE, &self.namespace) && self.owner.iter().any(is_for_this_peer)
     }
 
     /// Sends a request once. Also returns the route that was current before.
-    async fn attempt(&self, call: &mut Call, key: Option<&[u8]>, is_forwarded: bool) -> (Outcome, Option<Route>) {
+    async fn attempt(
+        &self,
+        call: &mut Call,
+        key: Option<&[u8]>,
+        is_forwarded: bool,
+        local: &mut impl Serve,
+    ) -> (Outcome, Option<Route>) {
         let route = self.router.owner(key.unwrap_or_default());
-        let (local, upload) = (self.local.as_ref(), call.upload.clone());
-        let admitted = local.and_then(|local| local.admit(&self.namespace, key));
-        let is_own = |route: &Route| local.is_some_and(|local| local.member.id() == route.peer());
+        let (owner, upload) = (self.owner.as_ref(), call.upload.clone());
+        let admitted = owner.and_then(|owner| owner.admit(&self.namespace, key));
+        let is_own = |route: &Route| owner.is_some_and(|owner| owner.member.id() == route.peer());
         let (outcome, counter) = match (admitted, &route, key) {
             (Some(running), ..) => {
-                let outcome = self.within_timeout(&upload, local::send(running, call)).await;
+                let outcome = self.within_timeout(&upload, local.serve(running, call)).await;
                 (outcome, &self.metrics.local)
             }
             (None, Ok(route), Some(key)) if !is_forwarded && !is_own(route) => {
@@ -243,7 +254,7 @@ impl Relay {
             }
             (None, Err(error), Some(_)) => (Err(Failure::Refused(error.detail().to_owned())), &self.metrics.refused),
             (None, ..) => {
-                let why = "this peer is starting or stopping the key's shard, has no lease, or is overloaded";
+                let why = "this peer is starting or stopping the key's shard, or has no lease";
                 (Err(Failure::Refused(why.to_owned())), &self.metrics.refused)
             }
         };
@@ -253,9 +264,9 @@ impl Relay {
 
     /// Limits the wait for a response's start. An upload or a gRPC stream may go on for any time before it.
     async fn within_timeout(&self, upload: &Upload, outcome: impl Future<Output = Outcome>) -> Outcome {
-        let mut outcome = std::pin::pin!(outcome);
+        let mut outcome = pin!(outcome);
         loop {
-            match timeout(self.response_timeout, &mut outcome).await {
+            match timeout(self.rules.response_timeout, &mut outcome).await {
                 Ok(outcome) => return outcome,
                 Err(_) if upload.is_open() => {}
                 Err(_) => return Err(Failure::TimedOut),
@@ -275,7 +286,7 @@ impl Relay {
                 let current = self.router.owner(key).ok();
                 self.router.route_changed(key, current.as_ref()).await;
             }
-            sleep(self.drain).await;
+            sleep(self.rules.drain).await;
         };
         let mut response = tokio::select! {
             biased;
@@ -289,44 +300,12 @@ impl Relay {
             )));
         }
         if let Some(client) = call
-            .upgrade
-            .take_if(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
+            .upgrade()
+            .filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         {
             let (server, closing) = (hyper::upgrade::on(&mut response), self.closing.clone());
             tokio::spawn(websocket::tunnel(client, server, closing.cancelled_owned()));
         }
         Ok(reply::pass(response, None))
-    }
-}
-
-impl Call {
-    fn of(request: Request<Incoming>) -> std::result::Result<Self, Failure> {
-        let (mut head, body) = request.into_parts();
-        if head.method == Method::CONNECT {
-            return Err(Failure::Invalid("the agent opens no tunnels".to_owned()));
-        }
-        if head.headers.contains_key(TRANSFER_ENCODING) && head.headers.contains_key(CONTENT_LENGTH) {
-            return Err(Failure::Invalid("the request states its length in two ways".to_owned()));
-        }
-        headers::remove_hop_by_hop(&mut head.headers);
-        headers::remove_own(&mut head.headers);
-        headers::add_http1_headers(&mut head);
-        let is_grpc = headers::is_grpc(&head.headers);
-        head.version = if is_grpc { Version::HTTP_2 } else { Version::HTTP_11 };
-        let upgrade = head.extensions.remove::<OnUpgrade>();
-        head.extensions.clear();
-        Ok(Self {
-            upgrade: upgrade.filter(|_| headers::is_websocket(&head.headers)),
-            upload: Upload::new(body, is_grpc),
-            head,
-            is_grpc,
-        })
-    }
-
-    /// Returns the head and the body for one attempt.
-    fn attempt(&self) -> std::result::Result<(Parts, Attempt), Failure> {
-        let body = self.upload.attempt();
-        let body = body.ok_or_else(|| Failure::Refused("the body is too large to be sent again".to_owned()))?;
-        Ok((self.head.clone(), body))
     }
 }

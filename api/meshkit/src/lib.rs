@@ -1,5 +1,7 @@
 #![doc = include_str!("../README.md")]
 
+#[cfg(feature = "tower")]
+pub use agent::layer;
 pub use api_client::{
     peer::{Claim, Duty, Hold, Join, Member, ShardKey},
     shards::{Token, shard_of},

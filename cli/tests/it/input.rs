@@ -183,7 +183,10 @@ fn has_value_name(argument: &clap::Arg, name: &str) -> bool {
 
 #[test]
 fn every_path_argument_expands_a_tilde() {
-    let is_path = |argument: &clap::Arg| argument.get_value_parser().type_id() == TypeId::of::<PathBuf>();
+    // The agent's `--key` only borrows the type of the global flag that it replaces.
+    let is_path = |argument: &clap::Arg| {
+        argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() && !has_value_name(argument, "PLACE")
+    };
     for parsed in parse_with_each(is_path, "~/saved") {
         assert_eq!(parsed, Ok(api_input::path::expand("~/saved")));
     }

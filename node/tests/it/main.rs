@@ -18,6 +18,7 @@ const FOREIGN_FLAGS: &[(&str, &[&str])] = &[
     ("CONTRIBUTING.md", &["release", "workspace"]),
     ("docs/errors/not_leader.md", &["location-trusted"]),
     ("docs/install.md", &["build-arg", "locked", "profile"]),
+    ("docs/python-servers.md", &["lifespan", "max-requests", "preload"]),
     ("docs/runbooks/run-under-systemd.md", &["no-block"]),
 ];
 /// Documents about other programs of the workspace. Their commands are checked, but not their single flags.

@@ -4,6 +4,7 @@ mod cache_sample;
 mod credentials;
 mod dns;
 mod hand_over;
+mod layer;
 mod lease_sample;
 mod lost_join;
 mod peer_joins;

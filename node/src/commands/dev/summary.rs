@@ -250,6 +250,7 @@ fn print_joining(service: &Service, heading: &str) {
     println!("  export MESH_CONTEXT={}", shell_word(context));
     println!(r#"  python3 -c 'import meshkit; meshkit.Member.join("{name}", endpoint="127.0.0.1:9001").wait()' &"#);
     println!("  mesh shards locate {name} customer-17");
+    println!("\nFor a service without the SDK, see `mesh agent --help`.");
 }
 
 /// Returns a path as one word of a shell command.

@@ -1,0 +1,112 @@
+//! The process's budget of sockets for requests. Without it, a crowd of clients would leave none for heartbeats.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll},
+};
+
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::{
+    client::legacy::connect::{Connected, Connection},
+    rt::TokioIo,
+};
+use rustix::process::{Resource, getrlimit};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// Descriptors for the mesh's connections, health checks, hooks and files.
+const RESERVED: u64 = 128;
+
+static BUDGET: LazyLock<u64> = LazyLock::new(|| {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    limit.saturating_sub(RESERVED).max(limit / 2)
+});
+static OPEN: AtomicU64 = AtomicU64::new(0);
+
+/// Takes a socket for one purpose, if that has any left.
+pub(crate) type Take = fn() -> Option<Socket>;
+
+/// One socket of the budget, until this is dropped.
+pub(crate) struct Socket(());
+
+impl Socket {
+    /// Leaves a quarter of the budget, so that the accepted requests can be passed on.
+    pub fn incoming() -> Option<Self> {
+        Self::below(*BUDGET / 4 * 3)
+    }
+
+    pub fn outgoing() -> Option<Self> {
+        Self::below(*BUDGET)
+    }
+
+    /// Returns a socket for a health check, a hook or `--admin`. It may be one of half the reserve.
+    pub fn own() -> Option<Self> {
+        Self::below(*BUDGET + RESERVED / 2)
+    }
+
+    pub(super) fn carry<T>(self, stream: T) -> Stream<T> {
+        Stream {
+            io: TokioIo::new(stream),
+            _socket: self,
+        }
+    }
+
+    fn below(limit: u64) -> Option<Self> {
+        let (others, socket) = (OPEN.fetch_add(1, Ordering::Relaxed), Self(()));
+        (others < limit).then_some(socket)
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        OPEN.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A connection in the form that hyper needs, with its part of the budget.
+pub(super) struct Stream<T> {
+    io: TokioIo<T>,
+    _socket: Socket,
+}
+
+impl<T> Connection for Stream<T> {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl<T: AsyncRead + Unpin> Read for Stream<T> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_read(cx, buffer)
+    }
+}
+
+impl<T: AsyncWrite + Unpin> Write for Stream<T> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,82 @@
+//! The wait of a request between its attempts.
+
+use std::time::Duration;
+
+use api_client::Route;
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::{Failure, Relay};
+
+/// Maximum number of requests that wait for an owner.
+const HELD_MAX: i64 = 10_000;
+/// The first and the longest pause between two attempts. A change of the key's route ends a pause.
+const BACKOFF_MIN: Duration = Duration::from_millis(4);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// Held requests take turns. All at once, they would overflow the new owner's listen queue.
+pub(super) const TURNS: usize = 100;
+/// A request that takes longer gives its turn to the next one.
+const TURN_MAX: Duration = Duration::from_millis(100);
+
+/// A request that counts as held.
+pub(super) struct Held<'a> {
+    relay: &'a Relay,
+    deadline: Instant,
+    backoff: Duration,
+}
+
+impl<'a> Held<'a> {
+    pub fn new(relay: &'a Relay) -> Result<Self, Failure> {
+        let others = relay.metrics.waiting.inc();
+        let held = Self {
+            relay,
+            deadline: Instant::now() + relay.rules.hold,
+            backoff: BACKOFF_MIN,
+        };
+        if others >= HELD_MAX {
+            return Err(Failure::Refused(format!(
+                "{HELD_MAX} requests wait for an owner already"
+            )));
+        }
+        relay.metrics.held.inc();
+        Ok(held)
+    }
+
+    /// Waits for the next attempt after one on the route `tried`. Returns `None` if the time is over.
+    pub async fn next_turn(&mut self, key: Option<&[u8]>, tried: Option<&Route>) -> Option<SemaphorePermit<'a>> {
+        // Only a new route helps a key that has no owner.
+        let pause = if key.is_some() && tried.is_none() {
+            self.relay.rules.hold
+        } else {
+            self.backoff
+        };
+        let turn = async {
+            let changed = self.relay.router.route_changed(key.unwrap_or_default(), tried);
+            self.backoff = match timeout(pause, changed).await {
+                Ok(()) => BACKOFF_MIN,
+                Err(_) => BACKOFF_MAX.min(2 * self.backoff),
+            };
+            self.relay.turns.acquire().await.ok()
+        };
+        let turn = timeout_at(self.deadline, turn).await.ok()?;
+        turn.filter(|_| Instant::now() < self.deadline)
+    }
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.relay.metrics.waiting.dec();
+    }
+}
+
+/// Runs an attempt, and gives its turn back as soon as it ends or proves slow.
+pub(super) async fn in_turn<T>(turn: Option<SemaphorePermit<'_>>, mut attempt: impl Future<Output = T> + Unpin) -> T {
+    if let Some(_turn) = turn
+        && let Ok(result) = timeout(TURN_MAX, &mut attempt).await
+    {
+        return result;
+    }
+    attempt.await
+}

@@ -1,0 +1,199 @@
+//! The Rust SDK's tower layer in axum servers.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::{Path, State},
+    routing::post,
+};
+use harness::{
+    Mesh, SOON,
+    api::clients::{client, wait},
+    wait_until,
+};
+use http::{HeaderMap, Request};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use meshkit::{
+    Claim, Peer,
+    layer::{Options, ShardLayer},
+};
+use tokio::{net::TcpListener, sync::Semaphore};
+
+use super::run;
+
+/// The state that all servers share. It has no fencing, so two owners would lose updates.
+#[derive(Clone)]
+struct Store {
+    counts: Arc<Mutex<BTreeMap<String, u64>>>,
+    /// `/stall` adds a permit to the first, and takes one from the second.
+    stall: Arc<[Semaphore; 2]>,
+}
+
+async fn count(State(store): State<Store>, Path(key): Path<String>) {
+    let before = store.counts.lock().unwrap().get(&key).copied().unwrap_or(0);
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    store.counts.lock().unwrap().insert(key, before + 1);
+}
+
+async fn stall(State(store): State<Store>) {
+    store.stall[0].add_permits(1);
+    store.stall[1].acquire().await.unwrap().forget();
+}
+
+async fn echo(Extension(claim): Extension<Claim>, headers: HeaderMap, body: String) -> String {
+    assert_eq!(headers["mesh-token"], claim.token.to_string());
+    format!("{} {body}", claim.token)
+}
+
+struct Fleet {
+    mesh: Mesh,
+    store: Store,
+}
+
+struct Server {
+    address: String,
+    layer: ShardLayer,
+}
+
+impl Fleet {
+    fn new(shards: u32) -> Self {
+        let options = harness::Options {
+            nodes: 1,
+            ..harness::Options::default()
+        };
+        let mesh = Mesh::start(options).unwrap();
+        run(&mesh, "config set rebalance.ramp=0s --yes");
+        run(
+            &mesh,
+            &format!("namespaces create web --service web --shards {shards} --yes"),
+        );
+        let store = Store {
+            counts: Arc::default(),
+            stall: Arc::new([0, 0].map(Semaphore::new)),
+        };
+        Self { mesh, store }
+    }
+
+    fn start(&self, drain: Duration) -> Server {
+        let listener = wait(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let (address, mut options) = (listener.local_addr().unwrap().to_string(), Options::key("path:2"));
+        (options.drain, options.linger, options.hold) = (drain, Duration::ZERO, SOON);
+        let join = Peer::join("web", &address).client(client(&self.mesh, "admin"));
+        let layer = wait(ShardLayer::join(join.without_exit_proof(), options)).unwrap();
+        let app = axum::Router::new()
+            .route("/count/{key}", post(count))
+            .route("/stall/{key}", post(stall))
+            .route("/echo/{key}", post(echo))
+            .with_state(self.store.clone())
+            .layer(layer.clone());
+        wait(async { drop(tokio::spawn(axum::serve(listener, app).into_future())) });
+        Server { address, layer }
+    }
+
+    /// Returns the owner of the only shard, with a request that stalls, and another server.
+    fn stalled_pair(&self, drain: Duration) -> (Server, thread::JoinHandle<u16>, Server) {
+        let owner = self.start(drain);
+        let address = owner.address.clone();
+        let stalled = thread::spawn(move || send(&address, "/stall/k").0);
+        wait_until(SOON, "the handler", || self.store.stall[0].try_acquire().is_ok()).unwrap();
+        (owner, stalled, self.start(drain))
+    }
+}
+
+fn send(address: &str, path: &str) -> (u16, String) {
+    let request = Request::post(format!("http://{address}{path}")).header("mesh-token", "9.9");
+    wait(async {
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        let response = client.request(request.body(Body::from("body")).unwrap()).await.unwrap();
+        let status = response.status().as_u16();
+        let body = axum::body::to_bytes(Body::new(response.into_body()), 1_000).await;
+        (status, String::from_utf8(body.unwrap().into()).unwrap())
+    })
+}
+
+#[test]
+fn a_request_at_any_server_reaches_the_owner_with_its_claim() {
+    let fleet = Fleet::new(1);
+    let owner = fleet.start(SOON);
+    let served = send(&owner.address, "/echo/k");
+    let token = owner.layer.member().claim("k").unwrap().token;
+    assert_eq!(served, (200, format!("{token} body")));
+    let other = fleet.start(SOON);
+    assert_eq!(send(&other.address, "/echo/k"), served);
+    assert!(other.layer.metrics().contains(r#"{outcome="forwarded"} 1"#));
+    assert_eq!(send(&other.address, "/echo").0, 400);
+    assert_eq!(send(&other.address, "/readyz").0, 200);
+
+    let join = Peer::join("web", "127.0.0.1:1");
+    let refusal = wait(ShardLayer::join(join, Options::key("path:0"))).err().unwrap();
+    assert!(refusal.hint().contains("count from 1"), "{refusal}");
+}
+
+#[test]
+fn rolling_restarts_fail_no_request_and_lose_no_update() {
+    let (fleet, is_done) = (Fleet::new(12), AtomicBool::new(false));
+    let (entry, mut last) = (fleet.start(SOON), fleet.start(SOON));
+    let client = |number: usize| {
+        let (key, mut sent) = (format!("k{number}"), 0);
+        while !is_done.load(Ordering::Relaxed) {
+            assert_eq!(send(&entry.address, &format!("/count/{key}")), (200, String::new()));
+            sent += 1;
+        }
+        (key, sent)
+    };
+    let sent = thread::scope(|scope| {
+        let clients = Vec::from_iter((0..8).map(|number| scope.spawn(move || client(number))));
+        let restarts = (0..3).try_for_each(|_| {
+            wait_until(3 * SOON, "shards", || !last.layer.member().shards().is_empty())
+                .map_err(|error| error.to_string())?;
+            let leaving = std::mem::replace(&mut last, fleet.start(SOON));
+            wait(leaving.layer.leave()).map_err(|error| error.to_string())
+        });
+        is_done.store(true, Ordering::Relaxed);
+        restarts.unwrap();
+        BTreeMap::from_iter(clients.into_iter().map(|client| client.join().unwrap()))
+    });
+    assert_eq!(*fleet.store.counts.lock().unwrap(), sent);
+}
+
+#[test]
+fn a_hand_over_waits_for_a_running_handler() {
+    let fleet = Fleet::new(1);
+    let (owner, stalled, other) = fleet.stalled_pair(SOON);
+    thread::scope(|scope| {
+        scope.spawn(|| wait(owner.layer.leave()).unwrap());
+        wait_until(SOON, "the stop", || owner.layer.member().claim("k").is_none()).unwrap();
+        assert_eq!(send(&owner.address, "/readyz").0, 503);
+        let held = scope.spawn(|| send(&other.address, "/echo/k").0);
+        wait_until(SOON, "a held request", || {
+            other.layer.metrics().contains("waiting_requests 1")
+        })
+        .unwrap();
+        assert!(other.layer.member().shards().is_empty());
+        fleet.store.stall[1].add_permits(1);
+        assert_eq!((stalled.join().unwrap(), held.join().unwrap()), (200, 200));
+    });
+    assert!(other.layer.member().claim("k").is_some());
+}
+
+#[test]
+fn a_handler_that_outlasts_the_drain_is_dropped() {
+    let fleet = Fleet::new(1);
+    let (owner, stalled, other) = fleet.stalled_pair(Duration::from_millis(200));
+    wait(owner.layer.leave()).unwrap();
+    assert_eq!(stalled.join().unwrap(), 502);
+    // A handler that still waited would take the permit.
+    fleet.store.stall[1].add_permits(1);
+    assert_eq!(fleet.store.stall[1].available_permits(), 1);
+    assert_eq!(send(&other.address, "/echo/k").0, 200);
+}
