@@ -9,6 +9,7 @@
 use std::{
     future::poll_fn,
     path::PathBuf,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -229,12 +230,10 @@ where
             poll_fn(|cx| self.inner.poll_ready(cx)).await?;
             self.inner.call(Request::from_parts(head, body)).await
         };
-        let response = running.wait_for(response, call.grace()).await?.map_err(|error| {
+        let response = running.wait_for(pin!(response), call.grace()).await?.map_err(|error| {
             self.error = Some(error);
             Failure::Broken("the service has failed".to_owned())
         })?;
-        let (response, rest) = running.pass(response);
-        tokio::spawn(rest);
-        Ok(response)
+        Ok(running.pass(response))
     }
 }

@@ -92,7 +92,7 @@ fn serve(listener: Listener, relay: &Arc<Relay>, service: Option<Arc<Service>>) 
     let relay = Arc::clone(relay);
     listener.serve(Socket::incoming, move |request, client| {
         let (relay, mut service) = (Arc::clone(&relay), service.clone());
-        async move { relay.handle(request, Some(client), &mut service).await }
+        async move { relay.handle(request, client, &mut service).await }
     })
 }
 

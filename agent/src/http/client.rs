@@ -1,6 +1,7 @@
 //! Pooled connections to the service and to other agents.
 
 use std::{
+    error::Error,
     io,
     task::{Context, Poll},
     time::Duration,
@@ -8,9 +9,9 @@ use std::{
 
 use futures::future::BoxFuture;
 use http::{Request, Response, Uri, Version, header::HOST, request::Parts, uri::Scheme};
-use hyper::body::Incoming;
+use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::{
-    client::legacy::Client as Pool,
+    client::legacy,
     rt::{TokioExecutor, TokioTimer},
 };
 use rustls_pki_types::ServerName;
@@ -19,6 +20,8 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::{
+    headers,
+    pool::{IDLE_MAX, Pool},
     replay::Attempt,
     root_cause,
     sockets::{Socket, Stream, Take},
@@ -26,8 +29,6 @@ use super::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Below the keep-alive time of common servers. A request that meets a closing connection cannot be repeated.
-const IDLE_MAX: Duration = Duration::from_secs(1);
 /// The read buffer of an HTTP/1.1 connection, which also limits a response's headers.
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
 
@@ -39,10 +40,23 @@ pub(crate) enum SendError {
     Broken(String),
 }
 
+impl SendError {
+    fn not_sent(address: &str, error: &(dyn Error + 'static)) -> Self {
+        Self::NotSent(format!("cannot connect to {address}: {}", root_cause(error)))
+    }
+
+    fn broken(address: &str, error: &(dyn Error + 'static)) -> Self {
+        Self::Broken(format!("no response from {address}: {}", root_cause(error)))
+    }
+}
+
+type Sent = Result<Response<Incoming>, SendError>;
+
 #[derive(Clone)]
 pub(crate) struct Client {
-    http1: Pool<Connector, Attempt>,
-    http2: Pool<Connector, Attempt>,
+    http1: Connector,
+    idle: Pool,
+    http2: legacy::Client<Connector, Attempt>,
 }
 
 impl Client {
@@ -61,36 +75,70 @@ impl Client {
     }
 
     fn with(http1: Option<TlsClient>, http2: Option<TlsClient>, take: Take) -> Self {
-        let mut builder = Pool::builder(TokioExecutor::new());
-        builder
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_MAX)
-            .http1_max_buf_size(BUFFER_BYTES_MAX);
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
         Self {
-            http1: builder.build(Connector { tls: http1, take }),
+            http1: Connector { tls: http1, take },
+            idle: Pool::default(),
             http2: builder.http2_only(true).build(Connector { tls: http2, take }),
         }
     }
 
-    /// Sends a request to `host:port`, in the head's HTTP version.
-    pub async fn send(&self, authority: &str, mut head: Parts, body: Attempt) -> Result<Response<Incoming>, SendError> {
-        let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-        let uri = Uri::builder().scheme(Scheme::HTTP).authority(authority);
-        let uri = uri.path_and_query(target).build();
-        head.uri = uri.map_err(|error| SendError::NotSent(format!("{authority} is not an address: {error}")))?;
-        let pool = match head.version {
-            Version::HTTP_2 => {
-                head.headers.remove(HOST);
-                &self.http2
+    /// Sends a request to `host:port`, in the head's HTTP version. Rare steps are boxed, to keep this future small.
+    pub async fn send(&self, address: &str, mut head: Parts, body: Attempt) -> Sent {
+        if head.version == Version::HTTP_2 {
+            return Box::pin(self.send_http2(address, head, body)).await;
+        }
+        if head.uri.authority().is_some() {
+            head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        }
+        if !head.headers.contains_key(HOST) {
+            headers::set(&mut head.headers, HOST, address);
+        }
+        let mut request = Request::from_parts(head, body);
+        loop {
+            let (mut connection, is_reused) = match self.idle.take(address) {
+                Some(connection) => (connection, true),
+                None => (Box::pin(self.connect_http1(address)).await?, false),
+            };
+            match connection.try_send_request(request).await {
+                Ok(response) => {
+                    self.idle.put(address, connection);
+                    return Ok(response);
+                }
+                Err(mut error) => match error.take_message() {
+                    Some(unsent) if is_reused => request = unsent,
+                    Some(_) => return Err(SendError::not_sent(address, &error.into_error())),
+                    None => return Err(SendError::broken(address, &error.into_error())),
+                },
             }
-            _ => &self.http1,
-        };
-        let response = pool.request(Request::from_parts(head, body)).await;
+        }
+    }
+
+    async fn connect_http1(&self, address: &str) -> Result<http1::SendRequest<Attempt>, SendError> {
+        let stream = tower::Service::call(&mut self.http1.clone(), uri_of(address, "/")?).await;
+        let stream = stream.map_err(|error| SendError::not_sent(address, &error))?;
+        let handshake = http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(stream);
+        let (sender, connection) = handshake.await.map_err(|error| SendError::not_sent(address, &error))?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(sender)
+    }
+
+    async fn send_http2(&self, address: &str, mut head: Parts, body: Attempt) -> Sent {
+        head.uri = uri_of(address, head.uri.path_and_query().map_or("/", |target| target.as_str()))?;
+        head.headers.remove(HOST);
+        let response = self.http2.request(Request::from_parts(head, body)).await;
         response.map_err(|error| match error.is_connect() {
-            true => SendError::NotSent(format!("cannot connect to {authority}: {}", root_cause(&error))),
-            false => SendError::Broken(format!("no response from {authority}: {}", root_cause(&error))),
+            true => SendError::not_sent(address, &error),
+            false => SendError::broken(address, &error),
         })
     }
+}
+
+fn uri_of(address: &str, target: &str) -> Result<Uri, SendError> {
+    let uri = Uri::builder().scheme(Scheme::HTTP).authority(address);
+    let uri = uri.path_and_query(target).build();
+    uri.map_err(|error| SendError::NotSent(format!("{address} is not an address: {error}")))
 }
 
 #[derive(Clone)]

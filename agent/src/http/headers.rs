@@ -1,6 +1,6 @@
 //! The agent's own headers, and those that a proxy must not pass on.
 
-use std::{fmt::Display, net::IpAddr};
+use std::fmt::Display;
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
@@ -16,6 +16,13 @@ pub(crate) const PEER: HeaderName = HeaderName::from_static("mesh-peer");
 pub(crate) const OWNER: HeaderName = HeaderName::from_static("mesh-owner");
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("mesh-refused");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static HOP_BY_HOP: [HeaderName; 5] = [
+    CONNECTION,
+    TRANSFER_ENCODING,
+    UPGRADE,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+];
 
 /// Sets a header. Ids, endpoints and numbers are always valid values.
 pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
@@ -43,8 +50,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     for name in Vec::from_iter(listed.flat_map(HeaderName::try_from)) {
         headers.remove(name);
     }
-    let others = ["keep-alive", "proxy-connection"].map(HeaderName::from_static);
-    for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE].into_iter().chain(others) {
+    while let Some(name) = HOP_BY_HOP.iter().find(|name| headers.keys().any(|key| key == *name)) {
         headers.remove(name);
     }
     if headers.get(TE).is_some_and(|value| value != "trailers") {
@@ -70,18 +76,20 @@ pub(crate) fn add_http1_headers(head: &mut Parts) {
         set(&mut head.headers, HOST, authority);
     }
     if head.headers.get_all(COOKIE).iter().nth(1).is_some() {
-        join(&mut head.headers, COOKIE, "; ", None);
+        join(&mut head.headers, COOKIE, "; ");
     }
 }
 
 /// Appends the client's address to `X-Forwarded-For`.
-pub(crate) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
-    join(headers, FORWARDED_FOR, ", ", Some(&client.to_canonical().to_string()));
+pub(crate) fn add_client(headers: &mut HeaderMap, client: HeaderValue) {
+    if headers.append(FORWARDED_FOR, client) {
+        join(headers, FORWARDED_FOR, ", ");
+    }
 }
 
-fn join(headers: &mut HeaderMap, name: HeaderName, separator: &str, last: Option<&str>) {
+fn join(headers: &mut HeaderMap, name: HeaderName, separator: &str) {
     let values = headers.get_all(&name).iter().map(HeaderValue::as_bytes);
-    let joined = Vec::from_iter(values.chain(last.map(str::as_bytes))).join(separator.as_bytes());
+    let joined = Vec::from_iter(values).join(separator.as_bytes());
     if let Ok(joined) = HeaderValue::try_from(joined) {
         headers.insert(name, joined);
     }

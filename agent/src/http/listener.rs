@@ -3,7 +3,7 @@
 use std::{
     convert::Infallible,
     io,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     pin::pin,
     sync::{
         Arc,
@@ -14,7 +14,7 @@ use std::{
 
 use api_client::{Error, Result};
 use futures::FutureExt as _;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
@@ -84,9 +84,10 @@ impl Listener {
         })
     }
 
+    /// Passes each request to `handle`, with its client's IP address.
     pub fn serve<H, F>(self, take: Take, handle: H) -> Server
     where
-        H: Fn(Request<Incoming>, IpAddr) -> F + Clone + Send + 'static,
+        H: Fn(Request<Incoming>, Option<HeaderValue>) -> F + Clone + Send + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let server = Server::default();
@@ -110,7 +111,8 @@ impl Listener {
                                 continue;
                             };
                             let (tls, handle) = (self.tls.clone(), handle.clone());
-                            let handle = move |request| handle(request, client.ip());
+                            let client = HeaderValue::try_from(client.ip().to_canonical().to_string()).ok();
+                            let handle = move |request| handle(request, client.clone());
                             own.connections
                                 .spawn(serve_connection((stream, socket), tls, own.closing.clone(), handle));
                         }

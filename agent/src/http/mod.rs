@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod headers;
 pub(crate) mod listener;
+mod pool;
 pub(crate) mod replay;
 pub(crate) mod reply;
 pub(crate) mod sockets;

@@ -2,7 +2,7 @@
 
 use std::{
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
 };
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Response, StatusCode,
     header::{CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS},
 };
-use http_body::{Frame, SizeHint};
+use http_body::{Body as _, Frame, SizeHint};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::oneshot;
 
@@ -21,75 +21,103 @@ const GRPC_DEADLINE_EXCEEDED: u8 = 4;
 const GRPC_UNAVAILABLE: u8 = 14;
 const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// A response's body.
-pub struct Body(Source);
+type Piece = Result<Frame<Bytes>, BoxError>;
 
-enum Source {
-    /// Bytes that the agent has written; `None` once they are sent.
-    Own(Option<Bytes>),
-    /// The body of the service's or another agent's response.
-    Passed {
-        source: BoxBody,
-        is_grpc: bool,
-        /// A message ends the body early. The sender learns of the body's end when this is dropped.
-        cut: Option<oneshot::Receiver<()>>,
-    },
+/// A response's body.
+#[derive(Default)]
+pub struct Body {
+    /// The part that is in memory already.
+    first: Option<Piece>,
+    rest: Option<Passed>,
+}
+
+/// The body of the service's or another agent's response.
+struct Passed {
+    source: BoxBody,
+    is_grpc: bool,
+    /// A message ends the body early. The sender learns of the body's end when this is dropped.
+    cut: Option<oneshot::Receiver<()>>,
+}
+
+impl Body {
+    /// Returns a handle that ends the body early; `None` if all of it has arrived, as most short ones have.
+    pub(crate) fn cutter(&mut self) -> Option<oneshot::Sender<()>> {
+        if self.size_hint().exact().is_some()
+            && let Poll::Ready(piece) = Pin::new(&mut *self).poll_frame(&mut Context::from_waker(Waker::noop()))
+        {
+            self.rest.take_if(|rest| piece.is_none() || rest.source.is_end_stream());
+            self.first = piece;
+        }
+        let rest = self.rest.as_mut()?;
+        let (cutter, cut) = oneshot::channel();
+        rest.cut = Some(cut);
+        Some(cutter)
+    }
 }
 
 impl http_body::Body for Body {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let this = &mut self.get_mut().0;
-        let (source, is_grpc, cut) = match this {
-            Source::Own(bytes) => return Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Source::Passed { source, is_grpc, cut } => (source, *is_grpc, cut),
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
+        let this = self.get_mut();
+        let (None, Some(Passed { source, is_grpc, cut })) = (&this.first, &mut this.rest) else {
+            return Poll::Ready(this.first.take());
         };
         let why = match cut.as_mut().map(|cut| Pin::new(cut).poll(cx)) {
             Some(Poll::Ready(_)) => "the key's shard has stopped here".to_owned(),
             Some(Poll::Pending) | None => match std::task::ready!(Pin::new(source).poll_frame(cx)) {
                 Some(Err(error)) => format!("the response broke off: {}", super::root_cause(&*error)),
-                frame => return Poll::Ready(frame.map(|frame| frame.map_err(Into::into))),
+                piece => return Poll::Ready(piece),
             },
         };
-        *this = Source::Own(None);
-        Poll::Ready(Some(match is_grpc {
+        let last = match is_grpc {
             true => Ok(Frame::trailers(grpc_status(GRPC_UNAVAILABLE, &why))),
             false => Err(why.into()),
-        }))
+        };
+        this.rest = None;
+        Poll::Ready(Some(last))
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.0 {
-            Source::Own(bytes) => bytes.is_none(),
-            Source::Passed { source, .. } => source.is_end_stream(),
-        }
+        self.first.is_none() && self.rest.iter().all(|rest| rest.source.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.0 {
-            Source::Own(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
-            Source::Passed { source, .. } => source.size_hint(),
-        }
+        let first = match &self.first {
+            Some(Ok(frame)) => frame.data_ref().map_or(0, |data| data.len() as u64),
+            Some(Err(_)) => return SizeHint::new(),
+            None => 0,
+        };
+        let rest = self
+            .rest
+            .as_ref()
+            .map_or(Some(0), |rest| rest.source.size_hint().exact());
+        rest.map(|rest| SizeHint::with_exact(first + rest)).unwrap_or_default()
     }
 }
 
 /// Prepares a response of the service or of another agent for the client.
-pub(crate) fn pass(mut response: Response<impl AnyBody>, cut: Option<oneshot::Receiver<()>>) -> Response<Body> {
+pub(crate) fn pass(mut response: Response<impl AnyBody>) -> Response<Body> {
     headers::remove_hop_by_hop(response.headers_mut());
     // The sender of a forwarded request would repeat it.
     response.headers_mut().remove(headers::REFUSED);
     *response.version_mut() = http::Version::default();
     let is_grpc = headers::is_grpc(response.headers());
-    response
-        .map(boxed)
-        .map(|source| Body(Source::Passed { source, is_grpc, cut }))
+    response.map(boxed).map(|source| Body {
+        first: None,
+        rest: Some(Passed {
+            source,
+            is_grpc,
+            cut: None,
+        }),
+    })
 }
 
 /// Returns a response with one line of text.
 pub(crate) fn text(status: StatusCode, line: &str) -> Response<Body> {
-    let mut response = Response::new(Body(Source::Own(Some(format!("{line}\n").into()))));
+    let first = Some(Ok(Frame::data(format!("{line}\n").into())));
+    let mut response = Response::new(Body { first, rest: None });
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
@@ -110,7 +138,7 @@ pub(crate) fn error(status: StatusCode, why: &str, is_grpc: bool) -> Response<Bo
         StatusCode::GATEWAY_TIMEOUT => GRPC_DEADLINE_EXCEEDED,
         _ => GRPC_UNAVAILABLE,
     };
-    let mut response = Response::new(Body(Source::Own(None)));
+    let mut response = Response::new(Body::default());
     *response.headers_mut() = grpc_status(code, why);
     headers::set(response.headers_mut(), CONTENT_TYPE, "application/grpc");
     response

@@ -8,7 +8,6 @@ mod local;
 pub(crate) mod running;
 
 use std::{
-    net::IpAddr,
     pin::pin,
     sync::{
         Arc,
@@ -151,7 +150,7 @@ impl Relay {
     pub async fn handle(
         &self,
         request: Request<impl AnyBody>,
-        client: Option<IpAddr>,
+        client: Option<HeaderValue>,
         local: &mut impl Serve,
     ) -> Response<Body> {
         let (began, version, is_grpc) = (Instant::now(), request.version(), headers::is_grpc(request.headers()));
@@ -185,7 +184,12 @@ impl Relay {
         response
     }
 
-    async fn route(&self, request: Request<impl AnyBody>, client: Option<IpAddr>, local: &mut impl Serve) -> Outcome {
+    async fn route(
+        &self,
+        request: Request<impl AnyBody>,
+        client: Option<HeaderValue>,
+        local: &mut impl Serve,
+    ) -> Outcome {
         let is_forwarded = request.headers().contains_key(headers::HOP);
         if is_forwarded && !self.is_receiver(request.headers()) {
             return Err(Failure::NotOwner);
@@ -228,7 +232,7 @@ impl Relay {
         is_for(headers::NAMESPACE, &self.namespace) && self.owner.iter().any(is_for_this_peer)
     }
 
-    /// Sends a request once. Also returns the route that was current before.
+    /// Sends a request once. If it is refused, also returns the route that did not help.
     async fn attempt(
         &self,
         call: &mut Call,
@@ -236,35 +240,32 @@ impl Relay {
         is_forwarded: bool,
         local: &mut impl Serve,
     ) -> (Outcome, Option<Route>) {
-        let route = self.router.owner(key.unwrap_or_default());
         let (owner, upload) = (self.owner.as_ref(), call.upload.clone());
-        let admitted = owner.and_then(|owner| owner.admit(&self.namespace, key));
+        if let Some(running) = owner.and_then(|owner| owner.admit(&self.namespace, key)) {
+            let outcome = self.within_timeout(&upload, pin!(local.serve(running, call))).await;
+            self.metrics.local.inc_by(u64::from(outcome.is_ok()));
+            let route = outcome.is_err().then(|| self.router.owner(key.unwrap_or_default()));
+            return (outcome, route.and_then(Result::ok));
+        }
+        let route = self.router.owner(key.unwrap_or_default());
         let is_own = |route: &Route| owner.is_some_and(|owner| owner.member.id() == route.peer());
-        let (outcome, counter) = match (admitted, &route, key) {
-            (Some(running), ..) => {
-                let outcome = self.within_timeout(&upload, local.serve(running, call)).await;
-                (outcome, &self.metrics.local)
-            }
-            (None, Ok(route), Some(key)) if !is_forwarded && !is_own(route) => {
+        let why = match (&route, key) {
+            (Ok(to), Some(key)) if !is_forwarded && !is_own(to) => {
                 // Boxed, so that a request that is served here needs less memory.
                 let outcome = self
-                    .within_timeout(&upload, Box::pin(self.forward(call, key, route)))
+                    .within_timeout(&upload, Box::pin(self.forward(call, key, to)))
                     .await;
-                (outcome, &self.metrics.forwarded)
+                self.metrics.forwarded.inc_by(u64::from(outcome.is_ok()));
+                return (outcome, route.ok());
             }
-            (None, Err(error), Some(_)) => (Err(Failure::Refused(error.detail().to_owned())), &self.metrics.refused),
-            (None, ..) => {
-                let why = "this peer is starting or stopping the key's shard, or has no lease";
-                (Err(Failure::Refused(why.to_owned())), &self.metrics.refused)
-            }
+            (Err(error), Some(_)) => error.detail(),
+            _ => "this peer is starting or stopping the key's shard, or has no lease",
         };
-        counter.inc_by(u64::from(outcome.is_ok()));
-        (outcome, route.ok())
+        (Err(Failure::Refused(why.to_owned())), route.ok())
     }
 
     /// Limits the wait for a response's start. An upload or a gRPC stream may go on for any time before it.
-    async fn within_timeout(&self, upload: &Upload, outcome: impl Future<Output = Outcome>) -> Outcome {
-        let mut outcome = pin!(outcome);
+    async fn within_timeout(&self, upload: &Upload, mut outcome: impl Future<Output = Outcome> + Unpin) -> Outcome {
         loop {
             match timeout(self.rules.response_timeout, &mut outcome).await {
                 Ok(outcome) => return outcome,
@@ -306,6 +307,6 @@ impl Relay {
             let (server, closing) = (hyper::upgrade::on(&mut response), self.closing.clone());
             tokio::spawn(websocket::tunnel(client, server, closing.cancelled_owned()));
         }
-        Ok(reply::pass(response, None))
+        Ok(reply::pass(response))
     }
 }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api_client::peer::{Claim, Hold, Member};
 use http::{HeaderMap, Response};
 use tokio::{
-    sync::oneshot,
+    sync::OwnedSemaphorePermit,
     time::{Instant, sleep},
 };
 
@@ -54,7 +54,7 @@ pub(crate) struct Running {
     /// The end of the last lease that the request has seen. A peer that leaves forgets its lease early.
     leased_until: Option<Instant>,
     /// The other process that works on the request. Unlike a handler in this one, it cannot be cancelled.
-    pub(super) service: Option<Arc<Service>>,
+    pub(super) service: Option<(Arc<Service>, OwnedSemaphorePermit)>,
     overdue: Option<Overdue>,
 }
 
@@ -70,7 +70,7 @@ impl Running {
     /// Waits for the start of the response, unless the request must end first. Records the request's load.
     pub async fn wait_for<T>(
         &mut self,
-        response: impl Future<Output = T>,
+        response: impl Future<Output = T> + Unpin,
         grace: impl Fn() -> Option<Duration>,
     ) -> Result<T, Failure> {
         let response = tokio::select! {
@@ -84,20 +84,22 @@ impl Running {
         Ok(response)
     }
 
-    /// Returns the response for the client, and a future that holds the claim until its body has ended or is cut.
-    pub fn pass<B: AnyBody>(mut self, response: Response<B>) -> (Response<Body>, impl Future<Output = ()> + use<B>) {
+    /// Returns the response for the client. The claim is held until its body has ended or is cut.
+    pub fn pass(mut self, response: Response<impl AnyBody>) -> Response<Body> {
         let is_stream = response.body().size_hint().exact().is_none();
         // A client that stalls in a download must not keep the shard.
         let grace = Some(if is_stream { STREAM_GRACE } else { self.owner.drain });
-        let (mut cut, is_cut) = oneshot::channel();
-        let rest = async move {
-            tokio::select! {
-                biased;
-                () = cut.closed() => {}
-                () = self.until_cut(|| grace) => drop(cut.send(())),
-            }
-        };
-        (reply::pass(response, Some(is_cut)), rest)
+        let mut response = reply::pass(response);
+        if let Some(mut cutter) = response.body_mut().cutter() {
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = cutter.closed() => {}
+                    () = self.until_cut(|| grace) => drop(cutter.send(())),
+                }
+            });
+        }
+        response
     }
 
     /// Resolves once the request must end: its shard has stopped, and its `grace` or the lease is over.
@@ -120,7 +122,7 @@ impl Running {
                 return;
             }
             if revoked.elapsed() >= self.owner.drain {
-                let Some(service) = &self.service else { return };
+                let Some((service, _)) = &self.service else { return };
                 if let Some(hold) = self.hold.take() {
                     self.overdue = Some(service.mark_overdue(&hold.shard));
                 }
