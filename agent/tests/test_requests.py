@@ -65,6 +65,17 @@ def test_forged_headers_never_reach_the_service_or_choose_a_target(service: Serv
         assert (refusal.status, refusal.headers["mesh-refused"]) == (421, "not_owner")
 
 
+def test_refused_upload_leaves_its_connection_usable_or_announces_its_end(service: Service) -> None:
+    _, other = service.pair()
+    with closing(HTTPConnection(HOST, other.port, timeout=PATIENCE)) as connection:
+        for _ in range(5):
+            connection.request("POST", "/echo/k", bytes(60_000), {"Mesh-Hop": "1"})
+            response = connection.getresponse()
+            assert (response.status, response.will_close) == (421, False)
+            response.read()
+    assert b"connection: close" in exchange(other.port, b"POST /echo HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n")
+
+
 def test_bad_requests_are_refused_with_their_cause(service: Service) -> None:
     service.create(1)
     port = service.start("a", "--key", "header:Customer", "--key", "path:2").port

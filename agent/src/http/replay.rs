@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
 
@@ -76,6 +77,13 @@ impl Upload {
             replayed: (!kept.is_empty()).then(|| Bytes::copy_from_slice(kept)),
             ..Attempt::default()
         })
+    }
+
+    /// Reads the body to its end, unless it is too large to be sent again.
+    pub async fn discard(&self) {
+        if let Some(body) = self.attempt() {
+            Limited::new(body, KEPT_BYTES_MAX).collect().await.ok();
+        }
     }
 
     /// Returns true if the client may send more.

@@ -10,7 +10,6 @@ use http::{
 use hyper::upgrade::OnUpgrade;
 
 use crate::http::{
-    AnyBody,
     client::SendError,
     headers,
     replay::{Attempt, Upload},
@@ -53,8 +52,8 @@ impl From<SendError> for Failure {
 pub(crate) type Outcome = Result<Response<Body>, Failure>;
 
 impl Call {
-    pub fn of(request: Request<impl AnyBody>) -> Result<Self, Failure> {
-        let (mut head, body) = request.into_parts();
+    pub fn of(request: Request<Upload>) -> Result<Self, Failure> {
+        let (mut head, upload) = request.into_parts();
         if head.method == Method::CONNECT {
             return Err(Failure::Invalid("the agent opens no tunnels".to_owned()));
         }
@@ -67,7 +66,7 @@ impl Call {
         let is_grpc = headers::is_grpc(&head.headers);
         Ok(Self {
             extensions: std::mem::take(&mut head.extensions),
-            upload: Upload::new(body, is_grpc),
+            upload,
             head,
             is_grpc,
         })

@@ -155,7 +155,14 @@ impl Relay {
     ) -> Response<Body> {
         let (began, version, is_grpc) = (Instant::now(), request.version(), headers::is_grpc(request.headers()));
         let metrics = &self.metrics;
-        let mut response = self.route(request, client, local).await.unwrap_or_else(|failure| {
+        let request = request.map(|body| Upload::new(body, is_grpc));
+        let upload = request.body().clone();
+        let outcome = self.route(request, client, local).await;
+        if version < Version::HTTP_2 && matches!(outcome, Err(Failure::NotOwner)) {
+            // An unread body would reset the connection, and the sender could not know that it may try again.
+            timeout(self.rules.hold, Box::pin(upload.discard())).await.ok();
+        }
+        let mut response = outcome.unwrap_or_else(|failure| {
             let (counter, status, why) = match failure {
                 Failure::Invalid(why) => (&metrics.invalid, StatusCode::BAD_REQUEST, why),
                 Failure::Refused(why) => (&metrics.refused, StatusCode::SERVICE_UNAVAILABLE, why),
@@ -176,7 +183,8 @@ impl Relay {
         });
         metrics.duration.observe(began.elapsed().as_secs_f64());
         let keeps_http1 = version < Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS;
-        if keeps_http1 && self.is_leaving.load(Ordering::Relaxed) {
+        // hyper closes a connection with an unread body. Its client must not send the next request into it.
+        if keeps_http1 && (upload.is_open() || self.is_leaving.load(Ordering::Relaxed)) {
             response
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
@@ -184,12 +192,7 @@ impl Relay {
         response
     }
 
-    async fn route(
-        &self,
-        request: Request<impl AnyBody>,
-        client: Option<HeaderValue>,
-        local: &mut impl Serve,
-    ) -> Outcome {
+    async fn route(&self, request: Request<Upload>, client: Option<HeaderValue>, local: &mut impl Serve) -> Outcome {
         let is_forwarded = request.headers().contains_key(headers::HOP);
         if is_forwarded && !self.is_receiver(request.headers()) {
             return Err(Failure::NotOwner);
