@@ -52,6 +52,8 @@ def test_wrong_set_up_is_named_before_the_command_runs(service: Service) -> None
 def test_request_that_crashes_the_service_is_not_repeated_and_the_keys_move(service: Service) -> None:
     owner, other = service.pair(command=in_shell(service, f'setsid sleep 600 & echo $! >>"{service.folder}/left"'))
     assert request(other.port, "/crash/k").status == 502
+    # A process closes its sockets one by one. A request in its listen queue would fail too.
+    wait_for(lambda: "the service has exited" in owner.log.read_text())
     assert request(other.port, "/echo/k").json()["headers"]["mesh-token"] == service.token(2)
     assert not is_running(int(service.lines("left")[0]))
     assert (owner.process.wait(PATIENCE), service.lines("crashes")) == (7, ["k"])
@@ -118,10 +120,13 @@ def test_each_shard_has_one_process_which_is_restarted_if_it_exits(service: Serv
     assert not any(is_running(int(pid)) for worker in workers(service, 4) for pid in worker[3:])
 
 
-def test_shard_whose_process_exits_at_once_is_named(service: Service) -> None:
+@pytest.mark.parametrize("script", ["exit 3", "sleep 0.5; exit 3"])
+def test_shard_whose_process_keeps_exiting_is_named_and_moves(service: Service, script: str) -> None:
     service.create(1)
-    per_shard(service, "a", command=("false",))
-    service.wait_for_finding("the command exited")
+    per_shard(service, "a", command=("sh", "-c", script))
+    service.wait_for_finding("the command exited again, with code 3")
+    service.wait_for_owners(per_shard(service, "b"))
+    assert workers(service, 1)[0][2] == service.token(2)
 
 
 def test_consumer_sample_handles_each_job_once(service: Service) -> None:

@@ -18,9 +18,9 @@ use tokio::{
 use super::child::Child;
 use crate::options::AgentOptions;
 
-/// A process that exits within this time has failed to start, and the mesh tries its shard elsewhere.
-const START_PROVEN_AFTER: Duration = Duration::from_millis(300);
-/// The first and the longest pause before a process that has exited later is started again.
+/// A process that exits twice without running for this long is failing, and the mesh tries its shard elsewhere.
+const STABLE_AFTER: Duration = Duration::from_secs(15);
+/// The first and the longest pause before a process that has exited is started again.
 const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(16);
 /// The interval at which a keeper is told the end of the lease.
@@ -86,9 +86,6 @@ impl PerShard {
         let child = launcher
             .start()
             .map_err(|error| format!("cannot start the command: {error}"))?;
-        if let Ok(code) = timeout(START_PROVEN_AFTER, launcher.renew_until_exit(&child)).await {
-            return Err(format!("the command exited at once, with code {code}"));
-        }
         let (stop, grace) = oneshot::channel();
         Ok((stop, tokio::spawn(launcher.supervise(child, grace))))
     }
@@ -132,19 +129,26 @@ impl Launcher {
     }
 
     async fn supervise(self, mut child: Child, mut stop: oneshot::Receiver<Duration>) {
-        let mut delay = RESTART_DELAY_MIN;
+        let (mut delay, serving) = (RESTART_DELAY_MIN, self.joined.member.serving());
         loop {
-            let began = Instant::now();
+            let until_exit = async {
+                if timeout(STABLE_AFTER, self.renew_until_exit(&child)).await.is_err() {
+                    delay = RESTART_DELAY_MIN;
+                    serving.report_failure(&self.shard, None);
+                }
+                self.renew_until_exit(&child).await
+            };
             let code = tokio::select! {
                 biased;
                 grace = &mut stop => {
                     tokio::join!(child.stop(grace.unwrap_or_default()), self.renew_until_exit(&child));
                     return;
                 }
-                code = self.renew_until_exit(&child) => code,
+                code = until_exit => code,
             };
-            if began.elapsed() > RESTART_DELAY_MAX {
-                delay = RESTART_DELAY_MIN;
+            if delay > RESTART_DELAY_MIN {
+                let why = format!("the command exited again, with code {code}");
+                serving.report_failure(&self.shard, Some(&why));
             }
             tracing::warn!(shard = %self.shard, code, ?delay, "the shard's process has exited: starting it again");
             tokio::select! {
@@ -153,7 +157,7 @@ impl Launcher {
                 () = sleep(delay) => delay = RESTART_DELAY_MAX.min(2 * delay),
             }
             // The shard's stop may be on its way.
-            if self.joined.member.serving().token(&self.shard) == Some(self.token) {
+            if serving.token(&self.shard) == Some(self.token) {
                 match self.start() {
                     Ok(next) => child = next,
                     Err(error) => tracing::error!(shard = %self.shard, %error, "cannot start the command"),

@@ -160,6 +160,15 @@ impl Serving {
         self.table.read().meters.record(shard, cost);
     }
 
+    /// Reports why the work of a started shard keeps failing, or with `None` that it no longer does.
+    /// The mesh treats that as a failed start: `mesh status` names it, and the shard moves to another peer.
+    pub fn report_failure(&self, shard: &ShardKey, why: Option<&str>) {
+        match why {
+            Some(why) => self.record_failure(shard, Call::Start, why),
+            None => self.table.write().failures.remove(shard),
+        }
+    }
+
     /// Returns the tokens of all shards that are served now.
     pub fn tokens(&self) -> BTreeMap<ShardKey, Token> {
         let table = self.table.read();
