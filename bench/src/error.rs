@@ -40,6 +40,9 @@ pub enum Error {
         /// The I/O error.
         error: std::io::Error,
     },
+    /// A socket or a pipe failed.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
     /// A wait timed out.
     #[error("timed out after {seconds} s waiting for {what}")]
     Timeout {

@@ -7,6 +7,7 @@
 //!
 //! The published results are in `docs/performance.md`. Correctness tests are in `jepsen-style-tests/` and `chaos/`.
 
+pub mod agent;
 pub mod baseline;
 pub mod compare;
 mod error;

@@ -8,6 +8,7 @@ use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_bench::{
+    agent,
     baseline::Baseline,
     compare::{self, Sides},
     load::Kind,
@@ -85,6 +86,11 @@ enum Command {
     /// Run one peer of `recovery`.
     #[command(hide = true)]
     RecoveryPeer(recovery::peer::Options),
+    /// Measure `mesh agent` beside nginx, and under restarts and crashes. Needs nginx on PATH (`scripts/tool.sh nginx`).
+    Agent(agent::Options),
+    /// Run the service of `agent`.
+    #[command(hide = true)]
+    AgentService(agent::service::Options),
     /// Measure costs at the usual size and at ten times that. Exits 1 if one grows over 25 % faster than the records.
     Scale(scale::Options),
     /// Fill a mesh, and measure its nodes' recovery time and memory.
@@ -308,6 +314,8 @@ fn main() -> ExitCode {
         Command::Service(options) => print_verdict(service::run(options, |line| eprintln!("{line}"))),
         Command::Recovery(options) => print_verdict(recovery::run(&options, |line| eprintln!("{line}"))),
         Command::RecoveryPeer(options) => print_table(recovery::peer::run(&options).map(|()| String::new())),
+        Command::Agent(options) => print_verdict(agent::run(&options, |line| eprintln!("{line}"))),
+        Command::AgentService(options) => print_table(agent::service::run(&options).map(|()| String::new())),
         Command::Recover {
             peers,
             entries,
