@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the programs of a release into target/dist-pgo: the `dist` profile, and profile-guided optimisation for the node.
 #
-#   scripts/dist.sh [STEP...]    steps: clients instrument train optimize (default: all, in this order)
+#   scripts/dist.sh [STEP...]    steps: clients static instrument train optimize (default: all, in this order)
 #
 # It builds an instrumented node, trains it with short benchmarks on loopback, and builds it again with their profile.
 # It needs llvm-profdata of rustc's LLVM version: `rustup component add llvm-tools`, or set LLVM_PROFDATA.
@@ -46,6 +46,14 @@ step_clients() {
     install -D -t "$out" "$TARGET_DIR"/dist/{mesh,meshkit-bench}
 }
 
+# Links `mesh` again, for images without this machine's C library. A static glibc cannot safely load the name services
+# of another system, so it does not replace the first.
+step_static() {
+    cargo rustc --locked --profile dist -p meshkit-cli --bin mesh -- -Ctarget-feature=+crt-static
+    install -D -t "$out/static" "$TARGET_DIR/dist/mesh"
+    ! readelf --program-headers "$out/static/mesh" | grep -q INTERP || die "cannot link mesh statically"
+}
+
 step_instrument() {
     build_node "$work" -Cprofile-generate
 }
@@ -70,9 +78,9 @@ step_optimize() {
 }
 
 steps=("$@")
-[[ $# -gt 0 ]] || steps=(clients instrument train optimize)
+[[ $# -gt 0 ]] || steps=(clients static instrument train optimize)
 for step in "${steps[@]}"; do
-    declare -F "step_$step" >/dev/null || die "unknown step '$step'; the steps are clients, instrument, train and optimize"
+    declare -F "step_$step" >/dev/null || die "unknown step '$step'; the steps are clients, static, instrument, train and optimize"
 done
-find_profdata
+[[ " ${steps[*]} " != *" train "* ]] || find_profdata
 for step in "${steps[@]}"; do "step_$step"; done
