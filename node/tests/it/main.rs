@@ -17,7 +17,7 @@ use self::scan::{Mention, Mentions};
 const FOREIGN_FLAGS: &[(&str, &[&str])] = &[
     ("CONTRIBUTING.md", &["release", "workspace"]),
     ("docs/errors/not_leader.md", &["location-trusted"]),
-    ("docs/install.md", &["build-arg", "locked", "profile"]),
+    ("docs/install.md", &["build-arg", "locked", "profile", "programs"]),
     ("docs/python-servers.md", &["lifespan", "max-requests", "preload"]),
     ("docs/runbooks/run-under-systemd.md", &["no-block"]),
 ];
