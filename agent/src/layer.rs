@@ -27,12 +27,13 @@ use http::{Request, Response};
 use tokio::time::sleep;
 use tower::{Layer, Service};
 
-pub use crate::http::{AnyBody, replay::Attempt as RequestBody, reply::Body as ResponseBody};
+pub use crate::http::{ByteBody, replay::Attempt as RequestBody, reply::Body as ResponseBody};
 use crate::{
     admin::readiness,
     http::tls::TlsOptions,
     metrics::Metrics,
-    routing::{Call, Failure, Namespace, Outcome, Relay, Rules, Serve, running::Running},
+    options::Rules,
+    routing::{Call, Failure, Namespace, Outcome, Relay, Serve, running::Running},
     signals::Signals,
 };
 
@@ -184,8 +185,8 @@ pub struct Sharded<S> {
 impl<S, A, B> Service<Request<A>> for Sharded<S>
 where
     S: Service<Request<RequestBody>, Response = Response<B>, Error: Send, Future: Send> + Clone + Send + 'static,
-    A: AnyBody,
-    B: AnyBody,
+    A: ByteBody,
+    B: ByteBody,
 {
     type Response = Response<ResponseBody>;
     type Error = S::Error;
@@ -218,7 +219,7 @@ struct Handler<S: Service<Request<RequestBody>>> {
 impl<S, B> Serve for Handler<S>
 where
     S: Service<Request<RequestBody>, Response = Response<B>, Error: Send, Future: Send> + Send,
-    B: AnyBody,
+    B: ByteBody,
 {
     async fn serve(&mut self, mut running: Running, call: &mut Call) -> Outcome {
         let (mut head, body) = call.attempt()?;

@@ -6,7 +6,7 @@ use api_client::{Error, Result};
 use clap::{Args, ValueEnum};
 use http::Uri;
 
-use crate::{health::Check, http::tls::TlsOptions, key::KeySource, routing::Rules};
+use crate::{health::Check, http::tls::TlsOptions, key::KeySource};
 
 /// The longest value of any duration.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
@@ -111,6 +111,16 @@ pub(crate) struct RoutingOptions {
     pub response_timeout: Duration,
     #[command(flatten)]
     pub tls: TlsOptions,
+}
+
+/// The keys' places, and the time limits.
+pub(crate) struct Rules {
+    pub keys: Vec<KeySource>,
+    /// True if a request without a key is served here.
+    pub takes_keyless: bool,
+    pub hold: Duration,
+    pub drain: Duration,
+    pub response_timeout: Duration,
 }
 
 impl RoutingOptions {

@@ -17,11 +17,11 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// The body of a request or response of any server or client.
-pub trait AnyBody: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static {}
+pub trait ByteBody: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static {}
 
-impl<B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static> AnyBody for B {}
+impl<B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static> ByteBody for B {}
 
-fn boxed(body: impl AnyBody) -> BoxBody {
+fn boxed(body: impl ByteBody) -> BoxBody {
     body.map_err(Into::into).boxed_unsync()
 }
 

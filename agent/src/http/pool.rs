@@ -12,10 +12,11 @@ use super::replay::Attempt;
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(1);
 
 type Connection = SendRequest<Attempt>;
+type Idle = Vec<(Instant, Connection)>;
 
 /// Each connection has the time at which it expires. One task closes them, as long as the map has an entry.
 #[derive(Clone, Default)]
-pub(super) struct Pool(Arc<Mutex<BTreeMap<String, Vec<(Instant, Connection)>>>>);
+pub(super) struct Pool(Arc<Mutex<BTreeMap<String, Idle>>>);
 
 impl Pool {
     /// Takes the connection that was used last, so that the others can expire.

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
 
-use super::{AnyBody, BoxBody, BoxError, boxed};
+use super::{BoxBody, BoxError, ByteBody, boxed};
 
 /// A body is kept up to this size.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
@@ -50,7 +50,7 @@ pub struct Attempt {
 
 impl Upload {
     /// Wraps a client's body. A gRPC stream `may_pause` for any time.
-    pub fn new(source: impl AnyBody, may_pause: bool) -> Self {
+    pub fn new(source: impl ByteBody, may_pause: bool) -> Self {
         Self((!source.is_end_stream()).then(|| {
             Arc::new(Mutex::new(State {
                 size: source.size_hint(),

@@ -14,7 +14,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::oneshot;
 
-use super::{AnyBody, BoxBody, BoxError, boxed, headers};
+use super::{BoxBody, BoxError, ByteBody, boxed, headers};
 
 const GRPC_INVALID_ARGUMENT: u8 = 3;
 const GRPC_DEADLINE_EXCEEDED: u8 = 4;
@@ -98,7 +98,7 @@ impl http_body::Body for Body {
 }
 
 /// Prepares a response of the service or of another agent for the client.
-pub(crate) fn pass(mut response: Response<impl AnyBody>) -> Response<Body> {
+pub(crate) fn pass(mut response: Response<impl ByteBody>) -> Response<Body> {
     headers::remove_hop_by_hop(response.headers_mut());
     // The sender of a forwarded request would repeat it.
     response.headers_mut().remove(headers::REFUSED);

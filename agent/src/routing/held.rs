@@ -21,13 +21,13 @@ pub(super) const TURNS: usize = 100;
 const TURN_MAX: Duration = Duration::from_millis(100);
 
 /// A request that counts as held.
-pub(super) struct Held<'a> {
+pub(super) struct HeldRequest<'a> {
     relay: &'a Relay,
     deadline: Instant,
     backoff: Duration,
 }
 
-impl<'a> Held<'a> {
+impl<'a> HeldRequest<'a> {
     pub fn new(relay: &'a Relay) -> Result<Self, Failure> {
         let others = relay.metrics.waiting.inc();
         let held = Self {
@@ -65,7 +65,7 @@ impl<'a> Held<'a> {
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for HeldRequest<'_> {
     fn drop(&mut self) {
         self.relay.metrics.waiting.dec();
     }

@@ -13,7 +13,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use api_client::{Error, Result, Route, Router, peer::Member};
@@ -27,31 +26,21 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::call::{Call, Failure, Outcome};
 use self::{
-    held::Held,
+    held::HeldRequest,
     running::{Owner, Running},
 };
 use crate::{
     http::{
-        AnyBody,
+        ByteBody,
         client::Client,
         headers,
         replay::Upload,
         reply::{self, Body},
         websocket,
     },
-    key::KeySource,
     metrics::Metrics,
+    options::Rules,
 };
-
-/// The keys' places, and the time limits.
-pub(crate) struct Rules {
-    pub keys: Vec<KeySource>,
-    /// True if a request without a key is served here.
-    pub takes_keyless: bool,
-    pub hold: Duration,
-    pub drain: Duration,
-    pub response_timeout: Duration,
-}
 
 /// The service that gets the requests whose key this peer serves.
 pub(crate) trait Serve {
@@ -149,7 +138,7 @@ impl Relay {
 
     pub async fn handle(
         &self,
-        request: Request<impl AnyBody>,
+        request: Request<impl ByteBody>,
         client: Option<HeaderValue>,
         local: &mut impl Serve,
     ) -> Response<Body> {
@@ -218,7 +207,7 @@ impl Relay {
             if call.upload.attempt().is_some() {
                 let held = match &mut held {
                     Some(held) => held,
-                    None => held.insert(Held::new(self)?),
+                    None => held.insert(HeldRequest::new(self)?),
                 };
                 turn = held.next_turn(key, tried.as_ref()).await;
             }

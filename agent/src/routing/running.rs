@@ -12,7 +12,7 @@ use tokio::{
 use super::call::{Failure, STREAM_GRACE};
 use crate::{
     http::{
-        AnyBody, headers,
+        ByteBody, headers,
         reply::{self, Body},
     },
     process::service::{Overdue, Service},
@@ -85,7 +85,7 @@ impl Running {
     }
 
     /// Returns the response for the client. The claim is held until its body has ended or is cut.
-    pub fn pass(mut self, response: Response<impl AnyBody>) -> Response<Body> {
+    pub fn pass(mut self, response: Response<impl ByteBody>) -> Response<Body> {
         let is_stream = response.body().size_hint().exact().is_none();
         // A client that stalls in a download must not keep the shard.
         let grace = Some(if is_stream { STREAM_GRACE } else { self.owner.drain });
