@@ -254,7 +254,7 @@ fn format_value(value: Option<f64>, digits: usize) -> String {
 }
 
 /// Returns the median. For an even count, it is the mean of the two middle values.
-fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut sorted: Vec<f64> = values.collect();
     sorted.sort_unstable_by(f64::total_cmp);
     let upper = sorted.get(sorted.len() / 2)?;

@@ -16,9 +16,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{
     Agent, PATIENCE, SHARDS, Service,
     http::{Connection, get},
-    median, read_count,
+    read_count,
 };
-use crate::{Error, Result, report::Report};
+use crate::{Error, Result, report::Report, table::median};
 
 const AGENTS: usize = 3;
 const CLIENTS: usize = 8;
@@ -163,8 +163,8 @@ pub(super) fn kill(service: &Service, kills: u16, report: &mut Report) -> Result
         times.push(start.elapsed().as_secs_f64() * 1e3);
         fleet.add()?;
     }
-    let middle = median(&mut times);
-    let measured = format!("{middle:.0} ms, {:.0} ms", times[times.len() - 1]);
+    let middle = median(times.iter().copied()).unwrap_or(f64::NAN);
+    let measured = format!("{middle:.0} ms, {:.0} ms", times.into_iter().fold(0.0, f64::max));
     report.check(
         "`kill -9` of a service until all its keys are served: median, slowest",
         measured,

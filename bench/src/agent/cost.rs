@@ -13,9 +13,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::{
     LARGE_BYTES, PATIENCE, Service, free_port,
     http::{Connection, get},
-    median,
 };
-use crate::{Error, Result, report::Report};
+use crate::{Error, Result, report::Report, table::median};
 
 const CONNECTIONS: usize = 32;
 const WINDOW: Duration = Duration::from_secs(3);
@@ -46,9 +45,9 @@ pub(super) fn measure(service: &Service, rounds: u16, report: &mut Report) -> Re
     }
     let version = Command::new("nginx").arg("-v").output()?.stderr;
     let version = String::from_utf8_lossy(&version).replace("nginx version: ", "");
-    let times = format!("{:.1} µs, {:.1} µs", median(&mut own), median(&mut theirs));
+    let [own, theirs, ratio] = [own, theirs, ratios].map(|values| median(values.into_iter()).unwrap_or(f64::NAN));
+    let times = format!("{own:.1} µs, {theirs:.1} µs");
     report.note(&format!("CPU per request: agent, {}", version.trim()), times);
-    let ratio = median(&mut ratios);
     report.check("their ratio", format!("{ratio:.2} ×"), "≤ 1.5 ×", ratio <= 1.5);
 
     let mut connection = Connection::open(agent.port)?;

@@ -122,9 +122,3 @@ fn free_port() -> Result<u16> {
 fn read_count(file: &Path) -> u64 {
     fs::read_to_string(file).map_or(0, |text| text.parse().unwrap_or(0))
 }
-
-/// Sorts the values, and returns the middle one.
-fn median(values: &mut [f64]) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
