@@ -13,7 +13,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use statemachine::Rejection;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::consensus::acknowledgements::SendStamp;
 use crate::consensus::mesh_lease::MeshLease;
@@ -35,6 +35,14 @@ pub enum ReadMode {
     /// than half the minimum election timeout.
     Lease,
 }
+
+/// Each confirmation that shared a round with another delays the next round by this much.
+const SPACING_PER_WAITER: Duration = Duration::from_millis(5);
+/// Maximum time from the start of one round of confirmations to the next.
+const SPACING_MAX: Duration = Duration::from_millis(20);
+
+/// Returns the least time until the next round starts, from the number of waiters that a round served.
+type Spacing = fn(usize) -> Duration;
 
 /// The loops that serve the queues of [`Reads`].
 pub(crate) type ReadRounds = [BoxFuture<'static, ()>; 3];
@@ -77,13 +85,9 @@ impl Reads {
             mode,
             timing: timing.clone(),
         };
-        let rounds_here = run_leader_rounds(leads(mode), here_queue).boxed();
-        let rounds_confirmed = run_leader_rounds(leads(ReadMode::ReadIndex), confirmed_queue).boxed();
-        // Without lease reads, both queues behave alike and share their rounds.
-        let confirmed = match mode {
-            ReadMode::ReadIndex => here.clone(),
-            ReadMode::Lease => confirmed,
-        };
+        let rounds_here = run_leader_rounds(leads(mode), here_queue, no_spacing).boxed();
+        let rounds_confirmed =
+            run_leader_rounds(leads(ReadMode::ReadIndex), confirmed_queue, spacing_under_load).boxed();
         let follower = Follower {
             raft,
             pool,
@@ -91,11 +95,11 @@ impl Reads {
             lease: lease.clone(),
         };
         let (gated, timeout) = (follower.clone(), move || timing.read_index_timeout());
-        let rounds_active = run_rounds(active_queue, timeout.clone(), move |deadline| {
+        let rounds_active = run_rounds(active_queue, no_spacing, timeout.clone(), move |deadline| {
             let follower = gated.clone();
             async move { follower.active_index(deadline).await }
         });
-        let rounds_anywhere = run_rounds(anywhere_queue, timeout, move |deadline| {
+        let rounds_anywhere = run_rounds(anywhere_queue, no_spacing, timeout, move |deadline| {
             let follower = follower.clone();
             async move { follower.index(deadline).await }
         });
@@ -159,9 +163,25 @@ async fn await_round<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> R
     }
 }
 
+/// The spacing of reads, whose callers want the lowest latency.
+fn no_spacing(_: usize) -> Duration {
+    Duration::ZERO
+}
+
+/// The spacing of confirmations, most of which are for peers' heartbeats. A round costs several times as much as a
+/// heartbeat, so many heartbeats wait for each other. A single caller never waits.
+fn spacing_under_load(waiters: usize) -> Duration {
+    let others = u32::try_from(waiters.saturating_sub(1)).unwrap_or(u32::MAX);
+    SPACING_PER_WAITER.saturating_mul(others).min(SPACING_MAX)
+}
+
 /// Runs rounds one at a time. Each serves all reads that wait at its start.
-async fn run_rounds<T: Clone, F, R>(mut queue: mpsc::Receiver<Waiter<T>>, timeout: impl Fn() -> Duration, round: F)
-where
+async fn run_rounds<T: Clone, F, R>(
+    mut queue: mpsc::Receiver<Waiter<T>>,
+    spacing: Spacing,
+    timeout: impl Fn() -> Duration,
+    round: F,
+) where
     F: Fn(Instant) -> R + Send,
     R: Future<Output = Result<T, Error>> + Send,
 {
@@ -170,7 +190,8 @@ where
         while let Ok(waiter) = queue.try_recv() {
             waiters.push(waiter);
         }
-        let deadline = Instant::now() + timeout();
+        let started = Instant::now();
+        let (deadline, next) = (started + timeout(), started + spacing(waiters.len()));
         let outcome = match timeout_at(deadline, round(deadline)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::unavailable("no majority confirmed the leader in time")),
@@ -178,17 +199,24 @@ where
         for waiter in waiters {
             waiter.send(outcome.clone()).ok();
         }
+        if next > Instant::now() {
+            sleep_until(next).await;
+        }
     }
 }
 
 /// Runs the leader's rounds.
-fn run_leader_rounds(leader: Leader, queue: mpsc::Receiver<Waiter>) -> impl Future<Output = ()> + Send {
+fn run_leader_rounds(
+    leader: Leader,
+    queue: mpsc::Receiver<Waiter>,
+    spacing: Spacing,
+) -> impl Future<Output = ()> + Send {
     let timing = leader.timing.clone();
     let round = move |_| {
         let leader = leader.clone();
         async move { leader.index().await }
     };
-    run_rounds(queue, move || timing.request_timeout(), round)
+    run_rounds(queue, spacing, move || timing.request_timeout(), round)
 }
 
 #[derive(Clone)]
@@ -317,4 +345,52 @@ impl Follower {
 
 fn unexpected(response: &Message) -> Error {
     Error::unavailable(format!("unexpected response from the leader: {response:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use futures::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const ROUND: Duration = Duration::from_millis(2);
+
+    /// Asks for `count` confirmations, one every `gap`. Returns the number of rounds and the longest wait.
+    async fn confirm(count: u32, gap: Duration) -> (u32, Duration) {
+        let (queue, waiting) = mpsc::channel(1_000);
+        let (rounds, timeout) = (AtomicU32::new(0), Duration::from_secs(1));
+        let round = |_| {
+            rounds.fetch_add(1, Ordering::Relaxed);
+            let started = Instant::now();
+            sleep(ROUND).map(move |()| Ok(started))
+        };
+        let calls = (0..count).map(move |number| {
+            let queue = queue.clone();
+            async move {
+                sleep(gap * number).await;
+                let asked = Instant::now();
+                let started = await_round(&queue, asked + timeout).await.unwrap();
+                assert!(started >= asked, "an earlier round confirmed the call");
+                asked.elapsed()
+            }
+        });
+        let serving = run_rounds(waiting, spacing_under_load, || timeout, round);
+        let (waits, ()) = join(join_all(calls), serving).await;
+        (rounds.into_inner(), waits.into_iter().max().unwrap())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frequent_confirmations_share_few_rounds() {
+        let (rounds, longest) = confirm(1_000, Duration::from_millis(1)).await;
+        assert!(rounds <= 55, "{rounds} rounds in one second");
+        assert!(longest <= SPACING_MAX + ROUND, "{longest:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn single_confirmations_do_not_wait() {
+        assert_eq!(confirm(100, Duration::from_millis(3)).await, (100, ROUND));
+    }
 }
