@@ -68,7 +68,7 @@ impl Default for Limits {
             headers_max: 100,
             token_bytes_max: 16 * 1024,
             drain_bytes_max: 2 * 1024 * 1024,
-            connections_max: 4096,
+            connections_max: 32_768,
             connections_per_address_anonymous_max: 256,
             streams_per_connection_max: 256,
             requests_in_flight_max: 4096,
@@ -84,7 +84,7 @@ impl Default for Limits {
             pinned_lists_max: 64,
             kept_pages_bytes_max: 64 * 1024 * 1024,
             backups_max: 2,
-            watches_max: 20_000,
+            watches_max: 50_000,
             watch_backlog_bytes_max: 64 * 1024 * 1024,
             watch_lag_revisions_max: 100_000,
         }

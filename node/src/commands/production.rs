@@ -20,7 +20,7 @@ use crate::machine::clock::{self, SystemClock};
 use crate::machine::directory::DataDirectory;
 use crate::machine::disk::{self, DataDisk};
 use crate::machine::stores::Stores;
-use crate::machine::{notify, signals};
+use crate::machine::{notify, open_files, signals};
 use crate::running::env::Env;
 use crate::running::link::{self, Attestation, QuicDial};
 use crate::running::reload;
@@ -60,14 +60,16 @@ pub async fn run(
     if let Some(join_token) = &join_token {
         join_token.check_authorities(&certificates.authorities())?;
     }
+    let mut fitted = config.clone();
+    fitted.limits.connections_max = open_files::reserve(&config);
     let directory = DataDirectory::open(&config)?;
     let disk = Arc::new(DataDisk::new(&config.node.data_dir));
     disk::release_ballast_if_full(&*disk, &disk::Thresholds::of(&config.storage));
     let stores = Stores::open(&config, &directory).await?;
     let memory = stores.memory();
-    let api = listen(&config, ListenerKind::Api, &certificates).await?;
+    let api = listen(&config, ListenerKind::Api, &certificates)?;
     let quic = listen_quic(&config, &api, &certificates)?;
-    let raft = listen(&config, ListenerKind::Raft, &certificates).await?;
+    let raft = listen(&config, ListenerKind::Raft, &certificates)?;
     let (alarm_certificates, expiry_certificates, ca_certificates) =
         (certificates.clone(), certificates.clone(), certificates.clone());
     let (statement, alarm_auth) = (attestation.clone(), auth.clone());
@@ -113,7 +115,7 @@ pub async fn run(
         founder: directory.marker().founder,
     };
     let node = tokio::select! {
-        node = Node::start(config.clone(), env) => node?,
+        node = Node::start(fitted, env) => node?,
         () = stop.received() => return Ok(()),
     };
     let metrics = metrics_listener::start(config.telemetry.metrics_listen, node.registry().clone()).await?;
@@ -211,13 +213,12 @@ fn open_audit_log(config: &Config) -> Result<Option<audit_log::Log>, Failure> {
     })
 }
 
-async fn listen(config: &Config, kind: ListenerKind, certificates: &Arc<Certificates>) -> Result<TlsListen, Failure> {
+fn listen(config: &Config, kind: ListenerKind, certificates: &Arc<Certificates>) -> Result<TlsListen, Failure> {
     let (address, key) = match kind {
         ListenerKind::Api => (config.api.listen, "api.listen"),
         ListenerKind::Raft => (config.raft.listen, "raft.listen"),
     };
     TlsListen::bind(address, kind, certificates.clone(), &config.tls)
-        .await
         .map_err(|error| Failure::new(Exit::Failed, format!("`{key}`: cannot listen on {address}: {error}")))
 }
 

@@ -61,7 +61,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     }
     let store = Arc::new(StateFile::open(&config.witness.data_dir)?);
     let address = config.witness.listen;
-    let listen = TlsListen::bind(address, ListenerKind::Api, certificates.clone(), &config.tls).await;
+    let listen = TlsListen::bind(address, ListenerKind::Api, certificates.clone(), &config.tls);
     let listen = listen.map_err(|error| {
         Failure::new(
             Exit::Failed,

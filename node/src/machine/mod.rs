@@ -8,6 +8,8 @@ pub(crate) mod folders;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod notify;
 #[cfg(feature = "rocksdb")]
+pub(crate) mod open_files;
+#[cfg(feature = "rocksdb")]
 pub(crate) mod signals;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod stores;

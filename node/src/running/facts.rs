@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use api_server::ports::{Alarm, CertificateExpiry, Inspect, NodeFacts, Pause};
 use raft::Handle;
@@ -9,6 +10,9 @@ use statemachine::cluster::AlarmKind;
 
 use crate::config::sections;
 use crate::running::latency;
+
+/// Interval between checks for new warnings.
+const WARNINGS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The API's port to this node's own condition.
 pub struct Facts {
@@ -19,9 +23,39 @@ pub struct Facts {
     pub authorities: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     pub inspect: Option<Arc<dyn Inspect>>,
     pub raft: sections::Raft,
+    /// The limit in effect, which the limit of open files may have lowered.
+    pub connections_max: u64,
 }
 
 impl Facts {
+    /// Logs the warnings whenever their number changes, until the task is aborted.
+    pub(crate) async fn log_warnings(self: Arc<Self>) {
+        let mut logged = 0;
+        loop {
+            tokio::time::sleep(WARNINGS_INTERVAL).await;
+            let warnings = self.warnings();
+            if warnings.len() != logged {
+                logged = warnings.len();
+                for warning in warnings {
+                    tracing::warn!("{warning}");
+                }
+            }
+        }
+    }
+
+    /// Warns if the peers need half of this node's connections, and the mesh admits more peers than it has connections.
+    fn connections_warning(&self) -> Option<String> {
+        let view = self.handle.view();
+        let mesh = &view.state().mesh;
+        let (peers, peers_max, limit) = (mesh.peer_count(), mesh.settings().peers_max, self.connections_max);
+        (limit < peers_max && peers * 2 >= limit).then(|| {
+            format!(
+                "this node takes {limit} connections, but `limits.peers` allows {peers_max} peers, and each needs one: raise \
+                 `limits.connections_max` and the hard limit of open files"
+            )
+        })
+    }
+
     /// Returns the free space and the low-space threshold, if the disk is nearly full.
     fn no_space(&self) -> Option<(String, String)> {
         let disk = self.handle.health().disk().filter(|disk| disk.is_low)?;
@@ -64,7 +98,9 @@ impl NodeFacts for Facts {
     }
 
     fn warnings(&self) -> Vec<String> {
-        latency::timeout_warnings(&self.raft, self.handle.status().round_trip)
+        let mut warnings = latency::timeout_warnings(&self.raft, self.handle.status().round_trip);
+        warnings.extend(self.connections_warning());
+        warnings
     }
 
     fn authorities(&self) -> Vec<String> {

@@ -5,13 +5,9 @@
 
 use std::time::Duration;
 
-use raft::Handle;
 use raft::timing::{ROUND_TRIP_MAX, connect_timeout_for, election_timeout_for, request_timeout_for};
 
 use crate::config::sections::Raft;
-
-/// Interval between checks of the round trip.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns a warning for each setting that is too short for the round trip, with a sufficient value.
 pub(crate) fn timeout_warnings(raft: &Raft, round_trip: Option<Duration>) -> Vec<String> {
@@ -57,21 +53,6 @@ pub(crate) fn timeout_warnings(raft: &Raft, round_trip: Option<Duration>) -> Vec
         ));
     }
     warnings
-}
-
-/// Logs the warnings of [`timeout_warnings`] whenever their number changes, until the task is aborted.
-pub(crate) async fn log_warnings(raft: Raft, handle: Handle) {
-    let mut logged = 0;
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let warnings = timeout_warnings(&raft, handle.status().round_trip);
-        if warnings.len() != logged {
-            logged = warnings.len();
-            for warning in warnings {
-                tracing::warn!("{warning}");
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ use crate::exit::{Exit, Failure};
 use crate::machine::disk;
 use crate::running::env::Env;
 use crate::running::facts::Facts;
-use crate::running::latency;
 use crate::running::link::Connector;
 use crate::running::presence::Presence;
 use crate::running::rebalancer::{self, RebalancerPort};
@@ -158,8 +157,6 @@ impl Node {
         );
         let disk_task = AbortOnDropHandle::new(tokio::spawn(disk_task));
         let waiting = tokio::spawn(log_while_waiting(handle.clone(), members(&config)));
-        let latency_task =
-            AbortOnDropHandle::new(tokio::spawn(latency::log_warnings(config.raft.clone(), handle.clone())));
 
         // The controllers. The first leader initializes the mesh, and any node may be that leader.
         let refusals = Arc::new(RefusalLog::default());
@@ -236,7 +233,9 @@ impl Node {
             authorities,
             inspect,
             raft: config.raft.clone(),
+            connections_max: config.limits.connections_max,
         });
+        let warnings_task = AbortOnDropHandle::new(tokio::spawn(facts.clone().log_warnings()));
         let api_stop = CancellationToken::new();
         let audit_log = audit_log.map(|log| log.start(handle.clone(), &mut registry.lock()));
         let refusals = RefusalSink {
@@ -291,7 +290,7 @@ impl Node {
             api,
             server,
             waiting_logger: waiting,
-            _monitors: [disk_task, latency_task, metrics_task],
+            _monitors: [disk_task, warnings_task, metrics_task],
             _forecast: forecast,
             _audit_log: audit_log,
             api_stop,

@@ -70,8 +70,9 @@ section! {
 section! {
     /// Limits on the load that clients can put on this node.
     pub struct Limits {
-        /// Maximum open connections on the API listener. Further ones serve only `/livez` and `/readyz`.
-        connections_max: u64 = 4_096_u64 => within(1, 1_000_000);
+        /// Maximum open connections on the API listener. Further ones serve only `/livez` and `/readyz`. Every peer
+        /// and every router needs one. A node takes fewer if its hard limit of open files is too low.
+        connections_max: u64 = 32_768_u64 => within(1, 1_000_000);
         /// Maximum open connections per address (for IPv6, per /64 network) that have not yet carried an authenticated
         /// request. All clients behind a load balancer that hides their addresses share this limit.
         connections_per_address_anonymous_max: u64 = 256_u64 => within(1, 1_000_000);
@@ -125,7 +126,7 @@ section! {
         /// Maximum concurrent backups. Further requests get `resource_exhausted`.
         backups_max: u64 = 2_u64 => within(1, 1_000);
         /// Maximum concurrent watches. They do not count as requests, but each uses a stream of its connection.
-        watches_max: u64 = 20_000_u64 => within(1, 1_000_000);
+        watches_max: u64 = 50_000_u64 => within(1, 1_000_000);
         /// Memory for events that watches have not read yet, shared by all watches. Events that do not fit are read
         /// from history.
         watch_backlog_bytes_max: u64 = 67_108_864_u64 => within(65_536, 17_179_869_184);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -45,6 +45,10 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum number of established connections that wait for `accept`.
 const READY_MAX: usize = 64;
 
+/// Maximum number of connections that wait for their handshake. The kernel drops further ones, and their clients try
+/// again only after a second. Linux limits it to `net.core.somaxconn`.
+const BACKLOG: u32 = 4_096;
+
 /// The production [`Listen`]: TCP, then TLS.
 ///
 /// A separate task accepts connections, so a slow handshake blocks no other. An established connection is lost only if
@@ -67,13 +71,13 @@ impl std::fmt::Debug for EstablishedConnection {
 
 impl TlsListen {
     /// Listens on `address`. Must be called inside a tokio runtime.
-    pub async fn bind(
+    pub fn bind(
         address: SocketAddr,
         door: ListenerKind,
         certificates: Arc<Certificates>,
         tls: &sections::Tls,
     ) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = bind_tcp(address)?;
         let local = listener.local_addr()?;
         let (send, ready) = mpsc::channel(READY_MAX);
         let closed = CancellationToken::new();
@@ -96,6 +100,16 @@ impl TlsListen {
             _accepting: task,
         })
     }
+}
+
+fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 impl Listen for TlsListen {

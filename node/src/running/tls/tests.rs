@@ -62,10 +62,8 @@ impl Mesh {
     }
 }
 
-async fn listen(listener: ListenerKind, of: &(Arc<Certificates>, Tls)) -> TlsListen {
-    TlsListen::bind((Ipv4Addr::LOCALHOST, 0).into(), listener, of.0.clone(), &of.1)
-        .await
-        .unwrap()
+fn listen(listener: ListenerKind, of: &(Arc<Certificates>, Tls)) -> TlsListen {
+    TlsListen::bind((Ipv4Addr::LOCALHOST, 0).into(), listener, of.0.clone(), &of.1).unwrap()
 }
 
 fn target(listen: &TlsListen, node: Option<u64>, purpose: Purpose) -> Target {
@@ -110,7 +108,7 @@ async fn nodes_of_a_cluster_authenticate_each_other() {
         mesh.certificates(node("m", "c", 1)),
         mesh.certificates(node("m", "c", 2)),
     );
-    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let mut listener = listen(ListenerKind::Raft, &one);
     let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = dial(&two);
     let (accepted, dialled) = tokio::join!(listener.accept(), dialler.dial(&to));
@@ -128,7 +126,7 @@ async fn nodes_of_a_cluster_authenticate_each_other() {
 async fn raft_connection_fails_for_other_mesh_cluster_or_authority() {
     let (mesh, other) = (Mesh::new(), Mesh::new());
     let one = mesh.certificates(node("m", "c", 1));
-    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let mut listener = listen(ListenerKind::Raft, &one);
     let to = target(&listener, None, Purpose::Raft);
     // The dialler verifies too: a node of another mesh or cluster rejects this one.
     for stranger in [node("m", "d", 2), node("n", "c", 2)] {
@@ -145,7 +143,7 @@ async fn raft_connection_fails_for_other_mesh_cluster_or_authority() {
 async fn raft_port_requires_certificate_and_reports_identity() {
     let mesh = Mesh::new();
     let one = mesh.certificates(node("m", "c", 1));
-    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let mut listener = listen(ListenerKind::Raft, &one);
     for (name, certificate) in [
         ("anonymous", None),
         (
@@ -201,7 +199,7 @@ fn client(mesh: &Mesh, files: Option<Tls>) -> tokio_rustls::TlsConnector {
 async fn the_api_takes_callers_without_a_certificate_and_checks_those_with_one() {
     let (mesh, other) = (Mesh::new(), Mesh::new());
     let one = mesh.certificates(node("m", "c", 1));
-    let mut listener = listen(ListenerKind::Api, &one).await;
+    let mut listener = listen(ListenerKind::Api, &one);
     let connector = client(&mesh, None);
     let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
         .await
@@ -229,7 +227,7 @@ async fn silent_connections_do_not_block_others() {
         handshake_timeout_ms: 300,
         ..one.1
     };
-    let mut listener = listen(ListenerKind::Raft, &(one.0, impatient)).await;
+    let mut listener = listen(ListenerKind::Raft, &(one.0, impatient));
     let mut silent = Vec::new();
     for _ in 0..4 {
         silent.push(
@@ -249,7 +247,7 @@ async fn certificates_are_replaced_while_connections_go_on() {
         mesh.certificates(node("m", "c", 1)),
         mesh.certificates(node("m", "c", 2)),
     );
-    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let mut listener = listen(ListenerKind::Raft, &one);
     let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = dial(&two);
     let (accepted, dialled) = tokio::join!(listener.accept(), dialler.dial(&to));
@@ -369,7 +367,7 @@ async fn removing_an_authority_withdraws_only_its_connections() {
         .reload(&bundle("both", &[&old, &new], &dialling), |_| true)
         .unwrap();
     assert_eq!(here.nearest_expiry().unwrap().not_after_s, here.not_after_s());
-    let mut listener = listen(ListenerKind::Raft, &(here.clone(), before)).await;
+    let mut listener = listen(ListenerKind::Raft, &(here.clone(), before));
     let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = TlsDial::new(there.clone(), Duration::from_secs(2));
     let (accepted, dialled) = tokio::join!(listener.accept(), dialler.dial(&to));

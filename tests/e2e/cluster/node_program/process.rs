@@ -1,8 +1,8 @@
-//! Closed output, SIGHUP, and a start after a failed one.
+//! Closed output, SIGHUP, the limit of open files, and a start after a failed one.
 
-use std::{net::TcpListener, path::Path};
+use std::{fs::File, net::TcpListener, path::Path, process::Command};
 
-use harness::{Running, free_base_port, wait_until};
+use harness::{Mesh, Options, Running, free_base_port, wait_until};
 use rustix::process::Signal;
 
 use super::lone::{Lone, PATIENCE, assert_mentions};
@@ -132,4 +132,41 @@ fn sighup_names_changed_settings_of_the_witness() {
     lone.replace("witness.toml", "votes", "elsewhere");
     witness.signal(Signal::HUP).unwrap();
     lone.wait_for_log("need a restart to take effect settings=\"witness.data_dir\"");
+}
+
+#[test]
+fn node_raises_its_limit_of_open_files_and_fits_its_connections_to_it() {
+    let lone = Lone::new();
+    lone.run_line("init --config node.toml", 0);
+    let mut command = lone.programs.with_clean_env(Command::new("sh"));
+    command
+        .args([
+            "-c",
+            r#"ulimit -Sn 256 && ulimit -Hn 4000 && exec "$0" --config node.toml"#,
+        ])
+        .arg(lone.programs.path("meshkit-node"))
+        .current_dir(lone.directory.path())
+        .stderr(File::create(lone.path("log")).unwrap());
+    let node = Running::start(command).unwrap();
+    lone.wait_for_log("the node runs");
+    assert_mentions(
+        &lone.read("log"),
+        &["connections=2000 open_files_limit=4000 open_files_needed=35328"],
+    );
+    stop(node);
+}
+
+#[test]
+fn status_warns_once_peers_need_half_of_too_few_connections() {
+    let environment = vec![("MESHKIT_LIMITS__CONNECTIONS_MAX".to_owned(), "8".to_owned())];
+    let mesh = Mesh::start(Options { nodes: 1, environment }).unwrap();
+    let run = |line: &str| mesh.mesh(line.split(' ')).ok().unwrap().stdout;
+    let warning = "this node takes 8 connections, but `limits.peers` allows 10000 peers";
+    for peer in 1..=4 {
+        assert!(!run("status -o json").contains(warning));
+        run(&format!("peers register p{peer} --endpoint 127.0.0.1:{peer}"));
+    }
+    assert_mentions(&run("status -o json"), &[warning]);
+    run("config set limits.peers=8 --yes");
+    assert!(!run("status -o json").contains(warning));
 }
