@@ -54,6 +54,8 @@ pub struct Limits {
     pub backups_max: usize,
     /// Maximum number of open watches.
     pub watches_max: usize,
+    /// Maximum number of large snapshots that are being sent to watches.
+    pub watch_snapshots_max: usize,
     /// Size of the backlog that all watches share, in bytes. A watch that falls behind it reads from history.
     pub watch_backlog_bytes_max: usize,
     /// Maximum number of revisions that a watch may fall behind after it has caught up.
@@ -85,6 +87,7 @@ impl Default for Limits {
             kept_pages_bytes_max: 64 * 1024 * 1024,
             backups_max: 2,
             watches_max: 50_000,
+            watch_snapshots_max: 64,
             watch_backlog_bytes_max: 64 * 1024 * 1024,
             watch_lag_revisions_max: 100_000,
         }

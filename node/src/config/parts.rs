@@ -122,6 +122,7 @@ impl Config {
             kept_pages_bytes_max,
             backups_max,
             watches_max,
+            watch_snapshots_max,
             watch_backlog_bytes_max,
             watch_lag_revisions_max,
         } = self.limits;
@@ -170,6 +171,7 @@ impl Config {
                 kept_pages_bytes_max: to_usize(kept_pages_bytes_max),
                 backups_max: to_usize(backups_max),
                 watches_max: to_usize(watches_max),
+                watch_snapshots_max: to_usize(watch_snapshots_max),
                 watch_backlog_bytes_max: to_usize(watch_backlog_bytes_max),
                 watch_lag_revisions_max,
             },

@@ -127,6 +127,8 @@ section! {
         backups_max: u64 = 2_u64 => within(1, 1_000);
         /// Maximum concurrent watches. They do not count as requests, but each uses a stream of its connection.
         watches_max: u64 = 50_000_u64 => within(1, 1_000_000);
+        /// Maximum number of large snapshots that are being sent to watches. Further ones are refused with a retry time.
+        watch_snapshots_max: u64 = 64_u64 => within(1, 100_000);
         /// Memory for events that watches have not read yet, shared by all watches. Events that do not fit are read
         /// from history.
         watch_backlog_bytes_max: u64 = 67_108_864_u64 => within(65_536, 17_179_869_184);
