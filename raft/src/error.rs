@@ -24,6 +24,8 @@ pub enum MembershipRefusal {
     MemberExists,
     /// The node is a learner.
     NotAVoter,
+    /// The node is read-only, so it can neither vote nor lead.
+    ReadOnly,
     /// No other voter could lead.
     NoOtherVoter,
     /// The change would leave no voter.

@@ -52,6 +52,8 @@ pub struct Member {
     pub api: String,
     /// True if it is a voter.
     pub voter: bool,
+    /// True if it is a learner that is never promoted.
+    pub read_only: bool,
     /// The last log index known to be durable there. Only the leader knows those of others.
     pub matched_index: Option<u64>,
     /// Its lag behind the leader's log, in entries. Only the leader knows it. `None` before first contact.
@@ -166,6 +168,13 @@ impl Status {
     /// Returns true if this node is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
+    }
+
+    /// Returns true if this node is a read-only node.
+    pub fn is_read_only(&self) -> bool {
+        self.members
+            .iter()
+            .any(|member| member.node == self.node && member.read_only)
     }
 }
 

@@ -53,12 +53,14 @@ impl Context {
         }
     }
 
-    /// Returns the API endpoints of this cluster's members.
+    /// Returns the API endpoints of this cluster's members, except the read-only ones. They never lead, and other
+    /// clusters keep only a few addresses.
     pub fn own_endpoints(&self) -> Vec<String> {
         self.raft
             .status()
             .members
             .into_iter()
+            .filter(|member| !member.read_only)
             .map(|member| member.api)
             .collect()
     }

@@ -323,6 +323,7 @@ pub fn row(node: &Node, display: DisplayOptions) -> Vec<Text> {
     let role = match node.role() {
         node::Role::Leader => role.styled(style::GREEN),
         node::Role::Unreachable => role.styled(style::RED),
+        node::Role::Learner if node.read_only => Text::new("read-only"),
         node::Role::Candidate | node::Role::Learner => role.styled(style::YELLOW),
         node::Role::Follower | node::Role::Unspecified => role,
     };
@@ -339,7 +340,11 @@ pub fn row(node: &Node, display: DisplayOptions) -> Vec<Text> {
     let mut row = vec![
         node.id.into(),
         role,
-        Text::new(if node.voter { "yes" } else { "no" }),
+        Text::new(match (node.voter, node.read_only) {
+            (true, _) => "yes",
+            (false, false) => "no",
+            (false, true) => "never",
+        }),
         lag.into(),
         contact.into(),
         Text::new(&node.api),

@@ -98,6 +98,23 @@ async fn voter_change_in_progress_is_shown() {
 }
 
 #[tokio::test]
+async fn read_only_nodes_are_shown_also_while_they_are_unreachable() {
+    let node = Fake::default();
+    let mut answer = members();
+    let learner = answer.items[3].clone();
+    for (id, role) in [(6, node::Role::Learner), (7, node::Role::Unreachable)] {
+        answer.items.push(Node {
+            id,
+            role: role.into(),
+            read_only: true,
+            ..learner.clone()
+        });
+    }
+    node.says("ListMembers", [Reply::ok(&answer)]);
+    check("members-list-read-only.txt", &shown(&mesh(&node, "members list").await));
+}
+
+#[tokio::test]
 async fn flags_are_sent_in_the_request() {
     let node = node();
     mesh(&node, "members invite 6 --ttl 90s --reason more --ticket OPS-6").await;

@@ -179,6 +179,7 @@ pub fn status() -> Status {
         version: "0.1.0".into(),
         feature_level: 2,
         rebuild: None,
+        read_only: false,
     };
     Status {
         role: String::new(),

@@ -167,6 +167,11 @@ function rebuildOf({ rebuild }: Schema<"Node">): string {
   return `${Math.min(100, Math.round((100 * rebuild.sentBytes) / rebuild.totalBytes))} % of the snapshot`;
 }
 
+function Role({ node: { role, readOnly }, hasQuorum }: { node: Schema<"Node">; hasQuorum: boolean }) {
+  if (!readOnly) return <Badge value={role === "LEADER" && !hasQuorum ? "last known leader" : role} />;
+  return role === "UNREACHABLE" ? <Badge value="read-only, unreachable" tone="warn" /> : <Badge value="read-only" />;
+}
+
 function Nodes({ status }: { status: Status }) {
   return (
     <Section title={`Nodes of ${status.cluster}`}>
@@ -175,7 +180,7 @@ function Nodes({ status }: { status: Status }) {
         rowKey={(node) => node.id}
         columns={{
           Node: (node) => `Node ${node.id}`,
-          Role: ({ role }) => <Badge value={role === "LEADER" && !status.quorum ? "last known leader" : role} />,
+          Role: (node) => <Role node={node} hasQuorum={status.quorum} />,
           Address: (node) => node.api.replace("https://", ""),
           Lag: ({ lagEntries }) => lagEntries !== undefined && `${number(lagEntries)} entries`,
           "Last contact": ({ lastContactMs }) => lastContactMs !== undefined && `${duration(lastContactMs / 1000)} ago`,

@@ -37,6 +37,15 @@ groups:
           summary: A voter has not responded for 2 minutes, so the cluster tolerates fewer failures.
           description: Run `mesh status` to find the node. Restart or replace it before any other maintenance.
           runbook: docs/runbooks/node-alerts.md#meshkitvoterunreachable
+      - alert: MeshKitReadOnlyNodeUnreachable
+        expr: max by (job, node_cluster) (meshkit_finding{name="READ_ONLY_UNREACHABLE"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: A read-only node has not responded for 2 minutes, so other nodes serve its routers.
+          description: Run `mesh status` to find the node, and start or remove it. The quorum is not affected.
+          runbook: docs/runbooks/read-only-nodes.md#meshkitreadonlynodeunreachable
       - alert: MeshKitLeaderFlapping
         expr: max by (job, node_cluster) (meshkit_raft_term) - max by (job, node_cluster) (meshkit_raft_term offset 15m) > 5
         labels:

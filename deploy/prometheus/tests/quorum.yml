@@ -243,3 +243,25 @@ tests:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 7m
         exp_samples: []
+
+  - name: a silent read-only node fires its own alert after 2 minutes, and none about voters
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="READ_ONLY_UNREACHABLE", severity="warning"}'
+        values: _ 1x10 stale
+      - series: 'meshkit_raft_voters{job="mesh", node_cluster="us", instance="a1"}'
+        values: 3x16
+      - series: 'meshkit_raft_voters_reachable{job="mesh", node_cluster="us", instance="a1"}'
+        values: 3x16
+      - series: 'meshkit_raft_role{job="mesh", node_cluster="us", instance="a1", role="leader"}'
+        values: 1x16
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 150s
+        exp_samples: [{labels: '{alertname="MeshKitReadOnlyNodeUnreachable", job="mesh", node_cluster="us"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 210s
+        exp_samples: []

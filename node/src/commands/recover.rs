@@ -136,6 +136,7 @@ fn print_plan(node_state: &OfflineNode, own: &Identity) {
     );
     if !node_state.voters.contains(&own.node) {
         println!("WARNING: this node is not a voter, so its log never counted towards a quorum.");
+        println!("It becomes the only voter, even if it is read-only now.");
     }
     if node_state.recovering {
         println!(

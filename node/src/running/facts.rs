@@ -23,6 +23,8 @@ pub struct Facts {
     pub authorities: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     pub inspect: Option<Arc<dyn Inspect>>,
     pub raft: sections::Raft,
+    /// True if the configuration declares this node read-only.
+    pub read_only: bool,
     /// The limit in effect, which the limit of open files may have lowered.
     pub connections_max: u64,
 }
@@ -53,6 +55,23 @@ impl Facts {
                 "this node takes {limit} connections, but `limits.peers` allows {peers_max} peers, and each needs one: raise \
                  `limits.connections_max` and the hard limit of open files"
             )
+        })
+    }
+
+    /// Warns if the cluster gives this node another role than its configuration declares.
+    fn role_warning(&self) -> Option<String> {
+        let status = self.handle.status();
+        let own = status.members.iter().find(|member| member.node == status.node)?;
+        // The role is committed before the node's start, so an earlier state may lack it.
+        (self.read_only && status.start_recorded && !own.read_only).then(|| {
+            let (node, api, raft) = (own.node, &own.api, &own.raft);
+            match own.voter {
+                true => format!("node {node} is a voter, although `node.read_only` is set: remove that key"),
+                false => format!(
+                    "node {node} could be promoted, although `node.read_only` is set: run `mesh members add {node} \
+                     --read-only --api {api} --raft {raft}`"
+                ),
+            }
         })
     }
 
@@ -100,6 +119,7 @@ impl NodeFacts for Facts {
     fn warnings(&self) -> Vec<String> {
         let mut warnings = latency::timeout_warnings(&self.raft, self.handle.status().round_trip);
         warnings.extend(self.connections_warning());
+        warnings.extend(self.role_warning());
         warnings
     }
 

@@ -228,6 +228,7 @@ impl Node {
         let facts = Arc::new(Facts {
             handle: handle.clone(),
             stopping: AtomicBool::new(false),
+            read_only: config.node.read_only,
             alarms,
             certificate_expiry,
             authorities,

@@ -13,7 +13,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use raft::{Handle, RefusalCode, View};
+use raft::{Handle, RefusalCode, Role, View};
 use statemachine::MeshState;
 use statemachine::presence::{Census, MASS_SILENCE};
 use statemachine::record::{Health, ShardStatus};
@@ -122,7 +122,11 @@ fn encode_raft(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Res
     let status = handle.status();
     let name = "meshkit_raft_role";
     let mut metric = encoder.encode_descriptor(name, "1 for this node's Raft role", None, MetricType::Gauge)?;
-    let role = [("role", status.role.as_str())];
+    let role = match status.role {
+        Role::Learner if status.is_read_only() => "read_only",
+        role => role.as_str(),
+    };
+    let role = [("role", role)];
     ConstGauge::new(1_i64).encode(metric.encode_family(&role)?)?;
     gauge(encoder, "meshkit_raft_term", "The current term", status.term)?;
     let help =

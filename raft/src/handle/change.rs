@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use statemachine::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{Error, format_ids};
@@ -32,6 +33,9 @@ impl Handle {
             ChangeMembers::ReplaceAllVoters(voters) => voters.clone(),
             _ => from.clone(),
         };
+        for added in to.difference(&from) {
+            self.check_may_vote(NodeId(*added))?;
+        }
         let steps = self.node.raft.change_membership(change, retain);
         let error = match timeout_at(step_deadline(deadline), steps).await {
             Ok(Ok(_)) => return Ok(()),

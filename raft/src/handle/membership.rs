@@ -59,6 +59,19 @@ impl Handle {
         Err(Error::NotLeader { leader: status.leader })
     }
 
+    /// Checks that a node is a voter, or may become one later. It need not be a member yet.
+    ///
+    /// # Errors
+    /// [`Error::Membership`] if the node is read-only.
+    pub fn check_may_vote(&self, node: NodeId) -> Result<(), Error> {
+        if self.view().state().cluster.is_read_only(node) && !self.voters().contains(&node.0) {
+            let reason = format!("cannot let node {node} vote or lead: it is a read-only node");
+            let measure = ("a read-only node", "a node that may vote");
+            return Err(Error::membership(MembershipRefusal::ReadOnly, reason, measure));
+        }
+        Ok(())
+    }
+
     /// Adds a learner. Leader only, and idempotent. Returns once the change is committed, without waiting for the node
     /// to catch up. [`crate::Status`] shows its lag.
     ///
@@ -93,7 +106,7 @@ impl Handle {
     /// Promotes a member to voter. Leader only. Does nothing if it is already a voter.
     ///
     /// # Errors
-    /// [`Error::Membership`] if it is not a member, or too few voters respond to commit the change.
+    /// [`Error::Membership`] if it is not a member or is read-only, or too few voters respond to commit the change.
     pub async fn add_voter(&self, node: NodeId, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         self.check_quorum_after(Change::Add(node), deadline).await?;
@@ -104,7 +117,7 @@ impl Handle {
     /// Makes exactly these members the voters; others that vote now become learners. Leader only.
     ///
     /// # Errors
-    /// [`Error::Membership`]: one of them is not a member, or the set is empty.
+    /// [`Error::Membership`]: one of them is not a member or is read-only, or the set is empty.
     pub async fn change_membership(&self, voters: BTreeSet<NodeId>, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         let voters: BTreeSet<u64> = voters.into_iter().map(|n| n.0).collect();

@@ -33,8 +33,12 @@ impl Handle {
     /// heard from all voters yet, and a busy one hears late.
     ///
     /// # Errors
-    /// [`Error::Membership`] if too few voters respond, or none would remain. Nothing was changed.
+    /// [`Error::Membership`] if too few voters respond, none would remain, or the new one is read-only. Nothing was
+    /// changed.
     pub(super) async fn check_quorum_after(&self, change: Change, deadline: Instant) -> Result<(), Error> {
+        if let Change::Add(node) = change {
+            self.check_may_vote(node)?;
+        }
         let started = Instant::now();
         let retry_deadline = deadline.min(started + self.node.timing.election_duration());
         loop {

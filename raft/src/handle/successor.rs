@@ -95,6 +95,9 @@ impl Handle {
 
     /// Returns the possible transfer targets, best first.
     fn eligible_targets(&self, to: Option<NodeId>, status: &Status) -> Result<Vec<Member>, Error> {
+        if let Some(node) = to {
+            self.check_may_vote(node)?;
+        }
         let view = self.view();
         let alarm = |node| disqualifying_alarm(&view.state().cluster, node);
         if let Some((node, alarm)) = to.and_then(|node| Some((node, alarm(node)?))) {

@@ -261,6 +261,7 @@ impl StatusMonitor {
         let is_settled = metrics
             .cluster_committed
             .is_some_and(|id| *id.leader_id == metrics.current_term);
+        let view = self.machine.publisher().view();
         let members = membership.nodes().map(|(id, endpoint)| {
             let own = *id == metrics.id;
             let matched = metrics.replication.as_ref().and_then(|r| r.get(id)).copied().flatten();
@@ -287,6 +288,8 @@ impl StatusMonitor {
                 raft: endpoint.raft.clone(),
                 api: endpoint.api.clone(),
                 voter: voters.contains(id),
+                // A recovery makes its survivor a voter, whatever it was before.
+                read_only: !voters.contains(id) && view.state().cluster.is_read_only(NodeId(*id)),
                 matched_index: matched_index.filter(|_| leads || own),
                 lag_entries,
                 rebuild: match self.machine.shared.rebuilds.progress(*id).filter(|_| leads) {

@@ -5,8 +5,8 @@ use std::{fmt::Write as _, fs, path::PathBuf};
 
 use meshkit_statemachine::CordonPeer;
 use meshkit_statemachine::{
-    ApplyCluster, ClusterId, Command, DrainPeer, Entry, Idempotency, Outcome, PatchPeer, Proposal, Revision,
-    RollbackConfig, SetConfig,
+    ApplyCluster, ClusterId, Command, DrainPeer, Entry, Idempotency, NodeId, Outcome, PatchPeer, Proposal, Revision,
+    RollbackConfig, SetConfig, Stamp, cluster,
     codec::{self, Format},
     record::{ClusterSpec, Fencing, Overrides},
     rows::Table,
@@ -136,6 +136,39 @@ impl Transcript {
 }
 
 /// At level 1, every release must write bytes that level 1 releases can read.
+#[test]
+fn read_only_role_is_stored_at_level_4_until_the_node_is_removed() {
+    let mut transcript = Transcript::at_level(4);
+    let (stamp, actor, reason) = (Stamp::default(), "alice", "routers");
+    let mark = |node| cluster::Command::MarkReadOnly {
+        stamp,
+        node: NodeId(node),
+        actor: actor.into(),
+        reason: reason.into(),
+    };
+    let remove = cluster::Command::RemoveNode {
+        stamp,
+        node: NodeId(5),
+        actor: actor.into(),
+        reason: reason.into(),
+    };
+    assert_eq!(Entry::Cluster(mark(4)).level(), 4);
+    for command in [mark(4), mark(4), mark(5), remove, mark(5)] {
+        let entry = Entry::Cluster(command);
+        writeln!(transcript.text, "entry {}", hex(&codec::encode(Format::Entry, &entry))).unwrap();
+        transcript.world.apply(&entry);
+    }
+    let stored = transcript.world.reload().cluster;
+    assert_eq!(
+        [3, 4, 5].map(|node| stored.is_read_only(NodeId(node))),
+        [false, true, false]
+    );
+    for (key, value) in &transcript.world.rows[&Table::Cluster] {
+        writeln!(transcript.text, "Cluster {} {}", hex(key), hex(value)).unwrap();
+    }
+    golden("level-4-read-only.txt", &transcript.text);
+}
+
 #[test]
 fn level_1() {
     let mut transcript = Transcript::at_level(1);

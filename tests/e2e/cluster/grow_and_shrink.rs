@@ -175,7 +175,7 @@ fn join(mesh: &mut Mesh, place: &Path, arguments: &str) {
 #[test]
 fn the_runbooks_of_members_work() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
-    for node in [4, 5] {
+    for node in [4, 5, 6] {
         mesh.new_node(node).unwrap();
     }
     let load = Load::start(&mesh);
@@ -188,6 +188,7 @@ fn the_runbooks_of_members_work() {
     play(&mut mesh, "decommission-a-node.md");
     mesh.wait_for_exit(5, SOON).unwrap();
     mesh.remove_node(5).unwrap();
+    play(&mut mesh, "read-only-nodes.md");
     voters(&mesh, 3);
     load.goes_on("writes after all");
     load.end();

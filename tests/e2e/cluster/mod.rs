@@ -16,6 +16,7 @@ mod node_joins;
 mod node_program;
 mod operator_day;
 mod partial_connectivity;
+mod read_only;
 mod setup;
 
 use std::sync::atomic::{AtomicBool, Ordering};

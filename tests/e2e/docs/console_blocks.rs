@@ -15,7 +15,7 @@ use harness::{
 };
 
 /// Runbooks that change the mesh permanently or need several people. Each has its own test in the folder of its subject.
-const PLAYED_ELSEWHERE: [&str; 16] = [
+const PLAYED_ELSEWHERE: [&str; 17] = [
     "add-a-region.md",
     "approve-a-change.md",
     "back-up-and-restore.md",
@@ -26,6 +26,7 @@ const PLAYED_ELSEWHERE: [&str; 16] = [
     "failback.md",
     "grow-a-cluster.md",
     "planned-failover.md",
+    "read-only-nodes.md",
     "rebalance-shards.md",
     "rebalancer-alerts.md",
     "recover-lost-quorum.md",

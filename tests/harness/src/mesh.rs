@@ -3,6 +3,7 @@
 mod apart;
 mod grow;
 mod join_token;
+mod read_only;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -13,6 +13,7 @@ pub const RULES: &[&str] = &[
     "membership_changing",
     "membership_refused",
     "no_other_voter",
+    "node_read_only",
     "node_removed",
     "not_a_voter",
     "quorum_at_risk",
@@ -35,6 +36,10 @@ pub(super) fn refusal_error(refusal: MembershipRefusal, detail: String, (measure
         MembershipRefusal::NotAVoter => (
             "not_a_voter",
             "promote it first, or choose a voter from `mesh members list`",
+        ),
+        MembershipRefusal::ReadOnly => (
+            "node_read_only",
+            "the role is permanent: a voter needs another id. To invite or add this node again, make it read-only again",
         ),
         MembershipRefusal::NoOtherVoter => ("no_other_voter", "add a node and promote it first"),
         MembershipRefusal::LastVoter => ("last_voter", "add a node and promote it first"),

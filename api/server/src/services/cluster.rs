@@ -293,9 +293,11 @@ fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>) -> Vec<Stri
         let arrived = status.snapshot_received_bytes.map_or_else(String::new, |bytes| {
             format!("; {} MiB of a snapshot have arrived", bytes >> 20)
         });
-        format!(
-            "node {node} has no vote yet: its log is new, and it must first receive all acknowledged entries{arrived}"
-        )
+        let state = match status.is_read_only() {
+            true => "is not ready",
+            false => "has no vote",
+        };
+        format!("node {node} {state} yet: its log is new, and it must first receive all acknowledged entries{arrived}")
     });
     let unannounced = (!status.start_recorded).then(|| {
         let node = status.node;
@@ -357,6 +359,7 @@ fn node(status: &RaftStatus, member: &Member) -> v1::Node {
         api: endpoint(&member.api),
         raft: member.raft.clone(),
         voter: member.voter,
+        read_only: member.read_only,
         role: role.into(),
         lag_entries: member.lag_entries,
         last_contact_ms: member

@@ -149,6 +149,12 @@ fn entry(stored: TrailEntry) -> v1::ClusterTrailEntry {
             reason,
             ..
         } => build(stamp, actor, "node.invited", member(node), reason),
+        Command::MarkReadOnly {
+            stamp,
+            node,
+            actor,
+            reason,
+        } => build(stamp, actor, "node.marked_read_only", member(node), reason),
         Command::AdmitNode { stamp, node, .. } => build(stamp, SYSTEM, "node.admitted", member(node), ""),
         Command::RecordKey { stamp, node, .. } => build(stamp, SYSTEM, "node.key_recorded", member(node), ""),
         Command::RaiseAlarm {

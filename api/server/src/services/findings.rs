@@ -26,7 +26,7 @@ use crate::{auth::rights::Reach, core::Core};
 
 /// Keys or writes are not served, or the mesh has lost a protection that only a person can restore.
 const CRITICAL: &str = "critical";
-/// The mesh serves, but tolerates fewer failures.
+/// The mesh serves, but tolerates fewer failures or less load.
 const WARNING: &str = "warning";
 /// Nothing is impaired yet.
 const NOTICE: &str = "notice";

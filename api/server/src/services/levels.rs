@@ -1,7 +1,7 @@
 //! History compaction and feature levels.
 
 use proto::v1;
-use raft::View;
+use raft::{View, status::Member};
 use statemachine::{
     ApprovalId, ClusterId, Command, CompactHistory, FinalizeUpgrade, MeshState, Rejection, Revision,
     plan::retention::needed_for_pause_ms, record::ClusterPhase,
@@ -143,7 +143,7 @@ impl Api {
         let levels = members.iter().map(|member| {
             let facts = state.cluster.node(member.node);
             if facts.is_none() {
-                blockers.push(format!("node {} has not reported its version yet", member.node));
+                blockers.push(blocker(member, "has not reported its version yet"));
             }
             v1::upgrade::NodeLevel {
                 node: member.node.0,
@@ -153,14 +153,12 @@ impl Api {
         });
         let levels: Vec<_> = levels.collect();
         let highest = levels.iter().map(|node| node.feature_level).max().unwrap_or_default();
-        for node in levels
-            .iter()
-            .filter(|node| node.feature_level != 0 && node.feature_level < highest)
-        {
-            let (id, version, level) = (node.node, &node.version, node.feature_level);
-            blockers.push(format!(
-                "node {id} runs {version}, which goes up to feature level {level}; others go up to {highest}"
-            ));
+        for (member, node) in members.iter().zip(&levels) {
+            let (version, level) = (&node.version, node.feature_level);
+            if (1..highest).contains(&level) {
+                let why = format!("runs {version}, which goes up to feature level {level}; others go up to {highest}");
+                blockers.push(blocker(member, &why));
+            }
         }
         for (cluster, level) in self
             .remote_levels(view)
@@ -232,5 +230,16 @@ impl Api {
         let measure = (format!("feature level {possible}"), format!("feature level {to}"));
         Err(Error::rule("upgrade_incomplete", blockers.join("; "), measure)
             .hint("run the newer program on every node first; `mesh upgrade status` shows the remaining nodes"))
+    }
+}
+
+/// Describes a node that blocks an upgrade. A read-only node does so too, because it applies the same log.
+fn blocker(member: &Member, why: &str) -> String {
+    match member.read_only {
+        true => format!(
+            "read-only node {} {why} (upgrade and start it, or remove it)",
+            member.node
+        ),
+        false => format!("node {} {why}", member.node),
     }
 }

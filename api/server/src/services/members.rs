@@ -1,11 +1,14 @@
 //! Membership changes, invitations and leadership transfer.
 
+mod role;
+
 use proto::v1;
 use raft::{Endpoint, Error as RaftError, MemberChange, Status, status::Member};
 use statemachine::{ApplyOutcome, NodeAction, NodeId, Stamp, audit, cluster};
 use tokio::time::Instant;
 use tonic::Response;
 
+use self::role::with_role;
 use super::{
     Api, ServiceRequest,
     changes::{Change, ChangeMode},
@@ -38,20 +41,24 @@ impl Api {
         let change = member_change(&rpc, NodeAction::Add, node, &message.reason, &message.ticket)?
             .with("api", &message.api)
             .with("raft", &message.raft);
+        let change = with_role(change, message.read_only);
         check_address("api", &message.api)?;
         check_address("raft", &message.raft)?;
-        self.leader_status()?;
+        let status = self.leader_status()?;
         let endpoint = Endpoint {
             api: message.api.clone(),
             raft: message.raft.clone(),
         };
         let handle = &self.core.handle;
         let checked = handle.check_change(MemberChange::Add(node, endpoint.clone()), call.deadline);
-        let mode = self
-            .admit_change(&rpc, &change, checked.await.map_err(Error::from))
-            .await?;
+        let checked = checked.await.map_err(Error::from);
+        let checked = checked.and_then(|()| self.check_role(node, message.read_only, &status));
+        let mode = self.admit_change(&rpc, &change, checked).await?;
         if mode.applies_change() {
             tracing::info!(actor = %call.principal.subject, why = %change.reason_with_ticket(), %node, "adding node on request");
+            if message.read_only {
+                self.mark_read_only(&rpc, &change, node).await?;
+            }
             let added = handle.add_learner(node, endpoint, call.deadline).await;
             added.map_err(|error| self.audit_rejection(&rpc, &change, error.into()))?;
         }
@@ -86,9 +93,10 @@ impl Api {
         if member.voter {
             return Ok(());
         }
-        let limit = self.core.handle.view().state().mesh.settings().learner_lag_max;
-        check_caught_up(member, limit)?;
         let handle = &self.core.handle;
+        // Checked before the lag, whose error tells the operator to wait.
+        handle.check_may_vote(node)?;
+        check_caught_up(member, handle.view().state().mesh.settings().learner_lag_max)?;
         Ok(handle.check_change(MemberChange::Promote(node), deadline).await?)
     }
 
@@ -165,7 +173,9 @@ impl Api {
         let node = invitee.as_ref().map_or(NodeId(message.id), |node| *node);
         let change =
             member_change(&rpc, NodeAction::Invite, node, &message.reason, &message.ticket)?.with("ttlMs", ttl_ms);
-        let mode = self.admit_change(&rpc, &change, invitee.map(drop)).await?;
+        let change = with_role(change, message.read_only);
+        let checked = invitee.and_then(|node| self.check_role(node, message.read_only, &status));
+        let mode = self.admit_change(&rpc, &change, checked).await?;
         let expires_ms = self.core.clock.wall_ms().saturating_add(ttl_ms);
         let token = match mode.applies_change() {
             true => {
@@ -193,7 +203,10 @@ impl Api {
         status: &Status,
         expires_ms: u64,
     ) -> Result<String, Error> {
-        let call = &rpc.call;
+        let (call, read_only) = (&rpc.call, rpc.message.read_only);
+        if read_only {
+            self.mark_read_only(rpc, change, node).await?;
+        }
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret).map_err(|_| Error::internal("cannot generate random bytes"))?;
         let command = cluster::Command::InviteNode {
@@ -208,20 +221,23 @@ impl Api {
         if let ApplyOutcome::Cluster(cluster::Outcome::NodeRemoved) = committed.outcome {
             return Err(self.audit_rejection(rpc, change, node_removed_error(node)));
         }
-        let token = self.token(node, status, &secret, expires_ms);
+        let token = self.token(node, read_only, status, &secret, expires_ms);
         token.encode().map_err(|error| Error::internal(error.to_string()))
     }
 
-    fn token(&self, node: NodeId, status: &Status, secret: &[u8], expires_ms: u64) -> JoinToken {
+    fn token(&self, node: NodeId, read_only: bool, status: &Status, secret: &[u8], expires_ms: u64) -> JoinToken {
         let contact = |member: &Member| Contact {
             node: member.node.0,
             raft: member.raft.clone(),
         };
+        // Read-only nodes never lead, and many of them would not fit into a token.
+        let may_lead = status.members.iter().filter(|member| !member.read_only);
         JoinToken {
             mesh: self.core.mesh().to_string(),
             cluster: self.core.cluster.to_string(),
             node: node.0,
-            members: status.members.iter().map(contact).collect(),
+            read_only,
+            members: may_lead.map(contact).collect(),
             authorities: self.core.facts.authorities(),
             secret: secret.iter().map(|byte| format!("{byte:02x}")).collect(),
             expires_ms,
@@ -234,7 +250,8 @@ impl Api {
         let cluster = &view.state().cluster;
         let is_member = |node: NodeId| status.members.iter().any(|member| member.node == node);
         if requested == 0 {
-            let invited = |node: NodeId| cluster.invitations().any(|(invited, _)| invited == node);
+            let invited =
+                |node: NodeId| cluster.is_read_only(node) || cluster.invitations().any(|(invited, _)| invited == node);
             let free = |node: &NodeId| {
                 !is_member(*node) && !cluster.is_removed(*node) && cluster.node(*node).is_none() && !invited(*node)
             };

@@ -193,6 +193,7 @@ fn member(member: &raft::status::Member) -> Value {
         "api": member.api,
         "raft": member.raft,
         "voter": member.voter,
+        "readOnly": member.read_only,
         "matched": member.matched_index,
         "lagEntries": member.lag_entries,
         "lastContactMs": member.last_contact.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),

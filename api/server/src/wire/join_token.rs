@@ -23,7 +23,10 @@ pub struct JoinToken {
     pub cluster: String,
     /// The id of the invited node.
     pub node: u64,
-    /// The addresses of the cluster's members.
+    /// True if the cluster has made the node read-only.
+    #[serde(default)]
+    pub read_only: bool,
+    /// The addresses of the cluster's members, except the read-only ones.
     pub members: Vec<Contact>,
     /// SHA-256 of each authority's certificate, in hexadecimal digits.
     pub authorities: Vec<String>,
@@ -106,6 +109,7 @@ mod tests {
             mesh: "m1".into(),
             cluster: "c1".into(),
             node: 4,
+            read_only: false,
             members: vec![Contact {
                 node: 1,
                 raft: "h:1".into(),

@@ -16,6 +16,7 @@ fn memberships() -> Vec<Error> {
         Refusal::NodeRemoved,
         Refusal::MemberExists,
         Refusal::NotAVoter,
+        Refusal::ReadOnly,
         Refusal::NoOtherVoter,
         Refusal::LastVoter,
         Refusal::QuorumAtRisk,

@@ -25,6 +25,9 @@ pub struct Args {
     /// The new node's number [default: the lowest that was never used]
     #[arg(value_name = "NODE", value_parser = super::number())]
     node: Option<u64>,
+    /// Invite a read-only node, which serves routers and is never promoted
+    #[arg(long)]
+    read_only: bool,
     /// Lifetime of the token
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = crate::values::duration, allow_hyphen_values = true)]
     ttl: Duration,
@@ -36,6 +39,7 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    super::check_role_is_known(app, args.read_only).await?;
     // Open the file before inviting, because a token that cannot be written is lost.
     let path = args.out.as_deref().filter(|_| !args.change.dry_run);
     let pipe = match path.filter(|path| is_pipe(path)) {
@@ -47,6 +51,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let request = InviteMemberRequest {
         id: args.node.unwrap_or(0),
         ttl_ms: u64::try_from(args.ttl.as_millis()).unwrap_or(u64::MAX),
+        read_only: args.read_only,
         reason: args.change.reason.clone(),
         ticket: args.change.ticket.clone(),
     };

@@ -61,6 +61,13 @@ impl CheckedJoinToken {
                 )));
             }
         }
+        if config.node.read_only && !token.read_only {
+            return Err(invalid(format!(
+                "cannot join as a read-only node: the token is for a node that may vote. Get another with \
+                 `mesh members invite {} --read-only`, or unset `node.read_only`",
+                token.node
+            )));
+        }
         let own = config.own_addresses().map_err(|why| Failure::new(Exit::Config, why))?;
         let members = token
             .members
@@ -162,6 +169,7 @@ mod tests {
             mesh: "mesh-1".into(),
             cluster: "main".into(),
             node: 4,
+            read_only: false,
             members: vec![Contact {
                 node: 1,
                 raft: "127.0.0.1:1".into(),

@@ -46,6 +46,8 @@ fn progress_line(node: NodeId, status: &Status) -> Option<(String, bool)> {
         Some(applied) if applied >= committed => {
             let next = if own.voter {
                 "It is a voter".to_owned()
+            } else if own.read_only {
+                "It is read-only, and serves routers".to_owned()
             } else {
                 format!("It is not a voter yet; run `mesh members promote {node}`")
             };

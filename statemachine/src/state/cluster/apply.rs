@@ -61,6 +61,12 @@ impl ClusterState {
                 candidate,
             } => self.cast_vote(*epoch, candidate, rows),
             Command::Note { stamp, note } => self.add_note(stamp.wall_ms, note, rows),
+            Command::MarkReadOnly {
+                stamp: _,
+                node,
+                actor: _,
+                reason: _,
+            } => self.mark_read_only(*node, rows),
         };
         if outcome == Outcome::Applied {
             self.append_audit(command, rows);
@@ -111,7 +117,21 @@ impl ClusterState {
         if self.keys.remove(&node).is_some() {
             rows.push(delete_row(node_key(b'k', node)));
         }
+        if self.read_only.remove(&node).is_some() {
+            rows.push(delete_row(node_key(b'o', node)));
+        }
         rows.push(put_row(node_key(b'r', node), &Row::Removed(node)));
+        Outcome::Applied
+    }
+
+    fn mark_read_only(&mut self, node: NodeId, rows: &mut Vec<RowChange>) -> Outcome {
+        if self.removed.contains(&node) {
+            return Outcome::NodeRemoved;
+        }
+        if self.read_only.insert(node).is_some() {
+            return Outcome::Unchanged;
+        }
+        rows.push(put_row(node_key(b'o', node), &Row::ReadOnly(node)));
         Outcome::Applied
     }
 

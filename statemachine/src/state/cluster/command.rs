@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::{AlarmKind, FenceCause, MemberKey, NodeFacts, Note, NoteKind};
 use crate::{ClusterId, Epoch, Hash, NodeId, Stamp, Term};
 
+/// The first feature level with read-only nodes.
+pub const READ_ONLY_LEVEL: u32 = 4;
+
 /// A change of the cluster partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -124,6 +127,18 @@ pub enum Command {
         /// The entry.
         note: Note,
     },
+    /// Makes a node read-only for as long as its id exists: it stays a learner. A new node is marked before it becomes a
+    /// member, so it is never promotable. Since feature level 4.
+    MarkReadOnly {
+        /// The leader's clocks.
+        stamp: Stamp,
+        /// The node.
+        node: NodeId,
+        /// The principal that chose the role.
+        actor: String,
+        /// The operator's reason.
+        reason: String,
+    },
 }
 
 impl Command {
@@ -142,6 +157,7 @@ impl Command {
             | Self::Unfence { .. }
             | Self::Vote { .. }
             | Self::Note { .. } => 3,
+            Self::MarkReadOnly { .. } => READ_ONLY_LEVEL,
         }
     }
 
@@ -161,7 +177,8 @@ impl Command {
             | Self::AdmitNode { .. }
             | Self::Fence { .. }
             | Self::Unfence { .. }
-            | Self::Vote { .. } => false,
+            | Self::Vote { .. }
+            | Self::MarkReadOnly { .. } => false,
         }
     }
 
@@ -178,7 +195,8 @@ impl Command {
             | Self::Fence { stamp, .. }
             | Self::Unfence { stamp, .. }
             | Self::Vote { stamp, .. }
-            | Self::Note { stamp, .. } => stamp,
+            | Self::Note { stamp, .. }
+            | Self::MarkReadOnly { stamp, .. } => stamp,
         }
     }
 }

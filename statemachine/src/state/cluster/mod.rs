@@ -17,7 +17,7 @@ mod note;
 use self::note::RecentNotes;
 pub use self::{
     alarm::{Alarm, AlarmKind},
-    command::Command,
+    command::{Command, READ_ONLY_LEVEL},
     fencing::{Fence, FenceCause, Vote},
     invitation::{Invitation, InvitationRefused},
     key::{KnownKey, MemberKey},
@@ -109,6 +109,7 @@ pub struct ClusterState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) nodes: OrdMap<NodeId, NodeFacts>,
     pub(crate) removed: OrdSet<NodeId>,
+    pub(crate) read_only: OrdSet<NodeId>,
     pub(crate) invitations: OrdMap<NodeId, Invitation>,
     pub(crate) alarms: OrdMap<(NodeId, AlarmKind), Alarm>,
     pub(crate) keys: OrdMap<NodeId, KnownKey>,
@@ -132,6 +133,7 @@ enum Row {
     Fence(Fence),
     Vote(Vote),
     Notes(Arc<RecentNotes>),
+    ReadOnly(NodeId),
 }
 
 impl ClusterState {
@@ -161,6 +163,12 @@ impl ClusterState {
     /// Returns the permanently removed nodes.
     pub fn removed(&self) -> impl Iterator<Item = NodeId> {
         self.removed.iter().copied()
+    }
+
+    /// Returns true if the node must not be promoted. It need not be a member yet.
+    #[must_use]
+    pub fn is_read_only(&self, node: NodeId) -> bool {
+        self.read_only.contains(&node)
     }
 
     /// Returns the invitations, both unused and used.
@@ -240,6 +248,9 @@ impl ClusterState {
             Row::Fence(fence) => self.fence = Some(fence),
             Row::Vote(vote) => self.vote = Some(vote),
             Row::Notes(notes) => self.notes = notes,
+            Row::ReadOnly(node) => {
+                self.read_only.insert(node);
+            }
             Row::Audit(command, _) => {
                 replayed.apply(&command, &mut Vec::new());
             }
@@ -254,6 +265,7 @@ impl ClusterState {
             cluster,
             nodes,
             removed,
+            read_only,
             invitations,
             alarms,
             keys,
@@ -266,6 +278,7 @@ impl ClusterState {
         *cluster == replayed.cluster
             && *nodes == replayed.nodes
             && *removed == replayed.removed
+            && *read_only == replayed.read_only
             && *invitations == replayed.invitations
             && *alarms == replayed.alarms
             && *keys == replayed.keys
@@ -308,7 +321,8 @@ pub fn audit_entry(value: &[u8]) -> Result<Option<(Command, Hash)>, codec::Error
         | Row::Key(..)
         | Row::Fence(_)
         | Row::Vote(_)
-        | Row::Notes(_) => None,
+        | Row::Notes(_)
+        | Row::ReadOnly(_) => None,
     })
 }
 

@@ -13,6 +13,7 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
     let writes = no_writes(status).into_iter();
     let writes = writes.chain(missing_voters(status));
     let nodes = writes.chain(status.nodes.iter().filter_map(of_node));
+    let nodes = nodes.chain(missing_read_only_nodes(status));
     let alarms = status.alarms.iter().map(|alarm| of_alarm(alarm, status));
     let suspects = status.peers_by_health.map_or(0, |peers| peers.suspect);
     let suspects = (suspects > 0).then(|| {
@@ -52,11 +53,34 @@ fn missing_voters(status: &Status) -> Option<Finding> {
     ))
 }
 
+/// Reports the read-only nodes that do not respond, and the nodes that get their routers.
+fn missing_read_only_nodes(status: &Status) -> Option<Finding> {
+    let read_only = status.nodes.iter().filter(|node| node.read_only);
+    let (missing, others): (Vec<&Node>, Vec<&Node>) = read_only.partition(|node| node.role() == Role::Unreachable);
+    let ids: Vec<String> = missing.iter().map(|node| node.id.to_string()).collect();
+    let summary = match ids.as_slice() {
+        [] => return None,
+        [id] => format!("read-only node {id} does not respond"),
+        _ => format!("read-only nodes {} do not respond", ids.join(", ")),
+    };
+    let routers = match others.len() {
+        0 => "routers now watch the voters, which refuse them before they refuse peers".to_owned(),
+        left => format!("routers move to the remaining {}", count(left as u64, "read-only node")),
+    };
+    Some(finding(
+        "READ_ONLY_UNREACHABLE",
+        WARNING,
+        summary,
+        &format!("{routers}; the quorum is not affected"),
+        "start or remove what is down: see the runbook read-only-nodes",
+    ))
+}
+
 fn of_node(node: &Node) -> Option<Finding> {
     let (id, severity) = (node.id, if node.voter { WARNING } else { NOTICE });
     if node.role() == Role::Unreachable {
         let (summary, hint) = (format!("node {id} does not respond"), "see the runbook leader-loss");
-        return Some(finding("NODE_UNREACHABLE", severity, summary, "", hint));
+        return (!node.read_only).then(|| finding("NODE_UNREACHABLE", severity, summary, "", hint));
     }
     let rebuild = node.rebuild.as_ref()?;
     let percent = rebuild.sent_bytes.saturating_mul(100).checked_div(rebuild.total_bytes);
@@ -72,13 +96,11 @@ fn of_node(node: &Node) -> Option<Finding> {
         (None, _) => String::new(),
     };
     let summary = format!("node {id} is being rebuilt{progress}");
-    Some(finding(
-        "NODE_REBUILDING",
-        severity,
-        summary,
-        "",
-        "wait, and restart no other node",
-    ))
+    let hint = match node.read_only {
+        true => "wait: it is read-only, so the quorum does not depend on it",
+        false => "wait, and restart no other node",
+    };
+    Some(finding("NODE_REBUILDING", severity, summary, "", hint))
 }
 
 fn of_alarm(alarm: &Alarm, status: &Status) -> Finding {
@@ -154,6 +176,42 @@ mod tests {
                 format!("node 2 is being rebuilt{said}")
             );
         }
+    }
+
+    #[test]
+    fn silent_read_only_nodes_are_one_warning_that_names_the_routers_fallback() {
+        let (up, down) = (Role::Learner, Role::Unreachable);
+        let found = |roles: [Role; 2]| -> Vec<String> {
+            let nodes = (4..).zip(roles).map(|(id, role)| Node {
+                id,
+                read_only: true,
+                role: role.into(),
+                ..Node::default()
+            });
+            let status = Status {
+                quorum: true,
+                leader: Some(Leader::default()),
+                nodes: nodes.collect(),
+                ..Status::default()
+            };
+            let line = |one: &Finding| format!("{}: {}: {}", one.severity, one.summary, one.detail);
+            of_cluster(&status).iter().map(line).collect()
+        };
+        assert_eq!(found([up, up]), Vec::<String>::new());
+        assert_eq!(
+            found([up, down]),
+            [
+                "warning: read-only node 5 does not respond: routers move to the remaining 1 read-only node; the quorum \
+              is not affected"
+            ]
+        );
+        assert_eq!(
+            found([down, down]),
+            [
+                "warning: read-only nodes 4, 5 do not respond: routers now watch the voters, which refuse them before \
+              they refuse peers; the quorum is not affected"
+            ]
+        );
     }
 
     #[test]
