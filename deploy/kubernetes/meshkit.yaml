@@ -266,7 +266,7 @@ spec:
 
 ---
 # Source: meshkit/templates/controller.yaml
-# Renews the certificates, replaces outdated nodes and creates the services' namespaces.
+# Renews the certificates, replaces outdated nodes, creates the services' namespaces, and adds and removes read-only nodes.
 # It is ready when nothing is left to do, so `helm upgrade --wait` waits for the whole rollout.
 apiVersion: apps/v1
 kind: Deployment

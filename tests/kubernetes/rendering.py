@@ -16,6 +16,7 @@ EVERY_OPTION = """
 --set certificates.issuerRef.name=my-ca,certificates.hosts={mesh.example.com},secrets={oidc},storage.className=fast
 --set providers[0].issuer=https://id.example.com,providers[0].client_id=mesh,config.log.level=debug
 --set grants[0].serviceAccount=shop/gateway,grants[0].scopes={mesh.read},priorityClassName=high,nodeSelector.disk=ssd
+--set readOnly.count=10,readOnly.firstId=11,readOnly.resources.requests.cpu=2
 """
 VALUES = [
     [],
@@ -26,6 +27,7 @@ VALUES = [
 # Each wrong value, and a part of its refusal.
 REFUSALS = {
     "size=4": "Set 3 or 5",
+    "readOnly.firstId=3": "the voters have the ids 1 to 3",
     "mesh=": "`mesh` is missing",
     "cluster=Main": "`cluster: Main`: it is not a valid name",
     "sizes=3": "'sizes' not allowed",
@@ -92,6 +94,11 @@ class Chart(unittest.TestCase):
                 done = helm("template", "--set", values)
                 self.assertNotEqual(done.returncode, 0)
                 self.assertIn(cause, done.stderr)
+
+    def test_controller_is_an_administrator_only_if_it_manages_read_only_nodes_or_namespaces(self) -> None:
+        grant = "system:serviceaccount:meshkit:meshkit-controller"
+        self.assertNotIn(grant, render())
+        self.assertIn(grant, render("--set", "readOnly.count=0"))
 
     def test_chart_has_the_workspace_version(self) -> None:
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())

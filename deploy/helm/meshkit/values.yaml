@@ -7,10 +7,19 @@ mesh: prod
 cluster: main
 # The cluster's region, named as peers name theirs.
 region: ""
-# The number of nodes: 3 or 5 (fixed).
+# The number of voters: 3 or 5 (fixed).
 size: 3
 # The DNS domain of the Kubernetes cluster (fixed).
 domain: cluster.local
+
+# Nodes that serve routers and never vote. They share the voters' other values.
+readOnly:
+  # 0 to 20. Any number, even 0, makes the controller an administrator of the mesh, so that it can add and remove them.
+  count: null
+  # The id of the first one. An id is never used again, so raise this to grow after `count` was lowered.
+  firstId: 101
+  # Empty: those of the voters.
+  resources: {}
 
 image:
   repository: meshkit

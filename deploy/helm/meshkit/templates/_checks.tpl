@@ -4,6 +4,9 @@
 {{- if not (has (int $v.size) (list 3 5)) }}
   {{- fail (printf "cannot use `size: %v`: a cluster has an odd number of nodes, so that a majority survives failures. Set 3 or 5" $v.size) }}
 {{- end }}
+{{- if le (int $v.readOnly.firstId) (int $v.size) }}
+  {{- fail (printf "cannot use `readOnly.firstId: %v`: the voters have the ids 1 to %v. Set a higher one, such as 101" $v.readOnly.firstId $v.size) }}
+{{- end }}
 {{- if not (regexMatch "^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$" (include "meshkit.name" .)) }}
   {{- fail (printf "cannot name the objects %q: it is not a short DNS label. Set `name` to at most 40 of a-z, 0-9 and -, beginning with a letter" (include "meshkit.name" .)) }}
 {{- end }}
@@ -24,7 +27,7 @@
 {{- if and $v.regions.follow (not $v.regions.apiHost) }}
   {{- fail "cannot follow another region: it could not reach these nodes after a failover. Set `regions.apiHost`" }}
 {{- end }}
-{{- range $key := list "node.id" "node.data_dir" "mesh.id" "mesh.cluster" "mesh.members" "api.listen" "raft.listen" "tls.ca_file" "tls.cert_file" "tls.key_file" "auth.provider" "replication.follow" }}
+{{- range $key := list "node.id" "node.data_dir" "node.read_only" "mesh.id" "mesh.cluster" "mesh.members" "api.listen" "raft.listen" "tls.ca_file" "tls.cert_file" "tls.key_file" "auth.provider" "replication.follow" }}
   {{- $path := splitList "." $key }}
   {{- if hasKey (get $v.config (first $path) | default dict) (last $path) }}
     {{- fail (printf "cannot use `config.%s`: the chart sets this key. Remove it, and use the chart's own values" $key) }}

@@ -37,7 +37,8 @@
 {{- define "meshkit.grants" -}}
 {{- $own := list "admin" }}
 {{- if .Values.backup.enabled }}{{ $own = append $own "backup" }}{{ end }}
-{{- if include "meshkit.namespaces" . | fromJsonArray }}{{ $own = append $own "controller" }}{{ end }}
+{{- $hasCount := not (kindIs "invalid" .Values.readOnly.count) }}
+{{- if or $hasCount (include "meshkit.namespaces" . | fromJsonArray) }}{{ $own = append $own "controller" }}{{ end }}
 {{- $grants := list }}
 {{- range $own }}
   {{- $subject := printf "system:serviceaccount:%s:%s-%s" $.Release.Namespace (include "meshkit.name" $) . }}
@@ -107,6 +108,14 @@
 {{- if not $v.certificates.issuerRef }}
   {{- $authority := dict "secret" (include "meshkit.authoritySecret" .) "isManaged" (empty $v.certificates.authority.secret) }}
   {{- $_ := set $settings "authority" (merge $authority (pick $v.certificates.authority "days" "overlap")) }}
+{{- end }}
+{{- if not (kindIs "invalid" $v.readOnly.count) }}
+  {{- $nodes := list }}
+  {{- range include "meshkit.readOnlyNodes" . | fromJsonArray }}
+    {{- $nodes = append $nodes (dict "id" .id "raft" (printf "%s:7501" .host) "api" (printf "%s:7401" .apiHost)) }}
+  {{- end }}
+  {{- $suffix := printf ".%s.%s.svc.%s:7501" (include "meshkit.readOnlyName" .) .Release.Namespace $v.domain }}
+  {{- $_ := set $settings "readOnly" (dict "raftSuffix" $suffix "nodes" $nodes) }}
 {{- end }}
 {{- toPrettyJson $settings }}
 {{- end }}

@@ -13,17 +13,44 @@
 {{ include "meshkit.name" . }}-api.{{ .Release.Namespace }}.svc.{{ .Values.domain }}
 {{- end }}
 
-{{/* Each node's id, pod, Secret, host name in this cluster, and host name for all regions. */}}
-{{- define "meshkit.nodes" -}}
-{{- $name := include "meshkit.name" . }}
+{{- define "meshkit.readOnlyName" -}}
+{{ include "meshkit.name" . }}-read-only
+{{- end }}
+
+{{/* A node's id, pod, Secret, host name in this cluster, and host name for all regions. Takes (list $ STATEFULSET ID). */}}
+{{- define "meshkit.node" -}}
+{{- $root := first . }}
+{{- $set := index . 1 }}
+{{- $id := last . }}
+{{- $pod := printf "%s-%v" $set $id }}
+{{- $host := printf "%s.%s.%s.svc.%s" $pod $set $root.Release.Namespace $root.Values.domain }}
+{{- $apiHost := $root.Values.regions.apiHost | replace "{n}" (toString $id) | default $host }}
+{{- $secret := printf "%s-node-%v" (include "meshkit.name" $root) $id }}
+{{- toJson (dict "id" $id "pod" $pod "secret" $secret "host" $host "apiHost" $apiHost) }}
+{{- end }}
+
+{{/* The nodes of one StatefulSet. Takes (list $ STATEFULSET FIRST_ID COUNT). */}}
+{{- define "meshkit.nodesOf" -}}
+{{- $arguments := . }}
 {{- $nodes := list }}
-{{- range $id := untilStep 1 (int (add1 .Values.size)) 1 }}
-  {{- $host := printf "%s-%d.%s.%s.svc.%s" $name $id $name $.Release.Namespace $.Values.domain }}
-  {{- $apiHost := $.Values.regions.apiHost | replace "{n}" (toString $id) | default $host }}
-  {{- $node := dict "id" $id "pod" (printf "%s-%d" $name $id) "secret" (printf "%s-node-%d" $name $id) }}
-  {{- $nodes = append $nodes (merge $node (dict "host" $host "apiHost" $apiHost)) }}
+{{- range until (int (last .)) }}
+  {{- $node := include "meshkit.node" (append (slice $arguments 0 2) (add . (index $arguments 2))) }}
+  {{- $nodes = append $nodes (fromJson $node) }}
 {{- end }}
 {{- toJson $nodes }}
+{{- end }}
+
+{{/* The voters. */}}
+{{- define "meshkit.nodes" -}}
+{{ include "meshkit.nodesOf" (list . (include "meshkit.name" .) 1 .Values.size) }}
+{{- end }}
+
+{{- define "meshkit.readOnlyNodes" -}}
+{{ include "meshkit.nodesOf" (list . (include "meshkit.readOnlyName" .) .Values.readOnly.firstId .Values.readOnly.count) }}
+{{- end }}
+
+{{- define "meshkit.allNodes" -}}
+{{ concat (include "meshkit.nodes" . | fromJsonArray) (include "meshkit.readOnlyNodes" . | fromJsonArray) | toJson }}
 {{- end }}
 
 {{/* The certificates that the controller or cert-manager issues. */}}
@@ -31,7 +58,7 @@
 {{- $days := .Values.certificates.days }}
 {{- $shared := concat (list (include "meshkit.apiHost" .) "localhost") .Values.certificates.hosts }}
 {{- $all := list }}
-{{- range include "meshkit.nodes" . | fromJsonArray }}
+{{- range include "meshkit.allNodes" . | fromJsonArray }}
   {{- $identity := printf "spiffe://%s/cluster/%s/node/%v" $.Values.mesh $.Values.cluster .id }}
   {{- $hosts := concat (list .host .apiHost) $shared | uniq }}
   {{- $all = append $all (dict "secret" .secret "identity" $identity "hosts" $hosts "days" $days) }}

@@ -13,42 +13,7 @@ minReadySeconds: {{ .Values.minReadySeconds }}
 selector:
   matchLabels: {app: {{ $name }}}
 template:
-  metadata:
-    labels: {app: {{ $name }}}
-    annotations:
-      {{- range $key, $value := .Values.podAnnotations }}
-      {{ $key }}: {{ quote $value }}
-      {{- end }}
-      {{- with .Values.tokenKeys }}
-      meshkit/jwt.pub: {{ quote . }}
-      {{- end }}
-      # Unlike a ConfigMap, this reaches only replaced pods. A mistake in it therefore stops at most one node.
-      meshkit/node.toml: |
-        {{- include "meshkit.nodeToml" . | trim | nindent 8 | replace "\n        \n" "\n\n" }}
-  spec:
-    serviceAccountName: {{ $name }}-node
-    {{- include "meshkit.podSettings" . | nindent 4 }}
-    {{- with .Values.affinity }}
-    affinity: {{ toJson . }}
-    {{- end }}
-    topologySpreadConstraints:
-      - topologyKey: kubernetes.io/hostname
-        maxSkew: 1
-        whenUnsatisfiable: DoNotSchedule
-        nodeTaintsPolicy: Honor
-        labelSelector:
-          matchLabels: {app: {{ $name }}}
-      - topologyKey: topology.kubernetes.io/zone
-        maxSkew: 1
-        whenUnsatisfiable: ScheduleAnyway
-        labelSelector:
-          matchLabels: {app: {{ $name }}}
-    initContainers:
-      - {{ include "meshkit.prepareContainer" . | indent 8 | trim }}
-    containers:
-      - {{ include "meshkit.nodeContainer" . | indent 8 | trim }}
-    volumes:
-      {{- include "meshkit.nodeVolumes" . | nindent 6 }}
+  {{- include "meshkit.nodePod" . | nindent 2 | replace "\n  \n" "\n\n" }}
 volumeClaimTemplates:
   - metadata:
       name: data
@@ -58,6 +23,50 @@ volumeClaimTemplates:
         meshkit/fixed: {{ toJson $fixed | squote }}
     spec:
       {{- include "meshkit.claimSpec" .Values.storage | nindent 6 }}
+{{- end }}
+
+{{/* The pod of a voter, or with .isReadOnly that of a read-only node. */}}
+{{- define "meshkit.nodePod" -}}
+{{- $name := include "meshkit.name" . }}
+{{- $app := ternary $name (include "meshkit.readOnlyName" .) (empty .isReadOnly) -}}
+metadata:
+  labels: {app: {{ $app }}}
+  annotations:
+    {{- range $key, $value := .Values.podAnnotations }}
+    {{ $key }}: {{ quote $value }}
+    {{- end }}
+    {{- with .Values.tokenKeys }}
+    meshkit/jwt.pub: {{ quote . }}
+    {{- end }}
+    # Unlike a ConfigMap, this reaches only replaced pods. A mistake in it therefore stops at most one node.
+    meshkit/node.toml: |
+      {{- include "meshkit.nodeToml" . | trim | nindent 6 | replace "\n      \n" "\n\n" }}
+spec:
+  serviceAccountName: {{ $name }}-node
+  {{- include "meshkit.podSettings" . | nindent 2 }}
+  {{- with .Values.affinity }}
+  affinity: {{ toJson . }}
+  {{- end }}
+  topologySpreadConstraints:
+    - topologyKey: kubernetes.io/hostname
+      maxSkew: 1
+      whenUnsatisfiable: DoNotSchedule
+      nodeTaintsPolicy: Honor
+      labelSelector:
+        matchLabels: {app: {{ $app }}}
+    - topologyKey: topology.kubernetes.io/zone
+      maxSkew: 1
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector:
+        matchLabels: {app: {{ $app }}}
+  {{- if not .isReadOnly }}
+  initContainers:
+    - {{ include "meshkit.prepareContainer" . | indent 6 | trim }}
+  {{- end }}
+  containers:
+    - {{ include "meshkit.nodeContainer" . | indent 6 | trim }}
+  volumes:
+    {{- include "meshkit.nodeVolumes" . | nindent 4 }}
 {{- end }}
 
 {{- define "meshkit.claimSpec" -}}
@@ -108,6 +117,12 @@ env:
   - {name: MESHKIT_TLS__CERT_FILE, value: /run/meshkit/node-$(MESHKIT_NODE__ID).crt}
   - {name: MESHKIT_TLS__KEY_FILE, value: /run/meshkit/node-$(MESHKIT_NODE__ID).key}
   - {name: MESH_CONTEXT, value: /run/meshkit/context.toml}
+  {{- if .isReadOnly }}
+  {{- $own := include "meshkit.node" (list . (include "meshkit.readOnlyName" .) "$(MESHKIT_NODE__ID)") | fromJson }}
+  - {name: MESHKIT_NODE__READ_ONLY, value: "true"}
+  - {name: MESHKIT_API__ADVERTISE, value: "{{ $own.apiHost }}:7401"}
+  - {name: MESHKIT_RAFT__ADVERTISE, value: "{{ $own.host }}:7501"}
+  {{- end }}
 ports:
   - {name: api, containerPort: 7401}
   - {name: quic, containerPort: 7401, protocol: UDP}
@@ -127,7 +142,7 @@ readinessProbe:
   httpGet: {scheme: HTTPS, port: api, path: /readyz}
   periodSeconds: 2
   timeoutSeconds: 2
-resources: {{ toJson .Values.resources }}
+resources: {{ and .isReadOnly .Values.readOnly.resources | default .Values.resources | toJson }}
 volumeMounts:
   - {name: config, mountPath: /etc/meshkit}
   - {name: credentials, mountPath: /run/meshkit}
@@ -151,7 +166,7 @@ volumeMounts:
     defaultMode: 0440
     sources:
       - configMap: {name: {{ include "meshkit.name" . }}-client}
-      {{- range include "meshkit.nodes" . | fromJsonArray }}
+      {{- range include (ternary "meshkit.nodes" "meshkit.readOnlyNodes" (empty .isReadOnly)) . | fromJsonArray }}
       - secret:
           name: {{ .secret }}
           items:

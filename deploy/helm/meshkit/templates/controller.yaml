@@ -1,5 +1,5 @@
 {{- $name := include "meshkit.name" . -}}
-# Renews the certificates, replaces outdated nodes and creates the services' namespaces.
+# Renews the certificates, replaces outdated nodes, creates the services' namespaces, and adds and removes read-only nodes.
 # It is ready when nothing is left to do, so `helm upgrade --wait` waits for the whole rollout.
 apiVersion: apps/v1
 kind: Deployment

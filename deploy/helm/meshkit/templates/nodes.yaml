@@ -43,7 +43,7 @@ spec:
   ports:
     - {name: api, port: 7401, appProtocol: https}
 {{- if .Values.regions.serviceType }}
-{{- range $node := include "meshkit.nodes" . | fromJsonArray }}
+{{- range $node := include "meshkit.allNodes" . | fromJsonArray }}
 ---
 apiVersion: v1
 kind: Service

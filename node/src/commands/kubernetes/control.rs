@@ -9,7 +9,7 @@ use super::objects::DataObject;
 use super::progress::{Progress, set_ready};
 use super::rollout::{self, Pod, PodObserver};
 use super::settings::Settings;
-use super::{certificates, founding, mesh};
+use super::{certificates, founding, mesh, read_only};
 use crate::certs::files::{self, Secrecy};
 use crate::commands::paths::input_file;
 use crate::commands::printing::println;
@@ -39,7 +39,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         state_dir: options.state_dir.clone(),
         observer: PodObserver::default(),
         nonce: rand::random(),
-        has_namespaces: false,
+        is_mesh_configured: false,
     };
     let mut progress = Progress::default();
     loop {
@@ -61,8 +61,8 @@ struct Controller {
     observer: PodObserver,
     /// Makes this process's idempotency keys unique.
     nonce: u64,
-    /// True once the services' namespaces have existed.
-    has_namespaces: bool,
+    /// True once the services' namespaces and the read-only nodes have matched the settings.
+    is_mesh_configured: bool,
 }
 
 impl Controller {
@@ -82,9 +82,11 @@ impl Controller {
         let client = certificates::load_client_files(&self.api, &self.settings, self.api.namespace()).await?;
         rollout::advance(&self.api, pods, client.value("ca.crt")).await?;
         // Only current nodes are sure to have this controller's grant.
-        if !self.has_namespaces {
-            self.create_namespaces(&client).await?;
-            self.has_namespaces = true;
+        if !self.is_mesh_configured {
+            self.write_context(&client)?;
+            self.create_namespaces().await?;
+            read_only::reconcile(&self.settings, self.nonce, MESH_TIMEOUT).await?;
+            self.is_mesh_configured = true;
         }
         Ok(())
     }
@@ -111,15 +113,20 @@ impl Controller {
         Ok(())
     }
 
-    /// Creates the missing namespaces. It never changes or deletes one.
-    async fn create_namespaces(&self, client: &DataObject) -> Result<(), String> {
-        if self.settings.namespaces.is_empty() {
-            return Ok(());
-        }
+    /// Writes the files with which `mesh` finds and trusts the nodes.
+    fn write_context(&self, client: &DataObject) -> Result<(), String> {
         for name in ["ca.crt", "context.toml"] {
             let file = self.state_dir.join(name);
             files::replace(&file, client.value(name).as_bytes(), Secrecy::Public)
                 .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Creates the missing namespaces. It never changes or deletes one.
+    async fn create_namespaces(&self) -> Result<(), String> {
+        if self.settings.namespaces.is_empty() {
+            return Ok(());
         }
         // After a failover, the active region may not know this cluster's tokens.
         let cluster = format!("--in-cluster={}", self.settings.cluster);

@@ -11,6 +11,7 @@ mod founding;
 mod mesh;
 mod objects;
 mod progress;
+mod read_only;
 mod rollout;
 mod settings;
 
@@ -28,7 +29,7 @@ pub struct Args {
 enum Verb {
     /// Wait until this pod's node may start. Node 1 founds the mesh if all volumes are empty and none was ever founded.
     Prepare(founding::Options),
-    /// Renew the certificates, replace outdated nodes one at a time, and create the services' namespaces.
+    /// Renew the certificates, replace outdated nodes one at a time, and manage namespaces and read-only nodes.
     Control(control::Options),
     /// Save and verify backups at an interval, and delete the oldest.
     Backup(backup::Options),

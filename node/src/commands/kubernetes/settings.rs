@@ -27,6 +27,8 @@ pub struct Settings {
     pub client_namespaces: Vec<String>,
     /// The mesh's namespaces that must exist.
     pub namespaces: Vec<NamespaceSettings>,
+    /// The read-only nodes, if the controller has the right to add and remove them.
+    pub read_only: Option<ReadOnlySettings>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -59,6 +61,25 @@ pub struct NamespaceSettings {
     pub name: String,
     /// The flags of `mesh namespaces create`.
     pub flags: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ReadOnlySettings {
+    /// The end of the Raft address of every read-only node of this chart, including those that are no longer wanted.
+    pub raft_suffix: String,
+    /// The read-only nodes that must be members.
+    pub nodes: Vec<ReadOnlyNode>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReadOnlyNode {
+    pub id: u64,
+    /// `host:port` of its API.
+    pub api: String,
+    /// `host:port` of its node-to-node port.
+    pub raft: String,
 }
 
 impl Settings {
