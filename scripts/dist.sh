@@ -21,6 +21,7 @@ WORKLOADS=(
     'watchers --no-etcd --connections 10 --event-connections 2'
     'transports --rounds 1 --seconds 2'
     'service --shards 4096 --joins 100'
+    'fleet --no-etcd --parts writes,heartbeats,crash --members 1000 --routers 500 --crashes 1 --seconds 2'
     'scale --peers 2000 --shards 5000 --factor 2 --seconds 1'
     'rebalance --peers 200 --namespaces 5 --seconds 2'
     'regions --parts cpu,replay --nodes 1 --seconds 1'

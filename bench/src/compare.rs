@@ -1,7 +1,7 @@
 //! Measures the mesh and etcd alternately.
 
 mod cli;
-mod failover;
+pub(crate) mod failover;
 
 use std::{sync::Arc, time::Duration};
 

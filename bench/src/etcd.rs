@@ -21,8 +21,7 @@ pub mod messages;
 use messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
 /// The error if etcd is not installed.
-const INSTALL_HINT: &str =
-    "cannot find etcd: run `apt-get install etcd-server` (Debian 12 has 3.4), or set ETCD to its path";
+const INSTALL_HINT: &str = "cannot find etcd: run `apt-get install etcd-server`, or set ETCD to its path";
 
 const MEMBERS: usize = 3;
 
@@ -133,6 +132,11 @@ impl Cluster {
         &self.endpoints
     }
 
+    /// Returns `etcdctl`: the one beside `ETCD` if that is a path, or else the one on `PATH`.
+    pub(crate) fn etcdctl(&self) -> PathBuf {
+        self.launcher.program.with_file_name("etcdctl")
+    }
+
     /// Returns the file of the CA certificate that clients trust.
     pub(crate) fn ca_file(&self) -> &Path {
         &self.launcher.files.ca
@@ -229,7 +233,7 @@ impl Target for Etcd {
 
 pub(crate) async fn put_at(link: &Link, key: Bytes, value: String) -> std::result::Result<(), Status> {
     let value = Bytes::from(value);
-    let request = Request::new(PutRequest { key, value });
+    let request = Request::new(PutRequest { key, value, lease: 0 });
     let _: PutResponse = link.unary("/etcdserverpb.KV/Put", request).await?;
     Ok(())
 }

@@ -12,6 +12,7 @@ pub mod baseline;
 pub mod compare;
 mod error;
 pub mod etcd;
+pub mod fleet;
 pub mod link;
 pub mod load;
 pub mod mesh;

@@ -11,6 +11,7 @@ use meshkit_bench::{
     agent,
     baseline::Baseline,
     compare::{self, Sides},
+    fleet,
     load::Kind,
     plan, rebalance,
     recover::{self, Part},
@@ -86,6 +87,11 @@ enum Command {
     /// Run one peer of `recovery`.
     #[command(hide = true)]
     RecoveryPeer(recovery::peer::Options),
+    /// Run thousands of live members and routers through a deploy, crashes and leader kills, and the same job on etcd.
+    Fleet(fleet::Options),
+    /// Run some members or routers of `fleet`.
+    #[command(hide = true)]
+    FleetWorker(fleet::worker::Options),
     /// Measure `mesh agent` beside nginx, and under restarts and crashes. Needs nginx on PATH (`scripts/tool.sh nginx`).
     Agent(agent::Options),
     /// Run the service of `agent`.
@@ -314,6 +320,8 @@ fn main() -> ExitCode {
         Command::Service(options) => print_verdict(service::run(options, |line| eprintln!("{line}"))),
         Command::Recovery(options) => print_verdict(recovery::run(&options, |line| eprintln!("{line}"))),
         Command::RecoveryPeer(options) => print_table(recovery::peer::run(&options).map(|()| String::new())),
+        Command::Fleet(options) => print_verdict(fleet::run(&options, |line| eprintln!("{line}"))),
+        Command::FleetWorker(options) => print_table(fleet::worker::run(&options).map(|()| String::new())),
         Command::Agent(options) => print_verdict(agent::run(&options, |line| eprintln!("{line}"))),
         Command::AgentService(options) => print_table(agent::service::run(&options).map(|()| String::new())),
         Command::Recover {

@@ -218,6 +218,18 @@ impl Mesh {
         Ok((!voteless).then_some(status.revision))
     }
 
+    /// Returns a node's metrics in the text format.
+    pub(crate) async fn metrics(&self, node: u64) -> Result<String> {
+        let failed = |why: String| Error::Invalid(format!("cannot read the metrics of node {node}: {why}"));
+        let link = Link::open(&self.tls, &self.endpoint(node)?).await?;
+        let bearer = format!("Bearer {}", self.processes.info().tokens.observe);
+        let response = link.get("/metrics", &bearer).await;
+        let body = response.map_err(|status| failed(status.to_string()))?.into_body();
+        let body = http_body_util::BodyExt::collect(body).await;
+        let bytes = body.map_err(|error| failed(error.to_string()))?.to_bytes();
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
     /// Returns the load's operations with an operator's token.
     ///
     /// # Errors

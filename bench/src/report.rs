@@ -37,6 +37,16 @@ impl Report {
         self.check(figure, measured, &format!("≤ {limit_s} s"), holds);
     }
 
+    /// Adds a ratio after the two values that it compares.
+    pub(super) fn check_ratio(&mut self, figure: &str, values: &str, ratio: f64, limit: f64) {
+        self.check(
+            figure,
+            format!("{values} = {ratio:.2}"),
+            &format!("≤ {limit}"),
+            ratio <= limit,
+        );
+    }
+
     pub(super) fn check_zero(&mut self, figure: &str, count: usize) {
         self.check(figure, count, "0", count == 0);
     }

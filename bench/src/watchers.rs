@@ -181,7 +181,8 @@ async fn measure_etcd(plan: Plan, mesh: &Mesh, progress: &impl Fn(&str)) -> Resu
 
 type Task = tokio::task::JoinHandle<()>;
 
-async fn open_all<F: Future<Output = Result<Task>>>(
+/// Opens `streams` watches on each of `connections` new connections.
+pub(crate) async fn open_all<F: Future<Output = Result<Task>>>(
     streams: usize,
     connections: usize,
     tls: &Arc<TlsConnect>,
@@ -322,6 +323,7 @@ async fn etcd_watch(link: Link, watcher: usize, deliveries: Arc<Deliveries>) -> 
     let create = etcd_messages::WatchCreateRequest {
         key: etcd::key_name(0),
         progress_notify: true,
+        ..Default::default()
     };
     let request = etcd_messages::WatchRequest {
         create_request: Some(create),
@@ -341,7 +343,7 @@ async fn etcd_watch(link: Link, watcher: usize, deliveries: Arc<Deliveries>) -> 
     }))
 }
 
-fn watch_error(status: tonic::Status) -> Error {
+pub(crate) fn watch_error(status: tonic::Status) -> Error {
     Error::Invalid(format!("cannot open a watch: {status}"))
 }
 

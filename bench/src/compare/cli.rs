@@ -14,7 +14,7 @@ use crate::{
 /// Runs each side's command `runs` times, in turns. Leaves etcd out if `etcdctl` is not installed.
 pub(super) fn measure(mesh: Option<&Mesh>, etcd: Option<&etcd::Cluster>, runs: u32) -> Result<Times> {
     let mut mesh_get = mesh.map(mesh_command);
-    let mut etcd_get = etcd.filter(|_| has_etcdctl()).map(etcdctl_command);
+    let mut etcd_get = etcd.filter(|cluster| has_etcdctl(cluster)).map(etcdctl_command);
     let mut times = Times::default();
     for _ in 0..runs {
         if let Some(command) = &mut mesh_get {
@@ -38,13 +38,13 @@ fn mesh_command(mesh: &Mesh) -> Command {
     command
 }
 
-fn has_etcdctl() -> bool {
-    Command::new("etcdctl").arg("--help").output().is_ok()
+fn has_etcdctl(cluster: &etcd::Cluster) -> bool {
+    Command::new(cluster.etcdctl()).arg("--help").output().is_ok()
 }
 
 fn etcdctl_command(cluster: &etcd::Cluster) -> Command {
     let endpoints: Vec<String> = cluster.endpoints().iter().map(ToString::to_string).collect();
-    let mut command = Command::new("etcdctl");
+    let mut command = Command::new(cluster.etcdctl());
     command
         .env("ETCDCTL_API", "3")
         .arg("--endpoints")

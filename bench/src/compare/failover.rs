@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A cluster whose members can be killed and restarted.
-pub(super) trait Members {
+pub(crate) trait Members {
     async fn find_leader(&self) -> Result<(Arc<TlsConnect>, Endpoint)>;
 
     fn member_endpoints(&self) -> &[Endpoint];

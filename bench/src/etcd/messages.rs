@@ -2,7 +2,8 @@
 //! because protobuf skips them.
 
 proto::wire! {
-    PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchRequest, WatchResponse
+    GrantRequest, Lease, LeaseRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse, TxnRequest, WatchRequest, WatchResponse
 }
 
 /// Sets a key.
@@ -14,9 +15,12 @@ pub struct PutRequest {
     /// Its value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: bytes::Bytes,
+    /// The lease whose end deletes the key, or 0.
+    #[prost(int64, tag = "3")]
+    pub lease: i64,
 }
 
-/// The response to a put.
+/// The response to a put. A transaction and a revocation have the same header.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutResponse {
     /// The response header.
@@ -100,6 +104,12 @@ pub struct WatchCreateRequest {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: bytes::Bytes,
+    /// The exclusive end of the range; empty for a single key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: bytes::Bytes,
+    /// The first revision to send, or 0 for the next one.
+    #[prost(int64, tag = "3")]
+    pub start_revision: i64,
     /// Requests periodic progress notifications.
     #[prost(bool, tag = "4")]
     pub progress_notify: bool,
@@ -108,10 +118,67 @@ pub struct WatchCreateRequest {
 /// One message of a watch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchResponse {
+    /// The response header.
+    #[prost(message, optional, tag = "1")]
+    pub header: Option<ResponseHeader>,
     /// True if this message confirms that the watch was created.
     #[prost(bool, tag = "3")]
     pub created: bool,
-    /// The events, which are not decoded.
+    /// The encoded [`Event`]s.
     #[prost(bytes = "bytes", repeated, tag = "11")]
     pub events: Vec<bytes::Bytes>,
+}
+
+/// A change of one key.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Event {
+    /// True for the type `DELETE`, which is 1.
+    #[prost(bool, tag = "1")]
+    pub is_delete: bool,
+    /// The key, and its new value.
+    #[prost(message, required, tag = "2")]
+    pub kv: KeyValue,
+}
+
+/// A transaction without conditions.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TxnRequest {
+    /// The operations; at most 128 by default.
+    #[prost(message, repeated, tag = "2")]
+    pub success: Vec<RequestOp>,
+}
+
+/// One operation of a transaction. The other variants of the `oneof` are omitted.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RequestOp {
+    /// The key to set.
+    #[prost(message, optional, tag = "2")]
+    pub request_put: Option<PutRequest>,
+}
+
+/// Requests a new lease.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GrantRequest {
+    /// Its time to live, in seconds.
+    #[prost(int64, tag = "1")]
+    pub ttl: i64,
+}
+
+/// Renews or revokes a lease.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct LeaseRequest {
+    /// The lease's id.
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+}
+
+/// The response to a grant or to a keep-alive.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Lease {
+    /// The lease's id.
+    #[prost(int64, tag = "2")]
+    pub id: i64,
+    /// Its time to live, in seconds; not positive if it has expired.
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
 }

@@ -104,16 +104,12 @@ impl<'a> Fleet<'a> {
         let name = name.unwrap_or_else(|| format!("{}-{}", self.service, self.starts));
         let bench = self.mesh.programs().path("meshkit-bench");
         let (program, argument) = match self.sdk {
-            Sdk::Rust => (bench.clone(), "recovery-peer".into()),
+            Sdk::Rust => (bench, "recovery-peer".into()),
             Sdk::Python => (
                 harness::root().join("scripts/python.sh"),
                 harness::root().join("bench/python/recovery_peer.py"),
             ),
         };
-        // The Rust SDK starts `mesh sentinel`.
-        let mut search_path = bench.with_file_name("").into_os_string();
-        search_path.push(":");
-        search_path.push(std::env::var_os("PATH").unwrap_or_default());
         let slot = NODES + 1 + (self.starts % PEERS_MAX) as u64;
         let (endpoint, terms) = (self.mesh.network()?.api(slot), self.terms);
         let mut command = Network::command(slot, &program);
@@ -121,7 +117,7 @@ impl<'a> Fleet<'a> {
             .arg(argument)
             .args([&self.service, &endpoint])
             .args([terms.lease, terms.restart_wait, terms.cold_prepare].map(|seconds| seconds.to_string()))
-            .env("PATH", search_path)
+            .env("PATH", self.mesh.programs().search_path())
             .env("MESH_CONTEXT", self.mesh.context("read"))
             .env("MESH_TOKEN", self.mesh.service_token(&self.service)?)
             .env("MESH_PEER_NAME", &name)

@@ -1,6 +1,6 @@
 //! Locates and runs the built programs.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -72,6 +72,14 @@ impl Programs {
     /// Returns a program's path.
     pub fn path(&self, program: &str) -> PathBuf {
         self.directory.join(program)
+    }
+
+    /// Returns `PATH` with the programs' directory first, so that the Rust SDK can start `mesh sentinel`.
+    pub fn search_path(&self) -> OsString {
+        let mut path = self.directory.clone().into_os_string();
+        path.push(":");
+        path.push(std::env::var_os("PATH").unwrap_or_default());
+        path
     }
 
     /// Runs `meshkit-node` with these arguments to completion.
