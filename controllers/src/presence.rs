@@ -7,7 +7,11 @@ mod batches;
 mod leases;
 mod pause;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use raft::{Error, ServingPeriod};
@@ -16,7 +20,8 @@ use statemachine::{
     load::Loads,
     plan::{hand_over, shard_troubles::Trouble},
     presence::{
-        Findings, HeartbeatState, MassSilence, OutstandingLeases, ReplicatedHealth, Report, Reports, Table, Terms,
+        Findings, HealthFeed, HeartbeatState, MassSilence, OutstandingLeases, ReplicatedHealth, Report, Reports, Table,
+        Terms,
     },
     record::{Health, Record},
 };
@@ -45,6 +50,10 @@ struct Inner {
     /// `Some` while this node leads.
     table: Option<Table>,
     mass_silence: Option<MassSilence>,
+    /// The peers that have reported that they are about to stop. Reading the set removes outdated entries.
+    stopping: BTreeSet<PeerId>,
+    /// The peers that have reported a failing shard. Reading the set removes outdated entries.
+    failing: BTreeSet<PeerId>,
     /// The latest list of the shards loop.
     troubles: Vec<Trouble>,
     /// Number of transitions into each health state since the process started.
@@ -74,8 +83,14 @@ impl HeartbeatTracker {
         received_ms: u64,
         report: Report,
     ) -> Option<HeartbeatResponse> {
-        let mut inner = self.0.lock();
+        let inner = &mut *self.0.lock();
         let table = inner.table.as_mut()?;
+        inner
+            .stopping
+            .extend(report.condition.is_stopping().then(|| peer.clone()));
+        inner
+            .failing
+            .extend((!report.failures.is_empty()).then(|| peer.clone()));
         let summary = |report: &Report| (report.condition, report.failures.len());
         let changed = table
             .state_of(peer)
@@ -149,11 +164,17 @@ impl HeartbeatTracker {
 
     /// Returns true if a peer that is about to stop owns a shard or is the target of a move.
     pub(crate) fn has_stopping_owner(&self, mesh: &MeshState) -> bool {
-        let inner = self.0.lock();
-        let mut reports = inner.table.iter().flat_map(Table::reports);
-        reports.any(|(peer, state)| {
-            state.report.condition.is_stopping() && mesh.owned_count(peer) + mesh.incoming_count(peer) > 0
-        })
+        let Inner { table, stopping, .. } = &mut *self.0.lock();
+        let mut has_owner = false;
+        stopping.retain(|peer| {
+            let state = table.as_ref().and_then(|table| table.state_of(peer));
+            let is_stopping = state.is_some_and(|state| state.report.condition.is_stopping());
+            let is_owner = is_stopping && mesh.owned_count(peer) + mesh.incoming_count(peer) > 0;
+            has_owner |= is_owner;
+            // A dead peer gets no shards before its next heartbeat, which adds it again.
+            is_owner || (is_stopping && mesh.peer(peer).is_none_or(|peer| peer.health != Health::Dead))
+        });
+        has_owner
     }
 
     /// Returns the signal that wakes the shards loop when a peer reports another condition or failure.
@@ -177,10 +198,15 @@ impl HeartbeatTracker {
 
     /// Returns the latest heartbeats that report a failing shard.
     pub(crate) fn reports_with_failures(&self) -> Reports {
-        let inner = self.0.lock();
-        let reports = inner.table.iter().flat_map(Table::reports);
-        let failing = reports.filter(|(_, state)| !state.report.failures.is_empty());
-        failing.map(|(peer, state)| (peer.clone(), Arc::clone(state))).collect()
+        let Inner { table, failing, .. } = &mut *self.0.lock();
+        let mut reports = Reports::new();
+        failing.retain(|peer| {
+            let state = table.as_ref().and_then(|table| table.reports().get(peer));
+            let state = state.filter(|state| !state.report.failures.is_empty());
+            reports.extend(state.map(|state| (peer.clone(), Arc::clone(state))));
+            state.is_some()
+        });
+        reports
     }
 
     /// Returns the shards that fail on their peers or crash them. Empty unless this node leads.
@@ -218,6 +244,7 @@ pub(crate) struct Presence {
     is_current: bool,
     /// The leadership in which the table began, and the time of the last check.
     checked: Option<(Option<ServingPeriod>, Instant)>,
+    feed: HealthFeed,
     leases: Leases,
     pause: LeasePause,
     backoff: RejectionBackoff,
@@ -230,6 +257,7 @@ impl Presence {
             next: Instant::now(),
             is_current: false,
             checked: None,
+            feed: HealthFeed::default(),
             leases: Leases::default(),
             pause: LeasePause::default(),
             backoff: RejectionBackoff::default(),
@@ -245,7 +273,8 @@ impl Presence {
         outstanding: OutstandingLeases,
         now_ms: u64,
     ) -> Findings {
-        let mut inner = self.heartbeats.0.lock();
+        let changes = (!mesh.is_frozen()).then(|| self.feed.advance(mesh));
+        let inner = &mut *self.heartbeats.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
         // Between two leaderships, another leader may have granted leases that this table does not know.
         let checked = self.checked.replace((period, Instant::now()));
@@ -254,11 +283,15 @@ impl Presence {
         }
         table.set_terms(terms, outstanding);
         // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
-        if mesh.is_frozen() {
+        let Some(changes) = changes else {
             return Findings::default();
+        };
+        for peer in &changes.removed {
+            table.forget(peer);
+            inner.stopping.remove(peer);
+            inner.failing.remove(peer);
         }
-        table.retain(|peer| mesh.peer(peer).is_some());
-        let findings = table.evaluate(now_ms, ReplicatedHealth::all(mesh));
+        let findings = table.evaluate(now_ms, changes.changed.into_iter());
         let before = std::mem::replace(&mut inner.mass_silence, findings.mass_silence);
         match (before, findings.mass_silence) {
             (None, Some(MassSilence { silent, total: of })) => tracing::warn!(
@@ -307,6 +340,8 @@ impl Drop for Presence {
     fn drop(&mut self) {
         let mut inner = self.heartbeats.0.lock();
         (inner.table, inner.mass_silence) = (None, None);
+        inner.stopping.clear();
+        inner.failing.clear();
     }
 }
 

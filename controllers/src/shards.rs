@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft::Error;
+use raft::{Error, View};
 use statemachine::{
-    Command, MeshState, PlaceCopies,
+    Command, MeshState, PlaceCopies, Revision,
     plan::{
         move_backoff::MoveBackoff,
         reconcile::{self, Round},
@@ -38,6 +38,8 @@ pub(crate) struct Shards {
     avoid: MoveBackoff,
     /// The time of the next search for shards that are crowded into too few zones.
     next_spread: Instant,
+    /// The revision at which the last search found no such shard.
+    spread_at: Option<Revision>,
 }
 
 impl Shards {
@@ -48,7 +50,23 @@ impl Shards {
             pace: Throttle::new(),
             avoid: MoveBackoff::default(),
             next_spread: Instant::now(),
+            spread_at: None,
         }
+    }
+
+    /// Returns true if a search is due, and finds a shard that is crowded into too few zones.
+    async fn has_crowded_shards(&mut self, node: &Node, view: &View) -> Result<bool, Error> {
+        let revision = view.position().revision;
+        if Instant::now() < self.next_spread || self.spread_at == Some(revision) {
+            return Ok(false);
+        }
+        let snapshot = view.clone();
+        let search = move || zones::crowded_shards(&snapshot.state().mesh).next().is_some();
+        let is_crowded = node.compute(self.threads, search).await?;
+        if !is_crowded {
+            (self.spread_at, self.next_spread) = (Some(revision), Instant::now() + SPREAD_EVERY);
+        }
+        Ok(is_crowded)
     }
 }
 
@@ -81,18 +99,15 @@ impl Controller for Shards {
             return Ok(PassOutcome::Idle);
         }
         let began = Instant::now();
-        // Every commit wakes this loop, and most passes have nothing to place.
-        let (snapshot, heartbeats) = (view.clone(), self.tracker.heartbeats().clone());
+        let spreads = self.has_crowded_shards(node, &view).await?;
+        let (mesh, heartbeats) = (&view.state().mesh, self.tracker.heartbeats());
         let failures = heartbeats.reports_with_failures();
-        let has_failures = !failures.is_empty();
-        let spreads = began >= self.next_spread;
-        let needs_loads = move || {
-            has_failures
-                || (spreads && zones::crowded_shards(&snapshot.state().mesh).next().is_some())
-                || heartbeats.has_stopping_owner(&snapshot.state().mesh)
-                || reconcile::has_shards_to_place(&snapshot.state().mesh)
-        };
-        let (view, loads) = match node.compute(self.threads, needs_loads).await? {
+        // Every commit wakes this loop, and most passes have nothing to place. These checks read only indexes.
+        let needs_loads = spreads
+            || !failures.is_empty()
+            || heartbeats.has_stopping_owner(mesh)
+            || reconcile::has_shards_to_place(mesh);
+        let (view, loads) = match needs_loads {
             true => self.tracker.for_placement().await,
             false => (view, Arc::default()),
         };
@@ -103,6 +118,10 @@ impl Controller for Shards {
         self.tracker
             .heartbeats()
             .set_troubles(self.avoid.shards.list(mesh, now_ms));
+        if !needs_loads && mesh.moving_shards().next().is_none() {
+            self.pace.record_pass(began.elapsed());
+            return Ok(PassOutcome::Idle);
+        }
         let (snapshot, avoid) = (view.clone(), self.avoid.clone());
         let round = node
             .compute(self.threads, move || {
@@ -125,8 +144,7 @@ impl Controller for Shards {
         if round.is_idle() {
             return Ok(next);
         }
-        self.avoid
-            .track_planned(mesh, round.begin.get(..MOVES_MAX).unwrap_or(&round.begin));
+        self.avoid.track_planned(mesh, &round.begin);
         let commands = commands(mesh, round);
         if commands.is_empty() {
             return Ok(next);

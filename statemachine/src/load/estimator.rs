@@ -41,7 +41,8 @@ pub struct Estimator {
     sampled: Reports,
     /// By scorer name, for the weighted scorers whose load a peer reports.
     series: BTreeMap<String, Series>,
-    fitness: BTreeMap<PeerId, Gauge>,
+    /// One per peer.
+    fitness: Vec<Gauge>,
     /// By [`Horizon`].
     points: [Points; 2],
 }
@@ -62,7 +63,7 @@ impl Estimator {
         let changes = self.ownership.update(mesh);
         if changes.records {
             self.pools = Pools::of(mesh);
-            self.fitness.retain(|id, _| mesh.peer(id).is_some());
+            changes.renumber(&mut self.fitness);
         }
         let scorers = scorers.weighted(mesh.settings());
         let peers = PeerInput::all(mesh, &self.pools, reports, &self.sampled);
@@ -79,7 +80,7 @@ impl Estimator {
             let mut figures = Figure::all(scorer, &peers, &self.pools);
             if figures.iter().any(|figure| figure.valid().is_some()) {
                 let mut series = earlier.remove(name).unwrap_or_default();
-                series.swings.mark_erratic(&mut figures, &peers, &self.pools);
+                series.swings.mark_erratic(&mut figures, &peers, &self.pools, &changes);
                 changed |= series.observe(scorer, figures, &observation);
                 self.series.insert(name.to_owned(), series);
             }
@@ -135,8 +136,7 @@ impl Estimator {
                     }
                 }
                 if peers[peer].is_new {
-                    let gauge = self.fitness.entry(peers[peer].peer.id.clone()).or_default();
-                    gauge.sample(fitness.peers[peer], heartbeat.last_ms);
+                    self.fitness[peer].sample(fitness.peers[peer], heartbeat.last_ms);
                 }
             }
             fitness.scorers.push(lowering);
@@ -207,10 +207,7 @@ impl Estimator {
     fn peer_load(&self, index: usize, input: &PeerInput<'_>, latest_fitness: u64, horizon: Horizon) -> PeerLoad {
         let points = &self.points[horizon as usize];
         let pool = self.pools.of_peer[index];
-        let gauge = self
-            .fitness
-            .get(&input.peer.id)
-            .filter(|_| horizon == Horizon::Smoothed);
+        let gauge = self.fitness.get(index).filter(|_| horizon == Horizon::Smoothed);
         let fitness = gauge.and_then(|gauge| gauge.get(horizon)).unwrap_or(latest_fitness);
         // One bad report stops moves to the peer at once, but only a lasting one lowers its smoothed share.
         let unfit = (fitness.min(latest_fitness) < FITNESS_MIN).then_some(Exclusion::Unfit);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Exclusion, Scorer, pools::Pools, scorer::lower_median};
+use super::{Exclusion, Scorer, lookup_in_order, pools::Pools, scorer::lower_median};
 use crate::{
     MeshState, PeerId,
     presence::{Condition, HeartbeatState, ReplicatedHealth, Report, Reports},
@@ -20,6 +20,8 @@ const LOAD_ALWAYS_PLAUSIBLE: u64 = 1_000_000;
 
 /// One peer's record and latest report.
 pub(super) struct PeerInput<'a> {
+    /// Its index among all peers.
+    pub index: usize,
     pub peer: &'a Peer,
     pub heartbeat: Option<&'a HeartbeatState>,
     /// True if the report has not been sampled yet.
@@ -36,16 +38,19 @@ impl<'a> PeerInput<'a> {
         let heard = peers().filter(|(peer, _)| peer.health != Health::Unknown);
         let heard_pools: BTreeSet<&Option<usize>> = heard.map(|(_, pool)| pool).collect();
         let about_to_drain = mesh.peers_queued_for_drain();
-        let inputs = peers().map(|(peer, pool)| {
-            let heard = reports.get(&peer.id);
+        let (mut report_of, mut sampled_of) = (lookup_in_order(reports), lookup_in_order(sampled));
+        let mut owned_count = lookup_in_order(mesh.owned_counts());
+        let inputs = peers().enumerate().map(|(index, (peer, pool))| {
+            let heard = report_of(&peer.id);
             let condition = heard.map(|heard| heard.report.condition);
             let absence = no_share_reason(peer, condition, &about_to_drain, heard_pools.contains(pool));
-            let shards = mesh.owned_count(&peer.id);
+            let shards = owned_count(&peer.id).unwrap_or_default();
             let stays_empty = peer.status == PeerStatus::Cordoned && shards == 0;
             Self {
+                index,
                 peer,
                 heartbeat: heard.map(|heard| &**heard),
-                is_new: heard != sampled.get(&peer.id),
+                is_new: heard != sampled_of(&peer.id),
                 shards,
                 has_share: pool.is_some() && absence.is_none() && !stays_empty,
                 exclusion: absence.or_else(|| no_shards_reason(peer, condition)),

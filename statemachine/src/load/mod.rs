@@ -7,6 +7,7 @@
 mod builtin;
 mod estimator;
 mod figures;
+mod in_order;
 mod loads;
 mod ownership;
 mod points;
@@ -25,5 +26,5 @@ pub use self::{
     pools::eligible_owners,
     scorer::{FITNESS_FULL, FITNESS_MIN, Fleet, RegisterError, Scorer, Scorers},
 };
-pub(crate) use self::{loads::scale, pools::preferred_region};
+pub(crate) use self::{in_order::lookup_in_order, loads::scale, pools::preferred_region};
 pub use crate::record::LoadUnit;

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::lookup_in_order;
 use crate::{
     MeshState, NamespaceId, PeerId, Revision,
     record::{Shard, ShardId},
@@ -28,6 +29,18 @@ pub(super) struct Changes {
     pub owners: bool,
     /// Namespaces that were deleted, and perhaps created again.
     pub deleted: Vec<NamespaceId>,
+    /// The previous index of each peer, or none for a new peer. It is set only if a peer was added or removed.
+    previous: Option<Vec<Option<usize>>>,
+}
+
+impl Changes {
+    /// Moves the values of a list with one entry per peer to the peers' new indexes. New peers get the default.
+    pub fn renumber<T: Default>(&self, values: &mut Vec<T>) {
+        if let Some(previous) = &self.previous {
+            let take = |index: &Option<usize>| values.get_mut((*index)?).map(std::mem::take);
+            *values = previous.iter().map(take).map(Option::unwrap_or_default).collect();
+        }
+    }
 }
 
 /// The owner of every shard.
@@ -62,7 +75,8 @@ impl Ownership {
             ..Changes::default()
         };
         if changes.records {
-            self.renumber_peers(mesh);
+            changes.previous = self.renumber_peers(mesh);
+            changes.renumber(&mut self.last_moves);
         }
         let created = |mesh: &MeshState, id: &NamespaceId| mesh.namespace(id).map(|namespace| namespace.meta.created);
         for (id, shard) in mesh.shards_changed_since(&earlier) {
@@ -94,20 +108,24 @@ impl Ownership {
         changes
     }
 
-    fn renumber_peers(&mut self, mesh: &MeshState) {
-        let peers: Vec<PeerId> = mesh.peers_after(None).map(|peer| peer.id.clone()).collect();
-        if peers == self.peers {
-            return;
+    /// Returns the previous index of each peer, unless the peers are the same.
+    fn renumber_peers(&mut self, mesh: &MeshState) -> Option<Vec<Option<usize>>> {
+        let ids = || mesh.peers_after(None).map(|peer| &peer.id);
+        if self.peers.len() as u64 == mesh.peer_count() && ids().eq(&self.peers) {
+            return None;
         }
-        let renumbered: Vec<u32> = self.peers.iter().map(|id| index_of(&peers, id)).collect();
+        let previous: Vec<Option<usize>> = ids().map(lookup_in_order(self.peers.iter().zip(0_usize..))).collect();
+        let mut renumbered = vec![NO_OWNER; self.peers.len()];
+        for (previous, index) in previous.iter().zip(0..) {
+            if let Some(previous) = previous {
+                renumbered[*previous] = index;
+            }
+        }
         for owner in self.owners.values_mut().flatten() {
             *owner = renumbered.get(*owner as usize).copied().unwrap_or(NO_OWNER);
         }
-        let last_moves = peers
-            .iter()
-            .map(|id| self.last_moves.get(index_of(&self.peers, id) as usize));
-        self.last_moves = last_moves.map(|last| last.copied().unwrap_or_default()).collect();
-        self.peers = peers;
+        self.peers = ids().cloned().collect();
+        Some(previous)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    MeshState, NamespaceId,
+    MeshState, NamespaceId, ServiceId,
     presence::ReplicatedHealth,
     record::{Health, Namespace, NamespaceSpec, Peer, StrategyKind},
     state::{PeerFilter, PeerFilterKey},
@@ -14,9 +14,17 @@ use crate::{
 /// These are the peers that the namespace selects. If one in its preferred region can keep shards, only that region counts.
 #[must_use]
 pub fn eligible_owners(mesh: &MeshState, namespace: &Namespace) -> Vec<usize> {
+    eligible_among(mesh, namespace, mesh.peers_after(None).map(|peer| &**peer).enumerate())
+}
+
+/// Returns the indexes of those of `peers` that may own a namespace's shards, in order.
+fn eligible_among<'a>(
+    mesh: &MeshState,
+    namespace: &Namespace,
+    peers: impl Iterator<Item = (usize, &'a Peer)>,
+) -> Vec<usize> {
     let spec = &namespace.spec;
     let holders = PeerFilter::new(mesh, namespace, spec);
-    let peers = mesh.peers_after(None).map(|peer| &**peer).enumerate();
     let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| holders.matches(peer)).collect();
     if let Some(region) = preferred_region(spec) {
         let stays = |peer: &Peer| peer.health != Health::Dead && !ReplicatedHealth::of(peer).departing;
@@ -27,7 +35,9 @@ pub fn eligible_owners(mesh: &MeshState, namespace: &Namespace) -> Vec<usize> {
             selected.retain(|(_, peer)| peer.spec.region == region);
         }
     }
-    selected.into_iter().map(|(index, _)| index).collect()
+    let mut indexes: Vec<usize> = selected.into_iter().map(|(index, _)| index).collect();
+    indexes.sort_unstable();
+    indexes
 }
 
 /// Returns the region in which a namespace wants its owners, if any.
@@ -44,15 +54,24 @@ pub(super) struct Pools {
 }
 
 impl Pools {
-    /// Finds the pools by union-find. Evaluates each distinct selector once.
+    /// Finds the pools by union-find. Evaluates each distinct selector once, for the peers of its own service.
     pub fn of(mesh: &MeshState) -> Self {
         let mut parents = vec![None; mesh.peer_count() as usize];
+        let mut by_service: BTreeMap<Option<&str>, Vec<(usize, &Peer)>> = BTreeMap::new();
+        for (index, peer) in mesh.peers_after(None).enumerate() {
+            let service = peer.service().map(ServiceId::as_str);
+            by_service.entry(service).or_default().push((index, &**peer));
+        }
         let mut by_selector = BTreeMap::new();
         let mut first_owners = Vec::new();
         for namespace in mesh.namespaces_after(None) {
             let spec = &namespace.spec;
             let known = by_selector.entry((PeerFilterKey::of(mesh, namespace), preferred_region(spec)));
-            let first = known.or_insert_with(|| union_all(&mut parents, &eligible_owners(mesh, namespace)));
+            let first = known.or_insert_with(|| {
+                let services = [None, Some(namespace.service_name())];
+                let peers = services.iter().filter_map(|service| by_service.get(service)).flatten();
+                union_all(&mut parents, &eligible_among(mesh, namespace, peers.copied()))
+            });
             first_owners.extend(first.map(|peer| (&namespace.id, peer)));
         }
         let mut by_root: BTreeMap<usize, Vec<usize>> = BTreeMap::new();

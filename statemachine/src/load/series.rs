@@ -14,7 +14,7 @@ use super::{
     swings::Swings,
 };
 use crate::{
-    NamespaceId, PeerId, Revision,
+    NamespaceId, Revision,
     presence::{HeartbeatState, HotShard, Terms},
     record::{Health, ShardId},
 };
@@ -45,7 +45,8 @@ pub(super) struct Series {
     /// One per peer.
     pub figures: Vec<Figure>,
     pub swings: Swings,
-    histories: BTreeMap<PeerId, History>,
+    /// One per peer.
+    histories: Vec<History>,
 }
 
 /// The inputs of one observation.
@@ -108,13 +109,13 @@ impl Series {
         }
         let splits = peers.iter().zip(&figures).enumerate().map(|(index, (input, figure))| {
             if *figure == Figure::Missing {
-                self.histories.remove(&input.peer.id);
+                self.histories[index] = History::default();
             }
-            if self.swings.is_erratic(&input.peer.id) {
+            if self.swings.is_erratic(index) {
                 return (self.sums[index].shards > 0).then_some(Split::FORGET);
             }
             let (heartbeat, (load, capacity)) = input.heartbeat.zip(figure.valid())?;
-            let history = self.histories.entry(input.peer.id.clone()).or_default();
+            let history = &mut self.histories[index];
             let is_new = input.is_new || history.capacity.get(Horizon::Recent).is_none();
             if is_new {
                 history.capacity.sample(capacity, heartbeat.last_ms);
@@ -156,7 +157,7 @@ impl Series {
         moved || sampled
     }
 
-    pub fn capacity(&self, peer: &PeerId, horizon: Horizon) -> Option<u64> {
+    pub fn capacity(&self, peer: usize, horizon: Horizon) -> Option<u64> {
         self.histories.get(peer)?.capacity.get(horizon)
     }
 
@@ -168,9 +169,8 @@ impl Series {
         for (id, owners) in &observation.ownership.owners {
             self.shards.entry(id.clone()).or_default().resize(owners.len(), UNKNOWN);
         }
-        let peers = observation.peers;
-        self.histories
-            .retain(|id, _| peers.binary_search_by(|input| input.peer.id.cmp(id)).is_ok());
+        observation.changes.renumber(&mut self.histories);
+        self.histories.resize_with(observation.peers.len(), History::default);
     }
 
     /// Calls `visit` with the index of every shard's owner, and the shard's estimate.

@@ -44,7 +44,7 @@ pub(super) fn capacities(
     for (name, term) in &mix.terms {
         let reported = sharing
             .iter()
-            .map(|input| series.get(name)?.capacity(&input.peer.id, horizon));
+            .map(|input| series.get(name)?.capacity(input.index, horizon));
         let reported: Vec<Option<u64>> = reported.collect();
         let median = positive_median(reported.iter().flatten().copied().collect());
         let capacities = match median.filter(|_| !reported.contains(&Some(0))) {

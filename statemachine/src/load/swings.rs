@@ -2,13 +2,11 @@
 //!
 //! The average of such reports is extreme too, so plans would move all of the peer's shards to the others.
 
-use std::collections::BTreeMap;
-
 use super::{
     figures::{Figure, PeerInput, positive_median},
+    ownership::Changes,
     pools::Pools,
 };
-use crate::PeerId;
 
 /// A swing changes the load by more than this factor. Its high end exceeds this multiple of the pool's median load.
 const FACTOR: u64 = 10;
@@ -19,7 +17,7 @@ const CALM_MS: u64 = 300_000;
 
 /// The recent swings of each peer, for one scorer.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Swings(BTreeMap<PeerId, PeerSwings>);
+pub(super) struct Swings(Vec<PeerSwings>);
 
 #[derive(Debug, Default, Clone)]
 struct PeerSwings {
@@ -33,9 +31,9 @@ struct PeerSwings {
 
 impl Swings {
     /// Counts new swings, and marks the figures of erratic peers as implausible.
-    pub fn mark_erratic(&mut self, figures: &mut [Figure], peers: &[PeerInput<'_>], pools: &Pools) {
-        self.0
-            .retain(|id, _| peers.binary_search_by(|input| input.peer.id.cmp(id)).is_ok());
+    pub fn mark_erratic(&mut self, figures: &mut [Figure], peers: &[PeerInput<'_>], pools: &Pools, changes: &Changes) {
+        changes.renumber(&mut self.0);
+        self.0.resize_with(peers.len(), PeerSwings::default);
         for members in &pools.members {
             let loads = members.iter().filter_map(|peer| Some(figures[*peer].valid()?.0));
             let extreme = positive_median(loads.collect()).map_or(u64::MAX, |median| median.saturating_mul(FACTOR));
@@ -43,7 +41,7 @@ impl Swings {
                 let Some((heartbeat, (load, capacity))) = peers[peer].heartbeat.zip(figures[peer].valid()) else {
                     continue;
                 };
-                let swings = self.0.entry(peers[peer].peer.id.clone()).or_default();
+                let swings = &mut self.0[peer];
                 swings.sample(load, extreme.max(capacity), heartbeat.last_ms);
                 if swings.count >= SWINGS_MAX {
                     figures[peer] = Figure::Implausible {
@@ -55,7 +53,7 @@ impl Swings {
         }
     }
 
-    pub fn is_erratic(&self, peer: &PeerId) -> bool {
+    pub fn is_erratic(&self, peer: usize) -> bool {
         self.0.get(peer).is_some_and(|swings| swings.count >= SWINGS_MAX)
     }
 }

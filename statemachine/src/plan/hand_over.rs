@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::shards::PlacementPeers;
+use super::shards::has_possible_owner;
 use crate::{
     MeshState, PeerId,
     load::{Exclusion, Loads, preferred_region},
@@ -55,12 +55,7 @@ pub fn is_stuck(
         let spec = &namespace.spec;
         let is_untried = namespace.phase != NamespacePhase::Deleting
             && tried.insert((PeerFilterKey::of(mesh, namespace), preferred_region(spec)));
-        if is_untried
-            && PlacementPeers::of(mesh, namespace)
-                .accepting_only(accepts)
-                .possible_owners(spec)
-                > 0
-        {
+        if is_untried && has_possible_owner(mesh, namespace, accepts) {
             return false;
         }
         after = Some(ShardId {

@@ -13,15 +13,15 @@ use super::{
     move_limits::{MoveStart, RunningMoves},
     shard_troubles::ShardTroubles,
     shards::{
-        LayoutGoal, PlacementPeers, PlacementStatus, can_assign_without_move, compute_layout, has_serving_owner,
-        may_keep_shards, may_receive, placement_status,
+        LayoutGoal, PlacementPeers, can_assign_without_move, compute_layout, has_serving_owner, may_keep_shards,
+        may_receive,
     },
     targets::{LoadProjection, Readiness, Targets},
 };
 use crate::{
     BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
     load::Loads,
-    presence::ShardCall,
+    presence::{Condition, ShardCall},
     record::{Move, MoveCause, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
     state::PeerFilterKey,
 };
@@ -53,15 +53,20 @@ impl Round {
         self.end.is_empty() && self.begin.is_empty() && self.copies.is_empty()
     }
 
-    /// Returns commands that begin at most `max` moves. Moves of a drain are grouped under its operation.
+    /// Returns commands that each begin at most `max` moves. Moves of a drain are grouped under its operation.
     #[must_use]
     pub fn move_commands(&self, mesh: &MeshState, max: usize) -> Vec<BeginMoves> {
         let mut all: BTreeMap<Option<OperationId>, Vec<MoveStart>> = BTreeMap::new();
-        for begin in self.begin.iter().take(max) {
+        for begin in &self.begin {
             all.entry(drain_of(mesh, begin)).or_default().push(begin.clone());
         }
-        let all = all.into_iter();
-        all.map(|(operation, moves)| BeginMoves { moves, operation }).collect()
+        let commands = all.iter().flat_map(|(operation, moves)| {
+            moves.chunks(max).map(move |moves| BeginMoves {
+                moves: moves.to_vec(),
+                operation: operation.clone(),
+            })
+        });
+        commands.collect()
     }
 }
 
@@ -85,10 +90,9 @@ pub fn has_shards_to_place(mesh: &MeshState) -> bool {
 
 /// Returns the shards that need another owner or copy, judging only by the replicated state. May contain duplicates.
 fn shards_to_place(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
-    let losing = mesh
-        .peers_after(None)
-        .filter(|peer| placement_status(peer) == PlacementStatus::MustEvacuate);
-    let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.replicas_on(&peer.id)));
+    let lost = mesh
+        .peers_to_evacuate()
+        .flat_map(|peer| mesh.owned_by(peer).chain(mesh.replicas_on(peer)));
     let under_replicated = mesh
         .namespaces_after(None)
         .filter(|namespace| is_repairable(namespace))
@@ -116,7 +120,10 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         end: ends.take(ROUND_MAX).collect(),
         ..Round::default()
     };
-    let handing_over = loads.peers().iter().filter(|peer| is_handing_over(loads, &peer.id));
+    let handing_over = loads
+        .peers()
+        .iter()
+        .filter(|peer| peer.condition == Some(Condition::HandingOver));
     let handed_over = handing_over.flat_map(|peer| mesh.owned_by(&peer.id));
     let to_place: BTreeSet<&ShardId> = shards_to_place(mesh)
         .chain(handed_over)
@@ -175,11 +182,12 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
 fn is_starting_up(mesh: &MeshState, service: &str, members: &PlacementPeers, now_ms: u64) -> bool {
     let peers = || members.ids.iter().filter_map(|id| mesh.peer(id));
     let is_new = |peer: &Peer| peer.is_starting() || now_ms.saturating_sub(peer.health_since_ms) < START_UP_MS;
+    if mesh.joined_count(service) == 0 || !peers().all(is_new) {
+        return false;
+    }
     let first_ms = peers().map(|peer| peer.health_since_ms).min().unwrap_or_default();
     let may_return = |(died_ms, id): &(u64, PeerId)| *died_ms < first_ms && mesh.owned_count(id) > 0;
-    mesh.joined_count(service) > 0
-        && peers().all(is_new)
-        && (peers().any(Peer::is_starting) || mesh.dead_peers(service).any(may_return))
+    peers().any(Peer::is_starting) || mesh.dead_peers(service).any(may_return)
 }
 
 /// The peers that may hold a namespace's shards. Consecutive namespaces with the same peer filter reuse this list.
@@ -362,7 +370,8 @@ fn place(
     scheduler.blocked = false;
     for (shard, need) in needs {
         match need {
-            Need::Owner if scheduler.blocked => round.waiting += 1,
+            // A full round computes no further layout.
+            Need::Owner if scheduler.blocked || round.begin.len() >= ROUND_MAX => round.waiting += 1,
             Need::Owner => {
                 let (avoid, is_served) = (scheduler.avoid, has_serving_owner(mesh, shard));
                 let (owner, failed) = (shard.owner.as_ref(), avoid.shards.last_failed(&shard.id));
@@ -420,7 +429,7 @@ fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut Move
         round.waiting += 1;
         return;
     }
-    if round.begin.len() >= ROUND_MAX || !scheduler.running.can_move_to(mesh, shard, to) {
+    if !scheduler.running.can_move_to(mesh, shard, to) {
         scheduler.blocked |= !scheduler.waits_for_slow(mesh, shard, Some(to));
         round.waiting += 1;
         return;

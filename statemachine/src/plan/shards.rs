@@ -28,8 +28,7 @@ impl PlacementPeers {
     /// Returns the members that a namespace would have under `spec`.
     pub(super) fn for_spec(mesh: &MeshState, namespace: &Namespace, spec: &NamespaceSpec) -> Self {
         let holders = PeerFilter::new(mesh, namespace, spec);
-        let selects = |peer: &&Peer| holders.matches(peer);
-        let peers: Vec<&Peer> = mesh.peers_after(None).map(|peer| &**peer).filter(selects).collect();
+        let peers: Vec<&Peer> = holders.peers(mesh).collect();
         let any_heartbeat = peers.iter().any(|peer| has_sent_heartbeat(peer));
         Self::selected(peers.into_iter(), any_heartbeat)
     }
@@ -117,14 +116,12 @@ pub enum PlacementStatus {
 #[must_use]
 pub fn placement_status(peer: &Peer) -> PlacementStatus {
     match (peer.status, peer.health) {
-        (PeerStatus::Draining | PeerStatus::Drained, _) => PlacementStatus::MustEvacuate,
-        (_, Health::Dead) if peer.recovery().keep_until_ms.is_some() => PlacementStatus::KeepsShards,
-        (_, Health::Dead) => PlacementStatus::MustEvacuate,
-        (PeerStatus::Cordoned, _) | (_, Health::Suspect) => PlacementStatus::KeepsShards,
-        (PeerStatus::Active, _) if peer.is_starting() => PlacementStatus::KeepsShards,
+        _ if peer.must_evacuate() => PlacementStatus::MustEvacuate,
+        (PeerStatus::Cordoned, _) | (_, Health::Suspect | Health::Dead) => PlacementStatus::KeepsShards,
+        _ if peer.is_starting() => PlacementStatus::KeepsShards,
         // A peer that never sent a heartbeat accepts shards too: by manual move, or if no peer sends any. See
         // `PlacementPeers::selected`.
-        (PeerStatus::Active, Health::Unknown | Health::Alive) => PlacementStatus::AcceptsShards,
+        (_, Health::Unknown | Health::Alive) => PlacementStatus::AcceptsShards,
     }
 }
 
@@ -173,10 +170,7 @@ pub fn has_eligible_target(
         return false;
     };
     let (mut any_heartbeat, mut any_accepts) = (false, false);
-    for peer in mesh.peers_after(None).map(|peer| &**peer) {
-        if !holders.matches(peer) {
-            continue;
-        }
+    for peer in holders.peers(mesh) {
         let accepts = peer.id != *except
             && placement_status(peer) == PlacementStatus::AcceptsShards
             && !leaving.contains(&peer.id);
@@ -187,6 +181,23 @@ pub fn has_eligible_target(
         any_accepts |= accepts;
     }
     any_accepts && !any_heartbeat
+}
+
+/// Returns true if [`PlacementPeers::possible_owners`] would count a peer that passes `accepts`. Stops at the first.
+pub(super) fn has_possible_owner(mesh: &MeshState, namespace: &Namespace, accepts: impl Fn(&PeerId) -> bool) -> bool {
+    let holders = PeerFilter::new(mesh, namespace, &namespace.spec);
+    let any_heartbeat = holders.peers(mesh).any(has_sent_heartbeat);
+    let region = preferred_region(&namespace.spec).filter(|region| {
+        holders
+            .peers(mesh)
+            .any(|peer| peer.spec.region == *region && !peer.must_evacuate())
+    });
+    holders.peers(mesh).any(|peer| {
+        placement_status(peer) == PlacementStatus::AcceptsShards
+            && (has_sent_heartbeat(peer) || !any_heartbeat)
+            && region.is_none_or(|region| peer.spec.region == region)
+            && accepts(&peer.id)
+    })
 }
 
 /// The placement of a namespace's shards.

@@ -65,6 +65,7 @@ struct AssignedLoad {
 #[derive(Debug)]
 pub struct LoadProjection<'a> {
     loads: &'a Loads,
+    /// The peers that a move has changed. The others have their current loads.
     peers: BTreeMap<PeerId, AssignedLoad>,
 }
 
@@ -72,14 +73,9 @@ impl<'a> LoadProjection<'a> {
     /// Starts from the current loads and the running moves.
     #[must_use]
     pub fn new(mesh: &MeshState, loads: &'a Loads) -> Self {
-        let holding = |peer: &PeerLoad| AssignedLoad {
-            load: peer.load + peer.surge,
-            shards: peer.shards,
-        };
-        let peers = loads.peers().iter().map(|peer| (peer.id.clone(), holding(peer)));
         let mut projection = Self {
             loads,
-            peers: peers.collect(),
+            peers: BTreeMap::new(),
         };
         for shard in mesh.moving_shards() {
             if let Some(moving) = &shard.moving {
@@ -95,17 +91,26 @@ impl<'a> LoadProjection<'a> {
 
     fn add_move(&mut self, shard: &Shard, to: &PeerId) {
         let load = self.loads.shard(&shard.id);
-        if let Some(source) = shard.owner.as_ref().and_then(|owner| self.peers.get_mut(owner)) {
+        if let Some(owner) = &shard.owner {
+            let mut source = self.assigned_to(owner);
             source.load = source.load.saturating_sub(load);
             source.shards = source.shards.saturating_sub(1);
+            self.peers.insert(owner.clone(), source);
         }
-        let target = self.peers.entry(to.clone()).or_default();
+        let mut target = self.assigned_to(to);
         target.load = target.load.saturating_add(load);
         target.shards += 1;
+        self.peers.insert(to.clone(), target);
     }
 
     fn assigned_to(&self, peer: &PeerId) -> AssignedLoad {
-        self.peers.get(peer).copied().unwrap_or_default()
+        let current = || {
+            self.loads.peer(peer).map(|peer| AssignedLoad {
+                load: peer.load + peer.surge,
+                shards: peer.shards,
+            })
+        };
+        self.peers.get(peer).copied().or_else(current).unwrap_or_default()
     }
 }
 

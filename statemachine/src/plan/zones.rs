@@ -41,10 +41,7 @@ fn crowded_in<'a>(
     test: impl Fn(&Peer) -> bool,
 ) -> impl Iterator<Item = &'a Shard> {
     let holders = PeerFilter::new(mesh, namespace, &namespace.spec);
-    let peers = mesh
-        .peers_after(None)
-        .filter(|peer| holders.matches(peer) && test(peer));
-    let zones: BTreeSet<Zone<'_>> = peers.map(|peer| zone_of(peer)).collect();
+    let zones: BTreeSet<Zone<'_>> = holders.peers(mesh).filter(|peer| test(peer)).map(zone_of).collect();
     let shards = (zones.len() > 1).then(|| mesh.shards_of(&namespace.id));
     shards.into_iter().flatten().map(|shard| &**shard).filter(move |shard| {
         let used = zones_of(mesh, shard.owner.iter().chain(&shard.replicas));

@@ -19,13 +19,16 @@
 //! and no peer is declared dead until those leases have expired.
 
 mod census;
+mod feed;
 mod replaced;
 mod report;
 mod terms;
+mod verdicts;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
+pub use feed::{HealthChanges, HealthFeed};
 pub use report::{
     Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Report, ShardCall, ShardFailure, TELEMETRY_MAX,
     TELEMETRY_NAME_BYTES_MAX,
@@ -33,6 +36,7 @@ pub use report::{
 use statemachine_rules::is_planted;
 pub use terms::{SUCCESSOR_INTERVAL_MS, Terms};
 
+use self::verdicts::{Attendance, Pending, Verdict, Verdicts};
 use crate::{PeerId, Revision, ServiceId, record::Health};
 
 /// The result of evaluating all peers.
@@ -44,18 +48,6 @@ pub struct Findings {
     pub mass_silence: Option<MassSilence>,
     /// The mesh time at which the next lease of a suspect peer expires.
     pub next_expiry_ms: Option<u64>,
-}
-
-/// The peers of one service, in one evaluation.
-#[derive(Default)]
-struct Attendance<'a> {
-    total: u64,
-    silent: u64,
-    returned: u64,
-    /// True if a peer has responded for the whole wait of a mass silence, and can take the others' shards.
-    has_survivor: bool,
-    /// The peers whose lease has expired, with the time of their suspicion.
-    expired: Vec<(&'a PeerId, u64)>,
 }
 
 /// Bounds on leases that may still be valid.
@@ -78,6 +70,9 @@ pub struct Table {
     /// For each peer that this leader has suspected, the start of the alive period that the suspicion ends.
     /// No lease is renewed in that period, even for a heartbeat that was confirmed before the suspicion.
     suspected: BTreeMap<PeerId, u64>,
+    verdicts: Verdicts,
+    /// Mesh time of the last evaluation.
+    evaluated_ms: u64,
 }
 
 /// A peer's heartbeat state.
@@ -118,8 +113,8 @@ impl HeartbeatState {
     }
 }
 
-/// The latest heartbeat that this leader has received from each peer.
-pub type Reports = BTreeMap<PeerId, Arc<HeartbeatState>>;
+/// The latest heartbeat that this leader has received from each peer. A clone shares the entries, and copies none.
+pub type Reports = imbl::OrdMap<PeerId, Arc<HeartbeatState>>;
 
 impl Table {
     /// Creates the table of a leader that takes over now.
@@ -132,23 +127,29 @@ impl Table {
                 has_lost: false,
             },
             since_ms: now_ms,
-            reports: BTreeMap::new(),
+            reports: Reports::new(),
             suspected: BTreeMap::new(),
+            verdicts: Verdicts::default(),
+            evaluated_ms: now_ms,
         }
     }
 
     /// Replaces the parameters, given the bounds on leases granted earlier.
     pub fn set_terms(&mut self, terms: Terms, outstanding: OutstandingLeases) {
-        self.terms = terms;
-        self.outstanding = OutstandingLeases {
+        let outstanding = OutstandingLeases {
             longest_ms: outstanding.longest_ms.max(terms.lease_ms),
             ..outstanding
         };
+        if (terms, outstanding) != (self.terms, self.outstanding) {
+            (self.terms, self.outstanding) = (terms, outstanding);
+            self.verdicts.mark_all();
+        }
     }
 
     /// Counts all silence from now on, because this leader has stalled and may have missed heartbeats.
     pub fn restart_timers(&mut self, now_ms: u64) {
         self.since_ms = now_ms;
+        self.verdicts.mark_all();
     }
 
     /// Returns the parameters of failure detection.
@@ -228,8 +229,18 @@ impl Table {
                 _ => leased_until_ms.max(received_ms + lease_ms),
             },
         };
-        self.reports.insert(peer.clone(), Arc::new(state));
+        self.store(peer, state);
         lease_ms
+    }
+
+    /// Stores a heartbeat. Marks its peer for the next evaluation, unless the heartbeat only postpones a deadline.
+    fn store(&mut self, peer: &PeerId, state: HeartbeatState) {
+        let summary = |state: &HeartbeatState| (state.joined, state.report.condition.is_stopping());
+        let after = summary(&state);
+        let before = self.reports.insert(peer.clone(), Arc::new(state));
+        if before.is_none_or(|before| summary(&before) != after) || !self.verdicts.is_responding(peer) {
+            self.verdicts.mark(peer);
+        }
     }
 
     /// Returns a peer's heartbeat state, if this leader has received one.
@@ -244,79 +255,103 @@ impl Table {
         &self.reports
     }
 
-    /// Forgets peers that are no longer registered.
-    pub fn retain(&mut self, is_registered: impl Fn(&PeerId) -> bool) {
-        self.reports.retain(|peer, _| is_registered(peer));
-        self.suspected.retain(|peer, _| is_registered(peer));
+    /// Forgets a peer that is no longer registered.
+    pub fn forget(&mut self, peer: &PeerId) {
+        self.reports.remove(peer);
+        self.suspected.remove(peer);
+        self.verdicts.remove(peer);
     }
 
-    /// Computes the health transitions that are due, given all peers with their services and replicated health.
+    /// Computes the health transitions that are due. Only peers that have changed or reached a deadline are judged.
+    ///
+    /// `changed` must include every peer whose service or replicated health is new to this table: see [`HealthFeed`].
     /// That state must be from the leadership in which this table was created.
     #[must_use]
     pub fn evaluate<'a>(
         &mut self,
         now_ms: u64,
-        stored: impl Iterator<Item = (&'a PeerId, Option<&'a ServiceId>, ReplicatedHealth)>,
+        changed: impl Iterator<Item = (&'a PeerId, Option<&'a ServiceId>, ReplicatedHealth)>,
     ) -> Findings {
-        let mut findings = Findings::default();
-        let mut services = BTreeMap::<_, Attendance<'_>>::new();
-        let wait_ms = 2 * self.terms.lease_ms;
-        for (peer, service, stored) in stored {
-            if stored.joined.is_some() && self.reports.get(peer).is_some_and(|state| state.joined < stored.joined) {
-                self.reports.remove(peer);
-            }
-            let is_silent = self.is_silent(peer, stored, now_ms);
-            let has_recovered = !is_silent && stored.may_serve && self.is_steady(peer);
-            let departing = stored.departing || self.is_leaving(peer);
-            let attendance = services.entry(service).or_default();
-            if matches!(stored.health, Health::Alive | Health::Suspect) && !departing {
-                attendance.total += 1;
-                attendance.silent += u64::from(is_silent);
-                attendance.returned += u64::from(!is_silent && self.was_silent(stored, now_ms));
-            }
-            let next = match stored.health {
-                Health::Alive if is_silent || self.has_suspected(peer, stored) => {
-                    self.suspected.insert(peer.clone(), stored.since_ms);
-                    Some(Health::Suspect)
-                }
-                Health::Alive => {
-                    attendance.has_survivor |= !departing && now_ms >= stored.since_ms.max(self.since_ms) + wait_ms;
-                    None
-                }
-                Health::Unknown | Health::Suspect | Health::Dead if has_recovered => Some(Health::Alive),
-                Health::Suspect if is_silent && !self.outstanding.has_lost => {
-                    let expiry_ms = self.expiry_ms(peer, stored);
-                    if now_ms < expiry_ms {
-                        findings.next_expiry_ms = Some(findings.next_expiry_ms.unwrap_or(expiry_ms).min(expiry_ms));
-                    } else if !departing {
-                        attendance.expired.push((peer, stored.since_ms));
-                    }
-                    (now_ms >= expiry_ms && departing).then_some(Health::Dead)
-                }
-                // It has never held a lease, so there is none to wait for.
-                Health::Unknown if is_silent && stored.joined.is_some() => Some(Health::Dead),
-                Health::Unknown | Health::Suspect | Health::Dead => None,
+        for (peer, service, stored) in changed {
+            self.verdicts.update(peer, service, stored);
+        }
+        if now_ms < std::mem::replace(&mut self.evaluated_ms, now_ms) {
+            self.verdicts.mark_all();
+        }
+        for peer in self.verdicts.take_changed() {
+            let Some((stored, _)) = self.verdicts.get(&peer) else {
+                self.forget(&peer);
+                continue;
             };
-            findings
-                .transitions
-                .extend(next.map(|next| (peer.clone(), stored.health, next)));
-        }
-        let mut silences = Vec::new();
-        for (service, attendance) in services {
-            let detect = |silent| MassSilence::detect(silent, attendance.total, self.terms.silent_percent_max);
-            // Peers that have just returned still count as silent while another peer would otherwise be declared dead.
-            let with_returned = detect(attendance.silent + attendance.returned);
-            let silence = detect(attendance.silent).or(with_returned.filter(|_| !attendance.expired.is_empty()));
-            let is_bounded = service.is_some() && attendance.has_survivor;
-            for (peer, suspected_ms) in attendance.expired {
-                if silence.is_none() || (is_bounded && now_ms >= suspected_ms + wait_ms) {
-                    findings.transitions.push((peer.clone(), Health::Suspect, Health::Dead));
-                }
+            if self
+                .reports
+                .get(&peer)
+                .is_some_and(|state| state.joined < stored.joined)
+            {
+                self.reports.remove(&peer);
             }
-            silences.extend(silence);
+            self.judge(&peer, stored, self.silent_at_ms(&peer, stored), now_ms);
         }
-        findings.mass_silence = MassSilence::sum(silences.into_iter());
-        findings
+        while let Some(peer) = self.verdicts.pop_due(now_ms) {
+            let Some((stored, queued)) = self.verdicts.get(&peer) else {
+                continue;
+            };
+            let silent_at_ms = match is_planted("unpostponed-deadline") {
+                true => queued.silent_at_ms,
+                false => self.silent_at_ms(&peer, stored),
+            };
+            self.judge(&peer, stored, silent_at_ms, now_ms);
+        }
+        self.verdicts.findings(self.terms, now_ms)
+    }
+
+    /// Renews the verdict on a peer. Every time that it compares with `now_ms` must be among the deadlines.
+    fn judge(&mut self, peer: &PeerId, stored: ReplicatedHealth, silent_at_ms: u64, now_ms: u64) {
+        let heartbeat = self.state_of(peer);
+        let is_silent = now_ms >= silent_at_ms;
+        let is_steady = heartbeat.is_some_and(|state| state.steady >= self.terms.steady_beats);
+        let departing = stored.departing || heartbeat.is_some_and(|state| state.report.condition.is_stopping());
+        let settled_ms = stored.since_ms + self.terms.suspect_after_ms;
+        let survivor_ms = stored.since_ms.max(self.since_ms) + self.terms.mass_silence_wait_ms();
+        let to = |next| Some(Pending::Transition(stored.health, next));
+        let pending = match stored.health {
+            Health::Alive if is_silent || self.has_suspected(peer, stored) => {
+                self.suspected.insert(peer.clone(), stored.since_ms);
+                to(Health::Suspect)
+            }
+            Health::Alive => None,
+            _ if !is_silent && stored.may_serve && is_steady => to(Health::Alive),
+            Health::Suspect if is_silent && !self.outstanding.has_lost => match self.expiry_ms(peer, stored) {
+                expiry_ms if now_ms < expiry_ms => Some(Pending::Expiring(expiry_ms)),
+                _ if departing => to(Health::Dead),
+                _ => Some(Pending::Expired(stored.since_ms)),
+            },
+            // It has never held a lease, so there is none to wait for.
+            Health::Unknown if is_silent && stored.joined.is_some() => to(Health::Dead),
+            Health::Unknown | Health::Suspect | Health::Dead => None,
+        };
+        let is_alive = stored.health == Health::Alive;
+        let attendance = match (is_alive || stored.health == Health::Suspect) && !departing {
+            true => Attendance {
+                total: 1,
+                silent: is_silent.into(),
+                returned: (!is_silent && (!is_alive || now_ms < settled_ms)).into(),
+                survivors: (is_alive && pending.is_none() && now_ms >= survivor_ms).into(),
+            },
+            false => Attendance::default(),
+        };
+        let deadlines = match pending {
+            Some(Pending::Expiring(expiry_ms)) => [expiry_ms; 3],
+            _ if is_alive => [silent_at_ms, settled_ms, survivor_ms],
+            _ => [silent_at_ms; 3],
+        };
+        let verdict = Verdict {
+            attendance,
+            pending,
+            silent_at_ms,
+            deadline_ms: deadlines.into_iter().filter(|at_ms| *at_ms > now_ms).min(),
+        };
+        self.verdicts.set(peer, verdict);
     }
 
     /// Returns the mesh time at which every lease of a suspect peer has expired.
@@ -350,7 +385,7 @@ impl Table {
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         stored.health == Health::Suspect
             && !self.outstanding.has_lost
-            && self.is_silent(peer, stored, now_ms)
+            && now_ms >= self.silent_at_ms(peer, stored)
             && (self.leases_expired(stored.since_ms, now_ms) || is_planted("hasty-death"))
     }
 
@@ -366,39 +401,21 @@ impl Table {
         now_ms.saturating_sub(since_ms) >= self.longest_expiry_ms()
     }
 
-    /// Returns true if a responding peer was silent so recently that others may still be reconnecting.
-    fn was_silent(&self, stored: ReplicatedHealth, now_ms: u64) -> bool {
-        match stored.health {
-            Health::Suspect => true,
-            Health::Alive => now_ms.saturating_sub(stored.since_ms) < self.terms.suspect_after_ms,
-            Health::Unknown | Health::Dead => false,
-        }
-    }
-
-    /// Returns true if a peer has been silent for too long, as far as this leader knows. The timeout does not restart
+    /// Returns the mesh time from which a peer is silent, as far as this leader knows. The timeout does not restart
     /// for a peer that is already suspect. Otherwise a series of short-lived leaders would postpone its death forever.
-    fn is_silent(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
+    fn silent_at_ms(&self, peer: &PeerId, stored: ReplicatedHealth) -> u64 {
         let last_ms = match (self.reports.get(peer), stored.health) {
             (Some(state), Health::Alive) => state.last_ms.max(self.since_ms),
             (Some(state), _) => state.last_ms,
-            (None, Health::Suspect) => return true,
+            (None, Health::Suspect) => return 0,
             (None, Health::Unknown) => self.since_ms.max(stored.since_ms),
             (None, Health::Alive | Health::Dead) => self.since_ms,
         };
-        now_ms.saturating_sub(last_ms) >= self.terms.with_lease(stored.lease_ms).suspect_after_ms
-    }
-
-    /// Returns true if a peer's latest report says that it is about to stop.
-    fn is_leaving(&self, peer: &PeerId) -> bool {
-        let state = self.reports.get(peer);
-        state.is_some_and(|state| state.report.condition.is_stopping())
-    }
-
-    fn is_steady(&self, peer: &PeerId) -> bool {
-        let state = self.reports.get(peer);
-        state.is_some_and(|state| state.steady >= self.terms.steady_beats)
+        last_ms.saturating_add(self.terms.with_lease(stored.lease_ms).suspect_after_ms)
     }
 }
 
+#[cfg(test)]
+mod scan_tests;
 #[cfg(test)]
 mod tests;

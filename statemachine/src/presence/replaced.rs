@@ -1,9 +1,9 @@
 //! Finds silent peers that later joiners have replaced. Their silence is no sign of a network failure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::{
-    MeshState, PeerId, ServiceId,
+    MeshState, PeerId,
     record::{Health, Peer},
 };
 
@@ -19,35 +19,33 @@ struct Service<'a> {
 
 /// Returns the replaced peers. Each live peer replaces at most one of its service that fell silent before it joined.
 pub(super) fn replaced_peers(mesh: &MeshState) -> BTreeSet<&PeerId> {
-    let suspects = mesh.peers_after(None).filter(|peer| peer.health == Health::Suspect);
-    let mut services: BTreeMap<&ServiceId, Service<'_>> = suspects
-        .filter_map(|peer| Some((peer.service()?, Service::default())))
-        .collect();
-    if services.is_empty() {
-        return BTreeSet::new();
-    }
     // Records hold the time of the verdict, and not that of the last heartbeat. A second covers the leader's delay.
     let until_suspect_ms = mesh.settings().presence_suspect_after_ms + 1_000;
-    for peer in mesh.peers_after(None) {
-        let Some(joined) = peer.joined.as_deref().filter(|joined| !joined.has_left()) else {
-            continue;
-        };
-        let Some(service) = services.get_mut(&joined.service) else {
-            continue;
-        };
-        match peer.health {
-            Health::Alive => service.joins_ms.push(joined.at.mesh_time_ms),
-            Health::Suspect => service
-                .silent
-                .push((peer.health_since_ms.saturating_sub(until_suspect_ms), peer)),
-            Health::Dead => service.deaths_ms.push(peer.health_since_ms),
-            Health::Unknown => {}
-        }
-    }
-    services.into_values().flat_map(Service::find_replaced).collect()
+    let services = mesh.services_with_suspects();
+    services
+        .flat_map(|peers| Service::of(peers, until_suspect_ms).find_replaced())
+        .collect()
 }
 
 impl<'a> Service<'a> {
+    fn of(peers: impl Iterator<Item = &'a Peer>, until_suspect_ms: u64) -> Self {
+        let mut service = Self::default();
+        for peer in peers {
+            let Some(joined) = peer.joined.as_deref().filter(|joined| !joined.has_left()) else {
+                continue;
+            };
+            match peer.health {
+                Health::Alive => service.joins_ms.push(joined.at.mesh_time_ms),
+                Health::Suspect => service
+                    .silent
+                    .push((peer.health_since_ms.saturating_sub(until_suspect_ms), peer)),
+                Health::Dead => service.deaths_ms.push(peer.health_since_ms),
+                Health::Unknown => {}
+            }
+        }
+        service
+    }
+
     fn find_replaced(mut self) -> Vec<&'a PeerId> {
         self.joins_ms.sort_unstable();
         self.deaths_ms.sort_unstable();

@@ -87,6 +87,11 @@ impl Terms {
         Self::lease_max_ms().saturating_add(self.drift_ms).saturating_mul(2)
     }
 
+    /// Returns the time after which a mass silence ends, if another peer of the service has responded throughout.
+    pub(super) fn mass_silence_wait_ms(&self) -> u64 {
+        2 * self.lease_ms
+    }
+
     /// Returns the heartbeat interval. Several intervals fit into a lease, and into the suspicion timeout.
     #[must_use]
     pub fn heartbeat_interval_ms(&self) -> u64 {

@@ -116,6 +116,16 @@ fn a_silent_peer_is_suspected_then_dead_then_alive_again() {
 }
 
 #[test]
+fn heartbeats_postpone_the_deadline_of_a_live_peer() {
+    let mut fleet = Fleet::new(3);
+    fleet.seconds(3, |_| true);
+    for second in 0..60 {
+        fleet.second(|_| true);
+        assert_eq!(fleet.count(Health::Alive), 3, "after {second} s");
+    }
+}
+
+#[test]
 fn no_peer_is_declared_dead_during_mass_silence() {
     let mut fleet = Fleet::new(10);
     fleet.seconds(3, |_| true);
@@ -265,6 +275,10 @@ fn lease_is_not_renewed_once_its_peer_is_suspected() {
     let id = PeerId::new("p0").unwrap();
     let alive = fleet.known[&id];
     let late = fleet.now_ms + 5_000;
+    let other = PeerId::new("p1").unwrap();
+    fleet
+        .table
+        .record_heartbeat(&other, fleet.known[&other], late, Report::default());
     let others = [(&id, None, alive)];
     let findings = fleet.table.evaluate(late, others.into_iter());
     assert_eq!(findings.transitions, [(id.clone(), Health::Alive, Health::Suspect)]);

@@ -36,6 +36,11 @@ impl ByPeer {
         self.0.get(peer).map_or(0, |shards| shards.len() as u64)
     }
 
+    /// Returns the number of shards of each peer that has any, in order of peer.
+    pub(super) fn counts(&self) -> impl Iterator<Item = (&PeerId, u64)> {
+        self.0.iter().map(|(peer, shards)| (peer, shards.len() as u64))
+    }
+
     /// Returns a peer's shards, from the one after `after`.
     pub(super) fn shards_of(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &ShardId> {
         let range = (

@@ -1,9 +1,27 @@
 //! Differences between two states. If one descends from the other, the cost grows with the changes, not with the mesh.
 
-use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, ordmap::DiffItem};
 
 use super::{MeshState, Row};
-use crate::record::{Shard, ShardId};
+use crate::{
+    PeerId,
+    record::{Peer, Shard, ShardId},
+};
+
+/// The peers of an earlier state. It keeps no other part of that state in memory.
+#[derive(Debug, Default)]
+pub(crate) struct PeerRecords(OrdMap<PeerId, Row<Peer>>);
+
+impl PeerRecords {
+    /// Takes the peers of `mesh`. Returns those that were added, changed or removed.
+    pub fn advance(&mut self, mesh: &MeshState) -> Vec<PeerId> {
+        let earlier = std::mem::replace(&mut self.0, mesh.peers.clone());
+        let ids = earlier.diff(&mesh.peers).map(|item| match item {
+            DiffItem::Add(id, _) | DiffItem::Update { new: (id, _), .. } | DiffItem::Remove(id, _) => id.clone(),
+        });
+        ids.collect()
+    }
+}
 
 impl<T> PartialEq for Row<T> {
     fn eq(&self, other: &Self) -> bool {

@@ -6,6 +6,7 @@ mod changes;
 pub mod cluster;
 mod credentials;
 mod drains;
+mod evacuation;
 pub(crate) mod idempotency;
 mod load;
 mod losses;
@@ -25,8 +26,13 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
 
-pub(crate) use self::peer_filter::{PeerFilter, PeerFilterKey};
-use self::{approvals::Approvals, losses::Losses, plans::Plans, services::Services, shards::Shards};
+use self::{
+    approvals::Approvals, evacuation::Evacuation, losses::Losses, plans::Plans, services::Services, shards::Shards,
+};
+pub(crate) use self::{
+    changes::PeerRecords,
+    peer_filter::{PeerFilter, PeerFilterKey},
+};
 pub use self::{
     load::{LoadError, Loader},
     role::Role,
@@ -88,6 +94,7 @@ pub struct MeshState {
     certificates: OrdMap<Hash, Row<Certificate>>,
     peers: OrdMap<PeerId, Row<Peer>>,
     services: Services,
+    evacuation: Evacuation,
     operations: OrdMap<OperationId, Row<Operation>>,
     running: OrdSet<OperationId>,
     approvals: Approvals,

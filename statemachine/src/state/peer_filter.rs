@@ -34,6 +34,11 @@ impl<'a> PeerFilter<'a> {
         let selects = |selector: &Selector| selector.matches(&peer.spec.labels);
         self.namespace.allows_service_of(peer) && self.selector.as_ref().is_some_and(selects)
     }
+
+    /// Returns the peers that may hold the namespace's shards, in order of id.
+    pub fn peers<'m>(&self, mesh: &'m MeshState) -> impl Iterator<Item = &'m Peer> {
+        mesh.peers_allowed_in(self.namespace).filter(|peer| self.matches(peer))
+    }
 }
 
 /// Cache key: namespaces with equal keys select the same peers.

@@ -117,7 +117,10 @@ impl MeshState {
             Kind::Session => self.sessions.remove(&Hash::parse(id)?).map(|row| row.hash),
             Kind::Revocation => self.revocations.remove(id).map(|row| row.hash),
             Kind::Namespace => self.shards.namespaces.remove(id).map(|row| row.hash),
-            Kind::Shard => self.shards.remove(&id.parse().ok()?),
+            Kind::Shard => {
+                let id = id.parse().ok()?;
+                self.write_shard(&id, |mesh| mesh.shards.remove(&id))
+            }
             Kind::Plan => self.plans.heads.remove(id).map(|row| row.hash),
             Kind::PlanBody => self.plans.bodies.remove(id).map(|row| row.hash),
             Kind::Rebalancer => self.plans.rebalancer.take().map(|row| row.hash),
@@ -172,7 +175,7 @@ impl MeshState {
                     .insert(record.id.clone(), Row { record, hash })
                     .map(|row| row.hash)
             }
-            Record::Shard(record) => self.shards.insert(record, hash),
+            Record::Shard(record) => self.write_shard(&record.id.clone(), |mesh| mesh.shards.insert(record, hash)),
             Record::Plan(record) => Some(self.plans.heads.insert(record.id.clone(), Row { record, hash })?.hash),
             Record::PlanBody(record) => Some(self.plans.bodies.insert(record.id.clone(), Row { record, hash })?.hash),
             Record::Rebalancer(record) => self.plans.rebalancer.replace(Row { record, hash }).map(|row| row.hash),

@@ -180,6 +180,7 @@ impl MeshState {
             ),
             (self.shards.indexes_match(), "a list of shards"),
             (self.services_index_matches(), "the list of joined peers"),
+            (self.evacuation_index_matches(), "the list of peers to evacuate"),
             (recent, "position, chain or digest"),
         ] {
             if !is_intact {

@@ -1,4 +1,6 @@
-//! Index of joined peers by service, so that neither joining nor forgetting scans all peers.
+//! Index of joined peers by service, so that joining, placing and forgetting scan no other service.
+
+use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
@@ -11,6 +13,8 @@ use crate::{
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Services {
     all: OrdMap<ServiceId, Service>,
+    /// The number of joined peers of all services.
+    joined: u64,
     /// Peers with inherited shards that are not fenced yet.
     unfenced: OrdSet<PeerId>,
     /// Crashed peers that keep their shards for a successor, by the mesh time at which that ends.
@@ -19,16 +23,19 @@ pub(super) struct Services {
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Service {
-    peers: u64,
+    peers: OrdMap<PeerId, Arc<Peer>>,
+    suspects: u64,
     /// Ordered by the mesh time of death.
     dead: OrdSet<(u64, PeerId)>,
 }
 
 impl Services {
-    fn add(&mut self, peer: &Peer) {
+    fn add(&mut self, peer: &Arc<Peer>) {
         let Some(joined) = &peer.joined else { return };
         let service = self.all.entry(joined.service.clone()).or_default();
-        service.peers += 1;
+        self.joined += 1;
+        service.peers.insert(peer.id.clone(), Arc::clone(peer));
+        service.suspects += u64::from(peer.health == Health::Suspect);
         if peer.health == Health::Dead {
             service.dead.insert((peer.health_since_ms, peer.id.clone()));
         }
@@ -43,9 +50,11 @@ impl Services {
     fn remove(&mut self, peer: &Peer) {
         let Some(id) = peer.service() else { return };
         let Some(service) = self.all.get_mut(id) else { return };
-        service.peers -= 1;
+        self.joined -= 1;
+        service.peers.remove(&peer.id);
+        service.suspects -= u64::from(peer.health == Health::Suspect);
         service.dead.remove(&(peer.health_since_ms, peer.id.clone()));
-        if service.peers == 0 {
+        if service.peers.is_empty() {
             self.all.remove(id);
         }
         self.unfenced.remove(&peer.id);
@@ -64,6 +73,7 @@ impl MeshState {
             self.services.remove(&before.record);
         }
         self.services.add(&peer);
+        self.index_evacuation(&peer.id, peer.must_evacuate());
         before.map(|row| row.hash)
     }
 
@@ -71,6 +81,7 @@ impl MeshState {
     pub(super) fn remove_peer(&mut self, id: &str) -> Option<Hash> {
         let row = self.peers.remove(id)?;
         self.services.remove(&row.record);
+        self.index_evacuation(&row.record.id, false);
         Some(row.hash)
     }
 
@@ -96,7 +107,32 @@ impl MeshState {
     /// Returns the number of peers that joined a service, dead ones included.
     #[must_use]
     pub fn joined_count(&self, service: &str) -> u64 {
-        self.services.all.get(service).map_or(0, |service| service.peers)
+        self.services
+            .all
+            .get(service)
+            .map_or(0, |service| service.peers.len() as u64)
+    }
+
+    /// Returns, in order of id, the peers that [`Namespace::allows_service_of`] accepts.
+    pub(crate) fn peers_allowed_in<'a>(&'a self, namespace: &Namespace) -> impl Iterator<Item = &'a Peer> {
+        // Registered peers have no index, so that their writes stay cheap.
+        let has_registered = namespace.service.is_none() && self.peer_count() > self.services.joined;
+        let all = has_registered.then(|| self.peers_after(None)).into_iter().flatten();
+        let service = self
+            .services
+            .all
+            .get(namespace.service_name())
+            .filter(|_| !has_registered);
+        let joined = service.into_iter().flat_map(|service| service.peers.values());
+        all.filter(|peer| namespace.allows_service_of(peer))
+            .chain(joined)
+            .map(|peer| &**peer)
+    }
+
+    /// Returns the peers of each service that has a suspect peer.
+    pub(crate) fn services_with_suspects(&self) -> impl Iterator<Item = impl Iterator<Item = &Peer>> {
+        let services = self.services.all.values().filter(|service| service.suspects > 0);
+        services.map(|service| service.peers.values().map(|peer| &**peer))
     }
 
     /// Returns the peers that wait for [`crate::FenceShards`].

@@ -237,6 +237,11 @@ impl MeshState {
         self.shards.owned.count(peer)
     }
 
+    /// Returns each owner with its number of shards, in order of id.
+    pub(crate) fn owned_counts(&self) -> impl Iterator<Item = (&PeerId, u64)> {
+        self.shards.owned.counts()
+    }
+
     /// Returns the number of shards that a peer owns, holds as a replica, or is about to own.
     #[must_use]
     pub fn involved_shard_count(&self, peer: &PeerId) -> u64 {

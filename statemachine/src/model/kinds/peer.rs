@@ -147,6 +147,17 @@ impl Peer {
         self.joined.as_ref().map(|joined| joined.recovery).unwrap_or_default()
     }
 
+    /// Returns true if its shards must move elsewhere: it is draining, drained, or dead with no wait for a successor.
+    #[must_use]
+    pub fn must_evacuate(&self) -> bool {
+        match self.status {
+            PeerStatus::Draining | PeerStatus::Drained => true,
+            PeerStatus::Active | PeerStatus::Cordoned => {
+                self.health == Health::Dead && self.recovery().keep_until_ms.is_none()
+            }
+        }
+    }
+
     /// Returns true if the peer has joined and is not alive yet. It has never held a lease.
     #[must_use]
     pub fn is_starting(&self) -> bool {

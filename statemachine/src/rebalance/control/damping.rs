@@ -66,14 +66,10 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    fn update(&mut self, input: &Observation<'_>, peer: &PeerLoad, limits: Thresholds) {
+    fn update(&mut self, input: &Observation<'_>, peer: &PeerLoad, recent: &PeerLoad, limits: Thresholds) {
         let (settings, now_ms) = (input.mesh.settings(), input.now_ms());
         let smoothed = Deviation::of(input.smoothed, peer);
-        let recent = input
-            .recent
-            .peer(&peer.id)
-            .map(|peer| Deviation::of(input.recent, peer));
-        let recent = recent
+        let recent = Some(Deviation::of(input.recent, recent))
             .filter(|recent| recent.is_above == smoothed.is_above)
             .unwrap_or_default();
         if (self.percent > 100) != smoothed.is_above {
@@ -157,10 +153,11 @@ impl Damping {
     pub fn observe(&mut self, input: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>) {
         self.thresholds = pool_thresholds(input);
         let mut before = std::mem::take(&mut self.peers);
-        for peer in input.smoothed.peers().iter().filter(|peer| peer.has_share()) {
+        let peers = input.smoothed.peers().iter().zip(input.recent.peers());
+        for (peer, recent) in peers.filter(|(peer, _)| peer.has_share()) {
             let mut timers = before.remove(&peer.id).unwrap_or_default();
             if peer.condition.is_some() && peer.pool.is_some_and(|pool| !unsettled.contains_key(&pool)) {
-                timers.update(input, peer, self.thresholds(input, peer));
+                timers.update(input, peer, recent, self.thresholds(input, peer));
             }
             if timers.outside_since.is_some() || timers.due_since_ms.is_some() {
                 self.peers.insert(peer.id.clone(), timers);

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use super::Observation;
 use crate::{
     NamespaceId,
-    load::eligible_owners,
-    plan::shards::{PlacementStatus, placement_status},
-    presence::{Census, Condition},
+    load::{Exclusion, PeerLoad, eligible_owners},
+    presence::Census,
     record::{Guardrail, GuardrailRule, Health, Peer, ShardId, ShardStatus},
 };
 
@@ -53,13 +52,12 @@ impl Incidents {
 
     pub fn observe(&mut self, input: &Observation<'_>) {
         let mesh = input.mesh;
-        let peers = || mesh.peers_after(None);
-        let leaving = peers()
-            .filter(|peer| is_leaving(input, peer))
-            .flat_map(|peer| mesh.owned_by(&peer.id));
-        let dead = peers()
-            .filter(|peer| peer.health == Health::Dead)
-            .flat_map(|peer| mesh.owned_by(&peer.id));
+        let peers = mesh.peers_after(None).zip(input.recent.peers());
+        let leaving = peers.filter(|(peer, load)| load.shards > 0 && is_leaving(peer, load));
+        let leaving = leaving.flat_map(|(peer, _)| mesh.owned_by(&peer.id));
+        let dead = input.recent.peers().iter();
+        let dead = dead.filter(|load| load.shards > 0 && load.exclusion == Some(Exclusion::Dead));
+        let dead = dead.flat_map(|load| mesh.owned_by(&load.id));
         self.throttles = count_shards_to_place(input, GuardrailRule::RepairFirst, leaving);
         self.throttles.extend(count_shards_to_place(
             input,
@@ -97,10 +95,8 @@ impl Incidents {
 }
 
 /// Returns true if a peer is dead, draining, drained or stopping.
-pub(super) fn is_leaving(input: &Observation<'_>, peer: &Peer) -> bool {
-    let condition = input.reports.get(&peer.id).map(|state| state.report.condition);
-    placement_status(peer) == PlacementStatus::MustEvacuate
-        || matches!(condition, Some(Condition::HandingOver | Condition::Leaving))
+pub(super) fn is_leaving(peer: &Peer, load: &PeerLoad) -> bool {
+    peer.must_evacuate() || load.is_stopping()
 }
 
 /// Counts shards that need a new owner, by pool. Shards that cannot move are left out: they would block plans forever.

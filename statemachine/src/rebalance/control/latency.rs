@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Observation, damping::run_timer};
 use crate::{
     PeerId,
-    load::{Exclusion, LATENCY_P99_US},
+    load::{Exclusion, LATENCY_P99_US, lookup_in_order},
     record::{Guardrail, GuardrailRule},
 };
 
@@ -159,8 +159,8 @@ impl Latencies {
             }
         }
         // The last report of a dead or stopped peer must not throttle a plan forever.
-        self.peers
-            .retain(|id, _| input.recent.peer(id).is_some_and(|peer| peer.has_share()));
+        let mut has_share = lookup_in_order(input.recent.peers().iter().map(|peer| (&peer.id, peer.has_share())));
+        self.peers.retain(|id, _| has_share(id) == Some(true));
     }
 }
 

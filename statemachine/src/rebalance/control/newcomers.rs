@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     PeerId,
-    load::PeerLoad,
+    load::{PeerLoad, lookup_in_order},
     record::{
         Findings, Guardrail, GuardrailRule, Health, Newcomer, Peer, PeerStatus, Plan, PlanPurpose, PlanState,
         RebalanceMode,
@@ -34,6 +34,8 @@ struct Attendance {
     is_inherited: bool,
     /// True if an operator cordoned or deselected the peer since it was last present. Neither takes its shards away.
     was_excluded: bool,
+    /// The mesh time since which it has waited for room in the list of newcomers.
+    queued_ms: Option<u64>,
 }
 
 impl Attendance {
@@ -42,7 +44,7 @@ impl Attendance {
             self.shards = load.shards;
         }
         self.was_excluded |= peer.status == PeerStatus::Cordoned || (load.pool.is_none() && load.shards > 0);
-        (self.is_present, self.is_inherited) = (false, false);
+        (self.is_present, self.is_inherited, self.queued_ms) = (false, false, None);
     }
 }
 
@@ -57,7 +59,8 @@ struct Arrival {
 /// The newcomers, and the memory that detects them.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Newcomers {
-    attendance: BTreeMap<PeerId, Attendance>,
+    /// One per peer, in order of id.
+    attendance: Vec<(PeerId, Attendance)>,
     arrivals: BTreeMap<PeerId, Arrival>,
 }
 
@@ -87,19 +90,18 @@ impl Newcomers {
 
     /// Adds the peers that arrived, and removes those that need no further fill.
     pub fn observe(&mut self, input: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>, incidents: &Incidents) {
-        self.attendance.retain(|id, _| input.mesh.peer(id).is_some());
-        self.arrivals.retain(|id, _| input.mesh.peer(id).is_some());
-        let mut counts = BTreeMap::new();
-        for (peer, load) in input.mesh.peers_after(None).zip(input.smoothed.peers()) {
-            let attendance = self.attendance.entry(peer.id.clone()).or_default();
+        self.follow_peers(input);
+        let (mut counts, mut report_of) = (BTreeMap::new(), lookup_in_order(input.reports));
+        let peers = input.mesh.peers_after(None).zip(input.smoothed.peers());
+        for ((peer, load), (_, attendance)) in peers.zip(&mut self.attendance) {
             let is_present =
-                peer.status == PeerStatus::Active && peer.health != Health::Unknown && !is_leaving(input, peer);
+                peer.status == PeerStatus::Active && peer.health != Health::Unknown && !is_leaving(peer, load);
             let Some(pool) = load.pool.filter(|_| is_present) else {
                 attendance.mark_absent(peer, load);
                 self.arrivals.remove(&peer.id);
                 continue;
             };
-            let Some(heartbeat) = input.reports.get(&peer.id).filter(|_| !unsettled.contains_key(&pool)) else {
+            let Some(heartbeat) = report_of(&peer.id).filter(|_| !unsettled.contains_key(&pool)) else {
                 continue;
             };
             if self
@@ -124,7 +126,8 @@ impl Newcomers {
                     .needs_fill(input, peer, load, *attendance)
             {
                 if self.arrivals.len() >= Findings::NEWCOMERS_MAX {
-                    // It is judged again when the list has room.
+                    // It is judged again when the list has room. Its ramp runs meanwhile.
+                    attendance.queued_ms.get_or_insert(ramp_start_ms(input));
                     continue;
                 }
                 let at_ms = if attendance.is_inherited {
@@ -134,7 +137,7 @@ impl Newcomers {
                 };
                 self.arrivals.entry(peer.id.clone()).or_insert(Arrival {
                     at_ms,
-                    ramp_since_ms: ramp_start_ms(input),
+                    ramp_since_ms: attendance.queued_ms.unwrap_or_else(|| ramp_start_ms(input)),
                 });
             } else if has_arrived && joined_ms.is_some() && incidents.throttle(pool).is_some() {
                 // Repairs that began without this peer may still leave it short. It is judged again after them.
@@ -145,14 +148,26 @@ impl Newcomers {
                 shards: load.shards,
                 restarted_ms,
                 health_since_ms: peer.health_since_ms,
-                is_inherited: false,
-                was_excluded: false,
+                ..Attendance::default()
             };
         }
         self.follow_plans(input);
         if mode(input) == RebalanceMode::Off {
             self.arrivals.clear();
         }
+    }
+
+    /// Adds the attendance of new peers, and forgets the peers that were removed.
+    fn follow_peers(&mut self, input: &Observation<'_>) {
+        let ids = || input.smoothed.peers().iter().map(|peer| &peer.id);
+        if !ids().eq(self.attendance.iter().map(|(id, _)| id)) {
+            let earlier = std::mem::take(&mut self.attendance);
+            let mut attendance_of = lookup_in_order(earlier.iter().map(|(id, attendance)| (id, *attendance)));
+            self.attendance = ids()
+                .map(|id| (id.clone(), attendance_of(id).unwrap_or_default()))
+                .collect();
+        }
+        self.arrivals.retain(|id, _| input.mesh.peer(id).is_some());
     }
 
     /// Removes the newcomers whose last fill is complete, or whose fill an operator stopped or undid.

@@ -1,5 +1,6 @@
 //! The rebalancer's controller in simulated time, with the real apply, presence, estimator, reconcile and planner.
 
+mod crowd;
 mod damping;
 mod explain;
 mod incidents;

@@ -1,5 +1,6 @@
 //! Peers that register themselves.
 
+mod indexes;
 mod lifecycle;
 mod limited;
 mod placement;
@@ -123,7 +124,7 @@ fn start(world: &mut World, peer: u8) {
 }
 
 /// Runs one round of the repair loop.
-fn repair(world: &mut World) {
+pub fn repair(world: &mut World) {
     let round = reconcile::round(
         &world.state.mesh,
         world.now_ms,

@@ -1,8 +1,8 @@
 //! Attribution of reports to shards, smoothing, shares and pools.
 
 use meshkit_statemachine::{
-    DeleteNamespace, SetRebalancer,
-    load::{Exclusion, LoadUnit},
+    DeleteNamespace, DeregisterPeer, SetRebalancer,
+    load::{Exclusion, LATENCY_P99_US, LoadUnit},
     presence::Condition,
     record::{Attributes, Findings, Newcomer, RebalancerState, StrategyKind},
 };
@@ -255,4 +255,39 @@ fn batch_of_unowned_shards_does_not_disturb_other_namespaces() {
         placements: vec![unowned; 4],
     });
     assert_eq!(peer_loads(&leader.report(&[20, 60]).recent), [20, 60]);
+}
+
+#[test]
+fn peers_that_come_and_go_change_no_estimate_of_the_others() {
+    let [mut calm, mut busy] = [(); 2].map(|()| Leader::owning(&[4; 5]));
+    // Its id comes first, so it shifts the index of every other peer.
+    let guest = PeerId::new("a").unwrap();
+    for beat in 0..40_u64 {
+        let Command::RegisterPeer(mut registration) = register(9) else {
+            unreachable!()
+        };
+        registration.id = guest.clone();
+        let command: Command = match beat % 2 {
+            0 => registration.into(),
+            _ => DeregisterPeer { id: guest.clone() }.into(),
+        };
+        busy.world.run(command).unwrap();
+        let [expected, found] = [&mut calm, &mut busy].map(|leader| {
+            for (peer, report) in (0..).zip(&mut leader.next) {
+                // The first peer is erratic, and the last is slow now and then.
+                report.load = if peer == 0 {
+                    beat % 2 * 900_000
+                } else {
+                    300 + peer * beat
+                };
+                report.capacity = 1_000 + peer * beat * 10;
+                let latency_us = if peer == 4 && beat % 3 == 0 { 50_000 } else { 1_000 };
+                report.telemetry.insert(LATENCY_P99_US.to_owned(), latency_us);
+            }
+            leader.beat().smoothed
+        });
+        for peer in expected.peers() {
+            assert_eq!(found.peer(&peer.id), Some(peer), "at heartbeat {beat}");
+        }
+    }
 }
