@@ -230,6 +230,7 @@ mod tests {
         "limits.moves_per_peer",
         "join.peers_max",
         "join.per_minute",
+        "join.surge",
         // Records that are dropped because of these stay in the history.
         "limits.operations",
         "limits.approvals",

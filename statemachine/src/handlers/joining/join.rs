@@ -153,6 +153,8 @@ impl JoinPeer {
     }
 
     /// Checks the limits for a new name. At a limit, forgets the service's longest-dead peer early.
+    ///
+    /// A replacement often starts before its predecessor has left or is declared dead, so `join.surge` widens the limits.
     fn make_room(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (mesh, settings) = (view.mesh, view.mesh.settings());
         let (joined, limit) = (mesh.joined_count(self.service.as_str()), settings.join_peers_max);
@@ -160,6 +162,11 @@ impl JoinPeer {
         if is_full && let Some(dead) = mesh.removable_peers(&self.service, u64::MAX).next() {
             return Ok(forget(dead));
         }
+        let with_surge = |limit: u64| match mesh.feature_level() {
+            ..4 => limit,
+            4.. => limit + limit * settings.join_surge_percent / 100,
+        };
+        let limit = with_surge(limit);
         view.check(check::JOINED_BELOW_LIMIT, joined, limit, joined < limit, || {
             Rejection::JoinLimit {
                 service: self.service.clone(),
@@ -172,7 +179,7 @@ impl JoinPeer {
             check::PEERS_BELOW_LIMIT,
             "peers",
             mesh.peer_count(),
-            settings.peers_max,
+            with_surge(settings.peers_max),
         )?;
         Ok(Effects::unchanged())
     }

@@ -290,6 +290,10 @@ settings! {
         join_forget_after_ms: "join.forget_after", Milliseconds, 600_000 in 1_000..=2_592_000_000,
             "The time after its death at which a joined peer that holds nothing is removed.";
     }
+    level 4 {
+        join_surge_percent: "join.surge", Percent, 25 in 0..=100,
+            "The margin by which joins may exceed `join.peers_max` and `limits.peers`, so that replacements can start.";
+    }
 }
 
 /// Non-default values of settings, by name.

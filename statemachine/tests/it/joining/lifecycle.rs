@@ -67,6 +67,26 @@ fn join_at_the_limit_replaces_only_an_empty_dead_peer() {
 }
 
 #[test]
+fn replacements_may_exceed_the_limits_by_the_surge_from_level_4() {
+    for (setting, code) in [("join.peers_max", "join_limit"), ("limits.peers", "resource_exhausted")] {
+        for (level, surge, admitted) in [(3, None, 8), (4, None, 10), (4, Some(0), 8)] {
+            let world = &mut World::at_level(level);
+            run(world, create(1, 0));
+            set(world, setting, 8);
+            if let Some(percent) = surge {
+                set(world, "join.surge", percent);
+            }
+            (0..admitted).for_each(|peer| start(world, peer));
+            assert_eq!(refusal(world, join(admitted, 1)), code);
+            // Once a predecessor has left, its record makes room for the next replacement.
+            run(world, leave(0, 1));
+            run(world, join(admitted, 1));
+            assert_eq!(world.state.mesh.peer_count(), u64::from(admitted));
+        }
+    }
+}
+
+#[test]
 fn only_empty_dead_joined_peers_are_forgotten() {
     let world = &mut shop(1, 0);
     start(world, 0);
