@@ -68,10 +68,12 @@ pub const RESPONSE_HEADERS: &[&str] = &[
     "Mesh-Epoch",
     "Mesh-Leader",
     "Mesh-Lease-Ms",
+    "Mesh-Nodes-Bin",
     "Mesh-Preview-Bin",
     "Mesh-Replayed",
     "Mesh-Revision",
     "Mesh-Routing-Bin",
+    "Mesh-Spread-Ms",
     "Mesh-Staleness-Ms",
 ];
 
@@ -81,6 +83,10 @@ pub const ROUTING: &str = "mesh-routing";
 pub const ROOT_TIMELINE: &str = "mesh-root-timeline";
 /// Response header: the encoded [`Routing`](crate::v1::Routing), if the client's version differs.
 pub const ROUTING_BIN: &str = "mesh-routing-bin";
+/// Response header: the encoded [`NodeEndpoints`](crate::v1::NodeEndpoints).
+pub const NODES_BIN: &str = "mesh-nodes-bin";
+/// Response header of a node with many connections: the time over which peers and routers spread their retries.
+pub const SPREAD_MS: &str = "mesh-spread-ms";
 /// Response header of a mutation: the time from the request's arrival to the end of the cluster's lease.
 pub const LEASE_MS: &str = "mesh-lease-ms";
 /// Response header of a local read on a cluster that is not active: the maximum age of the data.

@@ -11,6 +11,7 @@ use proto::{
     v1::{GetOperationRequest, Operation},
 };
 use secrecy::SecretString;
+use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
     error::Attempt,
     methods::{self, ErasedRequest, Rpc, TypedRequest},
     pool::Pool,
-    routing::Directory,
+    routing::{Directory, Role},
     tls::validity,
 };
 
@@ -31,6 +32,7 @@ mod connect;
 mod outcome;
 mod probe;
 mod renewal;
+mod role;
 mod route;
 mod scope;
 mod stream;
@@ -59,6 +61,11 @@ struct Shared {
     /// The context's CA file.
     ca_path: Option<std::path::PathBuf>,
     pool: Arc<Pool>,
+    /// The pool of the peers and routers that derive from this client.
+    lasting_pool: Arc<Pool>,
+    role: Option<Role>,
+    /// The end of the peer's lease.
+    lease_end: Arc<Mutex<Option<Instant>>>,
     transport: Transport,
     /// The credentials of the context.
     credentials: Arc<Credentials>,
@@ -235,7 +242,9 @@ impl Client {
     /// Returns the error for a response that does not decode. The node did respond, so a mutation may have been
     /// applied.
     fn decode_error(&self, why: &prost::DecodeError, meta: &Meta, is_change: bool) -> Error {
-        self.avoid(&meta.endpoint);
+        if let Ok(endpoint) = Endpoint::parse_any(&meta.endpoint) {
+            self.avoid(&endpoint);
+        }
         let detail = format!("cannot decode the response from {}: {why}", meta.endpoint);
         Error::local("internal", tonic::Code::Internal, detail, "")
             .with_outcome(is_change, true, &meta.idempotency_key, false)

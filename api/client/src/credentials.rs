@@ -86,8 +86,10 @@ impl Credentials {
     /// Reads the files and checks the expiry times, if that is due.
     pub(crate) fn check(&self) {
         {
+            // In a large mesh, the checks of all peers would cost half as much as their heartbeats.
+            let interval = CHECK_INTERVAL + self.directory.table().nodes.background_spread();
             let mut checked_at = self.checked_at.lock();
-            if checked_at.elapsed() < CHECK_INTERVAL {
+            if checked_at.elapsed() < interval {
                 return;
             }
             *checked_at = Instant::now();

@@ -203,6 +203,11 @@ impl Error {
         self.code() == "not_active" && self.0.problem.field == proto::names::ROOT_TIMELINE
     }
 
+    /// Returns true if a limit refused the request, which may succeed after its retry time.
+    pub(crate) fn is_throttled(&self) -> bool {
+        matches!(self.code(), "rate_limited" | "resource_exhausted")
+    }
+
     /// Marks the error as [retryable](Self::retryable).
     #[must_use]
     pub fn into_retryable(mut self) -> Self {

@@ -1,7 +1,14 @@
 //! Connection pool with one connection per endpoint, opened on first use and after a break. It prefers HTTP/3 and falls
-//! back to HTTP/2.
+//! back to HTTP/2. The pool of peers and routers does the reverse.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -30,6 +37,8 @@ const H3_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Pool {
     connector: Arc<dyn Connect>,
     transport: Transport,
+    /// True while a failure of TCP may mean that only UDP gets through.
+    may_need_quic: AtomicBool,
     slots: Mutex<BTreeMap<Endpoint, Arc<Slot>>>,
 }
 
@@ -53,7 +62,16 @@ impl Pool {
         Self {
             connector,
             transport,
+            may_need_quic: AtomicBool::new(false),
             slots: Mutex::default(),
+        }
+    }
+
+    /// Returns a pool that uses HTTP/2. It tries HTTP/3 after a failure, until TCP has worked once.
+    pub(crate) fn preferring_tcp(connector: Arc<dyn Connect>) -> Self {
+        Self {
+            may_need_quic: AtomicBool::new(true),
+            ..Self::new(connector, Transport::H2)
         }
     }
 
@@ -86,15 +104,33 @@ impl Pool {
             *slot.live.lock() = Some(connection.clone());
             Ok(connection)
         };
-        match tokio::time::timeout_at(deadline, open).await {
-            Ok(result) => result,
-            Err(_) => Err(ConnectError {
-                stage: Stage::Timeout,
-                detail: match self.transport {
-                    Transport::H3 => "no response over UDP".to_owned(),
-                    Transport::Auto | Transport::H2 => "no response".to_owned(),
-                },
-            }),
+        let opened = tokio::time::timeout_at(deadline, open).await;
+        opened.unwrap_or_else(|_| Err(self.timeout_error()))
+    }
+
+    /// Like [`Pool::get`], but an unfinished handshake continues until `finish_by`, for the next call.
+    pub(crate) async fn get_detached(
+        self: &Arc<Self>,
+        endpoint: &Endpoint,
+        deadline: Instant,
+        finish_by: Instant,
+    ) -> Result<Connection, ConnectError> {
+        let (pool, endpoint) = (Arc::clone(self), endpoint.clone());
+        let opening = tokio::spawn(async move { pool.get(&endpoint, finish_by).await });
+        match tokio::time::timeout_at(deadline, opening).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) | Err(_) => Err(self.timeout_error()),
+        }
+    }
+
+    fn timeout_error(&self) -> ConnectError {
+        let detail = match self.transport {
+            Transport::H3 => "no response over UDP",
+            Transport::Auto | Transport::H2 => "no response",
+        };
+        ConnectError {
+            stage: Stage::Timeout,
+            detail: detail.to_owned(),
         }
     }
 
@@ -134,7 +170,7 @@ impl Pool {
 
     async fn open(&self, endpoint: &Endpoint, slot: &Slot) -> Result<Connection, ConnectError> {
         match self.transport {
-            Transport::H2 => return self.open_h2(endpoint, None).await,
+            Transport::H2 => return self.open_tcp_first(endpoint).await,
             Transport::H3 => return self.open_h3(endpoint).await,
             Transport::Auto => {}
         }
@@ -153,6 +189,23 @@ impl Pool {
                 slot.fall_back(why);
                 Connection::h2(endpoint, stream, Some(why)).await
             }
+        }
+    }
+
+    async fn open_tcp_first(&self, endpoint: &Endpoint) -> Result<Connection, ConnectError> {
+        let error = match self.open_h2(endpoint, None).await {
+            Ok(connection) => {
+                self.may_need_quic.store(false, Ordering::Relaxed);
+                return Ok(connection);
+            }
+            Err(error) => error,
+        };
+        if !self.may_need_quic.load(Ordering::Relaxed) || !matches!(error.stage, Stage::Network | Stage::Timeout) {
+            return Err(error);
+        }
+        match tokio::time::timeout(RaceTimeouts::DEFAULT.h3, self.open_h3(endpoint)).await {
+            Ok(Ok(connection)) => Ok(connection),
+            Ok(Err(_)) | Err(_) => Err(error),
         }
     }
 

@@ -1,5 +1,7 @@
 //! Randomness and wall time, which simulation replaces.
 
+use std::time::Duration;
+
 /// The SDK's source of randomness (jitter, idempotency keys) and wall time (the timestamp of a ULID).
 ///
 /// A deterministic simulation supplies its own. [`SystemEntropy`] uses the operating system's.
@@ -31,4 +33,17 @@ impl Entropy for SystemEntropy {
 pub(crate) fn ulid(entropy: &dyn Entropy) -> String {
     let random = (u128::from(entropy.random()) << 64) | u128::from(entropy.random());
     ulid::Ulid::from_parts(entropy.wall_ms(), random).to_string()
+}
+
+/// Returns a uniformly random duration below `max`, or zero.
+pub(crate) fn up_to(entropy: &dyn Entropy, max: Duration) -> Duration {
+    match u64::try_from(max.as_micros()).unwrap_or(u64::MAX) {
+        0 => Duration::ZERO,
+        max_us => Duration::from_micros(entropy.random() % max_us),
+    }
+}
+
+/// Returns `full` less up to half of it, so that clients do not act together.
+pub(crate) fn jitter(entropy: &dyn Entropy, full: Duration) -> Duration {
+    full / 2 + up_to(entropy, full / 2)
 }

@@ -1,6 +1,7 @@
 //! The client's directory of clusters: their endpoints, the active one, and the results of probes.
 
 mod file;
+mod nodes;
 mod table;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -10,6 +11,7 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::Endpoint;
 pub(crate) use file::RoutingFile;
+pub(crate) use nodes::Role;
 pub(crate) use table::Table;
 
 /// Routing state shared by all clients that derive from one builder.

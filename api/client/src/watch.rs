@@ -5,10 +5,14 @@ use std::time::Duration;
 use proto::v1::{self, watch_audit_message, watch_message};
 use tokio::time::Instant;
 
-use crate::{CallOptions, Client, Error, Method, Result, Stream};
+use crate::{CallOptions, Client, Endpoint, Error, Method, Result, Stream};
 
 /// The delay before a failed stream is reopened. It avoids a busy loop against a node that ends every stream.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The cap on a node's retry time.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// A watch stays at its node if a better one has not resumed it in this time.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum silence after which a stream counts as broken. A node sends a message in every progress interval.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// The default progress interval.
@@ -66,7 +70,6 @@ pub enum Event<T> {
 pub struct Watch<M: WatchMethod> {
     client: Client,
     request: M::Request,
-    options: CallOptions,
     patience: Option<Duration>,
     stream: Option<Stream<M::Response>>,
     token: String,
@@ -75,6 +78,10 @@ pub struct Watch<M: WatchMethod> {
     epoch: Option<u64>,
     /// The start of the current run of failures.
     failing_since: Option<Instant>,
+    /// The earliest time for the next stream.
+    retry_at: Option<Instant>,
+    /// The node to move to before the next message is read.
+    better: Option<Endpoint>,
 }
 
 impl Client {
@@ -83,13 +90,14 @@ impl Client {
         Watch {
             client: self.clone(),
             request,
-            options: CallOptions::default(),
             patience: None,
             stream: None,
             token: String::new(),
             revision: 0,
             epoch: None,
             failing_since: None,
+            retry_at: None,
+            better: None,
         }
     }
 }
@@ -109,8 +117,9 @@ impl<M: WatchMethod> Watch<M> {
 
     /// Switches to another node, and resumes there after the current token.
     pub fn elsewhere(&mut self) {
+        self.better = None;
         if let Some(stream) = self.stream.take() {
-            self.client.avoid(&stream.meta.endpoint);
+            self.client.avoid(&stream.endpoint);
         }
     }
 
@@ -120,6 +129,9 @@ impl<M: WatchMethod> Watch<M> {
     /// A fatal error: `compacted`, `diverged`, `token_mismatch`, a rejected credential or an invalid filter. After
     /// [`Watch::patience`], the last failure.
     pub async fn next(&mut self) -> Result<Event<M::Response>> {
+        if let Some(better) = self.better.take() {
+            self.move_to(better).await;
+        }
         let Some(stream) = &mut self.stream else {
             return self.open_stream().await;
         };
@@ -139,20 +151,45 @@ impl<M: WatchMethod> Watch<M> {
         }
     }
 
-    /// Opens a stream and reads its first message.
-    async fn open_stream(&mut self) -> Result<Event<M::Response>> {
-        if self.failing_since.is_some() {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+    /// Opens a stream that resumes after the current token.
+    async fn resume(&mut self, options: CallOptions) -> Result<Stream<M::Response>> {
         let mut request = self.request.clone();
         if !self.token.is_empty() {
             M::resume(&mut request, self.token.clone());
         }
         let silence = silence_max(M::progress_interval(&request));
-        match self.client.open::<M>(request, self.options.clone()).await {
+        Ok(self.client.open::<M>(request, options).await?.silent_for(silence))
+    }
+
+    /// Replaces the stream by one at `endpoint`. If that fails, the old stream continues without an interruption.
+    async fn move_to(&mut self, endpoint: Endpoint) {
+        let options = CallOptions {
+            timeout: Some(MOVE_TIMEOUT),
+            only: Some(endpoint.clone()),
+            once: true,
+            ..CallOptions::default()
+        };
+        match self.resume(options).await {
             Ok(stream) => {
+                if let Some(old) = self.stream.replace(stream) {
+                    self.client.release(&old.endpoint);
+                }
+            }
+            Err(error) => {
+                tracing::debug!(%endpoint, %error, "watch cannot move to a better node");
+                self.client.avoid(&endpoint);
+            }
+        }
+    }
+
+    /// Opens a stream and reads its first message.
+    async fn open_stream(&mut self) -> Result<Event<M::Response>> {
+        if let Some(at) = self.retry_at {
+            tokio::time::sleep_until(at).await;
+        }
+        match self.resume(CallOptions::default()).await {
+            Ok(mut stream) => {
                 self.epoch = self.client.routing_epoch();
-                let mut stream = stream.silent_for(silence);
                 match stream.next().await {
                     Ok(Some(message)) => {
                         self.stream = Some(stream);
@@ -183,7 +220,9 @@ impl<M: WatchMethod> Watch<M> {
             }
             Part::Revision | Part::Progress | Part::Snapshot { last: true } => {
                 self.revision = self.revision.max(revision);
-                self.failing_since = None;
+                (self.failing_since, self.retry_at) = (None, None);
+                let stream = self.stream.as_ref().filter(|_| !token.is_empty());
+                self.better = stream.and_then(|stream| self.client.better_node(&stream.endpoint));
             }
             Part::Begun | Part::Snapshot { last: false } => {}
         }
@@ -204,6 +243,13 @@ impl<M: WatchMethod> Watch<M> {
         if is_timed_out || !(is_renewed || is_resumable(&error)) {
             return Err(error);
         }
+        let asked_ms = if error.is_throttled() {
+            error.problem().retry_after_ms
+        } else {
+            0
+        };
+        let asked = Duration::from_millis(asked_ms.into()).min(RETRY_AFTER_MAX);
+        self.retry_at = Some(Instant::now() + asked + self.client.reopen_delay(RETRY_DELAY));
         let anew = self.token.is_empty();
         Ok(Event::Interrupted { why: error, anew })
     }

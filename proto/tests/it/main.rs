@@ -236,11 +236,11 @@ fn lists_have_one_shape() {
 
 /// Nodes log successful routine calls only at debug level.
 #[test]
-fn only_heartbeats_are_routine() {
+fn only_heartbeats_and_probes_are_routine() {
     let routine = methods::all().iter().filter(|method| method.routine);
     assert_eq!(
         routine.map(|method| method.name.as_str()).collect::<Vec<_>>(),
-        ["Heartbeat"]
+        ["Heartbeat", "CanI"]
     );
 }
 

@@ -162,6 +162,7 @@ fn update_routing(shared: &Shared, endpoint: &Endpoint, metadata: &MetadataMap, 
         None if is_expected => shared.directory.update(|table| table.mark_foreign(endpoint)),
         Some(None) | None => {}
     }
+    shared.learn_nodes(endpoint, metadata);
 }
 
 /// Returns true if another cluster may have taken over before the response arrived.
@@ -212,7 +213,7 @@ fn handle_timeout(shared: &Shared, endpoint: &Endpoint, connection: &Connection,
     // The node may be frozen rather than slow, so the next call gets a new connection.
     if sent.is_udp_silent(connection) {
         shared.pool.mark_quic_lost(endpoint);
-    } else {
+    } else if connection.record_timeout(sent.at) >= shared.silence_max() {
         shared.pool.forget(endpoint);
     }
     let error = Error::deadline(format!("{endpoint} did not respond in time"), "");

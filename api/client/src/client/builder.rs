@@ -92,6 +92,7 @@ impl Builder {
     ///
     /// With [`Transport::Auto`], the first connection to a node races HTTP/3 against HTTP/2. Blocked UDP costs 240 ms
     /// once. The client then uses HTTP/2 for three minutes before it retries HTTP/3 in the background.
+    /// Peers and routers use HTTP/2 unless TCP is blocked, because an idle QUIC connection needs frequent pings.
     #[must_use]
     pub fn transport(mut self, transport: Transport) -> Self {
         self.transport = transport;
@@ -188,6 +189,11 @@ impl Builder {
         let traceparent = self.traceparent.as_deref().map(MetadataValue::try_from).transpose();
         let traceparent = traceparent.map_err(|_| Error::invalid("the traceparent is not ASCII", ""))?;
         let directory = Arc::new(Directory::new(self.endpoints.clone(), self.routing_file));
+        let pool = Arc::new(Pool::new(Arc::clone(&self.connector), self.transport));
+        let lasting_pool = match self.transport {
+            Transport::Auto => Arc::new(Pool::preferring_tcp(self.connector)),
+            Transport::H2 | Transport::H3 => Arc::clone(&pool),
+        };
         Ok(Client {
             shared: Arc::new(Shared {
                 ca_path: self.tls_files.as_ref().map(|files| files.ca_path.clone()),
@@ -201,7 +207,10 @@ impl Builder {
                 directory,
                 endpoints: self.endpoints,
                 warnings: self.warnings,
-                pool: Arc::new(Pool::new(self.connector, self.transport)),
+                pool,
+                lasting_pool,
+                role: None,
+                lease_end: Arc::default(),
                 transport: self.transport,
                 timeout: self.timeout,
                 connect_timeout: self.connect_timeout,

@@ -46,10 +46,15 @@ impl Shared {
     /// Returns the connection to `endpoint`. A new one is made with the current CA and certificate.
     pub(super) async fn connect(&self, endpoint: &Endpoint, deadline: Instant) -> Result<Connection, AttemptError> {
         self.credentials.check();
+        let connect_by = deadline.min(Instant::now() + self.connect_timeout);
         if !self.pool.is_connected(endpoint) {
             self.credentials.reload_tls();
+            if self.role.is_some() {
+                let finish_by = connect_by.max(Instant::now() + self.silence_max());
+                let connection = self.pool.get_detached(endpoint, connect_by, finish_by).await;
+                return connection.map_err(AttemptError::NotConnected);
+            }
         }
-        let connect_by = deadline.min(Instant::now() + self.connect_timeout);
         let connection = self.pool.get(endpoint, connect_by).await;
         connection.map_err(AttemptError::NotConnected)
     }

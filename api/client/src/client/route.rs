@@ -8,6 +8,7 @@ use crate::{
     Endpoint, Entropy, Error,
     connect::{ConnectError, Stage},
     error::Attempt,
+    rng::jitter,
 };
 
 /// Maximum number of rounds over all endpoints while none is reachable.
@@ -142,9 +143,7 @@ impl Route {
         let retry_after = Duration::from_millis(u64::from(error.problem().retry_after_ms));
         let (endpoint, delay) = match error.code() {
             // The caller's own quota is used up, and another node would apply the same limit.
-            "rate_limited" | "resource_exhausted" => {
-                (endpoint.clone(), self.backoff_up_to(BACKOFF_THROTTLED_MAX, entropy))
-            }
+            _ if error.is_throttled() => (endpoint.clone(), self.backoff_up_to(BACKOFF_THROTTLED_MAX, entropy)),
             // This leader is the first to know the result of the hand-over.
             "handing_over" => (endpoint.clone(), self.backoff(entropy)),
             // Ignore `retry_after_ms`: it is meant for clients that cannot search for the active cluster.
@@ -222,13 +221,11 @@ impl Route {
         self.backoff_up_to(BACKOFF_MAX, entropy)
     }
 
-    /// Returns an exponential backoff from 50 ms to `max`. Jitter removes up to half of it, so that clients do not
-    /// retry together.
+    /// Returns an exponential backoff from 50 ms to `max`, with jitter.
     fn backoff_up_to(&mut self, max: Duration, entropy: &dyn Entropy) -> Duration {
         let full = BACKOFF_FIRST.saturating_mul(1 << self.backoffs.min(10)).min(max);
         self.backoffs += 1;
-        let full_us = u64::try_from(full.as_micros()).unwrap_or(u64::MAX).max(2);
-        Duration::from_micros(full_us / 2 + entropy.random() % (full_us / 2))
+        jitter(entropy, full)
     }
 }
 

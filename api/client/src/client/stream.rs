@@ -14,11 +14,12 @@ use super::{
     Client, Shared,
     attempt::{self, AttemptError},
     renewal::Renewal,
+    role,
     route::NextStep,
     target::{self, Target},
 };
 use crate::{
-    CallOptions, Consistency, Error, Meta, Method, Result,
+    CallOptions, Consistency, Endpoint, Error, Meta, Method, Result,
     credentials::Credentials,
     methods::{Rpc, SaveBackup},
 };
@@ -30,6 +31,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(45);
 pub struct Stream<T> {
     /// The metadata of the stream's initial response.
     pub meta: Meta,
+    pub(crate) endpoint: Endpoint,
     messages: tonic::Streaming<Bytes>,
     silence_max: Duration,
     /// A client that only reads a stream must also notice that its credentials change or expire.
@@ -104,7 +106,7 @@ impl Client {
     }
 
     /// Makes the next call start at another endpoint, if there is one.
-    pub(crate) fn avoid(&self, endpoint: &str) {
+    pub(crate) fn avoid(&self, endpoint: &Endpoint) {
         target::avoid(&self.shared, endpoint);
     }
 
@@ -115,9 +117,10 @@ impl Client {
     pub async fn open<M: Method>(&self, request: M::Request, options: CallOptions) -> Result<Stream<M::Response>> {
         let (rpc, request) = (Rpc::of::<M>(), request.to_wire());
         let stream: BoxFuture<'_, _> = Box::pin(open(&self.shared, rpc, request, options));
-        let (meta, messages) = stream.await?;
+        let (endpoint, (meta, messages)) = stream.await?;
         Ok(Stream {
             meta,
+            endpoint,
             messages,
             silence_max: SILENCE_MAX,
             credentials: Arc::clone(&self.shared.credentials),
@@ -131,7 +134,7 @@ async fn open(
     rpc: Rpc,
     request: Bytes,
     options: CallOptions,
-) -> Result<(Meta, tonic::Streaming<Bytes>)> {
+) -> Result<(Endpoint, (Meta, tonic::Streaming<Bytes>))> {
     shared.poll_token_source().await?;
     let deadline = Instant::now() + options.timeout.unwrap_or(shared.timeout);
     let mut target = Target::new(shared, rpc, &options, None, deadline).await?;
@@ -153,16 +156,22 @@ async fn open(
         }
         let (error, next) =
             match opened.and_then(|stream| target.check_responder(&endpoint, &stream.0).map(|()| stream)) {
-                Ok(stream) => return Ok(stream),
+                Ok(stream) => return Ok((endpoint, stream)),
                 Err(AttemptError::NotConnected(error)) => {
+                    shared.mark_down(&endpoint);
                     let next = target.on_connect_error(&endpoint, error);
                     (shared.cannot_connect(target.route.attempts()), next)
                 }
                 Err(AttemptError::RequestFailed { error, no_response }) => {
+                    if no_response || error.retryable() {
+                        shared.mark_down(&endpoint);
+                    }
                     let next = target.on_request_error(&endpoint, &error, no_response);
                     (error, next)
                 }
             };
+        // A voter that refuses a router has named the read-only nodes.
+        role::start_probes(shared, None);
         match next {
             NextStep::Retry { endpoint: to, delay } if !options.once && Instant::now() + delay < deadline => {
                 tokio::time::sleep(delay).await;

@@ -15,6 +15,8 @@ use crate::{
     CallOptions, Endpoint, Error, Meta, Method as _, Result,
     connect::{ConnectError, Stage},
     methods::{GetReplication, Rpc},
+    rng::jitter,
+    routing::Role,
     tls::validity,
 };
 
@@ -45,6 +47,10 @@ pub(super) struct Target<'a> {
     is_redirected: bool,
     /// True once the call was repeated for a mesh that replaced the known one.
     has_changed_mesh: bool,
+    /// True if the route begins with the nodes that the client's role prefers.
+    has_preferred: bool,
+    /// The endpoints that did not respond to this call.
+    silent: Vec<Endpoint>,
     pub(super) route: Route,
 }
 
@@ -80,6 +86,8 @@ impl<'a> Target<'a> {
             live: None,
             is_redirected: false,
             has_changed_mesh: false,
+            has_preferred: false,
+            silent: Vec::new(),
             route: Route::new(&[], if options.once { 1 } else { ROUNDS_MAX }),
         };
         target.refresh();
@@ -88,8 +96,18 @@ impl<'a> Target<'a> {
 
     /// Reads the routing table again. Returns true if it names another active cluster.
     fn refresh(&mut self) -> bool {
+        let (mut endpoints, is_enough) = match self.scope {
+            Scope::Active => self.shared.preferred_nodes(),
+            Scope::Any | Scope::Home { .. } | Scope::Cluster(_) | Scope::Endpoint(_) => (Vec::new(), false),
+        };
+        self.has_preferred = !endpoints.is_empty();
         let table = self.shared.directory.table();
-        self.route.set_endpoints(self.scope.endpoints(&table));
+        if !is_enough {
+            let mut others = self.scope.endpoints(&table);
+            others.retain(|other| !endpoints.contains(other));
+            endpoints.append(&mut others);
+        }
+        self.route.set_endpoints(endpoints);
         let has_moved = self.scope == Scope::Active && table.active() != self.active.as_deref();
         if has_moved {
             self.active = table.active().map(str::to_owned);
@@ -100,17 +118,23 @@ impl<'a> Target<'a> {
     /// Returns the endpoint of the first attempt.
     pub(super) fn first_endpoint(&self) -> Result<Endpoint> {
         let endpoints = self.route.endpoints();
+        let table = self.shared.directory.table();
         // Without a table the leader may be a node that is not configured.
-        let allows_unlisted = !self.shared.directory.table().is_known() && !matches!(self.scope, Scope::Endpoint(_));
+        let allows_unlisted = !table.is_known() && !matches!(self.scope, Scope::Endpoint(_));
+        let is_in_scope = |leader: &Endpoint| {
+            allows_unlisted || endpoints.contains(leader) || self.scope.endpoints(&table).contains(leader)
+        };
         let recent = self.shared.recent.lock();
         let leader = recent.leader.as_ref();
-        let leader = leader.filter(|leader| self.rpc.needs_leader && (allows_unlisted || endpoints.contains(leader)));
+        let leader = leader.filter(|leader| self.rpc.needs_leader && is_in_scope(leader));
         let reader = if self.active.is_some() {
             &recent.active
         } else {
             &recent.other
         };
-        let reader = reader.as_ref().filter(|reader| endpoints.contains(reader));
+        let reader = reader
+            .as_ref()
+            .filter(|reader| !self.has_preferred && endpoints.contains(reader));
         let start = leader.or(reader).or(endpoints.first());
         start.cloned().ok_or_else(crate::context::no_endpoints)
     }
@@ -223,6 +247,7 @@ impl<'a> Target<'a> {
     pub(super) fn on_connect_error(&mut self, endpoint: &Endpoint, error: ConnectError) -> NextStep {
         self.is_redirected = false;
         self.forget_leader(endpoint);
+        self.record_silence(endpoint);
         if let Some(next) = self.follow_failover(endpoint) {
             return next;
         }
@@ -232,8 +257,28 @@ impl<'a> Target<'a> {
         if !self.once && self.active.as_ref().is_some_and(has_standby) {
             self.route.reset_rounds();
         }
-        self.route
-            .on_connect_error(endpoint, error, self.shared.entropy.as_ref())
+        let is_timeout = error.stage == Stage::Timeout;
+        let next = self
+            .route
+            .on_connect_error(endpoint, error, self.shared.entropy.as_ref());
+        self.spread(next, |_, delay| is_timeout || !delay.is_zero())
+    }
+
+    fn record_silence(&mut self, endpoint: &Endpoint) {
+        if !self.silent.contains(endpoint) {
+            self.silent.push(endpoint.clone());
+        }
+    }
+
+    /// Adds the client's spread to a retry that `waits`, so that the retries of a large mesh do not delay its election.
+    fn spread(&self, next: NextStep, waits: impl Fn(&Endpoint, Duration) -> bool) -> NextStep {
+        match next {
+            NextStep::Retry { endpoint, delay } if waits(&endpoint, delay) => NextStep::Retry {
+                endpoint,
+                delay: delay + jitter(self.shared.entropy.as_ref(), self.shared.spread()),
+            },
+            NextStep::Retry { .. } | NextStep::Unreachable | NextStep::Stop => next,
+        }
     }
 
     /// Returns the next step after an error response, or after no usable response.
@@ -243,9 +288,22 @@ impl<'a> Target<'a> {
             return retry_now(endpoint.clone());
         }
         let failover = self.follow_failover(endpoint);
-        let next = self
+        let mut next = self
             .route
             .on_request_error(endpoint, error, no_response, self.shared.entropy.as_ref());
+        if let NextStep::Retry { endpoint: to, .. } = &mut next
+            && error.is_throttled()
+            && self.shared.role == Some(Role::Router)
+        {
+            // The limits on watches and snapshots apply to each node.
+            *to = self.route.next_endpoint(endpoint);
+        }
+        if no_response {
+            self.record_silence(endpoint);
+        } else {
+            // Followers name a dead leader until they have elected another.
+            next = self.spread(next, |to, delay| !delay.is_zero() || self.silent.contains(to));
+        }
         self.is_redirected = error.code() == "not_leader" && error.leader().is_some();
         let is_not_active = error.code() == "not_active";
         if next == NextStep::Stop || is_not_active && self.is_final_not_active(endpoint, error) {
@@ -322,10 +380,11 @@ fn retry_now(endpoint: Endpoint) -> NextStep {
 }
 
 /// Makes the next read start at the endpoint after this one.
-pub(super) fn avoid(shared: &Shared, endpoint: &str) {
+pub(super) fn avoid(shared: &Shared, endpoint: &Endpoint) {
+    shared.mark_down(endpoint);
     let after = |scope: Scope| {
         let endpoints = scope.endpoints(&shared.directory.table());
-        let index = endpoints.iter().position(|known| known.to_string() == endpoint)?;
+        let index = endpoints.iter().position(|known| known == endpoint)?;
         endpoints.get((index + 1) % endpoints.len()).cloned()
     };
     let active = after(Scope::Active);

@@ -22,7 +22,7 @@ use super::{
     Condition, Peer, Report,
     core::Core,
     event::{Acknowledgement, Action, Event, ShardKey, Why},
-    wire::Wire,
+    wire::{PERIOD_MAX, Wire, duration},
 };
 use crate::{
     Error,
@@ -40,8 +40,6 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that `Duty::stop` gets after a hand-over of any length, unless `stop_within` is shorter.
 const STOP_GRACE: Duration = Duration::from_secs(10);
-/// The cap on a lease or heartbeat interval from the mesh: one day.
-pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
 /// A peer's first contact with the mesh after a join.
 #[derive(Default)]
@@ -448,11 +446,4 @@ fn is_refusal(error: &Error) -> bool {
         error.code(),
         "not_found" | "unauthenticated" | "credential_expired" | "scope_missing"
     )
-}
-
-fn duration(duration: Option<prost_types::Duration>) -> Duration {
-    duration
-        .and_then(|duration| Duration::try_from(duration).ok())
-        .unwrap_or_default()
-        .min(PERIOD_MAX)
 }

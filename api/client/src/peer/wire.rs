@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures::{FutureExt as _, future::BoxFuture};
 use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, WatchShardsRequest};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
     CallOptions, Client, Result, methods,
+    routing::Role,
     shards::{Heard, Known, Start, follow},
 };
 
@@ -15,6 +16,8 @@ use crate::{
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout per node, after which the heartbeat goes to another.
 const HEARTBEAT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The cap on a lease or heartbeat interval from the mesh: one day.
+pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
 /// The calls that a peer makes to the mesh. [`ClientWire`] is the production implementation.
 pub trait Wire: Send + Sync + 'static {
@@ -37,7 +40,7 @@ impl ClientWire {
     /// Wraps a client that has the peer's own credential.
     pub fn new(client: Client) -> Self {
         Self {
-            client,
+            client: client.with_role(Role::Peer),
             heartbeat_attempt: HEARTBEAT_ATTEMPT_TIMEOUT,
         }
     }
@@ -52,14 +55,19 @@ impl ClientWire {
 impl Wire for ClientWire {
     fn heartbeat(&self, mut request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let client = self.client.clone();
+        // The leader of a large mesh gets more time: an abandoned heartbeat costs it as much as an answered one.
+        let spread = client.spread();
         let options = CallOptions {
-            timeout: Some(HEARTBEAT_TIMEOUT),
-            attempt_timeout: Some(self.heartbeat_attempt),
+            timeout: Some(HEARTBEAT_TIMEOUT + spread),
+            attempt_timeout: Some(self.heartbeat_attempt.max(spread)),
             ..CallOptions::default()
         };
         async move {
             (request.reachable_clusters, request.unreachable_clusters) = client.reachability();
-            Ok(client.call::<methods::Heartbeat>(request, options).await?.message)
+            let sent = Instant::now();
+            let response = client.call::<methods::Heartbeat>(request, options).await?.message;
+            client.set_lease_end(sent + duration(response.lease));
+            Ok(response)
         }
         .boxed()
     }
@@ -76,4 +84,12 @@ impl Wire for ClientWire {
         };
         follow(self.client.clone(), request, start)
     }
+}
+
+/// Converts a lease or an interval from the mesh.
+pub(super) fn duration(duration: Option<prost_types::Duration>) -> Duration {
+    duration
+        .and_then(|duration| Duration::try_from(duration).ok())
+        .unwrap_or_default()
+        .min(PERIOD_MAX)
 }

@@ -21,6 +21,7 @@ use tonic::{Code, Status, body::Body};
 use super::unsent::{SendGate, Unsent};
 use crate::{
     Downgrade, Endpoint,
+    clock::LeaseInstant,
     connect::{BoxStream, ConnectError, Stage, root_cause},
 };
 
@@ -41,6 +42,8 @@ pub(crate) struct Connection {
     /// The reason for falling back from HTTP/3, if it was tried.
     pub(crate) downgrade: Option<Downgrade>,
     permits: Arc<Semaphore>,
+    /// The send time of the first request that has timed out since the last response.
+    unanswered_since: Arc<Mutex<Option<LeaseInstant>>>,
 }
 
 #[derive(Clone)]
@@ -98,7 +101,13 @@ impl Connection {
             origin,
             downgrade,
             permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            unanswered_since: Arc::default(),
         })
+    }
+
+    /// Records that a request has timed out. Returns the time for which requests have gone unanswered.
+    pub(crate) fn record_timeout(&self, sent: LeaseInstant) -> Duration {
+        self.unanswered_since.lock().get_or_insert(sent).elapsed()
     }
 
     /// Returns true unless the connection is known to be closed.
@@ -168,12 +177,12 @@ impl tower::Service<http::Request<Body>> for Connection {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let wire = self.wire.clone();
-        let permits = Arc::clone(&self.permits);
+        let (permits, unanswered_since) = (Arc::clone(&self.permits), Arc::clone(&self.unanswered_since));
         async move {
             let _permit = permits.acquire_owned().await?;
             let gate = SendGate::default();
             let request = request.map(|body| gate.wrap(body));
-            match wire {
+            let response: Result<Self::Response, BoxError> = match wire {
                 Wire::H2 { mut send, .. } => match send.send_request(request).await {
                     Ok(response) => Ok(response.map(Incoming::H2)),
                     Err(_) if gate.withdraw() => Err(Unsent.into()),
@@ -184,7 +193,8 @@ impl tower::Service<http::Request<Body>> for Connection {
                     Err(api_quic::Error::Connection(_)) if gate.withdraw() => Err(Unsent.into()),
                     Err(error) => Err(to_status(error).into()),
                 },
-            }
+            };
+            response.inspect(|_| *unanswered_since.lock() = None)
         }
         .boxed()
     }

@@ -5,7 +5,9 @@ use futures::{FutureExt as _, future::BoxFuture};
 use super::*;
 use crate::connect::{BoxStream, QuicError};
 
-/// A fake connector. TCP connects at once and never responds, and `udp` scripts the result of QUIC.
+const CLOSED_TCP_PORT: u16 = 9;
+
+/// A fake connector. TCP connects at once to any other port and never responds, and `udp` scripts the result of QUIC.
 struct FakeConnector {
     udp: fn() -> BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>>,
     tried: AtomicU32,
@@ -13,7 +15,11 @@ struct FakeConnector {
 }
 
 impl Connect for FakeConnector {
-    fn connect(&self, _: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>> {
+    fn connect(&self, endpoint: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>> {
+        if endpoint.port() == CLOSED_TCP_PORT {
+            let error = ConnectError::new(Stage::Network, &std::io::Error::other("connection refused"));
+            return std::future::ready(Err(error)).boxed();
+        }
         let (near, far) = tokio::io::duplex(1 << 20);
         self.far.lock().push(far);
         std::future::ready(Ok(Box::new(near) as BoxStream)).boxed()
@@ -119,4 +125,16 @@ async fn explicit_transport_never_falls_back() {
     let error = error.map(|error| error.to_string());
     assert_eq!(error.as_deref(), Some("HTTP/3: connection refused"));
     assert!(fake.far.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_of_peers_tries_quic_only_until_tcp_has_worked() {
+    let (fake, _) = pool(Transport::Auto, blocked);
+    let pool = Pool::preferring_tcp(fake.clone());
+    let tried = || fake.tried.load(Ordering::Relaxed);
+    let closed = node(CLOSED_TCP_PORT);
+    let refusal = async || pool.get(&closed, Instant::now() + MS(2_000)).await.err().unwrap().stage;
+    assert_eq!((refusal().await, tried()), (Stage::Network, 1));
+    assert_eq!(get(&pool, 1).await, (MS(0), None));
+    assert_eq!((refusal().await, tried()), (Stage::Network, 1));
 }

@@ -9,6 +9,7 @@ use super::{Router, unknown_namespace};
 use crate::{
     Client, Context, Error, Result, ShardMap,
     context::{Environment, Flags},
+    routing::Role,
     shards::Options,
 };
 
@@ -75,6 +76,7 @@ impl RouterBuilder {
             Some(client) => client,
             None => Client::new(&Context::load(&Flags::default(), &Environment::from_process())?)?,
         };
+        let client = client.with_role(Role::Router);
         let options = Options {
             namespace: Some(namespace.clone()),
             cache: self.cache,

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::v1::{Problem, Routing, routing};
+use proto::v1::{NodeEndpoints, Problem, Routing, routing};
 
-use crate::Endpoint;
+use super::nodes::Nodes;
+use crate::{Endpoint, Entropy};
 
 const CLUSTERS_MAX: usize = 8;
 /// Maximum number of advertised endpoints that are kept per cluster.
@@ -20,7 +21,7 @@ pub(super) struct Saved {
     placed: BTreeMap<String, String>,
 }
 
-/// Maps clusters to endpoints. It stays empty if the mesh has one cluster.
+/// Maps clusters to endpoints. If the mesh has one cluster, it holds only the list of nodes.
 #[derive(Default)]
 pub(crate) struct Table {
     configured: Vec<Endpoint>,
@@ -33,6 +34,8 @@ pub(crate) struct Table {
     confirmed: BTreeSet<Endpoint>,
     /// Endpoints that sent no table or another mesh's. Their cluster is not seeded yet, or was bootstrapped again.
     foreign: BTreeSet<Endpoint>,
+    /// The nodes of the cluster that was active when it sent them. They are not saved.
+    pub(crate) nodes: Nodes,
 }
 
 /// Returns the key that orders the tables of one mesh.
@@ -136,6 +139,22 @@ impl Table {
         true
     }
 
+    /// Takes the list of nodes that `from` sent, if it is the active cluster's.
+    pub(crate) fn merge_nodes(&mut self, from: &Endpoint, list: NodeEndpoints, entropy: &dyn Entropy) {
+        if self.is_active(&list.cluster) && !self.is_excluded(from) {
+            self.nodes.learn(from, list, entropy);
+        }
+    }
+
+    /// Returns the list of nodes, unless another cluster has become active since.
+    pub(crate) fn active_nodes(&mut self) -> Option<&mut Nodes> {
+        (self.nodes.cluster.is_empty() || self.is_active(&self.nodes.cluster)).then_some(&mut self.nodes)
+    }
+
+    fn is_active(&self, cluster: &str) -> bool {
+        !self.is_known() || self.active() == Some(cluster)
+    }
+
     /// Records the cluster behind a configured endpoint. Returns true if that is new.
     pub(crate) fn set_cluster(&mut self, endpoint: &Endpoint, cluster: &str) -> bool {
         let is_new =
@@ -152,7 +171,7 @@ impl Table {
     }
 
     fn is_listed(&self, endpoint: &Endpoint) -> bool {
-        self.configured.contains(endpoint) || self.cluster_of(endpoint).is_some()
+        self.configured.contains(endpoint) || self.cluster_of(endpoint).is_some() || self.nodes.contains(endpoint)
     }
 
     /// Drops the table if `endpoint` acted as the active cluster of a mesh that replaced this one. Returns true if so.

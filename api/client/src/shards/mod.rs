@@ -22,7 +22,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use proto::v1;
 use tokio::time::Instant;
 
-use crate::{Client, Result};
+use crate::{Client, Result, routing::Role};
 
 pub use feed::{Change, Known, Update};
 pub(crate) use follow::follow;
@@ -93,7 +93,7 @@ impl ShardMap {
     /// credential needs `mesh.observe`.
     pub async fn start(client: &Client, options: Options) -> Self {
         Self {
-            handle: MapHandle::start(client.clone(), options).await,
+            handle: MapHandle::start(client.with_role(Role::Router), options).await,
         }
     }
 

@@ -8,6 +8,7 @@ mod fake;
 mod fake_regions;
 mod goaway;
 mod http3;
+mod large_mesh;
 mod regions;
 mod released;
 mod tls;

@@ -1,11 +1,17 @@
-//! The routing table, and the methods that any cluster serves.
+//! The routing table, the list of nodes, and the methods that any cluster serves.
 
+use http::{HeaderMap, HeaderValue};
 use prost::Message as _;
-use proto::{methods::Method, v1};
+use proto::{methods::Method, names, v1};
 use statemachine::{ClusterId, MeshState, Role, audit::request_hash, cluster::FenceCause};
+use tonic::metadata::BinaryMetadataValue;
 
 use super::Core;
 use crate::error::endpoint;
+
+/// Clients spread their retries over [`SPREAD_STEP_MS`] for each so many connections: 4,000 retries a second.
+const SPREAD_STEP_CONNECTIONS: i64 = 256;
+const SPREAD_STEP_MS: i64 = 64;
 
 /// Returns true if the method concerns only the responding cluster, so that a cluster of any role serves it.
 pub(crate) fn is_cluster_local(method: &Method) -> bool {
@@ -43,6 +49,34 @@ pub(crate) fn endpoints(mesh: &MeshState, id: &ClusterId) -> Vec<String> {
 }
 
 impl Core {
+    /// Adds the headers by which peers and routers choose a node and spread their retries.
+    pub(crate) fn put_nodes(&self, method: Option<&Method>, headers: &mut HeaderMap) {
+        let spread_ms = self.metrics.connections.get() / SPREAD_STEP_CONNECTIONS * SPREAD_STEP_MS;
+        if spread_ms > 0 {
+            headers.insert(names::SPREAD_MS, spread_ms.into());
+        }
+        let wants_list = method.is_some_and(|method| matches!(method.action.as_str(), "shards.watch" | "auth.can-i"));
+        // Clients take the list as proof that this node can serve their watches.
+        if !wants_list || self.unready_reason().is_some() {
+            return;
+        }
+        let mut list = v1::NodeEndpoints {
+            cluster: self.cluster.to_string(),
+            ..v1::NodeEndpoints::default()
+        };
+        for member in &self.status.borrow().members {
+            if member.voter {
+                list.voters.push(endpoint(&member.api));
+            } else if member.read_only {
+                list.read_only.push(endpoint(&member.api));
+            }
+        }
+        let value = BinaryMetadataValue::from_bytes(&list.encode_to_vec());
+        if let Ok(value) = HeaderValue::from_bytes(value.as_encoded_bytes()) {
+            headers.insert(names::NODES_BIN, value);
+        }
+    }
+
     /// Returns the routing table, or `None` if the mesh has no topology.
     pub(crate) fn routing(&self) -> Option<v1::Routing> {
         let view = self.handle.view();

@@ -17,7 +17,7 @@ use crate::{
     Client, Context, Error, Result,
     context::{Environment, Flags},
     exit_proof::Holder,
-    peer::{Duty, Report, STOP_WITHIN, Serving, run::PERIOD_MAX},
+    peer::{Duty, Report, STOP_WITHIN, Serving, wire::PERIOD_MAX},
 };
 
 /// The default of [`Join::timeout`] and [`Join::callback_timeout`].

@@ -11,6 +11,7 @@ use crate::{
     exit_proof::Holder,
     methods,
     peer::{ClientWire, Wire},
+    routing::Role,
 };
 
 /// The time limit of `LeavePeer`. If the call fails, the name is free once the lease has expired.
@@ -41,14 +42,15 @@ impl Registrar for Client {
         Box::pin(async move {
             let lease = request.lease.and_then(|lease| Duration::try_from(lease).ok());
             // Each call gets a new idempotency key, and reads the token file again if the token is refused.
-            let response = self
+            let client = self.with_role(Role::Peer);
+            let response = client
                 .call::<methods::JoinPeer>(request, with_timeout(within))
                 .await?
                 .message;
             let id = response.peer.unwrap_or_default().id;
             // Nodes prefer a bearer token to the connection's client certificate.
             let secret = response.secret.into();
-            let client = self.with_token(&secret)?;
+            let client = client.with_token(&secret)?;
             let wire = Arc::new(ClientWire::new(client.clone()).with_lease(lease));
             let request = LeavePeerRequest {
                 id: id.clone(),

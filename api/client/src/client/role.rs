@@ -1,0 +1,152 @@
+//! Clients of peers and routers. A mesh has thousands of them, so they choose their nodes and spread their retries.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use proto::{names, v1::NodeEndpoints};
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+
+use super::{Client, Shared, probe};
+use crate::{
+    Consistency, Endpoint,
+    rng::{jitter, up_to},
+    routing::Role,
+};
+
+/// A peer pauses for at most this part of its remaining lease, so that several attempts fit into it.
+const LEASE_PARTS: u32 = 4;
+/// The time for which a node of a small mesh may be slow before a connection to it, or a handshake, is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+impl Client {
+    /// Returns a client for one peer or router. It prefers HTTP/2, whose idle connections need no pings.
+    pub(crate) fn with_role(&self, role: Role) -> Self {
+        let shared = Shared {
+            role: Some(role),
+            pool: Arc::clone(&self.shared.lasting_pool),
+            lease_end: Arc::new(Mutex::new(None)),
+            ..Shared::clone(&self.shared)
+        };
+        Self {
+            shared: Arc::new(shared),
+        }
+    }
+
+    /// Records the end of the peer's lease, which limits its pauses.
+    pub(crate) fn set_lease_end(&self, end: Instant) {
+        *self.shared.lease_end.lock() = Some(end);
+    }
+
+    /// Returns the time over which this client spreads a retry.
+    pub(crate) fn spread(&self) -> Duration {
+        self.shared.spread()
+    }
+
+    /// Returns a random delay before a watch is opened again. It is at most `base` in a small mesh.
+    pub(crate) fn reopen_delay(&self, base: Duration) -> Duration {
+        // A router needs a handshake too, and has no lease that could end meanwhile.
+        let spread = self.spread() * if self.shared.role == Some(Role::Router) { 2 } else { 1 };
+        jitter(&*self.shared.entropy, base) + up_to(&*self.shared.entropy, spread)
+    }
+
+    /// Returns the node to which the watch at `current` should move, and starts the probes that are due.
+    ///
+    /// A watch calls this for every message, so an idle client needs no timer of its own.
+    pub(crate) fn better_node(&self, current: &Endpoint) -> Option<Endpoint> {
+        let role = self.shared.choosing_role()?;
+        let better = self.shared.directory.table().active_nodes()?.better(role, current);
+        start_probes(&self.shared, Some(current));
+        better
+    }
+
+    /// Closes the connection that a router's watch has left, unless a peer needs it.
+    pub(crate) fn release(&self, endpoint: &Endpoint) {
+        if !self.shared.directory.table().nodes.has_peer {
+            self.shared.pool.forget(endpoint);
+        }
+    }
+}
+
+impl Shared {
+    /// Returns the role, unless the caller has bound the client's watches to other nodes than the active cluster's.
+    fn choosing_role(&self) -> Option<Role> {
+        self.role
+            .filter(|_| self.pinned.is_none() && self.consistency != Consistency::Local)
+    }
+
+    /// Returns the time over which this client spreads a retry. It is zero in a small mesh, and without a role.
+    pub(super) fn spread(&self) -> Duration {
+        if self.role.is_none() {
+            return Duration::ZERO;
+        }
+        let spread = self.directory.table().nodes.spread();
+        let lease_left = (*self.lease_end.lock()).and_then(|end| end.checked_duration_since(Instant::now()));
+        lease_left.map_or(spread, |left| spread.min(left / LEASE_PARTS))
+    }
+
+    /// Returns the time after which a silent connection or handshake is given up. It is zero without a role.
+    ///
+    /// If peers and routers reconnected after each timeout, their handshakes would keep a slow node overloaded.
+    pub(super) fn silence_max(&self) -> Duration {
+        match self.role {
+            Some(_) => SILENCE_MAX + self.directory.table().nodes.spread() * 2,
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Returns the nodes that a call to the active cluster tries first, and true if it needs no others.
+    pub(super) fn preferred_nodes(&self) -> (Vec<Endpoint>, bool) {
+        let Some(role) = self.choosing_role() else {
+            return (Vec::new(), false);
+        };
+        let mut table = self.directory.table();
+        table.active_nodes().map_or_else(Default::default, |nodes| {
+            let preferred = nodes.preferred(role, |endpoint| self.pool.is_connected(endpoint));
+            let is_enough = role == Role::Peer && nodes.is_majority(preferred.len());
+            (preferred, is_enough)
+        })
+    }
+
+    /// Keeps watches away from a node until a probe reaches it again.
+    pub(super) fn mark_down(&self, endpoint: &Endpoint) {
+        if self.role.is_some() {
+            self.directory.table().nodes.mark_down(endpoint, &*self.entropy);
+        }
+    }
+
+    /// Takes the spread and the list of nodes from a response.
+    pub(super) fn learn_nodes(&self, from: &Endpoint, metadata: &MetadataMap) {
+        if self.role.is_none() {
+            return;
+        }
+        let spread_ms = metadata
+            .get(names::SPREAD_MS)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
+        let list = metadata
+            .get_bin(names::NODES_BIN)
+            .and_then(|value| NodeEndpoints::decode(value.to_bytes().ok()?).ok());
+        let mut table = self.directory.table();
+        table.nodes.set_spread(Duration::from_millis(spread_ms.unwrap_or(0)));
+        if let Some(list) = list {
+            table.merge_nodes(from, list, &*self.entropy);
+        }
+    }
+}
+
+/// Probes the nodes that are due, in the background. A probe also opens and authenticates the connection.
+pub(super) fn start_probes(shared: &Arc<Shared>, current: Option<&Endpoint>) {
+    let Some(role) = shared.choosing_role() else { return };
+    let is_connected = |endpoint: &Endpoint| shared.pool.is_connected(endpoint);
+    let mut table = shared.directory.table();
+    let due = table
+        .active_nodes()
+        .map(|nodes| nodes.begin_probes(role, current, is_connected, &*shared.entropy));
+    drop(table);
+    for endpoint in due.unwrap_or_default() {
+        let shared = Arc::clone(shared);
+        // The probe's timeouts end this task.
+        tokio::spawn(async move { probe::ping(&shared, &endpoint).await.is_ok() });
+    }
+}

@@ -1,0 +1,163 @@
+//! Peers and routers whose nodes ask them to spread their retries. Time is paused, and connections are in memory.
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use api_client::{
+    BoxStream, Client, Connect, ConnectError, Endpoint, Entropy, ShardMap, Stage,
+    peer::{ClientWire, Wire as _},
+};
+use futures::future::BoxFuture;
+use prost::Message as _;
+use proto::v1::{HeartbeatResponse, Problem, WatchMessage, watch_message};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use tokio::time::sleep;
+use tonic::Code;
+
+use crate::fake::{Fake, Reply};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// An endpoint that refuses connections.
+const DEAD: &str = "https://dead:9";
+
+/// Two nodes, on the ports 1 and 2.
+#[derive(Default)]
+struct Network {
+    nodes: [Fake; 2],
+    handshakes: AtomicUsize,
+    handshake_time: Duration,
+}
+
+impl Connect for Network {
+    fn connect(&self, endpoint: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>> {
+        let refused = ConnectError {
+            stage: Stage::Network,
+            detail: "connection refused".into(),
+        };
+        let node = self.nodes.get(usize::from(endpoint.port()) - 1).ok_or(refused);
+        self.handshakes.fetch_add(usize::from(node.is_ok()), Ordering::Relaxed);
+        let (node, handshake_time) = (node.cloned(), self.handshake_time);
+        Box::pin(async move {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            tokio::spawn(node?.connection(far));
+            sleep(handshake_time).await;
+            Ok(Box::new(near) as BoxStream)
+        })
+    }
+}
+
+struct Seeded(Mutex<StdRng>);
+
+impl Entropy for Seeded {
+    fn random(&self) -> u64 {
+        self.0.lock().unwrap().random()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        0
+    }
+}
+
+fn client(network: &Arc<Network>, ports: &[u16]) -> Client {
+    let endpoints = ports.iter().map(|port| format!("node:{port}").parse().unwrap());
+    let builder = Client::builder(endpoints.collect(), network.clone());
+    let entropy = Seeded(Mutex::new(StdRng::seed_from_u64(7)));
+    builder.entropy(Arc::new(entropy)).build().unwrap()
+}
+
+fn lease(seconds: i64, spread_ms: u64) -> Reply {
+    let response = HeartbeatResponse {
+        lease: Some(prost_types::Duration { seconds, nanos: 0 }),
+        ..HeartbeatResponse::default()
+    };
+    let headers = vec![("mesh-spread-ms", spread_ms.to_string())];
+    Reply::Message(response.encode_to_vec(), headers)
+}
+
+/// Returns the number of requests in one heartbeat call while the followers still name the dead leader.
+async fn requests_during_an_election(first: Reply) -> usize {
+    let network = Arc::new(Network::default());
+    let node = &network.nodes[0];
+    node.says("Heartbeat", [first, Reply::not_leader(Some(DEAD))]);
+    let wire = ClientWire::new(client(&network, &[1]));
+    wire.heartbeat(Default::default()).await.unwrap();
+    wire.heartbeat(Default::default()).await.unwrap_err();
+    node.asked().len() - 1
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_retries_slow_down_only_in_a_large_mesh_and_as_far_as_the_lease_allows() {
+    let small = requests_during_an_election(lease(10, 0)).await;
+    let large = requests_during_an_election(lease(10, 2_500)).await;
+    let urgent = requests_during_an_election(lease(1, 2_500)).await;
+    assert!(small >= 10 && large <= 5 && urgent > large, "{small} {large} {urgent}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_is_replaced_only_after_a_long_silence() {
+    for (spread_ms, silences, handshakes) in [(0, 3, 1), (0, 6, 2), (2_500, 3, 1)] {
+        let network = Arc::new(Network::default());
+        let replies = [lease(10, spread_ms)].into_iter();
+        let replies = replies.chain(vec![Reply::Silence; silences]);
+        network.nodes[0].says("Heartbeat", replies.chain([lease(10, spread_ms)]));
+        let wire = ClientWire::new(client(&network, &[1]));
+        for _ in 0..4 {
+            wire.heartbeat(Default::default()).await.ok();
+        }
+        wire.heartbeat(Default::default()).await.unwrap();
+        let counted = network.handshakes.load(Ordering::Relaxed);
+        assert_eq!(counted, handshakes, "{spread_ms} ms, {silences} silences");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handshake_that_outlasts_a_heartbeat_serves_the_next_one() {
+    let network = Arc::new(Network {
+        handshake_time: 3 * SECOND,
+        ..Network::default()
+    });
+    network.nodes[0].says("Heartbeat", [lease(10, 0)]);
+    let wire = ClientWire::new(client(&network, &[1]));
+    wire.heartbeat(Default::default()).await.unwrap_err();
+    wire.heartbeat(Default::default()).await.unwrap();
+    assert_eq!(network.handshakes.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_router_waits_for_the_retry_time_and_asks_its_next_node() {
+    // The longer time exceeds the timeout of the call that opens the watch.
+    for (retry_after, asks_next) in [(2 * SECOND, true), (30 * SECOND, false)] {
+        let network = Arc::new(Network::default());
+        let refusal = Problem {
+            code: "resource_exhausted".into(),
+            retryable: true,
+            retry_after_ms: retry_after.as_millis().try_into().unwrap(),
+            ..Problem::default()
+        };
+        let snapshot = WatchMessage {
+            token: "token".into(),
+            message: Some(watch_message::Message::Snapshot(watch_message::Snapshot {
+                last: true,
+                ..Default::default()
+            })),
+            ..WatchMessage::default()
+        };
+        let [full, free] = &network.nodes;
+        let (refusal, snapshot) = (
+            Reply::Problem(Code::ResourceExhausted, refusal),
+            Reply::watch(&[snapshot]),
+        );
+        full.says("WatchShards", [refusal, snapshot.clone()]);
+        free.says("WatchShards", [snapshot]);
+        let map = ShardMap::start(&client(&network, &[1, 2]), Default::default()).await;
+        sleep(retry_after - SECOND / 10).await;
+        assert_eq!((full.asked().len(), free.asked().len()), (1, 0));
+        map.wait(SECOND).await.unwrap();
+        assert_eq!(free.asked().len(), usize::from(asks_next));
+    }
+}
