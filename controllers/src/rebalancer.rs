@@ -20,6 +20,10 @@ use crate::{
 const NAME: &str = "rebalancer";
 /// The time between two steps while no plan makes progress.
 const STEP_EVERY: Duration = Duration::from_secs(1);
+/// A step reads every peer, so a mesh at rest waits one [`STEP_EVERY`] per this many peers.
+const PEERS_PER_PAUSE: u64 = 2_000;
+/// The longest pause of a mesh at rest, in multiples of [`STEP_EVERY`].
+const PAUSES_MAX: u64 = 5;
 /// Maximum time that a manual plan waits for a new leader to hear from all peers.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 const REPORTS_POLL: Duration = Duration::from_millis(200);
@@ -240,7 +244,7 @@ impl Controller for Rebalancer {
             None => drop(node.handle.confirm_leadership(node.deadline()).await?),
         }
         let began = Instant::now();
-        (self.versions, self.next_step) = (Some(versions(mesh)), began + STEP_EVERY);
+        (self.versions, self.next_step) = (Some(versions(mesh)), began + step_interval(mesh));
         let term = self.shared.term();
         let step = self.shared.observe(move |input| {
             let mut control = term.control.lock();
@@ -264,6 +268,17 @@ fn is_dormant(mesh: &MeshState) -> bool {
         && mesh
             .rebalancer()
             .is_none_or(|record| record.state == RebalancerState::Steady && record.findings == Findings::default())
+}
+
+/// Returns the time until the next step. It is longer only in a large mesh without a newcomer or an executing plan.
+fn step_interval(mesh: &MeshState) -> Duration {
+    let is_filling = mesh
+        .rebalancer()
+        .is_some_and(|record| !record.findings.newcomers.is_empty());
+    match is_filling || mesh.executing_plans().next().is_some() {
+        true => STEP_EVERY,
+        false => STEP_EVERY * (mesh.peer_count() / PEERS_PER_PAUSE).clamp(1, PAUSES_MAX) as u32,
+    }
 }
 
 /// Returns the version of the controller's record, and the sum of the executing plans' versions.
