@@ -3,4 +3,5 @@
 mod browser;
 mod mesh_watch;
 mod partition;
+mod read_only;
 mod streams;

@@ -10,12 +10,15 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::codes::Code;
+use statemachine::is_planted;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{Error, Limits};
 
 /// Number of principals that it takes to fill a reserve.
 const RESERVE_SHARES: usize = 8;
+/// Number of watch permits that each peer has to itself. The second is for a new stream, until the broken one is closed.
+const WATCHES_PER_PEER: usize = 2;
 
 /// Limits the number of permits per key. Stores only keys that hold a permit.
 pub(crate) struct Quota<K> {
@@ -101,11 +104,14 @@ pub(crate) fn client_network(address: SocketAddr) -> IpAddr {
     }
 }
 
-/// Concurrency limits for requests, long polls, watches and anonymous requests.
+/// Concurrency limits for requests, long polls, watches, their snapshots and anonymous requests.
 pub(crate) struct PermitPools {
     requests: Pool,
     long_polls: Pool,
     watches: Pool,
+    /// The permits of registered peers, on top of `watches`, so that routers cannot take them.
+    peer_watches: Arc<Quota<String>>,
+    snapshots: Pool,
     anonymous: Arc<Semaphore>,
 }
 
@@ -135,7 +141,7 @@ pub(crate) struct PermitHolder<'a> {
 pub(crate) struct Permit {
     _share: Option<QuotaPermit<String>>,
     _reserve_share: Option<QuotaPermit<String>>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Reserve {
@@ -187,7 +193,7 @@ impl Pool {
         Ok(Permit {
             _share: Some(share),
             _reserve_share: reserve_share,
-            _permit: permit,
+            _permit: Some(permit),
         })
     }
 }
@@ -204,6 +210,8 @@ impl PermitPools {
             requests: Pool::new(limits.requests_in_flight_max, limits),
             long_polls: Pool::new(limits.long_polls_max, limits),
             watches: Pool::new(limits.watches_max, limits),
+            peer_watches: Quota::new(WATCHES_PER_PEER),
+            snapshots: Pool::new(limits.watch_snapshots_max, limits),
             anonymous: Arc::new(Semaphore::new(limits.requests_in_flight_anonymous_max)),
         }
     }
@@ -232,6 +240,24 @@ impl PermitPools {
         self.watches.take(holder, "watches", 1_000)
     }
 
+    /// Returns a permit for a registered peer's watch of its own shards, or `None` if the peer has used its own up.
+    pub(crate) fn peer_watch(&self, peer: &str) -> Option<Permit> {
+        let share = self.peer_watches.take(peer.to_owned());
+        share.filter(|_| !is_planted("shared-permits")).map(|share| Permit {
+            _share: Some(share),
+            _reserve_share: None,
+            _permit: None,
+        })
+    }
+
+    /// Returns a permit for sending a large snapshot to a watch.
+    ///
+    /// # Errors
+    /// As [`PermitPools::request`].
+    pub(crate) fn snapshot(&self, holder: PermitHolder<'_>, retry_after_ms: u32) -> Result<Permit, Error> {
+        self.snapshots.take(holder, "snapshots", retry_after_ms)
+    }
+
     /// Returns a permit for work without a principal: health checks, and discarding refused bodies.
     ///
     /// # Errors
@@ -243,7 +269,7 @@ impl PermitPools {
         Ok(Permit {
             _share: None,
             _reserve_share: None,
-            _permit: permit,
+            _permit: Some(permit),
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use proto::v1;
 use statemachine::{
-    Event, Outcome, PeerId, RecordedUnit,
+    Event, NamespaceId, Outcome, PeerId, RecordedUnit,
     record::{
         Approval, Cluster, ClusterPhase, Kind, Namespace, NamespacePhase, Operation, Peer, PeerStatus, Plan, Shard,
         ShardStatus,
@@ -169,6 +169,16 @@ impl Shards {
         })
     }
 
+    /// Returns the narrowest indexed set that has all selected shards.
+    pub(crate) fn range(&self) -> ShardRange {
+        let peer = self.peer.clone().or_else(|| PeerId::new(&self.owner).ok());
+        match (peer, NamespaceId::new(&self.namespace)) {
+            (Some(peer), _) => ShardRange::Peer(peer),
+            (None, Ok(namespace)) => ShardRange::Namespace(namespace),
+            (None, Err(_)) => ShardRange::All,
+        }
+    }
+
     pub(crate) fn selects(&self, shard: &Shard) -> bool {
         (self.namespace.is_empty() || shard.id.namespace.as_str() == self.namespace)
             && (self.owner.is_empty() || shard.owner.as_ref().is_some_and(|owner| owner.as_str() == self.owner))
@@ -176,6 +186,15 @@ impl Shards {
             && self.peer.as_ref().is_none_or(|peer| shard.involves(peer))
             && self.index.is_none_or(|index| shard.id.index == index)
     }
+}
+
+/// A set of shards that can be found without a scan of the others.
+#[derive(Debug)]
+pub(crate) enum ShardRange {
+    /// The shards that a peer owns, replicates or is about to own.
+    Peer(PeerId),
+    Namespace(NamespaceId),
+    All,
 }
 
 /// Filters approval requests by status, target, requester and action. Empty fields match all.

@@ -138,6 +138,7 @@ pub(crate) struct Metrics {
     pub(crate) watches: Family<WatchLabels, Gauge>,
     pub(crate) watch_messages: Family<WatchMessageLabels, Counter>,
     pub(crate) watch_ends: Family<WatchEndLabels, Counter>,
+    pub(crate) watch_snapshots: Counter,
     pub(crate) watch_lag: Gauge,
     /// Finished shard moves that this node observed.
     pub(crate) moves: Family<MoveLabels, Counter>,
@@ -201,6 +202,7 @@ impl Metrics {
             watches: Family::default(),
             watch_messages: Family::default(),
             watch_ends: Family::default(),
+            watch_snapshots: Counter::default(),
             watch_lag: Gauge::default(),
             moves: Family::default(),
         };
@@ -305,6 +307,11 @@ impl Metrics {
             "watch_ends",
             "Watches that ended, by error code, or left if the client disconnected",
             self.watch_ends.clone(),
+        );
+        registry.register(
+            "watch_snapshots",
+            "Watches that began with a snapshot",
+            self.watch_snapshots.clone(),
         );
         registry.register(
             "watch_lag_revisions",

@@ -11,7 +11,10 @@ use proto::{
 };
 use statemachine::{MeshState, NamespaceId, PeerId, Record, Revision, ServiceId, record::OperationKind};
 
-use super::request::decode;
+use super::{
+    request::decode,
+    topic::{self, Topic},
+};
 use crate::{
     Error,
     auth::{Proof, rights::Reach},
@@ -187,6 +190,15 @@ impl Confinement {
                 Err(restart_error("a namespace was deleted since the token"))
             }
             Self::OwnShards(_) | Self::Shards(..) | Self::Namespaces(_) | Self::Limited(_) => Ok(()),
+        }
+    }
+
+    /// Returns the topic of the changes after which [`Self::check_current`] may fail.
+    pub(super) fn ended_by(&self) -> Option<Topic> {
+        match self {
+            Self::Shards(id, _) | Self::MissingNamespace(id) => Some(Topic::Lifetime(topic::hash(id.as_str()))),
+            Self::Limited(limited) => limited.namespaces.as_ref().map(|_| Topic::Lifetimes),
+            Self::OwnShards(_) | Self::Namespaces(_) => None,
         }
     }
 

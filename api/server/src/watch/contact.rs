@@ -5,9 +5,10 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use proto::codes::Code;
 use raft::Consistency;
-use statemachine::{Inactivity, Role};
+use statemachine::{Inactivity, Role, is_planted};
 use tokio::time::Instant;
 
+use super::feeds::Feeds;
 use crate::{Error, core::Core};
 
 /// A passive cluster serves watches until its data is this old.
@@ -39,8 +40,8 @@ pub(super) enum Contact {
 }
 
 impl ContactMonitor {
-    /// Starts a check if one is due.
-    pub(super) fn tick(self: &Arc<Self>, core: &Arc<Core>) {
+    /// Starts a check if one is due. If it fails, all watches are woken to end, whatever their progress interval.
+    pub(super) fn tick(self: &Arc<Self>, core: &Arc<Core>, feeds: &Arc<Feeds>) {
         let (now, mut last) = (Instant::now(), self.last_check.lock());
         if last.is_some_and(|last| now < last + CHECK_EVERY) {
             return;
@@ -48,7 +49,7 @@ impl ContactMonitor {
         if last.replace(now).is_none_or(|last| now > last + UNCONFIRMED_MAX) {
             self.confirm(now);
         }
-        let (monitor, core) = (Arc::clone(self), Arc::clone(core));
+        let (monitor, core, feeds) = (Arc::clone(self), Arc::clone(core), Arc::clone(feeds));
         tokio::spawn(async move {
             let failure = match check(&core).await {
                 Ok(Contact::Confirmed) => {
@@ -62,7 +63,11 @@ impl ContactMonitor {
                 }
                 Err(error) => Some(error),
             };
+            let has_failed = failure.is_some();
             *monitor.failure.lock() = failure.map(|error| (now, error));
+            if has_failed {
+                feeds.wake_all();
+            }
         });
     }
 
@@ -111,7 +116,10 @@ pub(super) async fn check(core: &Core) -> Result<Contact, Error> {
                 }
                 // Watches outlast hand-overs.
                 Ok(_) => Ok(Contact::Confirmed),
-                Err(_) if statemachine::is_planted("leaderless-watch") => Ok(Contact::Confirmed),
+                Err(_) if is_planted("leaderless-watch") => Ok(Contact::Confirmed),
+                Err(_) if is_planted("confident-learner") && core.handle.status().role == raft::Role::Learner => {
+                    Ok(Contact::Confirmed)
+                }
                 Err(_) => Ok(Contact::Unconfirmed),
             };
         }

@@ -4,7 +4,7 @@
 //! router has no use for an address that the peer has left.
 
 use proto::v1::{audit_record::record, watch_message};
-use statemachine::{Change, MeshState, NamespaceId, Record};
+use statemachine::{Change, MeshState, NamespaceId, Record, record::Peer};
 
 use crate::wire::convert;
 
@@ -23,6 +23,17 @@ pub(super) fn attach(change: &mut watch_message::Change, current: &MeshState) {
     }
 }
 
+/// Returns the peer whose endpoints a change adds, changes or removes.
+pub(super) fn changed_peer(change: &Change) -> Option<&Peer> {
+    match (&change.before, &change.after) {
+        (Some(Record::Peer(before)), Some(Record::Peer(after))) if before.spec.endpoints == after.spec.endpoints => {
+            None
+        }
+        (_, Some(Record::Peer(peer))) | (Some(Record::Peer(peer)), None) => Some(peer),
+        _ => None,
+    }
+}
+
 /// Returns the notice for a change to the endpoints of a peer that owns shards in a namespace that `is_watched`.
 ///
 /// If the peer owns no shards in `current`, later units of the watch reassign all its shards, so no notice is needed.
@@ -31,14 +42,7 @@ pub(super) fn notice(
     current: &MeshState,
     is_watched: impl Fn(&NamespaceId) -> bool,
 ) -> Option<watch_message::EndpointChange> {
-    let Record::Peer(peer) = change.after.as_ref().or(change.before.as_ref())? else {
-        return None;
-    };
-    if let (Some(Record::Peer(before)), Some(Record::Peer(after))) = (&change.before, &change.after)
-        && before.spec.endpoints == after.spec.endpoints
-    {
-        return None;
-    }
+    let peer = changed_peer(change)?;
     let is_owner = current.owned_by(&peer.id).any(|shard| is_watched(&shard.namespace));
     is_owner.then(|| watch_message::EndpointChange {
         peer: peer.id.to_string(),

@@ -11,8 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use statemachine::{Epoch, Hash, MeshId, MeshState, Position, RecordedUnit, Revision};
-use tokio::time::Instant;
+use statemachine::{Epoch, MeshId, Position, Revision, is_planted};
 
 use super::{filter::WatchFilter, frames::Event};
 
@@ -34,6 +33,8 @@ impl Budget {
 
 /// The messages and watchers of one filter.
 pub(crate) struct Feed {
+    /// Unique among the node's feeds.
+    pub(super) number: u64,
     pub(crate) filter: WatchFilter,
     pub(crate) mesh: MeshId,
     /// Counts the change messages sent to watchers.
@@ -45,10 +46,8 @@ pub(crate) struct Feed {
 struct Inner {
     /// The feed's `events` hold every message after this position.
     base: Position,
-    /// The last position that the feed has processed.
-    head: Position,
     events: VecDeque<Arc<Event>>,
-    /// The cached progress message for `head`, created on demand.
+    /// The last progress message, which the next watcher at that position reuses.
     progress: Option<Arc<Event>>,
     /// True if a message has arrived since the watchers were last woken.
     has_new_events: bool,
@@ -61,8 +60,6 @@ struct Inner {
 /// The registration of one watcher.
 struct Slot {
     waker: Option<Waker>,
-    /// The time at which it must be woken even without a message.
-    due: Instant,
     at: Revision,
 }
 
@@ -77,15 +74,22 @@ pub(crate) enum FeedPoll {
 }
 
 impl Feed {
-    pub(crate) fn new(subject: WatchFilter, mesh: MeshId, head: Position, sent: Counter, budget: Arc<Budget>) -> Self {
+    pub(super) fn new(
+        number: u64,
+        filter: WatchFilter,
+        mesh: MeshId,
+        base: Position,
+        sent: Counter,
+        budget: Arc<Budget>,
+    ) -> Self {
         Self {
-            filter: subject,
+            number,
+            filter,
             mesh,
             sent,
             budget,
             inner: Mutex::new(Inner {
-                base: head,
-                head,
+                base,
                 events: VecDeque::new(),
                 progress: None,
                 has_new_events: false,
@@ -96,14 +100,10 @@ impl Feed {
         }
     }
 
-    /// Registers a watcher at revision `at`. Returns its key and the number of resets so far.
-    pub(crate) fn register(&self, at: Revision) -> (usize, u64) {
+    /// Registers a watcher at revision `at`. Returns its slot and the number of resets so far.
+    pub(super) fn register(&self, at: Revision) -> (usize, u64) {
         let mut inner = self.inner.lock();
-        let slot = Slot {
-            waker: None,
-            due: Instant::now(),
-            at,
-        };
+        let slot = Slot { waker: None, at };
         let key = match inner.free.pop() {
             Some(key) => {
                 inner.slots[key] = Some(slot);
@@ -117,94 +117,85 @@ impl Feed {
         (key, inner.resets)
     }
 
-    /// Unregisters a watcher.
-    pub(crate) fn unregister(&self, key: usize) {
+    /// Unregisters a watcher. Returns true if it was the last.
+    pub(super) fn unregister(&self, key: usize) -> bool {
         let mut inner = self.inner.lock();
         if let Some(slot) = inner.slots.get_mut(key) {
             *slot = None;
             inner.free.push(key);
         }
+        inner.free.len() == inner.slots.len()
     }
 
-    /// Returns the message after `at` for a watcher. If there is none, the watcher is woken no later than `due`.
-    pub(crate) fn next(&self, key: usize, resets: u64, at: Position, due: Instant, cx: &Context<'_>) -> FeedPoll {
-        let mut inner = self.inner.lock();
-        let inner = &mut *inner;
-        if inner.resets != resets || at.revision < inner.base.revision {
+    /// Returns the message after `at` for a watcher. The feed must have its messages up to `delivered`.
+    pub(super) fn next(
+        &self,
+        key: usize,
+        resets: u64,
+        at: Revision,
+        delivered: Position,
+        cx: &Context<'_>,
+    ) -> FeedPoll {
+        let inner = &mut *self.inner.lock();
+        let Some(slot) = inner.slots.get_mut(key).and_then(Option::as_mut) else {
+            return FeedPoll::Behind;
+        };
+        slot.at = at;
+        if inner.resets != resets || at < inner.base.revision {
             return FeedPoll::Behind;
         }
-        let next = inner
-            .events
-            .partition_point(|event| event.position.revision <= at.revision);
-        let slot = inner.slots.get_mut(key).and_then(Option::as_mut);
-        if let Some(slot) = slot {
-            slot.at = at.revision;
-            slot.due = due;
-            if inner.events.get(next).is_none() && !slot.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()))
-            {
-                slot.waker = Some(cx.waker().clone());
-            }
-        }
+        let next = inner.events.partition_point(|event| event.position.revision <= at);
         match inner.events.get(next) {
-            Some(event) => FeedPoll::Event(Arc::clone(event), inner.head.revision.0.saturating_sub(at.revision.0)),
-            None => FeedPoll::Idle(inner.head),
+            Some(event) if !(inner.has_new_events && is_planted("early-progress")) => {
+                let lag = delivered.revision.next().0.saturating_sub(event.position.revision.0);
+                FeedPoll::Event(Arc::clone(event), lag)
+            }
+            Some(_) | None => {
+                slot.park(cx);
+                FeedPoll::Idle(delivered)
+            }
         }
     }
 
-    /// Schedules a wake-up at `due` for a watcher that is waiting for something else.
-    pub(crate) fn wake_at(&self, key: usize, due: Instant, cx: &Context<'_>) {
-        let mut inner = self.inner.lock();
-        if let Some(slot) = inner.slots.get_mut(key).and_then(Option::as_mut) {
-            slot.due = due;
-            slot.waker = Some(cx.waker().clone());
+    /// Registers the waker of a watcher that is waiting for something else.
+    pub(super) fn park(&self, key: usize, cx: &Context<'_>) {
+        if let Some(slot) = self.inner.lock().slots.get_mut(key).and_then(Option::as_mut) {
+            slot.park(cx);
         }
     }
 
     /// Returns the number of resets.
-    pub(crate) fn resets(&self) -> u64 {
+    pub(super) fn resets(&self) -> u64 {
         self.inner.lock().resets
     }
 
-    /// Returns the number of revisions between `at` and the head.
-    pub(crate) fn lag(&self, at: Revision) -> u64 {
-        self.inner.lock().head.revision.0.saturating_sub(at.0)
-    }
-
     /// Returns the progress message for a position.
-    pub(crate) fn progress(&self, at: Position, epoch: Option<Epoch>) -> Arc<Event> {
-        let mut inner = self.inner.lock();
-        if let Some(event) = &inner.progress
-            && event.position == at
-        {
-            return Arc::clone(event);
-        }
-        let event = Arc::new(self.filter.progress(at, epoch, &self.mesh));
-        if at == inner.head {
-            inner.progress = Some(Arc::clone(&event));
-        }
-        event
+    pub(super) fn progress(&self, at: Position, epoch: Option<Epoch>) -> Arc<Event> {
+        let cached = &mut self.inner.lock().progress;
+        cached.take_if(|event| event.position != at);
+        Arc::clone(cached.get_or_insert_with(|| Arc::new(self.filter.progress(at, epoch, &self.mesh))))
     }
 
-    /// Appends the next revision, without waking the watchers.
-    pub(crate) fn push(&self, recorded: &RecordedUnit, previous: Hash, current: &MeshState) {
-        let event = self.filter.event(recorded, previous, &self.mesh, current);
+    /// Appends a message, without waking the watchers. Returns true if it is the first since they were woken.
+    pub(super) fn push(&self, event: Event) -> bool {
         let mut inner = self.inner.lock();
-        inner.head = recorded.unit.position;
-        if let Some(event) = event {
-            self.append(&mut inner, event);
-            inner.has_new_events = true;
-        }
+        self.append(&mut inner, event);
+        !std::mem::replace(&mut inner.has_new_events, true)
     }
 
-    /// Wakes the waiting watchers if a message has arrived since the last call.
-    pub(crate) fn wake(&self) {
-        let mut woken = Vec::new();
-        {
+    /// Returns true if a message has arrived since the watchers were woken.
+    pub(super) fn has_news(&self) -> bool {
+        self.inner.lock().has_new_events
+    }
+
+    /// Wakes the waiting watchers.
+    pub(super) fn wake(&self) {
+        let woken: Vec<_> = {
             let mut inner = self.inner.lock();
-            if std::mem::take(&mut inner.has_new_events) {
-                woken.extend(inner.slots.iter_mut().flatten().filter_map(|slot| slot.waker.take()));
-            }
-        }
+            inner.has_new_events = false;
+            let slots = inner.slots.iter_mut().flatten();
+            slots.filter_map(|slot| slot.waker.take()).collect()
+        };
         woken.into_iter().for_each(Waker::wake);
     }
 
@@ -225,49 +216,40 @@ impl Feed {
     }
 
     /// Resets the feed to a position after a gap or on another history.
-    pub(crate) fn reset_to(&self, head: Position) {
-        let mut woken = Vec::new();
+    pub(super) fn reset_to(&self, head: Position) {
         {
             let mut inner = self.inner.lock();
             while !inner.events.is_empty() {
                 self.drop_first(&mut inner);
             }
-            (inner.base, inner.head) = (head, head);
+            (inner.base, inner.progress) = (head, None);
             inner.resets += 1;
-            woken.extend(inner.slots.iter_mut().flatten().filter_map(|slot| slot.waker.take()));
         }
-        woken.into_iter().for_each(Waker::wake);
+        self.wake();
     }
 
-    /// Wakes the watchers that are due, or all if `all` is set, and drops messages that every watcher has received.
-    /// Returns the slowest watcher's lag, or `None` if there are no watchers.
-    pub(crate) fn tick(&self, now: Instant, all: bool) -> Option<u64> {
-        let mut woken = Vec::new();
-        let lag = {
-            let mut inner = self.inner.lock();
-            let inner = &mut *inner;
-            // A watcher that is behind `base` reads from history, so it retains no messages here.
-            let (mut slowest, mut needed): (Option<Revision>, _) = (None, inner.head.revision);
-            for slot in inner.slots.iter_mut().flatten() {
-                slowest = Some(slowest.map_or(slot.at, |slowest| slowest.min(slot.at)));
-                if slot.at >= inner.base.revision {
-                    needed = needed.min(slot.at);
-                }
-                if all || slot.due <= now {
-                    woken.extend(slot.waker.take());
-                }
-            }
-            while inner
-                .events
-                .front()
-                .is_some_and(|first| first.position.revision <= needed)
-            {
-                self.drop_first(inner);
-            }
-            slowest.map(|slowest| inner.head.revision.0.saturating_sub(slowest.0))
-        };
-        woken.into_iter().for_each(Waker::wake);
-        lag
+    /// Drops the messages that every watcher has received. Returns the revision up to which the slowest watcher has
+    /// everything, or `None` if none is behind.
+    pub(super) fn trim(&self) -> Option<Revision> {
+        let inner = &mut *self.inner.lock();
+        let base = inner.base.revision;
+        let positions = || inner.slots.iter().flatten().map(|slot| slot.at);
+        // A watcher that is behind `base` reads from history, so it retains no messages here.
+        let in_history = positions().filter(|at| *at < base).min();
+        let received = positions().filter(|at| *at >= base).min();
+        let first_revision = |inner: &Inner| inner.events.front().map(|first| first.position.revision);
+        while first_revision(inner).is_some_and(|first| received.is_none_or(|received| first <= received)) {
+            self.drop_first(inner);
+        }
+        in_history.or(first_revision(inner).map(|first| Revision(first.0.saturating_sub(1))))
+    }
+}
+
+impl Slot {
+    fn park(&mut self, cx: &Context<'_>) {
+        if !self.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            self.waker = Some(cx.waker().clone());
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The filter of a watch: the records or audit entries that it selects, and their conversion to messages.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use prost_types::Duration as ProtoDuration;
 use proto::{methods::Method, v1};
@@ -11,12 +11,13 @@ use super::{
     endpoints,
     frames::{self, Event},
     request::{self, decode, watch_options},
+    topic::{self, Topic},
 };
 use crate::{
     Error,
     read::{
         cursor::{Cursor, Filter},
-        filter,
+        filter::{self, ShardRange},
     },
     wire::convert,
 };
@@ -50,7 +51,7 @@ pub(crate) struct WatchOptions {
 pub(crate) struct WatchFilter {
     pub(crate) method: &'static Method,
     /// The method and all filter parameters as text, which identify the filter.
-    pub(crate) key: Vec<String>,
+    pub(crate) key: Arc<str>,
     /// The filter that its tokens are bound to.
     pub(crate) filter: Filter,
     selection: Selection,
@@ -128,7 +129,7 @@ impl WatchFilter {
         let filter = Filter::new(&method.name, &settings);
         let subject = Self {
             method,
-            key: std::iter::once(method.name.clone()).chain(key).collect(),
+            key: format!("{}{key:?}", method.name).into(),
             filter,
             selection: selects,
             confinement: None,
@@ -140,7 +141,7 @@ impl WatchFilter {
     /// reaches their request.
     pub(super) fn confine(&mut self, confinement: Confinement) {
         // Watches with equal keys share their encoded messages.
-        self.key.push(format!("{confinement:?}"));
+        self.key = format!("{}{confinement:?}", self.key).into();
         self.confinement = Some(confinement);
     }
 
@@ -177,6 +178,37 @@ impl WatchFilter {
             Selection::Records { kinds, .. } => kinds,
             Selection::Trail { .. } => &[],
         }
+    }
+
+    /// Returns a set of shards that has all selected ones.
+    pub(super) fn shard_range(&self) -> ShardRange {
+        match &self.selection {
+            Selection::Records { filters, .. } => filters.shards.range(),
+            Selection::Trail { .. } => ShardRange::All,
+        }
+    }
+
+    /// Returns the only id that the watch selects, if it names one.
+    pub(super) fn id(&self) -> Option<&str> {
+        match &self.selection {
+            Selection::Records { filters, .. } => Some(filters.id.as_str()).filter(|id| !id.is_empty()),
+            Selection::Trail { .. } => None,
+        }
+    }
+
+    /// Returns the watch's topics. A revision that names none of them has no message for it.
+    pub(super) fn topics(&self) -> Vec<Topic> {
+        let Selection::Records { kinds, filters } = &self.selection else {
+            return vec![Topic::Trail];
+        };
+        let of_kind = |kind: &Kind| match (kind, self.id(), self.shard_range()) {
+            (Kind::Peer, Some(id), _) => Topic::Peer(topic::hash(id)),
+            (Kind::Shard, _, ShardRange::Peer(peer)) => Topic::PeerShards(topic::hash(peer.as_str())),
+            (Kind::Shard, _, ShardRange::Namespace(id)) => Topic::NamespaceShards(topic::hash(id.as_str())),
+            _ => Topic::Kind(*kind),
+        };
+        let endpoints = filters.follow_endpoints.then_some(Topic::Endpoints);
+        kinds.iter().map(of_kind).chain(endpoints).collect()
     }
 
     /// Returns true for a watch of shards only. Other watches show records exactly as the audit trail does.
@@ -242,21 +274,26 @@ impl WatchFilter {
         mesh: &MeshId,
         current: &MeshState,
     ) -> Option<Event> {
+        let changes: Vec<_> = recorded.unit.changes().iter().collect();
+        self.event_of(recorded, &changes, previous, mesh, current)
+    }
+
+    /// Works like [`Self::event`], but looks only at `candidates`: the revision's changes that name one of the topics.
+    pub(super) fn event_of(
+        &self,
+        recorded: &RecordedUnit,
+        candidates: &[&Change],
+        previous: Hash,
+        mesh: &MeshId,
+        current: &MeshState,
+    ) -> Option<Event> {
         let position = recorded.unit.position;
         let revision = position.revision.0;
         let bytes = match &self.selection {
             Selection::Records { filters, .. } => {
-                let changes: Vec<_> = recorded
-                    .unit
-                    .changes()
-                    .iter()
-                    .filter_map(|change| self.change(change, current))
-                    .collect();
-                let followed = if filters.follow_endpoints {
-                    recorded.unit.changes()
-                } else {
-                    &[]
-                };
+                let changes = candidates.iter().filter_map(|change| self.change(change, current));
+                let changes: Vec<_> = changes.collect();
+                let followed = if filters.follow_endpoints { candidates } else { &[] };
                 let confinement = self.confinement.as_ref();
                 let is_watched = |id: &NamespaceId| confinement.is_none_or(|one| one.allows_owners_of(current, id));
                 let notices: Vec<_> = followed

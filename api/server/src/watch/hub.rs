@@ -1,9 +1,9 @@
 //! Distributes the mesh's revisions to all watches of a node. One task processes every revision once, in order.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use raft::View;
-use statemachine::{Hash, MeshId, Position, Record, RecordedUnit, Revision};
+use statemachine::{Hash, MeshId, Position, RecordedUnit, Revision};
 use tokio::{
     sync::{
         Notify,
@@ -26,7 +26,7 @@ use tokio::{
 
 use super::{
     contact::ContactMonitor,
-    feed::{Budget, Feed},
+    feeds::{Feeds, Subscription},
     filter::WatchFilter,
     replay,
 };
@@ -36,7 +36,7 @@ use crate::{
 };
 use proto::codes::Code;
 
-/// Interval between checks for watchers that are due.
+/// Interval between trims of the feeds. Watchers' timers are rounded to it too, so that they fire together.
 const TICK: Duration = Duration::from_millis(50);
 /// Maximum number of recent revisions cached for watches that are slightly behind or start from a recent token. Feeds
 /// keep their own messages, and older revisions come from history. Each takes a few kilobytes, even if there are no
@@ -44,6 +44,8 @@ const TICK: Duration = Duration::from_millis(50);
 const RECENT_MAX: usize = 512;
 /// The cache of recent revisions may use the backlog budget divided by this.
 const RECENT_SHARE: usize = 32;
+/// Maximum number of entries in the journal of topics, of about 70 bytes each. A change of a shard makes three or four.
+const JOURNAL_ENTRIES_MAX: usize = 65_536;
 /// Maximum number of revisions processed in one batch.
 const BURST_MAX: usize = 64;
 /// Minimum interval between wake-ups. The first revision after a pause is sent immediately. In a burst, each watcher
@@ -54,44 +56,38 @@ const READ_WITHIN: Duration = Duration::from_secs(30);
 
 /// The source of revisions for all watches of a node.
 pub(crate) struct Hub {
-    inner: Mutex<Inner>,
-    budget: Arc<Budget>,
+    pub(super) feeds: Arc<Feeds>,
+    recent: Mutex<Recent>,
     recent_bytes_max: usize,
     /// The number of watches opened so far.
     count: AtomicU32,
     /// Notified when a feed is added, because the hub does not tick while it has no feeds.
     feed_added: Notify,
     lag: Gauge,
+    /// The origin of the ticks that watchers' timers are rounded to.
+    started: Instant,
     pub(super) mesh_contact: Arc<ContactMonitor>,
 }
 
-struct Inner {
-    /// The last position passed to the feeds.
-    head: Position,
-    /// The audit chain's hash at `head`.
+struct Recent {
+    /// The audit chain's hash at the last position that was passed to the feeds.
     chain: Hash,
     /// The most recent consecutive revisions, each with the chain's hash before it.
-    recent: VecDeque<(Arc<RecordedUnit>, Hash)>,
-    recent_bytes: usize,
-    feeds: BTreeMap<Vec<String>, Weak<Feed>>,
+    units: VecDeque<(Arc<RecordedUnit>, Hash)>,
+    bytes: usize,
 }
 
 impl Hub {
     pub(crate) fn new(view: &View, backlog_bytes_max: usize, lag: Gauge) -> Self {
         let mesh = &view.state().mesh;
         Self {
-            inner: Mutex::new(Inner {
-                head: mesh.position(),
-                chain: mesh.chain(),
-                recent: VecDeque::new(),
-                recent_bytes: 0,
-                feeds: BTreeMap::new(),
-            }),
-            budget: Budget::new(backlog_bytes_max),
+            feeds: Feeds::new(mesh.position(), backlog_bytes_max, JOURNAL_ENTRIES_MAX),
+            recent: Mutex::new(Recent::new(mesh.chain())),
             recent_bytes_max: backlog_bytes_max / RECENT_SHARE,
             count: AtomicU32::new(0),
             feed_added: Notify::new(),
             lag,
+            started: Instant::now(),
             mesh_contact: Arc::default(),
         }
     }
@@ -101,31 +97,37 @@ impl Hub {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns the feed of a filter, which all its watches share.
-    pub(crate) fn feed(&self, subject: WatchFilter, mesh: &MeshId, sent: Counter) -> Arc<Feed> {
-        let mut inner = self.inner.lock();
-        if let Some(feed) = inner.feeds.get(&subject.key).and_then(Weak::upgrade) {
-            return feed;
-        }
-        let key = subject.key.clone();
-        let feed = Arc::new(Feed::new(
-            subject,
-            mesh.clone(),
-            inner.head,
-            sent,
-            Arc::clone(&self.budget),
-        ));
-        inner.feeds.insert(key, Arc::downgrade(&feed));
+    /// Adds a watcher to the feed of its filter, as [`Feeds::subscribe`] does.
+    pub(super) fn subscribe(
+        &self,
+        filter: WatchFilter,
+        mesh: &MeshId,
+        sent: Counter,
+        at: Revision,
+        subjects: &[&str],
+    ) -> Subscription {
+        let subscription = self.feeds.subscribe(filter, mesh, sent, at, subjects);
         self.feed_added.notify_one();
-        feed
+        subscription
+    }
+
+    /// Returns the first tick after a time.
+    pub(super) fn tick_after(&self, time: Instant) -> Instant {
+        let into_tick = time.saturating_duration_since(self.started).as_nanos() % TICK.as_nanos();
+        time + TICK - Duration::from_nanos(u64::try_from(into_tick).unwrap_or_default())
     }
 
     /// Returns at most `limit` cached revisions after a position, or `None` if the next one is not cached.
     pub(crate) fn recent(&self, after: Position, limit: usize) -> Option<ChainedUnits> {
-        let inner = self.inner.lock();
-        let first = inner.recent.front()?.0.unit.position.revision;
-        let at = usize::try_from(after.revision.next().0.checked_sub(first.0)?).ok()?;
-        (inner.recent.get(at)?.0.unit.parent == after).then(|| inner.recent.range(at..).take(limit).cloned().collect())
+        let recent = self.recent.lock();
+        let at = recent.index_of(after.revision.next())?;
+        (recent.units.get(at)?.0.unit.parent == after).then(|| recent.units.range(at..).take(limit).cloned().collect())
+    }
+
+    /// Returns a revision if it is cached.
+    pub(super) fn recent_unit(&self, revision: Revision) -> Option<Arc<RecordedUnit>> {
+        let recent = self.recent.lock();
+        Some(Arc::clone(&recent.units.get(recent.index_of(revision)?)?.0))
     }
 
     /// Runs until the server stops.
@@ -143,23 +145,23 @@ impl Hub {
                 biased;
                 () = core.stop.cancelled() => break,
                 () = sleep_until(due), if wake_due.is_some() => {
-                    self.wake();
+                    self.feeds.wake_news();
                     (woken, wake_due) = (Some(Instant::now()), None);
                 }
                 received = units.recv() => match received {
                     Ok(recorded) => {
                         missed |= !self.process_batch(&core, recorded, &mut units);
-                        wake_due = wake_due.or(Some(woken.map_or(due, |woken| woken + WAKE_EVERY)));
+                        if wake_due.is_none() && self.feeds.has_news() {
+                            wake_due = Some(woken.map_or(due, |woken| woken + WAKE_EVERY));
+                        }
                     }
                     Err(RecvError::Lagged(_)) => missed = true,
                     Err(RecvError::Closed) => break,
                 },
                 // Installing a snapshot broadcasts no units, so the tick detects it.
-                _ = tick.tick(), if missed || self.has_feeds() => {
-                    missed |= units.is_empty() && core.handle.view().position() != self.inner.lock().head;
-                    let must_close = core.stop.is_cancelled() || core.check_state_intact().is_err();
-                    self.mesh_contact.tick(&core);
-                    self.tick(must_close);
+                _ = tick.tick(), if missed || !self.feeds.is_empty() => {
+                    missed |= units.is_empty() && core.handle.view().position() != self.feeds.delivered();
+                    self.tick(&core);
                 }
                 () = self.feed_added.notified() => missed |= self.is_replaced(&core),
                 // A reseed can replace revisions within one timeline, which positions do not show.
@@ -176,12 +178,12 @@ impl Hub {
                 }
             }
         }
-        self.tick(true);
+        self.feeds.wake_all();
     }
 
     /// Returns true if the hub is at a position that this node's history no longer contains, as after a reseed.
     fn is_replaced(&self, core: &Core) -> bool {
-        let head = self.inner.lock().head;
+        let head = self.feeds.delivered();
         head.revision != Revision(0) && cursor::check_on_history(head, &core.handle.view().state().mesh).is_err()
     }
 
@@ -193,19 +195,12 @@ impl Hub {
         }
     }
 
-    fn has_feeds(&self) -> bool {
-        !self.inner.lock().feeds.is_empty()
-    }
-
-    fn tick(&self, all: bool) {
-        let now = Instant::now();
-        let feeds = {
-            let mut inner = self.inner.lock();
-            inner.feeds.retain(|_, feed| feed.strong_count() > 0);
-            inner.feeds.values().filter_map(Weak::upgrade).collect::<Vec<_>>()
-        };
-        let lag = feeds.iter().filter_map(|feed| feed.tick(now, all)).max();
-        self.lag.set(i64::try_from(lag.unwrap_or(0)).unwrap_or(i64::MAX));
+    fn tick(&self, core: &Arc<Core>) {
+        self.mesh_contact.tick(core, &self.feeds);
+        if core.check_state_intact().is_err() {
+            self.feeds.wake_all();
+        }
+        self.lag.set(i64::try_from(self.feeds.trim()).unwrap_or(i64::MAX));
     }
 
     /// Processes a revision and those already queued behind it. Returns false if there is a gap.
@@ -230,37 +225,17 @@ impl Hub {
         is_contiguous
     }
 
-    /// Wakes the watchers of all feeds that have new messages.
-    fn wake(&self) {
-        let feeds: Vec<_> = self.inner.lock().feeds.values().filter_map(Weak::upgrade).collect();
-        feeds.iter().for_each(|feed| feed.wake());
-    }
-
     /// Processes one revision. Returns false if it does not follow the head.
     fn process_revision(&self, core: &Core, recorded: Arc<RecordedUnit>) -> bool {
-        let (feeds, previous) = {
-            let mut inner = self.inner.lock();
-            if recorded.unit.parent != inner.head {
-                // A revision that was already read from history may also arrive by broadcast.
-                let known = recorded.unit.position.revision <= inner.head.revision;
-                return known && recorded.unit.position.timeline == inner.head.timeline;
-            }
-            let previous = std::mem::replace(&mut inner.chain, recorded.chain);
-            inner.head = recorded.unit.position;
-            inner.cache_recent(Arc::clone(&recorded), previous, self.recent_bytes_max);
-            let feeds: Vec<_> = inner.feeds.values().filter_map(Weak::upgrade).collect();
-            (feeds, previous)
-        };
+        let head = self.feeds.delivered();
+        if recorded.unit.parent != head {
+            // A revision that was already read from history may also arrive by broadcast.
+            let known = recorded.unit.position.revision <= head.revision;
+            return known && recorded.unit.position.timeline == head.timeline;
+        }
+        let previous = self.recent.lock().push(Arc::clone(&recorded), self.recent_bytes_max);
         // A view is published before its units are, so this one includes the revision.
-        let view = core.handle.view();
-        for feed in feeds {
-            feed.push(&recorded, previous, &view.state().mesh);
-        }
-        let mut changes = recorded.unit.changes().iter();
-        if changes.any(|change| matches!(change.after, Some(Record::Revocation(_)))) {
-            // Idle watches check their credentials when they are woken.
-            self.tick(true);
-        }
+        self.feeds.push(&recorded, previous, &core.handle.view().state().mesh);
         true
     }
 
@@ -268,7 +243,7 @@ impl Hub {
     /// read fails.
     async fn catch_up(&self, core: &Arc<Core>) -> bool {
         loop {
-            let (view, head) = (core.handle.view(), self.inner.lock().head);
+            let (view, head) = (core.handle.view(), self.feeds.delivered());
             if view.position() == head {
                 return true;
             }
@@ -285,7 +260,7 @@ impl Hub {
                     let is_contiguous = units
                         .into_iter()
                         .all(|(recorded, _)| self.process_revision(core, recorded));
-                    self.wake();
+                    self.feeds.wake_news();
                     if !is_contiguous {
                         return false;
                     }
@@ -304,30 +279,37 @@ impl Hub {
 
     /// Resets the hub to a view and skips earlier revisions. Each watch then checks its own position against history.
     fn reset_to(&self, view: &View) {
-        let feeds: Vec<_> = {
-            let mut inner = self.inner.lock();
-            inner.head = view.position();
-            inner.chain = view.state().mesh.chain();
-            inner.recent.clear();
-            inner.recent_bytes = 0;
-            inner.feeds.values().filter_map(Weak::upgrade).collect()
-        };
-        for feed in feeds {
-            feed.reset_to(view.position());
-        }
+        *self.recent.lock() = Recent::new(view.state().mesh.chain());
+        self.feeds.reset_to(view.position());
     }
 }
 
-impl Inner {
-    fn cache_recent(&mut self, recorded: Arc<RecordedUnit>, previous: Hash, bytes_max: usize) {
-        self.recent_bytes += cost(&recorded);
-        self.recent.push_back((recorded, previous));
-        while self.recent.len() > RECENT_MAX || self.recent_bytes > bytes_max {
-            let Some((first, _)) = self.recent.pop_front() else {
-                return;
-            };
-            self.recent_bytes -= cost(&first);
+impl Recent {
+    fn new(chain: Hash) -> Self {
+        Self {
+            chain,
+            units: VecDeque::new(),
+            bytes: 0,
         }
+    }
+
+    /// Returns the index that a revision has in `units` if it is cached.
+    fn index_of(&self, revision: Revision) -> Option<usize> {
+        let first = self.units.front()?.0.unit.position.revision;
+        usize::try_from(revision.0.checked_sub(first.0)?).ok()
+    }
+
+    /// Caches the next revision, and returns the chain's hash before it.
+    fn push(&mut self, recorded: Arc<RecordedUnit>, bytes_max: usize) -> Hash {
+        let previous = std::mem::replace(&mut self.chain, recorded.chain);
+        self.bytes += cost(&recorded);
+        self.units.push_back((recorded, previous));
+        while (self.units.len() > RECENT_MAX || self.bytes > bytes_max)
+            && let Some((first, _)) = self.units.pop_front()
+        {
+            self.bytes -= cost(&first);
+        }
+        previous
     }
 }
 

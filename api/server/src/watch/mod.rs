@@ -1,7 +1,9 @@
 //! Watches: streams of changes from any position.
 //!
 //! One [`Hub`] follows the node's history. Watches of one filter share a [`feed::Feed`], which encodes every message
-//! once. Each watch ([`watcher::Watcher`]) holds only its position. A watch that falls behind its feed reads from
+//! once. A revision visits only the feeds whose [`topic::Topic`] it names.
+//!
+//! Each watch ([`watcher::Watcher`]) holds only its position. A watch that falls behind its feed reads from
 //! history until it catches up. So a watch either continues without a gap or ends with an error.
 
 mod confinement;
@@ -9,6 +11,7 @@ mod contact;
 mod endpoints;
 mod existence;
 mod feed;
+mod feeds;
 mod filter;
 mod frames;
 mod hub;
@@ -17,6 +20,7 @@ mod request;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod topic;
 mod watcher;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -25,7 +29,7 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use proto::{codes::Code, v1::watch_message::Begun};
 use raft::{Consistency, View};
 use statemachine::{
-    MeshState, Position, Revision, TimelineId, is_planted,
+    MeshState, PeerId, Position, Revision, TimelineId, is_planted,
     record::{Health, Kind, Peer},
 };
 use tokio::time::{Instant, timeout_at};
@@ -46,7 +50,10 @@ use crate::{
     call::Call,
     core::Core,
     limits::permits::{Permit, PermitHolder},
-    read::cursor::{self, Cursor},
+    read::{
+        cursor::{self, Cursor},
+        filter::ShardRange,
+    },
     rest,
     telemetry::metrics::{GaugeGuard, WatchLabels},
     wire::{convert, headers},
@@ -62,6 +69,9 @@ const START_UP: Duration = Duration::from_secs(2);
 const FUTURE_WITHIN: Duration = Duration::from_secs(2);
 /// Number of offsets for the first progress message, so that watches opened together do not send progress together.
 const SPREAD: u32 = 16;
+/// A refused snapshot is retried after this time, plus one of [`SPREAD`] multiples of the step.
+const SNAPSHOT_RETRY_MS: u32 = 500;
+const SNAPSHOT_RETRY_STEP_MS: u32 = 100;
 
 /// A request to open a watch.
 pub(crate) struct WatchRequest<'a> {
@@ -93,19 +103,11 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let (mut subject, watch_options) = WatchFilter::parse(method, message, level)?;
     let target = ConfinedTarget::of(core, &call, message)?;
     let interval = interval(&watch_options)?;
-    let permit = take_permit(core, &call)?;
+    let permit = take_permit(core, &call, &subject)?;
     let required = RequiredRecords::of(method, message, wire)?;
     let (view, resumed) = start(core, &subject, &watch_options, &required, (headers, wire), &call).await?;
-    if is_planted("death-by-reset")
-        && let Some(peer) = call.principal.peer.clone().filter(|_| resumed.is_some())
-    {
-        let seen = vec![(peer, Health::Alive, Health::Dead)];
-        let request = statemachine::Request {
-            origin: statemachine::Origin::system("presence", core.handle.node(), core.clock.wall_ms()),
-            conditions: statemachine::Conditions::default(),
-            command: statemachine::ObservePeers { seen }.into(),
-        };
-        core.handle.propose_anywhere(request, call.deadline).await?;
+    if is_planted("death-by-reset") && resumed.is_some() {
+        declare_dead(core, &call).await?;
     }
     if let Some(target) = target {
         let mesh = &view.state().mesh;
@@ -113,10 +115,11 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         resumed.map_or(Ok(()), |from| confinement.check_resume(mesh, from.revision))?;
         subject.confine(confinement);
     }
-    let (at, snapshot) = resumed.map_or_else(
-        || initial_position(&subject, &watch_options, &view),
-        |from| (from, None),
-    );
+    let offset = hub.next_watch_number() % SPREAD;
+    let (at, snapshot) = match resumed {
+        Some(from) => (from, None),
+        None => initial_position(core, &call, &subject, &watch_options, &view, offset)?,
+    };
     hub.wait_until_current(core).await;
     let begun = first_message(core, &call, headers, interval);
     let token = match snapshot {
@@ -134,9 +137,11 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     };
     let counted = GaugeGuard::new(&core.metrics.watches.get_or_create_owned(&labels));
     let sent = core.metrics.watch_messages.get_or_create_owned(&labels.into());
-    let feed = hub.feed(subject, core.mesh(), sent);
-    let first = interval * (1 + hub.next_watch_number() % SPREAD) / SPREAD;
     let peer = call.principal.peer.as_ref().and_then(|id| view.state().mesh.peer(id));
+    // A peer's secret also ends with the credential that it joined with.
+    let joined_as = peer.and_then(|peer| Some(peer.joined.as_ref()?.subject.as_str()));
+    let subjects: Vec<_> = joined_as.into_iter().chain([call.principal.subject.as_str()]).collect();
+    let subscription = hub.subscribe(subject, core.mesh(), sent, at.revision, &subjects);
     let is_starting = peer.is_some_and(Peer::is_starting);
     let subscriber = Subscriber {
         call,
@@ -152,19 +157,53 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         at,
         begun,
         snapshot,
-        progress_at: Instant::now() + first,
+        progress_at: Instant::now() + interval * (1 + offset) / SPREAD,
     };
-    let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), feed, subscriber, watch_start);
+    let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), subscription, subscriber, watch_start);
     Ok(build_response(core, wire, at.revision, watcher))
 }
 
+/// Declares the calling peer dead. Only a planted bug does this.
+async fn declare_dead(core: &Core, call: &Call) -> Result<(), Error> {
+    let Some(peer) = call.principal.peer.clone() else {
+        return Ok(());
+    };
+    let seen = vec![(peer, Health::Alive, Health::Dead)];
+    let request = statemachine::Request {
+        origin: statemachine::Origin::system("presence", core.handle.node(), core.clock.wall_ms()),
+        conditions: statemachine::Conditions::default(),
+        command: statemachine::ObservePeers { seen }.into(),
+    };
+    core.handle.propose_anywhere(request, call.deadline).await?;
+    Ok(())
+}
+
+/// Returns the caller's peer id, if it is a registered peer that watches its own shards.
+fn watching_peer(core: &Core, call: &Call, filter: &WatchFilter) -> Option<PeerId> {
+    let ShardRange::Peer(peer) = filter.shard_range() else {
+        return None;
+    };
+    let is_own = call.principal.peer.as_ref() == Some(&peer);
+    (is_own && core.handle.view().state().mesh.peer(&peer).is_some()).then_some(peer)
+}
+
+/// Takes one of a peer's own permits, or else one from the caller's share.
+fn take_permit(core: &Core, call: &Call, filter: &WatchFilter) -> Result<Permit, Error> {
+    let own = watching_peer(core, call, filter).and_then(|peer| core.permits.peer_watch(peer.as_str()));
+    own.map_or_else(|| take_share(core, call, |holder| core.permits.watch(holder)), Ok)
+}
+
 /// Takes a permit from the caller's share. All peers and routers of a service have one share together.
-fn take_permit(core: &Core, call: &Call) -> Result<Permit, Error> {
+fn take_share(
+    core: &Core,
+    call: &Call,
+    take: impl FnOnce(PermitHolder<'_>) -> Result<Permit, Error>,
+) -> Result<Permit, Error> {
     let (principal, view) = (call.principal.as_ref(), core.handle.view());
     let peer = principal.peer.as_ref().and_then(|peer| view.state().mesh.peer(peer));
     let service = principal.service.as_ref().or_else(|| peer?.service());
     let service = service.map(|service| format!("service {service}"));
-    core.permits.watch(PermitHolder {
+    take(PermitHolder {
         subject: service.as_deref().unwrap_or(&principal.subject),
         ..principal.into()
     })
@@ -263,19 +302,34 @@ fn interval(watch_options: &WatchOptions) -> Result<Duration, Error> {
     }
 }
 
-/// Returns the first position and the snapshot of a watch without a resume token.
-fn initial_position(subject: &WatchFilter, watch_options: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
+/// Returns the first position and the snapshot of a watch without a resume token. `offset` spreads the retry times.
+///
+/// # Errors
+/// `rate_limited` or `resource_exhausted`, if the snapshot is large and too many such are being sent.
+fn initial_position(
+    core: &Core,
+    call: &Call,
+    subject: &WatchFilter,
+    watch_options: &WatchOptions,
+    view: &View,
+    offset: u32,
+) -> Result<(Position, Option<Snapshot>), Error> {
     let mesh = &view.state().mesh;
-    match (watch_options.snapshot, subject.is_audit()) {
-        (false, _) => (mesh.position(), None),
-        (true, false) => (mesh.position(), Some(Snapshot::new(subject, mesh.clone()))),
-        // A snapshot of the audit trail is a replay of all retained records.
-        (true, true) => {
-            let revision = Revision(view.oldest().0.saturating_sub(1));
-            let timeline = timeline_of(mesh, revision);
-            (Position { timeline, revision }, None)
-        }
+    if !watch_options.snapshot {
+        return Ok((mesh.position(), None));
     }
+    // A snapshot of the audit trail is a replay of all retained records.
+    if subject.is_audit() {
+        let revision = Revision(view.oldest().0.saturating_sub(1));
+        let timeline = timeline_of(mesh, revision);
+        return Ok((Position { timeline, revision }, None));
+    }
+    let needs_permit = Snapshot::is_large(subject, mesh) && watching_peer(core, call, subject).is_none();
+    let retry_after_ms = SNAPSHOT_RETRY_MS + offset * SNAPSHOT_RETRY_STEP_MS;
+    let take = || take_share(core, call, |holder| core.permits.snapshot(holder, retry_after_ms));
+    let permit = needs_permit.then(take).transpose()?;
+    core.metrics.watch_snapshots.inc();
+    Ok((mesh.position(), Some(Snapshot::new(subject, mesh.clone(), permit))))
 }
 
 /// Returns the timeline that a past revision belongs to.

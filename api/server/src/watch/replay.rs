@@ -1,10 +1,11 @@
 //! Replays past revisions from history for a watch.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use proto::codes::Code;
 use raft::View;
-use statemachine::{Position, Revision};
+use statemachine::{Hash, Position, RecordedUnit, Revision};
+use tokio::time::Instant;
 
 use super::{feed::Feed, frames::Event, hub::Hub};
 use crate::{
@@ -42,11 +43,32 @@ pub(crate) async fn next_batch(
     request_id: String,
 ) -> Result<HistoryBatch, Error> {
     let limit = usize::try_from(CHUNK).unwrap_or(usize::MAX);
+    let named = hub.feeds.named_after(&feed.filter, at.revision, limit);
+    // Taken afterwards, so that it includes the hub's head.
+    let view = core.handle.view();
+    let deadline = Instant::now() + Duration::from_millis(core.config.deadlines.request_max_ms);
+    if let Some((revisions, head)) = named
+        && check(at, &view).and_then(|()| check(head, &view)).is_ok()
+    {
+        let end = (revisions.len() < limit).then_some(head);
+        let cached: Option<Vec<_>> = revisions.iter().map(|revision| hub.recent_unit(*revision)).collect();
+        if let Some(units) = cached {
+            return filter_named(&feed, at, units.into_iter().map(Ok), end, &view);
+        }
+        let read = move |_: &ReadCancellation| {
+            let units = revisions.into_iter().map(|revision| match hub.recent_unit(revision) {
+                Some(recorded) => Ok(recorded),
+                None => view
+                    .unit(revision)?
+                    .ok_or_else(|| cursor::compacted_error(at.revision, view.oldest())),
+            });
+            filter_named(&feed, at, units, end, &view)
+        };
+        return core.history.read(&request_id, deadline, read).await;
+    }
     if let Some(units) = hub.recent(at, limit) {
         return Ok(filter_units(&feed, at, units, &core.handle.view()));
     }
-    let view = core.handle.view();
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(core.config.deadlines.request_max_ms);
     let read = move |cancellation: &ReadCancellation| {
         check(at, &view)?;
         let mut batch = HistoryBatch {
@@ -102,6 +124,34 @@ pub(crate) fn read(view: &View, after: Revision) -> Result<ChainedUnits, Error> 
         return Ok(ChainedUnits::new());
     }
     history::read_chained(view, first, last)
+}
+
+/// Filters the revisions that the journal names for a feed. `end` is the hub's head, if they are all up to it.
+fn filter_named(
+    feed: &Feed,
+    after: Position,
+    units: impl Iterator<Item = Result<Arc<RecordedUnit>, Error>>,
+    end: Option<Position>,
+    view: &View,
+) -> Result<HistoryBatch, Error> {
+    let (mut events, mut upto, mut bytes) = (VecDeque::new(), after, 0);
+    for recorded in units {
+        if bytes >= BYTES_MAX {
+            return Ok(HistoryBatch { events, upto });
+        }
+        let recorded = recorded?;
+        // Only the audit trail shows the chain's hash, and it has no journal.
+        if let Some(event) = feed
+            .filter
+            .event(&recorded, Hash::default(), &feed.mesh, &view.state().mesh)
+        {
+            bytes += event.cost();
+            events.push_back(Arc::new(event));
+        }
+        upto = recorded.unit.position;
+    }
+    let upto = end.unwrap_or(upto);
+    Ok(HistoryBatch { events, upto })
 }
 
 fn filter_units(feed: &Feed, after: Position, units: ChainedUnits, view: &View) -> HistoryBatch {

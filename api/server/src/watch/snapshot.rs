@@ -1,6 +1,6 @@
 //! The initial snapshot of a watch, sent in chunks.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use prost::Message as _;
 use proto::v1;
@@ -13,7 +13,7 @@ use super::{
     filter::{KINDS, WatchFilter},
     frames::{self, Event},
 };
-use crate::wire::convert;
+use crate::{limits::permits::Permit, read::filter::ShardRange, wire::convert};
 
 /// Maximum number of records per chunk.
 const CHUNK_ITEMS_MAX: usize = 500;
@@ -24,6 +24,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 pub(crate) struct Snapshot {
     mesh: MeshState,
     cursor: SnapshotCursor,
+    /// A large snapshot holds a permit until its last chunk.
+    _permit: Option<Permit>,
 }
 
 enum SnapshotCursor {
@@ -104,12 +106,50 @@ impl Chunk {
     ) -> Option<&'a Arc<T>> {
         records.find(|record| self.add(subject, &wrap(Arc::clone(record))))
     }
+
+    /// Adds the shards after `from` until the chunk is full. Returns the shard that filled it, if one did.
+    fn add_shards(&mut self, subject: &WatchFilter, mesh: &MeshState, from: Option<&ShardId>) -> Option<ShardId> {
+        let last = match (subject.shard_range(), from) {
+            (ShardRange::Peer(peer), _) => {
+                let involved = mesh.owned_by(&peer).chain(mesh.replicas_on(&peer));
+                let involved = involved.chain(mesh.moving_to(&peer));
+                let ids: BTreeSet<_> = involved.filter(|id| Some(*id) > from).collect();
+                let is_full = |id: &&ShardId| {
+                    let record = mesh.record(Kind::Shard, &id.to_string());
+                    record.is_some_and(|record| self.add(subject, &record))
+                };
+                return ids.into_iter().find(is_full).cloned();
+            }
+            (ShardRange::Namespace(id), None) => self.add_all(subject, mesh.shards_of(&id), Record::Shard),
+            (ShardRange::Namespace(id), Some(_)) => {
+                let shards = mesh.shards_after(from).take_while(|shard| shard.id.namespace == id);
+                self.add_all(subject, shards, Record::Shard)
+            }
+            (ShardRange::All, _) => self.add_all(subject, mesh.shards_after(from), Record::Shard),
+        };
+        last.map(|last| last.id.clone())
+    }
 }
 
 impl Snapshot {
-    pub(crate) fn new(subject: &WatchFilter, mesh: MeshState) -> Self {
-        let place = SnapshotCursor::of(subject, 0);
-        Self { mesh, cursor: place }
+    pub(crate) fn new(subject: &WatchFilter, mesh: MeshState, permit: Option<Permit>) -> Self {
+        Self {
+            mesh,
+            cursor: SnapshotCursor::of(subject, 0),
+            _permit: permit,
+        }
+    }
+
+    /// Returns true if a snapshot may have more peers and shards than fit into one chunk.
+    pub(crate) fn is_large(subject: &WatchFilter, mesh: &MeshState) -> bool {
+        let count = |kind: &Kind| match (kind, subject.shard_range()) {
+            (Kind::Peer, _) => mesh.peer_count(),
+            (Kind::Shard, ShardRange::Peer(peer)) => mesh.involved_shard_count(&peer),
+            (Kind::Shard, ShardRange::Namespace(id)) => mesh.namespace(&id).map_or(0, |one| one.spec.shards.into()),
+            (Kind::Shard, ShardRange::All) => mesh.shard_count(),
+            _ => 0,
+        };
+        subject.id().is_none() && subject.kinds().iter().map(count).sum::<u64>() > CHUNK_ITEMS_MAX as u64
     }
 
     pub(crate) fn position(&self) -> Position {
@@ -180,8 +220,8 @@ impl Snapshot {
                 (Kind::Namespace, resume)
             }
             SnapshotCursor::Shards(from) => {
-                let last = chunk.add_all(subject, mesh.shards_after(from.as_ref()), Record::Shard);
-                let resume = last.map(|last| SnapshotCursor::Shards(Some(last.id.clone())));
+                let last = chunk.add_shards(subject, mesh, from.as_ref());
+                let resume = last.map(|last| SnapshotCursor::Shards(Some(last)));
                 (Kind::Shard, resume)
             }
             SnapshotCursor::Plans(from) => {

@@ -1,7 +1,8 @@
+mod index;
+
 use std::{
     sync::Arc,
     task::{Context, Waker},
-    time::Duration,
 };
 
 use prometheus_client::metrics::counter::Counter;
@@ -12,10 +13,10 @@ use statemachine::{
     TimelineId, Unit,
     record::{Attributes, Health, Meta, Peer, PeerStatus},
 };
-use tokio::time::Instant;
 
 use super::{
-    feed::{Budget, Feed, FeedPoll},
+    feed::FeedPoll,
+    feeds::{Feeds, Subscription},
     filter::WatchFilter,
     frames::{Event, Wire},
 };
@@ -165,75 +166,73 @@ fn change_type_is_relative_to_the_filter() {
     );
 }
 
-fn feed(budget: usize) -> Feed {
+/// Adds a watcher of all peers at revision 1.
+fn subscribe(feeds: &Arc<Feeds>) -> Subscription {
     let subject = subject("peers.watch", &v1::WatchPeersRequest::default());
-    Feed::new(subject, mesh(), at(1), Counter::default(), Budget::new(budget))
+    feeds.subscribe(subject, &mesh(), Counter::default(), Revision(1), &[])
 }
 
-fn push(feed: &Feed, revision: u64) {
+fn push(feeds: &Feeds, revision: u64) {
     let change = vec![(None, Some(peer("p", "a", revision)))];
-    feed.push(&applied(revision, change), Hash::default(), &MeshState::default());
+    feeds.push(&applied(revision, change), Hash::default(), &MeshState::default());
 }
 
-fn next(feed: &Feed, key: usize, resets: u64, revision: u64) -> FeedPoll {
-    let due = Instant::now() + Duration::from_secs(60);
-    feed.next(key, resets, at(revision), due, &Context::from_waker(Waker::noop()))
+fn next(subscription: &Subscription, revision: u64) -> FeedPoll {
+    subscription.next(at(revision), &Context::from_waker(Waker::noop()))
 }
 
-#[tokio::test]
-async fn feed_keeps_messages_until_all_watchers_have_them() {
-    let feed = feed(1 << 20);
-    let ((slow, resets), (quick, _)) = (feed.register(Revision(1)), feed.register(Revision(1)));
+#[test]
+fn feed_keeps_messages_until_all_watchers_have_them() {
+    let feeds = Feeds::new(at(1), 1 << 20, 10);
+    let (slow, quick) = (subscribe(&feeds), subscribe(&feeds));
     for revision in 2..=4 {
-        push(&feed, revision);
+        push(&feeds, revision);
     }
     for revision in 1..4 {
-        let found = next(&feed, quick, resets, revision);
-        assert!(matches!(found, FeedPoll::Event(event, _) if event.position == at(revision + 1)));
+        assert!(matches!(next(&quick, revision), FeedPoll::Event(event, _) if event.position == at(revision + 1)));
     }
-    assert!(matches!(next(&feed, quick, resets, 4), FeedPoll::Idle(head) if head == at(4)));
-    assert_eq!(feed.tick(Instant::now(), false), Some(3));
-    assert!(matches!(next(&feed, slow, resets, 1), FeedPoll::Event(event, 3) if event.position == at(2)));
-    feed.unregister(slow);
-    feed.tick(Instant::now(), false);
+    assert!(matches!(next(&quick, 4), FeedPoll::Idle(head) if head == at(4)));
+    assert_eq!(feeds.trim(), 3);
+    assert!(matches!(next(&slow, 1), FeedPoll::Event(event, 3) if event.position == at(2)));
+    drop(slow);
+    assert_eq!(feeds.trim(), 0);
     // No registered watcher needs the messages, so they are dropped. A later watcher reads history.
-    let (late, resets) = feed.register(Revision(1));
-    assert!(matches!(next(&feed, late, resets, 1), FeedPoll::Behind));
-    assert!(matches!(next(&feed, late, resets, 4), FeedPoll::Idle(_)));
+    let late = subscribe(&feeds);
+    assert!(matches!(next(&late, 1), FeedPoll::Behind));
+    assert_eq!(feeds.trim(), 3);
+    assert!(matches!(next(&late, 4), FeedPoll::Idle(_)));
     // A watcher that has read history ahead of the feed gets no duplicates.
-    push(&feed, 5);
-    assert!(matches!(next(&feed, late, resets, 5), FeedPoll::Idle(_)));
+    push(&feeds, 5);
+    assert!(matches!(next(&late, 5), FeedPoll::Idle(_)));
 }
 
-#[tokio::test]
-async fn messages_over_the_budget_are_read_from_history() {
-    let feed = feed(1);
-    let (key, resets) = feed.register(Revision(1));
-    push(&feed, 2);
-    push(&feed, 3);
-    assert!(matches!(next(&feed, key, resets, 1), FeedPoll::Behind));
-    assert!(matches!(next(&feed, key, resets, 2), FeedPoll::Event(event, 1) if event.position == at(3)));
+#[test]
+fn messages_over_the_budget_are_read_from_history() {
+    let feeds = Feeds::new(at(1), 1, 10);
+    let watcher = subscribe(&feeds);
+    push(&feeds, 2);
+    push(&feeds, 3);
+    assert!(matches!(next(&watcher, 1), FeedPoll::Behind));
+    assert!(matches!(next(&watcher, 2), FeedPoll::Event(event, 1) if event.position == at(3)));
 }
 
-#[tokio::test]
-async fn feed_reset_sends_all_watchers_to_history() {
-    let feed = feed(1 << 20);
-    let (key, resets) = feed.register(Revision(1));
-    push(&feed, 2);
-    feed.reset_to(at(9));
+#[test]
+fn feed_reset_sends_all_watchers_to_history() {
+    let feeds = Feeds::new(at(1), 1 << 20, 10);
+    let mut watcher = subscribe(&feeds);
+    push(&feeds, 2);
+    feeds.reset_to(at(9));
     // Even a watcher at or beyond the head revision, because it may be on another timeline.
     for revision in [1, 9, 12] {
-        assert!(
-            matches!(next(&feed, key, resets, revision), FeedPoll::Behind),
-            "{revision}"
-        );
+        assert!(matches!(next(&watcher, revision), FeedPoll::Behind), "{revision}");
     }
-    assert!(matches!(next(&feed, key, feed.resets(), 9), FeedPoll::Idle(_)));
+    watcher.accept_resets();
+    assert!(matches!(next(&watcher, 9), FeedPoll::Idle(_)));
 }
 
 #[test]
 fn progress_message_carries_a_resume_token() {
-    let feed = feed(1 << 20);
+    let feed = &subscribe(&Feeds::new(at(1), 1 << 20, 10)).feed;
     let message = decoded(&feed.progress(at(1), None), &feed.filter);
     assert_eq!(message.revision, 1);
     let cursor = crate::read::cursor::Cursor::decode(&message.token, &mesh(), feed.filter.filter).unwrap();

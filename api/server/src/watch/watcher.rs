@@ -16,11 +16,12 @@ use http_body::{Body, Frame};
 use proto::codes::Code;
 use raft::env::IdentityStatus;
 use statemachine::Position;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 
 use super::{
-    feed::{Feed, FeedPoll},
+    feed::FeedPoll,
+    feeds::Subscription,
     frames::{Event, Wire},
     hub::Hub,
     replay::{self, HistoryBatch},
@@ -69,11 +70,8 @@ pub(crate) struct WatchStart {
 pub(crate) struct Watcher {
     core: Arc<Core>,
     hub: Arc<Hub>,
-    feed: Arc<Feed>,
+    subscription: Subscription,
     subscriber: Subscriber,
-    /// Its key in the feed, and the number of feed resets that it has seen.
-    key: usize,
-    resets: u64,
     /// Everything up to here was sent.
     at: Position,
     stage: Stage,
@@ -83,6 +81,8 @@ pub(crate) struct Watcher {
     live: bool,
     empty_reads: u32,
     progress_at: Instant,
+    /// Wakes an idle watch. The runtime keeps timers in order, so only those that are due cost anything.
+    timer: Pin<Box<Sleep>>,
     /// The time at which the last message was sent. Cleared when the client polls and none is waiting.
     last_sent: Option<Instant>,
     /// Resolves when the connection's client certificate is no longer trusted.
@@ -103,10 +103,10 @@ enum Stage {
 }
 
 impl Watcher {
-    pub(crate) fn new(
+    pub(super) fn new(
         core: Arc<Core>,
         hub: Arc<Hub>,
-        feed: Arc<Feed>,
+        subscription: Subscription,
         subscriber: Subscriber,
         start: WatchStart,
     ) -> Self {
@@ -116,22 +116,20 @@ impl Watcher {
             snapshot,
             progress_at,
         } = start;
-        let (key, resets) = feed.register(at.revision);
         let trust = subscriber.call.certificate_trust.clone();
         let withdrawn = trust.map(|trust| -> BoxFuture<'static, ()> { Box::pin(async move { trust.revoked().await }) });
         Self {
             core,
             hub,
-            feed,
+            subscription,
             subscriber,
-            key,
-            resets,
             at,
             is_resumable: snapshot.is_none(),
             stage: Stage::Begun(Box::new((begun, snapshot))),
             live: false,
             empty_reads: 0,
             progress_at,
+            timer: Box::pin(sleep_until(progress_at)),
             last_sent: None,
             withdrawn,
             began: Instant::now(),
@@ -185,7 +183,7 @@ impl Watcher {
 
     /// Runs after a message was chosen, so that the checked state is at least as new as the message.
     fn check_confinement(&mut self) -> Result<(), Error> {
-        let Some(confinement) = &self.feed.filter.confinement else {
+        let Some(confinement) = &self.subscription.feed.filter.confinement else {
             return Ok(());
         };
         let checked = confinement.check_current(&self.core.handle.view().state().mesh);
@@ -220,14 +218,20 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns the time by which the watch must be polled again.
-    fn next_wake_up(&self, now: Instant) -> Instant {
+    /// Sets the timer for the next progress message, the deadline or the credential's expiry.
+    fn set_timer(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut due = self.progress_at.min(self.subscriber.deadline);
         if let Some(end_s) = self.subscriber.call.principal.expires_s {
             let left_ms = end_s.saturating_mul(1000).saturating_sub(self.core.clock.wall_ms());
             due = due.min(now + Duration::from_millis(left_ms.min(3_600_000)));
         }
-        due
+        let due = self.hub.tick_after(due.max(now));
+        if self.timer.deadline() != due {
+            self.timer.as_mut().reset(due);
+        }
+        if self.timer.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
     }
 
     /// Returns a progress message. It carries the epoch if the mesh has a topology.
@@ -238,12 +242,12 @@ impl Watcher {
             .timelines()
             .iter()
             .rfind(|timeline| timeline.id == self.at.timeline);
-        self.feed
-            .progress(self.at, mesh.topology().and(timeline).map(|timeline| timeline.epoch))
+        let epoch = mesh.topology().and(timeline).map(|timeline| timeline.epoch);
+        self.subscription.feed.progress(self.at, epoch)
     }
 
     fn send_event(&mut self, event: &Event, now: Instant) -> FramePoll {
-        let bytes = event.encoded_for(self.subscriber.wire, &self.feed.filter.method.output);
+        let bytes = event.encoded_for(self.subscriber.wire, &self.subscription.feed.filter.method.output);
         self.last_sent = Some(now);
         self.progress_at = match now < self.subscriber.eager_until {
             true => now + super::PROGRESS_MIN,
@@ -256,17 +260,16 @@ impl Watcher {
     fn send_change(&mut self, event: &Event, now: Instant) -> FramePoll {
         self.at = event.position;
         self.messages += 1;
-        self.feed.sent.inc();
+        self.subscription.feed.sent.inc();
         self.send_event(event, now)
     }
 
     fn poll_next(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<FramePoll, Error> {
         loop {
-            let due = self.next_wake_up(now);
             match &mut self.stage {
                 Stage::Begun(_) => return Ok(self.begin(now)),
                 Stage::Snapshot(snapshot) => {
-                    let (chunk, last) = snapshot.next(&self.feed.filter, &self.feed.mesh);
+                    let (chunk, last) = snapshot.next(&self.subscription.feed.filter, &self.subscription.feed.mesh);
                     if last {
                         self.is_resumable = true;
                         self.stage = Stage::Live;
@@ -283,7 +286,7 @@ impl Watcher {
                         self.stage = Stage::HistoryBatch(events, upto);
                     }
                     Poll::Pending => {
-                        self.feed.wake_at(self.key, due, cx);
+                        self.subscription.park(cx);
                         return Ok(Poll::Pending);
                     }
                 },
@@ -293,21 +296,22 @@ impl Watcher {
                     }
                     self.at = *upto;
                     self.stage = Stage::Live;
-                    self.check_lag(self.feed.lag(self.at.revision))?;
+                    self.check_lag(self.subscription.lag(self.at.revision))?;
                     if now >= self.progress_at {
                         let progress = self.progress();
                         return Ok(self.send_event(&progress, now));
                     }
                 }
-                Stage::Live => match self.feed.next(self.key, self.resets, self.at, due, cx) {
+                Stage::Live => match self.subscription.next(self.at, cx) {
                     FeedPoll::Event(event, lag) => {
                         self.check_lag(lag)?;
                         return Ok(self.send_change(&event, now));
                     }
                     FeedPoll::Behind => {
-                        self.check_lag(self.feed.lag(self.at.revision))?;
-                        self.resets = self.feed.resets();
-                        let (core, hub, feed) = (Arc::clone(&self.core), Arc::clone(&self.hub), Arc::clone(&self.feed));
+                        self.check_lag(self.subscription.lag(self.at.revision))?;
+                        self.subscription.accept_resets();
+                        let (core, hub) = (Arc::clone(&self.core), Arc::clone(&self.hub));
+                        let feed = Arc::clone(&self.subscription.feed);
                         let request_id = self.subscriber.call.request_id.clone();
                         self.stage = Stage::Reading(Box::pin(replay::next_batch(core, hub, feed, self.at, request_id)));
                     }
@@ -335,7 +339,7 @@ impl Watcher {
         if let Some(snapshot) = snapshot {
             self.stage = Stage::Snapshot(Box::new(snapshot));
         }
-        let bytes = begun.encoded_for(self.subscriber.wire, &self.feed.filter.method.output);
+        let bytes = begun.encoded_for(self.subscriber.wire, &self.subscription.feed.filter.method.output);
         self.last_sent = Some(now);
         Poll::Ready(Some(Ok(Frame::data(match self.subscriber.wire {
             Wire::Grpc => bytes,
@@ -351,7 +355,13 @@ impl Watcher {
     fn end(&mut self, error: Error) -> Frame<Bytes> {
         self.end_code = Some(error.code().as_str());
         let error = match self.is_resumable {
-            true => error.with(|problem| problem.token = self.feed.filter.token(&self.feed.mesh, self.at)),
+            true => error.with(|problem| {
+                problem.token = self
+                    .subscription
+                    .feed
+                    .filter
+                    .token(&self.subscription.feed.mesh, self.at)
+            }),
             false => error,
         };
         let request_id = &self.subscriber.call.request_id;
@@ -386,6 +396,7 @@ impl Body for Watcher {
         match polled.and_then(|frame| this.check_confinement().map(|()| frame)) {
             Ok(Poll::Pending) => {
                 this.last_sent = None;
+                this.set_timer(now, cx);
                 // Polling registers the waker, so that withdrawing the certificate wakes this watch.
                 match this.withdrawn.as_mut().map(|withdrawn| withdrawn.as_mut().poll(cx)) {
                     Some(Poll::Ready(())) => {
@@ -407,7 +418,6 @@ impl Body for Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.feed.unregister(self.key);
         let (call, end) = (&self.subscriber.call, self.end_code.unwrap_or("left"));
         let labels = WatchEndLabels { end };
         self.core.metrics.watch_ends.get_or_create(&labels).inc();

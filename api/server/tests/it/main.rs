@@ -34,6 +34,7 @@ mod shards;
 mod spellings;
 mod standing;
 mod trail;
+mod watch_load;
 mod watch_refusals;
 mod watches;
 mod world;

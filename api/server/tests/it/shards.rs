@@ -41,7 +41,7 @@ async fn register(world: &World, id: &str, zone: &str, tier: &str) {
 }
 
 /// Creates a namespace whose shards are assigned to `owners` round-robin, each with the next owner as its replica.
-async fn namespace(world: &World, id: &str, owners: &[&str], shards: u32) {
+pub async fn namespace(world: &World, id: &str, owners: &[&str], shards: u32) {
     let made = json!({ "id": id, "shards": shards, "replicas": 1, "policy": { "movesMax": 4, "step": "30s" } });
     let made = post(world, ADMIN, "/meshkit/namespaces", made).await;
     assert_eq!(

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use proto::v1::{WatchShardsRequest, watch_service_client::WatchServiceClient};
 use serde_json::json;
-use statemachine::ShapeNamespace;
+use statemachine::{NodeId, ShapeNamespace};
+use tokio::time::Instant;
 
 use crate::{
     regions::pair,
     sessions::Browser,
     shards::{populated, propose},
     watches::Events,
-    world::{ADMIN, OBSERVE, World},
+    world::{ADMIN, OBSERVE, World, until},
 };
 
 const PEERS: &str = "/meshkit/peers:watch";
@@ -21,18 +22,39 @@ const SHARDS: &str = "/meshkit/shards:watch?snapshot=true";
 async fn follower_without_a_leader_ends_its_watches_and_resumes_none() {
     let world = World::with_partitions().await;
     let follower = world.follower_number();
-    let mut events = Events::of(&world, follower, PEERS).await;
+    cut_off_node_ends_its_watches(&world, follower).await;
+}
+
+#[tokio::test]
+async fn learner_serves_watches_until_it_is_cut_off() {
+    let world = World::with_partitions().await;
+    let learner = world.follower_number();
+    let voters = (1..=3).filter(|node| *node != learner).map(NodeId).collect();
+    let deadline = Instant::now() + Duration::from_secs(20);
+    world.leader().handle.change_membership(voters, deadline).await.unwrap();
+    let handle = &world.node(learner).handle;
+    until("the node is a learner", || async {
+        handle.status().role == raft::Role::Learner
+    })
+    .await;
+    cut_off_node_ends_its_watches(&world, learner).await;
+}
+
+async fn cut_off_node_ends_its_watches(world: &World, node: u64) {
+    let mut events = Events::of(world, node, PEERS).await;
     events.next_non_progress().await;
-    (1..=3).for_each(|node| world.network.partition(follower, node));
+    world.register("p").await;
+    assert_eq!(events.next_non_progress().await.data["unit"]["target"], "peer/p");
+    (1..=3).for_each(|other| world.network.partition(node, other));
     let end = tokio::time::timeout(Duration::from_secs(20), events.next_non_progress()).await;
     let problem = end.expect("the watch goes on").data;
     assert_eq!(problem["code"], "unavailable");
     let resume = format!("{PEERS}?token={}", problem["token"].as_str().unwrap());
     world
-        .at(follower, OBSERVE, "GET", &resume, None)
+        .at(node, OBSERVE, "GET", &resume, None)
         .await
         .refused(503, "unavailable");
-    Events::of(&world, world.leader_number(), &resume).await;
+    Events::of(world, world.leader_number(), &resume).await;
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! `JoinPeer`: retries, bad input and limits.
 
+use std::time::Duration;
+
 use meshkit_api_server::Config;
 use proto::v1::{self, join_service_client::JoinServiceClient};
 use serde_json::json;
@@ -181,9 +183,12 @@ async fn peers_of_one_service_share_its_part_of_the_watches() {
     (config.limits.watches_max, config.limits.principal_share_percent) = (4, 50);
     let world = World::new(1, config).await;
     let (pod, mut open) = (orders(&world).await, Vec::new());
-    for name in ["a", "b"] {
+    // Two watches of each peer have permits of their own, and the third counts for the service.
+    for (name, count) in [("a", 3), ("b", 3), ("c", 2)] {
         let peer = pod.join("orders", name, 1).await;
-        open.push(peer.watch(&format!("/meshkit/shards:watch?peer={name}")).await);
+        for _ in 0..count {
+            open.push(peer.watch(&format!("/meshkit/shards:watch?peer={name}")).await);
+        }
     }
     let third = pod.join("orders", "c", 1).await;
     third
@@ -192,5 +197,43 @@ async fn peers_of_one_service_share_its_part_of_the_watches() {
         .refused(429, "rate_limited");
     create(&world, "carts", "carts", "EXCLUSIVE").await;
     let other = Caller::service(&world, "carts").join("carts", "d", 1).await;
-    other.watch("/meshkit/shards:watch?peer=d").await;
+    for _ in 0..3 {
+        open.push(other.watch("/meshkit/shards:watch?peer=d").await);
+    }
+}
+
+#[tokio::test]
+async fn router_learns_of_its_new_namespace_before_its_next_progress_message() {
+    let world = World::one().await;
+    let path = "/meshkit/shards:watch?namespace=carts&allowMissing=true&snapshot=true&progressInterval=10s";
+    let (mut events, _) = Caller::service(&world, "carts").watch(path).await;
+    assert_eq!(events.next().await.unwrap().name, "snapshot");
+    create(&world, "carts", "carts", "EXCLUSIVE").await;
+    let end = tokio::time::timeout(Duration::from_secs(9), events.next()).await;
+    assert_eq!(end.unwrap().unwrap().data["code"], "compacted");
+}
+
+#[tokio::test]
+async fn peer_can_watch_on_a_node_that_routers_have_filled() {
+    let mut config = Config::default();
+    (config.limits.watches_max, config.limits.reserve_percent) = (4, 0);
+    let world = World::new(1, config).await;
+    let mut open = Vec::new();
+    for service in ["orders", "carts"] {
+        create(&world, service, service, "EXCLUSIVE").await;
+        let (router, path) = (
+            Caller::service(&world, service),
+            format!("/meshkit/shards:watch?namespace={service}"),
+        );
+        open.extend([router.watch(&path).await, router.watch(&path).await]);
+        router.get(&path).await.refused(429, "rate_limited");
+    }
+    let peer = Caller::service(&world, "orders").join("orders", "a", 1).await;
+    // Another caller does not get the peer's permits by naming it.
+    let own = "/meshkit/shards:watch?peer=a&snapshot=true";
+    assert_eq!(
+        Caller::admin(&world).get(own).await.json()["code"],
+        "resource_exhausted"
+    );
+    peer.watch(own).await;
 }
