@@ -69,6 +69,8 @@ enum Mode {
     Services(ServicesArguments),
     /// Runs seeds from 0 with each planted bug until an invariant catches it, and prints the table.
     Plants(PlantsArguments),
+    /// Lists the planted bugs that a test has to catch, each with that test's name.
+    TestedPlants,
     /// Runs seeds of all scenarios up to a count or a time limit, and resumes where it stopped.
     Campaign(campaign::Options),
 }
@@ -164,6 +166,7 @@ fn main() -> ExitCode {
         Mode::Regions(arguments) => run_regions(&arguments),
         Mode::Services(arguments) => run_services(&arguments),
         Mode::Plants(arguments) => run_plants(&arguments),
+        Mode::TestedPlants => list_tested_plants(),
         Mode::Campaign(_) if plant.is_some() => Err("cannot run a campaign with a planted bug: use `plants`".into()),
         Mode::Campaign(options) => run_campaign(&options),
     };
@@ -243,6 +246,13 @@ fn run_plants(arguments: &PlantsArguments) -> Outcome {
     )?;
     hunt::write_table(&mut io::stdout().lock(), &rows)?;
     Ok(exit_code(rows.iter().all(|(_, catch)| catch.is_some()), &[]))
+}
+
+fn list_tested_plants() -> Outcome {
+    for plant in plant::TESTED {
+        writeln!(io::stdout(), "{} {}", plant.name, plant.scenario)?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn run_campaign(options: &campaign::Options) -> Outcome {

@@ -7,7 +7,7 @@ pub mod hunt;
 /// A planted bug.
 #[derive(Debug, Clone, Copy)]
 pub struct Plant {
-    /// The subcommand whose seeds have to catch it.
+    /// The subcommand whose seeds have to catch it. In [`TESTED`], the test that has to fail.
     pub scenario: &'static str,
     /// Its name in the shipped code, and for `--plant`.
     pub name: &'static str,
@@ -33,7 +33,17 @@ impl Plant {
     }
 }
 
-/// All planted bugs.
+/// The bugs that only show in a mesh or an order of events that no scenario has. `./check plants` runs their tests.
+#[rustfmt::skip]
+pub const TESTED: &[Plant] = &[
+    Plant::new("watch::tests::index::indexed_feeds_deliver_what_a_scan_of_all_revisions_selects", "unindexed-before", "The index of watches ignores a change's `before`, so a former owner never learns of its loss."),
+    Plant::new("watch::tests::index::indexed_feeds_deliver_what_a_scan_of_all_revisions_selects", "early-progress", "An idle feed reports a position whose changes it has not delivered."),
+    Plant::new("presence::tests::heartbeats_postpone_the_deadline_of_a_live_peer", "unpostponed-deadline", "A heartbeat does not postpone its queued deadline."),
+    Plant::new("watch_refusals::learner_serves_watches_until_it_is_cut_off", "confident-learner", "A learner that is cut off keeps sending progress."),
+    Plant::new("join::requests::peer_can_watch_on_a_node_that_routers_have_filled", "shared-permits", "Routers take the watch permits that peers need."),
+];
+
+/// The bugs that a scenario has to catch.
 #[rustfmt::skip]
 pub const ALL: &[Plant] = &[
     Plant::new("run", "unsynced-append", "An append is acknowledged without a sync of the log."),

@@ -45,8 +45,21 @@ resume() {
     done
 }
 
-# Fails unless an invariant catches every planted bug.
-step_plants() { limited "$PROGRAMS/meshkit-chaos" plants --jobs "$(nproc)"; }
+# Fails unless a test or an invariant catches every planted bug.
+step_plants() { check_tested_plants && limited "$PROGRAMS/meshkit-chaos" plants --jobs "$(nproc)"; }
+
+# Fails unless the test of each such bug passes without it, and fails with it.
+check_tested_plants() {
+    local plants plant test output
+    plants=$("$PROGRAMS/meshkit-chaos" tested-plants) || return
+    while read -r plant test; do
+        cargo_test --lib --test it -- --exact "$test" </dev/null || return
+        output=$(MESHKIT_PLANT=$plant limited cargo test --locked --workspace --lib --test it -- --exact "$test" \
+            </dev/null 2>&1) || true
+        grep -qxF "test $test ... FAILED" <<<"$output" || { echo "check: $test missed $plant" >&2 && return 1; }
+        echo "$test caught $plant"
+    done <<<"$plants"
+}
 
 # The simulation's other fixed seeds.
 step_seeds() { cargo_test --test simulation long::; }
@@ -96,7 +109,7 @@ step_contract() {
 step_chart() {
     local file code=0
     needs "${CLUSTER_NEEDS[@]}" debian
-    for file in upgrades losses migration; do
+    for file in upgrades losses migration read_only; do
         count_pytest tests/kubernetes/run.sh "tests/kubernetes/test_$file.py" || code=$?
     done
     return "$code"
