@@ -39,6 +39,11 @@ impl Client {
         *self.shared.lease_end.lock() = Some(end);
     }
 
+    /// Returns the rest of the peer's lease, if it has one.
+    pub(crate) fn lease_left(&self) -> Option<Duration> {
+        self.shared.lease_left()
+    }
+
     /// Returns the time over which this client spreads a retry.
     pub(crate) fn spread(&self) -> Duration {
         self.shared.spread()
@@ -82,8 +87,11 @@ impl Shared {
             return Duration::ZERO;
         }
         let spread = self.directory.table().nodes.spread();
-        let lease_left = (*self.lease_end.lock()).and_then(|end| end.checked_duration_since(Instant::now()));
-        lease_left.map_or(spread, |left| spread.min(left / LEASE_PARTS))
+        self.lease_left().map_or(spread, |left| spread.min(left / LEASE_PARTS))
+    }
+
+    fn lease_left(&self) -> Option<Duration> {
+        (*self.lease_end.lock())?.checked_duration_since(Instant::now())
     }
 
     /// Returns the time after which a silent connection or handshake is given up. It is zero without a role.

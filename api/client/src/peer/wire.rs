@@ -1,8 +1,9 @@
 //! The transport between a peer and the mesh.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
+use parking_lot::Mutex;
 use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, WatchShardsRequest};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -16,6 +17,8 @@ use crate::{
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout per node, after which the heartbeat goes to another.
 const HEARTBEAT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest timeout per node after slow heartbeats.
+const SLOW_ATTEMPT_MAX: Duration = Duration::from_secs(4);
 /// The cap on a lease or heartbeat interval from the mesh: one day.
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
@@ -34,6 +37,8 @@ pub trait Wire: Send + Sync + 'static {
 pub struct ClientWire {
     client: Client,
     heartbeat_attempt: Duration,
+    /// The time that the last heartbeat took, whether it succeeded or not.
+    last_heartbeat: Arc<Mutex<Duration>>,
 }
 
 impl ClientWire {
@@ -42,6 +47,7 @@ impl ClientWire {
         Self {
             client: client.with_role(Role::Peer),
             heartbeat_attempt: HEARTBEAT_ATTEMPT_TIMEOUT,
+            last_heartbeat: Arc::default(),
         }
     }
 
@@ -50,22 +56,33 @@ impl ClientWire {
         self.heartbeat_attempt = self.heartbeat_attempt.min(lease.unwrap_or(Duration::MAX) / 4);
         self
     }
+
+    /// Returns the timeouts of the next heartbeat. They are longer in a large mesh, and after a slow heartbeat.
+    ///
+    /// An abandoned heartbeat costs as much as an answered one, so fixed timeouts would turn a delay into an outage.
+    fn heartbeat_options(&self) -> CallOptions {
+        let affordable = self.client.lease_left().map_or(Duration::MAX, |left| left / 2);
+        let slow = (*self.last_heartbeat.lock() * 2).min(SLOW_ATTEMPT_MAX).min(affordable);
+        let spread = self.client.spread();
+        let attempt = self.heartbeat_attempt.max(spread).max(slow);
+        CallOptions {
+            timeout: Some((HEARTBEAT_TIMEOUT + spread).max(attempt + HEARTBEAT_ATTEMPT_TIMEOUT)),
+            attempt_timeout: Some(attempt),
+            ..CallOptions::default()
+        }
+    }
 }
 
 impl Wire for ClientWire {
     fn heartbeat(&self, mut request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
-        let client = self.client.clone();
-        // The leader of a large mesh gets more time: an abandoned heartbeat costs it as much as an answered one.
-        let spread = client.spread();
-        let options = CallOptions {
-            timeout: Some(HEARTBEAT_TIMEOUT + spread),
-            attempt_timeout: Some(self.heartbeat_attempt.max(spread)),
-            ..CallOptions::default()
-        };
+        let (client, options) = (self.client.clone(), self.heartbeat_options());
+        let last_heartbeat = Arc::clone(&self.last_heartbeat);
         async move {
             (request.reachable_clusters, request.unreachable_clusters) = client.reachability();
             let sent = Instant::now();
-            let response = client.call::<methods::Heartbeat>(request, options).await?.message;
+            let response = client.call::<methods::Heartbeat>(request, options).await;
+            *last_heartbeat.lock() = sent.elapsed();
+            let response = response?.message;
             client.set_lease_end(sent + duration(response.lease));
             Ok(response)
         }

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use prost::Message as _;
 use proto::v1::{HeartbeatResponse, Problem, WatchMessage, watch_message};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::fake::{Fake, Reply};
@@ -100,7 +100,7 @@ async fn heartbeat_retries_slow_down_only_in_a_large_mesh_and_as_far_as_the_leas
 
 #[tokio::test(start_paused = true)]
 async fn connection_is_replaced_only_after_a_long_silence() {
-    for (spread_ms, silences, handshakes) in [(0, 3, 1), (0, 6, 2), (2_500, 3, 1)] {
+    for (spread_ms, silences, handshakes) in [(0, 2, 1), (0, 4, 2), (2_500, 2, 1)] {
         let network = Arc::new(Network::default());
         let replies = [lease(10, spread_ms)].into_iter();
         let replies = replies.chain(vec![Reply::Silence; silences]);
@@ -112,6 +112,26 @@ async fn connection_is_replaced_only_after_a_long_silence() {
         wire.heartbeat(Default::default()).await.unwrap();
         let counted = network.handshakes.load(Ordering::Relaxed);
         assert_eq!(counted, handshakes, "{spread_ms} ms, {silences} silences");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_gets_more_time_after_a_slow_one_as_far_as_the_lease_allows() {
+    // The second call has 2 s, and each of its attempts 1 s.
+    for (lease_s, seconds) in [(60, 3.5..4.1), (8, 2.5..3.1), (3, 0.5..1.1)] {
+        let network = Arc::new(Network::default());
+        let node = &network.nodes[0];
+        node.says("Heartbeat", [lease(lease_s, 0), Reply::Silence]);
+        let wire = ClientWire::new(client(&network, &[1]));
+        wire.heartbeat(Default::default()).await.unwrap();
+        wire.heartbeat(Default::default()).await.unwrap_err();
+        let (before, began) = (node.asked().len(), Instant::now());
+        tokio::spawn(wire.heartbeat(Default::default()));
+        while node.asked().len() < before + 2 && began.elapsed() < 10 * SECOND {
+            sleep(SECOND / 100).await;
+        }
+        let retried_after = began.elapsed().as_secs_f64();
+        assert!(seconds.contains(&retried_after), "{lease_s} s: {retried_after}");
     }
 }
 
