@@ -7,6 +7,7 @@ mod hand_over;
 mod layer;
 mod lease_sample;
 mod lost_join;
+mod nodes;
 mod peer_joins;
 mod router;
 
@@ -121,7 +122,7 @@ enum Service {
         warnings: Vec<String>,
     },
     Python {
-        _process: Running,
+        process: Running,
         input: ChildStdin,
         output: BufReader<ChildStdout>,
         log: PathBuf,
@@ -149,7 +150,7 @@ impl Service {
         let mut process = Running::start(command).unwrap();
         let (input, output) = process.pipes().unwrap();
         Self::Python {
-            _process: process,
+            process,
             input,
             output: BufReader::new(output),
             log,

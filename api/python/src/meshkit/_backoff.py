@@ -6,6 +6,15 @@ import random
 _random = random.SystemRandom()
 
 
+def up_to(longest: float) -> float:
+    return _random.uniform(0, longest)
+
+
+def jitter(full: float) -> float:
+    """Returns `full` less up to half of it, so that clients do not act together."""
+    return _random.uniform(full / 2, full)
+
+
 class Backoff:
     """Delays in seconds that double from `first` to `longest`. Each is shortened by up to half at random."""
 
@@ -15,7 +24,7 @@ class Backoff:
 
     def next(self) -> float:
         delay, self._current = self._current, min(self._current * 2, self._longest)
-        return _random.uniform(delay / 2, delay)
+        return jitter(delay)
 
     def reset(self) -> None:
         self._current = self._first

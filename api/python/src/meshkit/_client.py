@@ -13,6 +13,7 @@ from meshkit._errors import MeshError, check_timeout
 from meshkit._generated.methods import AsyncMethods, BlockingMethods
 from meshkit._transport import probe
 from meshkit._transport.call import ATTEMPT_TIMEOUT
+from meshkit._transport.nodes import Role
 from meshkit._transport.session import RecentEndpoints, Session
 from meshkit._transport.token import bearer
 
@@ -35,6 +36,10 @@ class AsyncClient(AsyncMethods):
         client = copy(self)
         client._session = replace(self._session, token=bearer(token))
         return client
+
+    def _with_role(self, role: Role) -> Self:
+        self._session = replace(self._session, role=role)
+        return self
 
     def in_cluster(self, cluster: str) -> Self:
         """Returns a client that calls only `cluster` and does not follow failovers. It shares the connections."""

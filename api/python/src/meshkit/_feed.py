@@ -6,6 +6,7 @@ from contextlib import aclosing, closing
 from dataclasses import dataclass, field
 
 from meshkit import v1
+from meshkit._backoff import jitter
 from meshkit._client import AsyncClient
 from meshkit._clock import PauseDetector
 from meshkit._errors import MeshError
@@ -156,4 +157,4 @@ async def shard_feed(
             yield (broken := Broken(error))
             # The client has no view until the snapshot arrives. A watch without a token cannot diverge again.
             if not broken.is_diverged:
-                await asyncio.sleep(_PAUSE)
+                await asyncio.sleep(jitter(_PAUSE) + client._session.reopen_delay())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncGenerator
+from time import monotonic
 from typing import Protocol
 
 from meshkit import v1
@@ -13,10 +14,13 @@ from meshkit._errors import MeshError
 from meshkit._exit_proof.holder import Holder
 from meshkit._feed import Begun, Broken, Feed, Update, shard_feed
 from meshkit._member.options import Options
+from meshkit._transport.nodes import Role
 
 # A later response has lost much of its lease.
 _HEARTBEAT_TIMEOUT_S = 2.0
 _HEARTBEAT_ATTEMPT_S = 1.0
+# The longest timeout per node after slow heartbeats.
+_SLOW_ATTEMPT_MAX_S = 4.0
 _ACK_TIMEOUT_S = 10.0
 _CLUSTERS_MAX = 8
 
@@ -40,10 +44,12 @@ class Wire(Protocol):
 
 class ClientWire:
     def __init__(self, context: ContextLike, options: Options) -> None:
-        self._as_service = self._as_peer = AsyncClient(context)
+        self._as_service = self._as_peer = AsyncClient(context)._with_role(Role.PEER)
         self._proof = Holder(self._as_service, options.restart_wait) if options.exit_proof else None
         # A peer with a short lease tries several nodes before it expires.
         self._heartbeat_attempt = min(_HEARTBEAT_ATTEMPT_S, (options.lease or math.inf) / 4)
+        # The time that the last heartbeat took, whether it succeeded or not.
+        self._last_heartbeat = 0.0
 
     async def join(self, request: v1.JoinPeerRequest, timeout: float) -> str:
         self._as_service.reload_token()
@@ -59,9 +65,18 @@ class ClientWire:
         reachable, unreachable = self._as_peer.reachability()
         request.reachable_clusters.extend(reachable[:_CLUSTERS_MAX])
         request.unreachable_clusters.extend(unreachable[:_CLUSTERS_MAX])
-        return await self._as_peer.heartbeat(
-            request, timeout=_HEARTBEAT_TIMEOUT_S, attempt_timeout=self._heartbeat_attempt
-        )
+        session, sent = self._as_peer._session, monotonic()
+        # An abandoned heartbeat costs as much as an answered one, so fixed timeouts would turn a delay into an outage.
+        affordable = (session.lease.end - sent) / 2 if session.lease.end > sent else math.inf
+        spread = session.spread()
+        attempt = max(self._heartbeat_attempt, spread, min(2 * self._last_heartbeat, _SLOW_ATTEMPT_MAX_S, affordable))
+        timeout = max(_HEARTBEAT_TIMEOUT_S + spread, attempt + _HEARTBEAT_ATTEMPT_S)
+        try:
+            response = await self._as_peer.heartbeat(request, timeout=timeout, attempt_timeout=attempt)
+        finally:
+            self._last_heartbeat = monotonic() - sent
+        session.lease.end = sent + response.lease.ToMilliseconds() / 1000
+        return response
 
     def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:
         return shard_feed(self._as_peer, v1.WatchShardsRequest(peer=peer), Feed(mesh, epoch))

@@ -19,6 +19,7 @@ from meshkit._feed import Broken, Feed, Update, shard_feed
 from meshkit._router import cache
 from meshkit._router.shard_map import ShardMap
 from meshkit._tasks import Signal, cancel, in_thread, within
+from meshkit._transport.nodes import Role
 from meshkit._transport.watch import is_transient
 
 # A node confirms the map every second. All times are in seconds.
@@ -35,7 +36,7 @@ class Follower:
         if not isinstance(namespace, str) or not namespace:
             raise invalid(f"cannot route for namespace {namespace!r}", "give its name; see `mesh namespaces list`")
         self.namespace = namespace
-        self._client = AsyncClient(context)
+        self._client = AsyncClient(context)._with_role(Role.ROUTER)
         self._path = None if cache_file is None else Path(os.path.expanduser(cache_file)).absolute()
         self.map = ShardMap()
         self.confirmed_until = -math.inf

@@ -102,7 +102,7 @@ class Attempt(Generic[M]):
             self._session.pool.discard(self._connection)
         except TimeoutError:
             reason = "timed out"
-            self._session.pool.discard_if_silent(self._connection)
+            self._session.pool.discard_if_silent(self._connection, self._session.directory.table.nodes.spread)
         raise unsent(self._endpoint, reason + self._session.pool.resolver.stale_note(self._endpoint))
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
@@ -140,7 +140,7 @@ class Attempt(Generic[M]):
             self._session.pool.check_open()
             raise
         if failure.error.code == "deadline_exceeded":
-            self._session.pool.discard_if_silent(self._connection)
+            self._session.pool.discard_if_silent(self._connection, self._session.directory.table.nodes.spread)
         elif failure.broke:
             self._session.pool.discard(self._connection)
         failure.authorization = self._authorization
@@ -152,6 +152,10 @@ class Attempt(Generic[M]):
                 table.learn(self._endpoint, routing)
             elif is_expected and "mesh-routing-bin" not in headers:
                 table.mark_foreign(self._endpoint)
+        if self._session.role and headers:
+            table.nodes.set_spread((_number(headers, "mesh-spread-ms") or 0) / 1000)
+            if listed := parse_binary(v1.NodeEndpoints, headers.get("mesh-nodes-bin")):
+                table.learn_nodes(self._endpoint, listed)
 
     def _accept(self, headers: Headers) -> None:
         self._session.credentials.token.on_accepted(self._authorization)

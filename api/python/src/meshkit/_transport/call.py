@@ -82,6 +82,10 @@ class Call(Generic[M]):
         """Returns an open stream, which the caller has to close."""
         return await self._run(is_stream=True)
 
+    async def stream_at(self, endpoint: str) -> Attempt[M]:
+        """Like `stream`, with one attempt at `endpoint`. Raises Failure."""
+        return await self._attempt(Target(self._session, self._rpc, Scope.ACTIVE, once=True), endpoint, is_stream=True)
+
     async def _run(self, is_stream: bool) -> Attempt[M]:
         target = Target(self._session, self._rpc, await self._scope(), self._options.once)
         endpoint = target.start()
@@ -89,6 +93,10 @@ class Call(Generic[M]):
             try:
                 return await self._attempt(target, endpoint, is_stream)
             except Failure as failure:
+                if is_stream and failure.error.retryable:
+                    self._session.directory.table.nodes.mark_down(endpoint)
+                    # A voter that refuses a router has named the read-only nodes.
+                    probe.start_for_nodes(self._session)
                 step = self._after_failure(target, endpoint, failure)
                 error = target.connect_error() if failure.outcome is Outcome.UNSENT else failure.error
             if step is None:

@@ -34,7 +34,7 @@ class Credentials:
 
     def check(self) -> None:
         """Reads the files and checks the expiry times, if that is due."""
-        if monotonic() - self._checked_at >= _CHECK_INTERVAL:
+        if monotonic() - self._checked_at >= _CHECK_INTERVAL + self._directory.table.nodes.background_spread:
             self._checked_at = monotonic()
             self.reload_tls()
             self.reload_token()

@@ -14,6 +14,8 @@ from meshkit._transport.rpc import M
 
 Headers = Mapping[str, str | bytes]
 
+# The codes with which a limit refuses a request. It may succeed after its retry time.
+THROTTLED = ("rate_limited", "resource_exhausted")
 # Statuses that a proxy returns before it forwards a request.
 _UNFORWARDED = {
     StatusCode.INVALID_ARGUMENT: "invalid_argument",

@@ -118,9 +118,9 @@ class Pool:
         if self._current.get(connection.endpoint) is connection:
             del self._current[connection.endpoint]
 
-    def discard_if_silent(self, connection: Connection) -> None:
+    def discard_if_silent(self, connection: Connection, spread: float) -> None:
         """Handles a timeout. A connection that is only slow is kept, since new handshakes would add to the load."""
-        if monotonic() - connection.active_at >= _SILENCE_MAX:
+        if monotonic() - connection.active_at >= _SILENCE_MAX + 2 * spread:
             self.discard(connection)
 
     async def release(self, connection: Connection) -> None:

@@ -40,6 +40,18 @@ def start(session: Session, *, skip: str | None = None, after_success: float = _
             session.pool.spawn(_probe_cluster(session, cluster, probe))
 
 
+def start_for_nodes(session: Session, current: str | None = None) -> None:
+    """Probes the nodes that are due, in the background. A probe also opens and authenticates the connection."""
+    if role := session.choosing_role():
+        for endpoint in session.directory.table.nodes.begin_probes(role, current, session.pool.is_connected):
+            session.pool.spawn(_probe_node(session, endpoint))
+
+
+async def _probe_node(session: Session, endpoint: str) -> None:
+    with suppress(MeshError):
+        await first_live(session, [endpoint])
+
+
 async def _probe_cluster(session: Session, cluster: str, probe: Probe) -> None:
     endpoints = session.directory.table.endpoints_of(cluster)
     # Spreads the load, and gets past a node that is cut off from its cluster.

@@ -5,6 +5,7 @@ from itertools import chain
 
 from meshkit import v1
 from meshkit._context.endpoint import is_tls, trusted_endpoint
+from meshkit._transport.nodes import Nodes
 
 _CLUSTERS_MAX = 8
 _ENDPOINTS_MAX = 16
@@ -20,7 +21,7 @@ def _distinct(*groups: Iterable[str]) -> list[str]:
 
 
 class RoutingTable:
-    """Maps clusters to endpoints. It stays empty if the mesh has one cluster."""
+    """Maps clusters to endpoints. If the mesh has one cluster, it holds only the list of nodes."""
 
     def __init__(self, configured: tuple[str, ...]) -> None:
         self.configured = configured
@@ -35,6 +36,8 @@ class RoutingTable:
         self._confirmed: set[str] = set()
         # Endpoints that sent no table or another mesh's. Their cluster is not seeded yet, or was founded anew.
         self._foreign: set[str] = set()
+        # The nodes of the cluster that was active when it sent them. They are not saved.
+        self.nodes = Nodes()
 
     @property
     def epoch(self) -> int | None:
@@ -84,6 +87,18 @@ class RoutingTable:
             routing.clusters.extend(other for other in self.routing.clusters if other.id != routing.active)
         self._adopt(routing, not is_tls(source))
 
+    def learn_nodes(self, source: str, listed: v1.NodeEndpoints) -> None:
+        """Takes the list of nodes that `source` sent, if it is the active cluster's."""
+        if self._is_active(listed.cluster) and not self.is_excluded(source):
+            self.nodes.learn(source, listed)
+
+    def has_active_nodes(self) -> bool:
+        """Returns False if another cluster has become active since `nodes` was sent."""
+        return not self.nodes.cluster or self._is_active(self.nodes.cluster)
+
+    def _is_active(self, cluster: str) -> bool:
+        return self.routing is None or self.active == cluster
+
     def place(self, endpoint: str, cluster: str) -> None:
         if cluster and endpoint in self.configured and self.cluster_of(endpoint) != cluster:
             self.placed[endpoint] = cluster
@@ -112,7 +127,7 @@ class RoutingTable:
         self._foreign.intersection_update(self.all_endpoints())
 
     def is_listed(self, endpoint: str) -> bool:
-        return endpoint in self.configured or self.cluster_of(endpoint) is not None
+        return endpoint in self.configured or self.cluster_of(endpoint) is not None or endpoint in self.nodes
 
     def is_excluded(self, endpoint: str) -> bool:
         """Returns True if `endpoint` is foreign and must not stand in for the active cluster."""

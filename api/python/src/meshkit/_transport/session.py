@@ -2,12 +2,25 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from time import monotonic
 
+from meshkit._backoff import up_to
 from meshkit._context import Context, ContextLike
 from meshkit._transport.credentials import Credentials
 from meshkit._transport.directory import Directory
+from meshkit._transport.nodes import Role
 from meshkit._transport.pool import CONNECT_TIMEOUT, Pool
 from meshkit._transport.tls import TlsFiles
+
+# A peer pauses for at most this part of its remaining lease, so that several attempts fit into it.
+_LEASE_PARTS = 4
+
+
+@dataclass
+class Lease:
+    """The end of a peer's lease, which limits its pauses."""
+
+    end: float = 0.0
 
 
 @dataclass
@@ -31,6 +44,9 @@ class Session:
     pinned: str | None = None
     """The only cluster that calls may go to."""
     recent: RecentEndpoints = field(default_factory=RecentEndpoints)
+    role: Role | None = None
+    """Set for a peer or a router. A mesh has thousands of them, so they choose their nodes and spread their retries."""
+    lease: Lease = field(default_factory=Lease)
 
     @classmethod
     def open(cls, source: ContextLike) -> "Session":
@@ -46,6 +62,26 @@ class Session:
         if not self.pool.is_connected(endpoint):
             await self.pool.resolver.resolve(endpoint, alternatives, deadline, CONNECT_TIMEOUT)
             self.credentials.reload_tls()
+
+    def spread(self) -> float:
+        """Returns the time over which this client spreads a retry. It is zero in a small mesh, and without a role."""
+        spread, lease_left = self.directory.table.nodes.spread, self.lease.end - monotonic()
+        return min(spread, lease_left / _LEASE_PARTS) if lease_left > 0 else spread
+
+    def reopen_delay(self) -> float:
+        """Returns the random time that is added to the delay before a watch is opened again."""
+        # A router needs a handshake too, and has no lease that could end meanwhile.
+        return up_to(self.spread() * (2 if self.role is Role.ROUTER else 1))
+
+    def choosing_role(self) -> Role | None:
+        """Returns the role, unless the known nodes are not the active cluster's."""
+        return self.role if self.directory.table.has_active_nodes() else None
+
+    def preferred_nodes(self) -> tuple[list[str], bool]:
+        """Returns the nodes that a call to the active cluster tries first, and True if it needs no others."""
+        role, nodes = self.choosing_role(), self.directory.table.nodes
+        preferred = nodes.preferred(role, self.pool.is_connected) if role else []
+        return preferred, role is Role.PEER and nodes.is_majority(len(preferred))
 
     def avoid(self, endpoint: str) -> None:
         """Makes the next read start at the endpoint after this one."""

@@ -7,12 +7,13 @@ from enum import Enum, auto
 from time import monotonic
 from typing import Any, NamedTuple
 
-from meshkit._backoff import Backoff
+from meshkit._backoff import Backoff, jitter
 from meshkit._context.endpoint import is_tls, trusted_endpoint
 from meshkit._errors import MeshError
 from meshkit._tasks import cancel, within
 from meshkit._transport import probe
-from meshkit._transport.failure import Failure, unconfirmed, unsent
+from meshkit._transport.failure import THROTTLED, Failure, unconfirmed, unsent
+from meshkit._transport.nodes import Role
 from meshkit._transport.rpc import Meta, Options, Rpc
 from meshkit._transport.session import Session, rotated
 
@@ -79,12 +80,21 @@ class Target:
         self._is_redirected = self._has_changed_mesh = False
         self._rounds = self._redirects = 0
         self._tried: set[str] = set()
+        # The endpoints that did not respond to this call.
+        self._silent: set[str] = set()
         self._unreachable: dict[str, MeshError] = {}
         self._backoff = Backoff(0.05, 0.25)
         self._throttle = Backoff(0.05, 1.0)
 
     def endpoints(self) -> list[str]:
-        """Returns the endpoints that may serve the call."""
+        """Returns the endpoints that may serve the call, beginning with those that the client's role prefers."""
+        preferred, is_enough = self._preferred()
+        return preferred if is_enough else list(dict.fromkeys(preferred + self._scope_endpoints()))
+
+    def _preferred(self) -> tuple[list[str], bool]:
+        return self._session.preferred_nodes() if self._scope is Scope.ACTIVE else ([], False)
+
+    def _scope_endpoints(self) -> list[str]:
         if isinstance(self._scope, str):
             return self._table.endpoints_of(self._scope)
         if self._scope is Scope.ACTIVE:
@@ -98,12 +108,12 @@ class Target:
         endpoints, recent = self.endpoints(), self._session.recent
         # Without a table the leader may be a node that is not configured.
         is_open = self._table.routing is None and not isinstance(self._scope, str)
-        if self._rpc.leader and recent.leader and (is_open or recent.leader in endpoints):
+        if self._rpc.leader and recent.leader and (is_open or recent.leader in endpoints + self._scope_endpoints()):
             return recent.leader
         if not endpoints:
             raise MeshError("unavailable", "no known endpoint serves this mesh", "see `mesh replication status`")
         reader = recent.active if self._active else recent.other
-        return reader if reader and reader in endpoints else endpoints[0]
+        return reader if reader and reader in endpoints and not self._preferred()[0] else endpoints[0]
 
     async def guard(self, endpoint: str, deadline: float, send: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Runs one request, and abandons it if a better endpoint is found while it hangs."""
@@ -164,6 +174,7 @@ class Target:
         """Returns the step after a failure to connect, or None to give up."""
         self._is_redirected = False
         self._tried.add(endpoint)
+        self._silent.add(endpoint)
         self._unreachable[endpoint] = error
         if failover := self._follow_failover(endpoint):
             return failover
@@ -177,7 +188,13 @@ class Target:
         self._rounds = 0 if has_standby else self._rounds + 1
         if self._once or self._rounds >= _ROUNDS_MAX or not self.connect_error().retryable:
             return None
-        return Step(others[0], self._backoff.next())
+        return self._spread(Step(others[0], self._backoff.next()))
+
+    def _spread(self, step: Step) -> Step:
+        """Delays a retry that waits anyway, so that the retries of a large mesh do not delay its election."""
+        # Followers name a dead leader until they have elected another.
+        waits = step.delay > 0 or step.endpoint in self._silent
+        return Step(step.endpoint, step.delay + jitter(self._session.spread())) if waits else step
 
     def connect_error(self) -> MeshError:
         """Returns one error for all failures to connect since the last response."""
@@ -199,7 +216,8 @@ class Target:
         self._is_redirected = leader != endpoint
         if self._is_redirected:
             self._redirects += 1
-            return failover or Step(leader, 0 if self._redirects <= _REDIRECTS_AT_ONCE else self._backoff.next())
+            delay = 0 if self._redirects <= _REDIRECTS_AT_ONCE else self._backoff.next()
+            return failover or self._spread(Step(leader, delay))
         if not (error.retryable or error.code == "not_leader") or self._is_final_not_active(endpoint, error):
             return None
         if failure.broke or error.code in ("not_active", "unavailable", "not_leader"):
@@ -207,13 +225,18 @@ class Target:
         if self._once:
             return failover if error.code == "not_active" else None
         live, self._live = self._live, None
-        return failover or (Step(live) if live else self._retry(endpoint, error))
+        if failure.broke:
+            self._silent.add(endpoint)
+            return failover or (Step(live) if live else self._retry(endpoint, error))
+        return failover or self._spread(self._retry(endpoint, error))
 
     def _retry(self, endpoint: str, error: MeshError) -> Step:
         # The delay of `not_active` is meant for clients that cannot look for the active cluster.
         asked = 0.0 if error.code in ("not_active", "not_leader") else error.retry_after or 0.0
-        if error.code in ("rate_limited", "resource_exhausted"):
-            return Step(endpoint, max(asked, self._throttle.next()))
+        if error.code in THROTTLED:
+            # The limits on watches and snapshots apply to each node.
+            following = rotated(self.endpoints(), endpoint)[0] if self._session.role is Role.ROUTER else endpoint
+            return Step(following, max(asked, self._throttle.next()))
         # The leader that hands over is the first to know the result.
         following = endpoint if error.code == "handing_over" else rotated(self.endpoints(), endpoint)[0]
         return Step(following, max(asked, self._backoff.next()))

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any, Generic
 
 from google.protobuf.message import Message
@@ -11,19 +12,31 @@ from google.protobuf.message import Message
 from meshkit import v1
 from meshkit._backoff import Backoff
 from meshkit._errors import MeshError
+from meshkit._transport import probe
+from meshkit._transport.attempt import Attempt
 from meshkit._transport.call import Call
-from meshkit._transport.failure import Failure
+from meshkit._transport.failure import THROTTLED, Failure
+from meshkit._transport.nodes import Role
 from meshkit._transport.rpc import M, Options, Rpc, copy_of
 from meshkit._transport.session import Session
 
 # A node counts as gone after three progress intervals of silence, but no sooner than this many seconds.
 SILENCE_MIN = 5.0
+# A watch stays at its node if a better one has not resumed it in this time.
+_MOVE_TIMEOUT = 1.0
+_RETRY_AFTER_MAX = 60.0
 _log = logging.getLogger("meshkit")
 
 
 def is_transient(error: MeshError) -> bool:
     """Returns True if the same watch may succeed later or on another node."""
     return error.retryable or error.code in ("future", "not_leader", "resource_exhausted")
+
+
+def _is_incomplete(message: Any) -> bool:
+    """Returns True for a message that does not advance the watch: its first one, or an early piece of a snapshot."""
+    kind = message.WhichOneof("message")
+    return bool(kind == "begun" or (kind == "snapshot" and not message.snapshot.last))
 
 
 class Watch(Generic[M]):
@@ -41,6 +54,7 @@ class Watch(Generic[M]):
         """Makes the next stream start at another node than the last one."""
         if self._endpoint:
             self._session.avoid(self._endpoint)
+            self._session.directory.table.nodes.mark_down(self._endpoint)
         self._endpoint = None
 
     async def messages(self) -> AsyncGenerator[M, None]:
@@ -67,6 +81,7 @@ class Watch(Generic[M]):
     async def events(self) -> AsyncGenerator[M | MeshError, None]:
         """Yields messages, and the cause of each interruption. Raises MeshError if resuming is of no use."""
         while True:
+            asked = 0.0
             try:
                 async with aclosing(self._read_stream()) as messages:
                     async for message in messages:
@@ -80,8 +95,10 @@ class Watch(Generic[M]):
                 self.avoid_node()
                 if not (is_transient(error) or has_expired or is_cut_off):
                     raise
+                if error.code in THROTTLED:
+                    asked = min(error.retry_after or 0.0, _RETRY_AFTER_MAX)
                 yield error
-            await asyncio.sleep(self._backoff.next())
+            await asyncio.sleep(asked + self._backoff.next() + self._session.reopen_delay())
 
     async def _read_stream(self) -> AsyncGenerator[M, None]:
         silence_max = max(SILENCE_MIN, 3 * self._request.progress_interval.ToMilliseconds() / 1000)
@@ -95,6 +112,9 @@ class Watch(Generic[M]):
                     # The serving cluster may be cut off, and unaware that another has taken over.
                     raise MeshError("not_active", "the mesh has a new epoch", retryable=True)
                 yield message
+                if self._request.token and not _is_incomplete(message) and (moved := await self._move(stream)):
+                    stream, old = moved, stream
+                    await old.close()
             raise MeshError("unavailable", f"{self._endpoint} ended the watch without a reason", retryable=True)
         except Failure as failure:
             failure.error.retryable |= failure.error.problem is None
@@ -102,13 +122,33 @@ class Watch(Generic[M]):
         finally:
             await stream.close()
 
+    async def _move(self, stream: Attempt[M]) -> Attempt[M] | None:
+        """Starts the probes that are due. Returns a stream at a better node, if there is one and it resumes the watch."""
+        session, current = self._session, stream.meta.endpoint
+        role, nodes = session.choosing_role(), session.directory.table.nodes
+        better = nodes.better(role, current) if role else None
+        probe.start_for_nodes(session, current)
+        if better is None:
+            return None
+        options = replace(self._options, timeout=_MOVE_TIMEOUT)
+        try:
+            moved = await Call(session, self._rpc, self._request, options).stream_at(better)
+        except Failure as failure:
+            _log.debug("%s cannot move to %s: %s", self._rpc.name, better, failure.error)
+            nodes.mark_down(better)
+            return None
+        if role is Role.ROUTER:
+            session.pool.forget(current)
+        self._endpoint = better
+        return moved
+
     def _advance(self, message: Any) -> None:
         kind = message.WhichOneof("message")
         if kind is None:
             raise MeshError("internal", "the watch sent an unknown kind of message", "upgrade the meshkit package")
         if kind in ("unit", "record") and message.revision <= self._revision:
             raise MeshError("internal", f"the watch sent revision {message.revision} after {self._revision}")
-        if kind != "begun" and (kind != "snapshot" or message.snapshot.last):
+        if not _is_incomplete(message):
             self._revision = max(self._revision, message.revision)
             self._backoff.reset()
         self._request.token = message.token or self._request.token
