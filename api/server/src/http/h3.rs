@@ -21,7 +21,6 @@ use api_quic::{
 use http::{Response, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use raft::env::IdentityStatus;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -102,12 +101,11 @@ pub(crate) async fn run(
     connection: Connection,
     stop: CancellationToken,
 ) {
-    let trust = connection.certificate_trust();
     let Some(mut driver) = ConnectionDriver::begin(pipeline, &quic, connection).await else {
         return close(&quic, Code::H3_CLOSED_CRITICAL_STREAM);
     };
     let code = loop {
-        match driver.step(&stop, &trust).await {
+        match driver.step(&stop).await {
             Step::Continue => {}
             Step::GoAway(within) if driver.go_away(within).await => {}
             Step::Refuse if driver.refuse().await => {}
@@ -152,7 +150,7 @@ impl ConnectionDriver {
     }
 
     /// Waits for the next event.
-    async fn step(&mut self, stop: &CancellationToken, trust: &IdentityStatus) -> Step {
+    async fn step(&mut self, stop: &CancellationToken) -> Step {
         let core = &self.requests.pipeline.core;
         let shutdown = Duration::from_millis(core.config.deadlines.shutdown_ms);
         tokio::select! {
@@ -175,9 +173,8 @@ impl ConnectionDriver {
                 self.close_at = Instant::now() + FLUSH_WITHIN;
                 Step::Refuse
             }
-            () = trust.revoked(), if self.phase == Phase::Open => {
-                // Requests in flight arrived while the certificate was trusted, so they are completed.
-                self.requests.count_close("withdrawn");
+            reason = self.requests.connection.must_close(), if self.phase == Phase::Open => {
+                self.requests.count_close(reason);
                 Step::GoAway(shutdown)
             }
             () = sleep_until(self.next_check) => self.on_timer(),

@@ -132,7 +132,6 @@ pub(crate) async fn run(
     // The time of the next check, and the time of the forced close once shutdown has begun.
     let (mut next_check, mut close) = (Instant::now(), Instant::now());
     let mut is_aborted = false;
-    let trust = connection.certificate_trust();
     loop {
         tokio::select! {
             result = coalesce::drive(serving.as_mut(), &connection.activity) => {
@@ -156,9 +155,8 @@ pub(crate) async fn run(
                 (phase, next_check) = (Phase::Draining, Instant::now() + FLUSH_WITHIN);
                 (close, is_aborted) = (next_check, true);
             }
-            () = trust.revoked(), if phase == Phase::Open => {
-                // Requests in flight arrived while the certificate was trusted, so they are completed.
-                count_close("withdrawn");
+            reason = connection.must_close(), if phase == Phase::Open => {
+                count_close(reason);
                 serving.as_mut().graceful_shutdown();
                 (phase, next_check) = (Phase::Draining, Instant::now() + SILENT_WITHIN);
                 close = Instant::now() + shutdown;

@@ -1,10 +1,14 @@
-//! Per-connection state for the limits on idle, stalled and unauthenticated connections.
+//! Per-connection state for the limits on idle, stalled, unauthenticated and routers' connections.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use raft::env::{ConnInfo, IdentityStatus};
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{
     activity::{Activity, ActivityGuard},
@@ -24,6 +28,9 @@ pub(crate) struct Connection {
     pub(crate) health_watches: Arc<Quota<()>>,
     /// Permits from its address's quota, held until its first authenticated request.
     anonymous: Mutex<Option<AnonymousPermits>>,
+    /// Counts the connection in [`RouterConnections`], from its first watch on.
+    router: OnceLock<Arc<()>>,
+    evicted: Notify,
 }
 
 /// The permits that a connection holds until it authenticates or closes.
@@ -61,6 +68,27 @@ impl AnonymousWatchers {
     }
 }
 
+/// Counts the connections that carry routers' watches. They never become idle, so they could lock out the peers.
+#[derive(Default)]
+pub(crate) struct RouterConnections(Arc<()>);
+
+impl RouterConnections {
+    /// Returns true if the connection is one of at most `limit` that may watch. Otherwise the connection is closed.
+    pub(crate) fn admit(&self, connection: &Connection, limit: impl FnOnce() -> usize) -> bool {
+        if connection.router.get().is_some() {
+            return true;
+        }
+        let counted = Arc::clone(&self.0);
+        // One reference is the counter's own.
+        if Arc::strong_count(&counted) - 1 > limit() {
+            connection.evicted.notify_one();
+            return false;
+        }
+        connection.router.get_or_init(|| counted);
+        true
+    }
+}
+
 /// Result of checking a connection against its idle and write deadlines.
 pub(crate) enum TimeoutStatus {
     /// The connection stays open. The next check is due at this time.
@@ -82,6 +110,8 @@ impl Connection {
                 _address: address,
                 watcher: None,
             })),
+            router: OnceLock::new(),
+            evicted: Notify::new(),
         }
     }
 
@@ -96,10 +126,15 @@ impl Connection {
         drop(share);
     }
 
-    /// Returns the trust status of the client's certificate. Trust can be withdrawn after the handshake.
-    pub(crate) fn certificate_trust(&self) -> IdentityStatus {
+    /// Waits until the connection must close, and returns the reason. Requests in flight may still complete.
+    pub(crate) async fn must_close(&self) -> &'static str {
         let identity = self.info.identity.as_ref();
-        identity.map_or_else(IdentityStatus::default, |identity| identity.status.clone())
+        let trust = identity.map_or_else(IdentityStatus::default, |identity| identity.status.clone());
+        tokio::select! {
+            biased;
+            () = trust.revoked() => "withdrawn",
+            () = self.evicted.notified() => "limit",
+        }
     }
 
     /// Returns true if no request has been in flight for this long, and no response is left to send.

@@ -24,7 +24,10 @@ use crate::{
         session,
     },
     call::Call,
-    limits::permits::Permit,
+    limits::{
+        connection::Connection,
+        permits::{Permit, PermitHolder},
+    },
     rest,
     wire::{body, framing, headers},
 };
@@ -55,6 +58,32 @@ impl Pipeline {
                     .audit_refusal(exchange.audit_source(), &method.action, record, error);
             }
         })
+    }
+
+    /// Keeps connections free for the peers: two for each, which allows for a rolling deploy, and at most half of all.
+    ///
+    /// # Errors
+    /// `resource_exhausted`, if the caller is a router and all other connections are taken.
+    pub(super) fn admit_watcher(&self, connection: &Connection, caller: &Caller) -> Result<(), Error> {
+        let principal = caller.principal.as_ref();
+        let is_router = caller.hop.is_none() && principal.peer.is_none() && !PermitHolder::from(principal).is_admin;
+        let limit = || {
+            let all = self.core.config.limits.connections_max;
+            if self.core.status.borrow().is_read_only() {
+                return all;
+            }
+            let view = self.core.handle.view();
+            let mesh = &view.state().mesh;
+            let wanted = (2 * mesh.peer_count()).min(mesh.settings().peers_max);
+            all - usize::try_from(wanted).unwrap_or(usize::MAX).min(all / 2)
+        };
+        if !is_router || self.routers.admit(connection, limit) {
+            return Ok(());
+        }
+        let detail = "cannot open the watch: this node keeps its remaining connections for peers";
+        Err(Error::new(Code::ResourceExhausted, detail)
+            .with(|problem| problem.retry_after_ms = 1_000)
+            .hint("ask another node; if all refuse, add a read-only node or raise `limits.connections_max`"))
     }
 
     /// Refuses a session that would lose its limited scopes. An older leader would begin it without them.

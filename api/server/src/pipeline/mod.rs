@@ -54,7 +54,7 @@ use crate::{
     core::Core,
     limits::{
         auth_throttle::AuthThrottle,
-        connection::{AnonymousWatchers, Connection},
+        connection::{AnonymousWatchers, Connection, RouterConnections},
         permits::{Permit, Quota},
         rate::RateLimiter,
     },
@@ -85,6 +85,7 @@ pub(crate) struct Pipeline {
     /// Calls in flight on the link, by sending cluster.
     link_calls: Arc<Quota<ClusterId>>,
     anonymous_watchers: AnonymousWatchers,
+    routers: RouterConnections,
     /// Permits for requests that wait for an identity provider.
     sign_ins: Semaphore,
     services: Services,
@@ -133,6 +134,7 @@ impl Pipeline {
             clusters: ClusterForwarder::new(forwarder(connect_within.min(regions::CONNECT_WITHIN))),
             link_calls: Quota::new(link::CALLS_PER_CLUSTER_MAX),
             anonymous_watchers: AnonymousWatchers::new(&core.config.limits),
+            routers: RouterConnections::default(),
             sign_ins: Semaphore::new(sign_in::CONCURRENT_MAX),
             services: Services::new(Arc::clone(&core))?,
             watches,
@@ -220,6 +222,7 @@ impl Pipeline {
         }
         if let Some(known) = routing.filter(|_| exchange.principal.is_some()) {
             self.put_routing(known, headers);
+            self.core.put_nodes(exchange.method, headers);
         }
     }
 
@@ -270,6 +273,10 @@ impl Pipeline {
         if let Err(error) = authorize::check(method, &caller, &head) {
             self.audit_denial(exchange, method, &form, resources, &error).await;
             return Err(error);
+        }
+
+        if method.form == ResponseForm::Events {
+            self.admit_watcher(connection, &caller)?;
         }
 
         control::check_headers(&head.headers)?;

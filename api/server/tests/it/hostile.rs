@@ -13,7 +13,10 @@ use raft::env::Clock;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::{ADMIN, OPERATE, READ, TestResponse, World, until};
+use crate::{
+    watches::Events,
+    world::{ADMIN, OBSERVE, OPERATE, READ, TestResponse, World, until},
+};
 
 async fn send(world: &World, verb: &str, path: &str, kind: &str, body: impl Into<Bytes>) -> TestResponse {
     let request = Request::builder()
@@ -458,4 +461,37 @@ async fn anonymous_clients_can_read_only_public_pages() {
     for path in ["/metrics", "/control/peers", "/meshkit/peers/p1"] {
         world.h1(1, None, get(path)).await.refused(401, "unauthenticated");
     }
+}
+
+#[tokio::test]
+async fn routers_leave_connections_for_the_peers() {
+    let mut config = Config::default();
+    config.limits.connections_max = 12;
+    let world = World::new(1, config).await;
+    world.register("a").await;
+    world.register("b").await;
+    let path = "/meshkit/peers:watch";
+    let mut routers = Vec::new();
+    for _ in 0..8 {
+        routers.push(Events::of(&world, 1, path).await);
+    }
+    let watch_as = async |scope| {
+        let stream = TokioIo::new(world.connect(1, None).await);
+        let (mut sender, connection) = http1::handshake(stream).await.unwrap();
+        let connection = tokio::spawn(connection);
+        let response = sender.send_request(world.request(scope, "GET", path, None, &[])).await;
+        (response.unwrap(), sender, connection)
+    };
+
+    let (refused, _kept_open, connection) = watch_as(OBSERVE).await;
+    TestResponse::read(refused).await.refused(429, "resource_exhausted");
+    let closed = tokio::time::timeout(Duration::from_secs(30), connection).await;
+    closed.expect("the node kept the connection").unwrap().unwrap();
+    assert_eq!(watch_as(ADMIN).await.0.status(), 200);
+
+    routers.pop();
+    until("the router's connection was not released", || async {
+        watch_as(OBSERVE).await.0.status() == 200
+    })
+    .await;
 }
