@@ -235,7 +235,7 @@ fn by_id(
         let shards = walk(mesh, query, after).filter(|shard| query.selects(mesh, shard));
         return shards.take(max).cloned().collect();
     };
-    if owners.len() > 1 && owners.len() * FULL_SCAN_RATIO > mesh.peers_after(None).count() {
+    if owners.len() > 1 && (owners.len() * FULL_SCAN_RATIO) as u64 > mesh.peer_count() {
         let shards = walk(mesh, query, after).filter(|shard| query.selects(mesh, shard) && is_owned(shard, owners));
         return shards.take(max).cloned().collect();
     }
