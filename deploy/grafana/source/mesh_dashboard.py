@@ -3,7 +3,14 @@
 from panels import CLUSTER_VARIABLE, MESH_VARIABLE, ORANGE_FROM_ONE, RED_FROM_ONE, dashboard, graph, stat, timeline
 from queries import ACTIVE_LEADER, CLUSTER, MESH, NEWEST_NODE, on_nodes, quantile, rate, replicated, state_number
 
-RAFT_ROLES = {"follower": "blue", "leader": "green", "learner": "purple", "candidate": "orange", "stopped": "red", "read_only": "light-blue"}
+RAFT_ROLES = {
+    "follower": "blue",
+    "leader": "green",
+    "learner": "purple",
+    "candidate": "orange",
+    "stopped": "red",
+    "read_only": "light-blue",
+}
 RAFT_ROLE = state_number("meshkit_raft_role", CLUSTER, "role", RAFT_ROLES)
 ALARMS = f"max by (node_cluster, name, node) (meshkit_alarm{{{CLUSTER}}})"
 REACHABLE = f"meshkit_raft_voters_reachable{{{CLUSTER}}}"
