@@ -107,7 +107,7 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
 async fn measure(options: &Options, run: &mut Run<'_>) -> Result<()> {
     if options.has(Part::Writes) {
         (run.progress)("mesh: measuring writes");
-        writes::measure(options.members.into(), run.window, &mut run.report).await?;
+        writes::measure(options.members.into(), run).await?;
     }
     if options.has(Part::ReadOnly) {
         let mut fleet = Fleet::new(MeshSide::start(&options.transport).await?, options.lease);

@@ -12,13 +12,13 @@ use crate::{Error, Result, report::Report};
 
 /// The share of the cores above which the machine counts as saturated.
 const SATURATED: f64 = 0.9;
-/// The floor for the growth of the CPU time per heartbeat.
+/// The floor for the growth of the CPU time per heartbeat and per write.
 const GROWTH_MAX: f64 = 1.2;
 const CRASH_LIMIT: Duration = Duration::from_secs(1);
 const RESUME_LIMIT: Duration = Duration::from_secs(10);
 /// The time for which a killed leader stays down.
 const DOWNTIME: Duration = Duration::from_secs(3);
-/// The rest after a stage has grown. Members spread their connections to the other voters over a time that grows with their number.
+/// The rest after a stage has grown. The more members there are, the longer they take to connect to the other voters.
 const SETTLE_PER_MEMBER: Duration = Duration::from_millis(4);
 const READ_ONLY_NODE: u64 = 4;
 

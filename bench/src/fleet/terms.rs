@@ -45,7 +45,7 @@ pub(super) struct Tally {
     pub heartbeats: u64,
     /// Leases that ended before their renewal, by the member's own clock.
     pub expired_leases: u64,
-    /// Shards that a member started while their previous owner still served them.
+    /// Shards that two members served at once, summed over all samples.
     pub overlaps: u64,
 }
 

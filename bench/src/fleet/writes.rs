@@ -8,13 +8,12 @@ use std::time::Duration;
 use proto::v1::{WatchMessage, WatchShardsRequest};
 use tokio::task::JoinHandle;
 
-use super::terms::SHARDS_PER_MEMBER;
+use super::{driver::MeshSide, parts::Run, terms::SHARDS_PER_MEMBER};
 use crate::{
     Error, Result,
     link::Link,
     load::{self, Kind},
     mesh::{Mesh, MeshTarget, peer_id},
-    report::Report,
     shards::create_namespaces,
     watchers::{open_all, watch_error},
 };
@@ -23,9 +22,8 @@ const ROUNDS: usize = 3;
 const CLIENTS: usize = 64;
 const WATCHES_PER_CONNECTION: usize = 100;
 const NAMESPACE_SHARDS: usize = 1_000;
-const RATIO_MAX: f64 = 1.2;
 
-pub(super) async fn measure(members: usize, window: Duration, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(members: usize, run: &mut Run<'_>) -> Result<()> {
     let mesh = Mesh::start()?;
     mesh.register(members).await?;
     let namespaces = (members * SHARDS_PER_MEMBER).div_ceil(NAMESPACE_SHARDS);
@@ -36,7 +34,7 @@ pub(super) async fn measure(members: usize, window: Duration, report: &mut Repor
         clients: CLIENTS,
         keys: members,
         warmup: Duration::from_secs(1),
-        window,
+        window: run.window,
     };
     let connections = members.div_ceil(WATCHES_PER_CONNECTION);
     let mut rounds = Vec::new();
@@ -57,15 +55,10 @@ pub(super) async fn measure(members: usize, window: Duration, report: &mut Repor
         rounds.push((beside.cpu_us / alone.cpu_us, alone.cpu_us, beside.cpu_us));
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let (ratio, alone_us, beside_us) = rounds[ROUNDS / 2];
+    let (_, alone_us, beside_us) = rounds[ROUNDS / 2];
     let watches = connections * WATCHES_PER_CONNECTION;
     let figure = format!("CPU per write beside {watches} member watches, to that without; median of {ROUNDS} rounds");
-    report.check_ratio(
-        &figure,
-        &format!("{beside_us:.0} µs / {alone_us:.0} µs"),
-        ratio,
-        RATIO_MAX,
-    );
+    run.check_growth::<MeshSide>(&figure, beside_us, alone_us);
     Ok(())
 }
 

@@ -1,11 +1,13 @@
 //! Members and routers of the Rust SDK.
+//!
+//! The members have no `Duty`, because each of its calls starts a thread. One task samples their leases and shards.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     path::PathBuf,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        Arc, Mutex, PoisonError, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -13,10 +15,11 @@ use std::{
 use api_client::{
     Builder, Client, Context, Peer, Router,
     context::{Environment, Flags},
-    peer::{self, Duty, Report, Serving, ShardKey, Why},
-    shards::{Token, shard_of},
+    peer::{self, Report, Serving},
+    shards::shard_of,
 };
 use futures::{FutureExt as _, future::BoxFuture};
+use tokio::time::{Instant, sleep};
 
 use super::Clients;
 use crate::{
@@ -25,61 +28,56 @@ use crate::{
     service::call_error,
 };
 
-/// The member that last started each shard. All members of a large service are in one process.
-type LastOwners = Mutex<HashMap<ShardKey, Arc<Counters>>>;
+/// The interval between two checks of all leases.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Every so many samples also look for shards with two owners, which costs more.
+const SAMPLES_PER_OVERLAP_CHECK: usize = 10;
 
 pub(crate) struct MeshClients {
     context: Context,
     service: String,
     lease: Option<Duration>,
     run_dir: Option<PathBuf>,
-    last_owners: Arc<LastOwners>,
+    /// The running members, oldest first. All members of a large service are in one process.
+    sampled: Arc<Mutex<Vec<SampledMember>>>,
     /// One key of each shard of the routed service.
     keys: Arc<[String]>,
 }
 
 #[derive(Default)]
 pub(crate) struct Counters {
-    serving: OnceLock<Serving>,
     heartbeats: AtomicU64,
     expired_leases: AtomicU64,
-    /// True from the end of a lease until the next start, so that several shards count as one expiry.
-    is_expired: AtomicBool,
     overlaps: AtomicU64,
 }
 
-/// A duty that only counts.
-struct CountingDuty {
-    counters: Arc<Counters>,
-    last_owners: Arc<LastOwners>,
+struct SampledMember {
+    serving: Serving,
+    counters: Weak<Counters>,
+    had_lease: bool,
 }
 
-impl Duty for CountingDuty {
-    fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
-        async { Ok(()) }.boxed()
-    }
-
-    fn abandon(&self, _: &ShardKey) {}
-
-    fn start(&self, shard: &ShardKey, _: Token) {
-        self.counters.is_expired.store(false, Relaxed);
-        let mut last_owners = self.last_owners.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(previous) = last_owners.insert(shard.clone(), Arc::clone(&self.counters))
-            && !Arc::ptr_eq(&previous, &self.counters)
-            && previous
-                .serving
-                .get()
-                .is_some_and(|serving| serving.claim(shard).is_some())
-        {
-            self.counters.overlaps.fetch_add(1, Relaxed);
-        }
-    }
-
-    fn stop(&self, _: &ShardKey, _: Token, why: Why) -> BoxFuture<'static, ()> {
-        if why == Why::Lease && !self.counters.is_expired.swap(true, Relaxed) {
-            self.counters.expired_leases.fetch_add(1, Relaxed);
-        }
-        async {}.boxed()
+/// Counts lost leases and shards with two owners. The members run on the same thread, so a sample sees one instant.
+async fn sample(members: Arc<Mutex<Vec<SampledMember>>>) {
+    for round in (0..SAMPLES_PER_OVERLAP_CHECK).cycle() {
+        sleep(SAMPLE_INTERVAL).await;
+        let (now, mut served) = (Instant::now(), HashSet::new());
+        let mut members = members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.retain_mut(|member| {
+            let Some(counters) = member.counters.upgrade() else {
+                return false;
+            };
+            let has_lease = member.serving.until().is_some_and(|until| until > now);
+            if std::mem::replace(&mut member.had_lease, has_lease) && !has_lease {
+                counters.expired_leases.fetch_add(1, Relaxed);
+            }
+            if round == 0 {
+                for shard in member.serving.tokens().into_keys() {
+                    counters.overlaps.fetch_add(u64::from(!served.insert(shard)), Relaxed);
+                }
+            }
+            true
+        });
     }
 }
 
@@ -90,12 +88,14 @@ impl MeshClients {
         let shards = (ROUTED_MEMBERS * SHARDS_PER_MEMBER) as u32;
         let keys = (0..shards * 20).map(|number| format!("key-{number}"));
         let keys: HashMap<u32, String> = keys.map(|key| (shard_of(key.as_bytes(), shards), key)).collect();
+        let sampled = Arc::default();
+        tokio::spawn(sample(Arc::clone(&sampled)));
         Ok(Self {
             context: context.map_err(call_error("reading the context"))?,
             service: service.to_owned(),
             lease: lease_s.map(Duration::from_secs),
             run_dir,
-            last_owners: Arc::default(),
+            sampled,
             keys: keys.into_values().collect(),
         })
     }
@@ -114,16 +114,11 @@ impl Clients for MeshClients {
 
     async fn join(&self, number: usize) -> Result<Self::Member> {
         let counters = Arc::new(Counters::default());
-        let duty = CountingDuty {
-            counters: Arc::clone(&counters),
-            last_owners: Arc::clone(&self.last_owners),
-        };
         let beats = Arc::clone(&counters);
         let mut join = Peer::join(&self.service, format!("127.0.0.1:{}", 10_000 + number))
             .client(self.client()?)
             .name(member_name(&self.service, number))
             .timeout(PATIENCE)
-            .duty(Arc::new(duty))
             .reports(move || {
                 beats.heartbeats.fetch_add(1, Relaxed);
                 Report::default()
@@ -136,7 +131,12 @@ impl Clients for MeshClients {
             None => join.without_exit_proof(),
         };
         let member = join.await.map_err(call_error("joining"))?;
-        counters.serving.get_or_init(|| member.serving());
+        let mut sampled = self.sampled.lock().unwrap_or_else(PoisonError::into_inner);
+        sampled.push(SampledMember {
+            serving: member.serving(),
+            counters: Arc::downgrade(&counters),
+            had_lease: false,
+        });
         Ok((member, counters))
     }
 
@@ -155,8 +155,10 @@ impl Clients for MeshClients {
     }
 
     async fn stop(member: Self::Member) -> Result<Tally> {
+        // A member that leaves gives its lease up, which must not count as an expiry.
+        let tally = Self::tally(&member);
         member.0.stop().await.map_err(call_error("stopping a member"))?;
-        Ok(Self::tally(&member))
+        Ok(Tally { shards: 0, ..tally })
     }
 
     async fn follow(&self, _: usize) -> Result<Self::Router> {

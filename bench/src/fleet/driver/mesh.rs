@@ -121,7 +121,7 @@ impl Side for MeshSide {
         Ok(())
     }
 
-    /// A service needs a namespace before its first join. The real one comes later, so that its shards start evenly spread.
+    /// A service needs a namespace before its first join. The real one comes later, so that all members get shards.
     async fn open_service(&mut self, service: &str) -> Result<()> {
         self.create_namespace(service, service.to_owned(), 1).await
     }

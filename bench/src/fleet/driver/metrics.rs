@@ -32,7 +32,7 @@ impl Metrics {
         samples.map(|(_, value)| *value).reduce(|sum, value| sum + value)
     }
 
-    /// Returns the 99th percentile of the nodes' time for a heartbeat, interpolated within its bucket as Prometheus does.
+    /// Returns the 99th percentile of the nodes' time for a heartbeat, interpolated within its bucket.
     pub fn heartbeat_p99(&self) -> Option<Duration> {
         let mut buckets = BTreeMap::<Duration, f64>::new();
         for (series, count) in &self.0 {
