@@ -18,7 +18,7 @@ use harness::{
         nodes::{admin, agreed, follower, leader, status_of},
         records::{register, registration, unique},
     },
-    disks::{HARD, MIB, SOFT, fill, low_disk_limits, on_a_small_disk},
+    disks::{HARD, MIB, SOFT, fill, free_bytes, low_disk_limits, on_a_small_disk},
     operator::alarms::{alarms, until_alarms, until_unhealthy},
     wait_until,
 };
@@ -246,7 +246,14 @@ fn history_that_fills_the_disk_is_forecast_and_compaction_returns_its_space() {
     .unwrap();
     let written = Instant::now();
 
-    fill(mesh.scratch(), "FILLER", 23 * MIB);
+    // A compaction of RocksDB that ends after the filler was sized frees its input, and the disk is no longer low.
+    wait_until(SOON, "the disk to stay low", || {
+        if free_bytes(mesh.scratch()) > 23 * MIB {
+            fill(mesh.scratch(), &unique("filler"), 23 * MIB);
+        }
+        !alarms(&mesh).is_empty()
+    })
+    .unwrap();
     until_alarms(&mesh, &[("NOSPACE", 1)]);
     until_unhealthy(&mesh, &["NOSPACE"]);
     std::thread::sleep(Duration::from_secs(61).saturating_sub(written.elapsed()));

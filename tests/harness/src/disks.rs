@@ -62,13 +62,18 @@ pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
     false
 }
 
+/// Returns the free space of a directory's disk.
+pub fn free_bytes(directory: &Path) -> u64 {
+    let found = rustix::fs::statvfs(directory).unwrap();
+    found.f_bavail * found.f_frsize
+}
+
 /// Fills a disk until only `leave` bytes are free.
 pub fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
     let file = directory.join(name);
     // A node may write between the measurement and the allocation.
     let filled = wait_until(SOON, "the disk to be filled", || {
-        let found = rustix::fs::statvfs(directory).unwrap();
-        let length = (found.f_bavail * found.f_frsize - leave).to_string();
+        let length = free_bytes(directory).saturating_sub(leave).max(1).to_string();
         let status = Command::new("fallocate").args(["-l", &length]).arg(&file).status();
         status.unwrap().success()
     });
