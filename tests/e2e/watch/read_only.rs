@@ -1,7 +1,7 @@
 //! Watches on a read-only node: it serves them, and ends them if it is cut off.
 
 use harness::{
-    Mesh, Network, Options, SOON,
+    Mesh, Network, SOON,
     api::{
         history::History,
         records::{register, unique},
@@ -19,8 +19,21 @@ fn watchers_leave_a_read_only_node_that_is_cut_off_and_miss_nothing() {
     let Some(network) = Network::enter(name, 4).unwrap() else {
         return;
     };
-    let mut mesh = Mesh::start_in_network(network, Options::default()).unwrap();
-    mesh.add_read_only_node(READ_ONLY).unwrap();
+    let mut mesh = Mesh::prepare(3, Some(network), Vec::new()).unwrap();
+    mesh.bootstrap().unwrap();
+    let token = mesh.scratch().join("read-only.token");
+    let invite = [
+        "members",
+        "invite",
+        "4",
+        "--read-only",
+        "--out",
+        token.to_str().unwrap(),
+    ];
+    mesh.mesh(invite).ok().unwrap();
+    mesh.new_node_in_slot(READ_ONLY, READ_ONLY).unwrap();
+    mesh.join(READ_ONLY, &token).unwrap();
+    mesh.wait_ready(READ_ONLY, SOON).unwrap();
     let moves = Watcher::moves(&mesh, READ_ONLY, Form::Grpc);
     let stays = Watcher::stays(&mesh, READ_ONLY, Form::Sse2);
     let first = register(&mesh, &unique("seen")).changed_revision;
