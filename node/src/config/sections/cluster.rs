@@ -14,7 +14,7 @@ section! {
         /// The directory of the node's persistent data. Each node needs its own.
         data_dir: PathBuf = "/var/lib/meshkit" => required();
         /// Declares that this node must be read-only. `meshkit-node join` then refuses an invitation without
-        /// `--read-only`, and the node warns if its cluster lets it vote.
+        /// that role, and the node warns if its cluster lets it vote.
         read_only: bool = false;
         /// Timeout for a graceful shutdown: transferring leadership, finishing requests and flushing.
         shutdown_timeout_ms: u64 = 10_000_u64 => within(100, 600_000);
