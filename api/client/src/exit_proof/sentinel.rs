@@ -97,8 +97,8 @@ async fn report(exited: &Exited) -> Result<()> {
         ..Flags::default()
     };
     let deadline = Instant::now() + REPORT_WITHIN;
+    let client = Client::new(&Context::load(&flags, &Environment::default())?)?;
     loop {
-        let client = Client::new(&Context::load(&flags, &Environment::default())?)?;
         match exited.report(&client, Duration::ZERO, ATTEMPT_WITHIN).await {
             Err(_) if Instant::now() < deadline => sleep(SCAN_EVERY).await,
             result => return result,
