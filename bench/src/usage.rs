@@ -9,6 +9,7 @@ use std::{
 
 use harness::Programs;
 pub use harness::Usage;
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::{Error, Result};
 
@@ -20,6 +21,16 @@ pub fn profile() -> Result<String> {
     let program = Programs::find()?.path("meshkit-node");
     let folder = program.parent().and_then(Path::file_name);
     Ok(folder.map_or_else(|| "unknown".to_owned(), |name| name.to_string_lossy().into_owned()))
+}
+
+/// Raises the limit of open files to the hard limit. Child processes inherit it.
+///
+/// # Errors
+/// The system refuses it.
+pub fn raise_file_limit() -> Result<()> {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    Ok(setrlimit(Resource::Nofile, files).map_err(std::io::Error::from)?)
 }
 
 /// Measures the number of synced 4 KiB appends per second to a file in `directory`.

@@ -8,7 +8,6 @@ use std::{
 };
 
 use harness::{Running, Usage, wait_until};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{
     LARGE_BYTES, PATIENCE, Service, free_port,
@@ -65,15 +64,7 @@ pub(super) fn measure(service: &Service, rounds: u16, report: &mut Report) -> Re
 
 /// Fills a proxy of a namespace without owners with held requests.
 pub(super) fn measure_held(service: &Service, report: &mut Report) -> Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )
-    .map_err(io::Error::from)?;
+    crate::usage::raise_file_limit()?;
     let proxy = service.start(&format!("proxy --namespace {} --hold 2m", service.name), 0)?;
     let hold = |number| {
         let mut connection = Connection::open(proxy.port)?;

@@ -14,7 +14,6 @@ mod writes;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 use self::{
     driver::{EtcdSide, Fleet, Load, MeshSide, Side},
@@ -88,10 +87,7 @@ impl Options {
 /// # Errors
 /// A system does not start, members cannot join, or their shards stay unserved.
 pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
-    // The workers and servers inherit the limit.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).map_err(std::io::Error::from)?;
+    usage::raise_file_limit()?;
     let mut run = Run {
         report: Report::default(),
         progress: &progress,
