@@ -1,4 +1,4 @@
-//! The `Date` header of HTTP/3 responses. Over TCP, hyper adds it.
+//! The `Date` header of HTTP/2 and HTTP/3 responses. Over HTTP/1.1, hyper adds it.
 
 use http::HeaderValue;
 use jiff::{Timestamp, fmt::rfc2822::DateTimePrinter};

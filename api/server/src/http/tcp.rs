@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use http::{HeaderValue, Request, Version, header};
+use http::{HeaderMap, HeaderValue, Request, Version, header};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     CLOSE_WITHIN, FLUSH_WITHIN, LAST_REQUEST_WITHIN,
     coalesce::{self, CopySmallBodies},
+    date,
 };
 use crate::{
     Config,
@@ -24,7 +25,10 @@ use crate::{
     },
     pipeline::Pipeline,
     telemetry::metrics::CutLabels,
-    wire::body::IncomingBody,
+    wire::{
+        body::IncomingBody,
+        headers::{REQUEST_ID, REVISION},
+    },
 };
 
 /// Time for which a closing connection may be idle before it is dropped. A live client responds within a round trip.
@@ -94,6 +98,20 @@ fn builder(config: &Config) -> Builder<TokioExecutor> {
     builder
 }
 
+/// Keeps the headers that change with each response out of HPACK's table, which would grow to 12 KiB per connection.
+///
+/// It sets `Date`, because hyper's would go into the table.
+fn skip_header_table(headers: &mut HeaderMap, wall_ms: u64) {
+    if let Some(date) = date::header_value(wall_ms) {
+        headers.insert(header::DATE, date);
+    }
+    for (name, value) in headers {
+        if name == header::DATE || name == REQUEST_ID || name == REVISION {
+            value.set_sensitive(true);
+        }
+    }
+}
+
 /// Serves a connection until it ends, has been idle for too long, or the server stops.
 pub(crate) async fn run(
     pipeline: Arc<Pipeline>,
@@ -114,7 +132,9 @@ pub(crate) async fn run(
             // Boxed, so that its memory is freed when the response begins. A response may stream for days.
             Box::pin(async move {
                 let mut response = pipeline.serve(&connection, request).await;
-                if stop.is_cancelled() && !multiplexed {
+                if multiplexed {
+                    skip_header_table(response.headers_mut(), pipeline.core.clock.wall_ms());
+                } else if stop.is_cancelled() {
                     let close = HeaderValue::from_static("close");
                     response.headers_mut().insert(header::CONNECTION, close);
                 }
