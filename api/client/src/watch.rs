@@ -17,6 +17,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// The default progress interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The kind of a watch message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +41,10 @@ pub trait WatchMethod: Method {
     fn resume(request: &mut Self::Request, token: String);
     /// Returns the request's progress interval.
     fn progress_interval(request: &Self::Request) -> Option<&prost_types::Duration>;
+    /// Returns the progress interval that the first message of a stream names.
+    fn announced_interval(_: &Self::Response) -> Option<&prost_types::Duration> {
+        None
+    }
     /// Returns a message's kind, token and revision, or `None` if this release does not know its kind.
     fn read(message: &Self::Response) -> Option<(Part, &str, u64)>;
 }
@@ -224,7 +229,11 @@ impl<M: WatchMethod> Watch<M> {
                 let stream = self.stream.as_ref().filter(|_| !token.is_empty());
                 self.better = stream.and_then(|stream| self.client.better_node(&stream.endpoint));
             }
-            Part::Begun | Part::Snapshot { last: false } => {}
+            Part::Begun => {
+                let silence = silence_max(M::announced_interval(&message).or(M::progress_interval(&self.request)));
+                self.stream = self.stream.take().map(|stream| stream.silent_for(silence));
+            }
+            Part::Snapshot { last: false } => {}
         }
         if !token.is_empty() {
             token.clone_into(&mut self.token);
@@ -265,11 +274,11 @@ fn silence_max(interval: Option<&prost_types::Duration>) -> Duration {
     let interval = interval
         .and_then(|interval| Duration::try_from(*interval).ok())
         .unwrap_or(PROGRESS_INTERVAL);
-    interval.saturating_mul(3).max(SILENCE_MIN)
+    interval.min(PROGRESS_INTERVAL_MAX).saturating_mul(3).max(SILENCE_MIN)
 }
 
 macro_rules! watches {
-    ($($(#[$doc:meta])* $marker:ident($name:literal): $request:ident -> $response:ident, $read:ident;)*) => {
+    ($($(#[$doc:meta])* $marker:ident($name:literal): $request:ident -> $response:ident, $kind:ident, $read:ident;)*) => {
         $(
             $(#[$doc])*
             #[derive(Debug, Clone, Copy)]
@@ -295,6 +304,10 @@ macro_rules! watches {
                 fn progress_interval(request: &Self::Request) -> Option<&prost_types::Duration> {
                     request.progress_interval.as_ref()
                 }
+                fn announced_interval(message: &Self::Response) -> Option<&prost_types::Duration> {
+                    let Some($kind::Message::Begun(begun)) = &message.message else { return None };
+                    begun.progress_interval.as_ref()
+                }
                 fn read(message: &Self::Response) -> Option<(Part, &str, u64)> {
                     Some(($read(message)?, &message.token, message.revision))
                 }
@@ -308,27 +321,27 @@ macro_rules! watches {
 
 watches! {
     /// Records of all kinds.
-    WatchMesh("Watch"): WatchRequest -> WatchMessage, part_of;
+    WatchMesh("Watch"): WatchRequest -> WatchMessage, watch_message, part_of;
     /// Peers.
-    WatchPeers("WatchPeers"): WatchPeersRequest -> WatchMessage, part_of;
+    WatchPeers("WatchPeers"): WatchPeersRequest -> WatchMessage, watch_message, part_of;
     /// Operations.
-    WatchOperations("WatchOperations"): WatchOperationsRequest -> WatchMessage, part_of;
+    WatchOperations("WatchOperations"): WatchOperationsRequest -> WatchMessage, watch_message, part_of;
     /// Descriptors of clusters.
-    WatchClusters("WatchClusters"): WatchClustersRequest -> WatchMessage, part_of;
+    WatchClusters("WatchClusters"): WatchClustersRequest -> WatchMessage, watch_message, part_of;
     /// Settings.
-    WatchConfig("WatchConfig"): WatchConfigRequest -> WatchMessage, part_of;
+    WatchConfig("WatchConfig"): WatchConfigRequest -> WatchMessage, watch_message, part_of;
     /// Requests for approval.
-    WatchApprovals("WatchApprovals"): WatchApprovalsRequest -> WatchMessage, part_of;
+    WatchApprovals("WatchApprovals"): WatchApprovalsRequest -> WatchMessage, watch_message, part_of;
     /// Namespaces.
-    WatchNamespaces("WatchNamespaces"): WatchNamespacesRequest -> WatchMessage, part_of;
+    WatchNamespaces("WatchNamespaces"): WatchNamespacesRequest -> WatchMessage, watch_message, part_of;
     /// Shards.
-    WatchShards("WatchShards"): WatchShardsRequest -> WatchMessage, part_of;
+    WatchShards("WatchShards"): WatchShardsRequest -> WatchMessage, watch_message, part_of;
     /// Rebalance plans, without their moves.
-    WatchRebalancePlans("WatchRebalancePlans"): WatchRebalancePlansRequest -> WatchMessage, part_of;
+    WatchRebalancePlans("WatchRebalancePlans"): WatchRebalancePlansRequest -> WatchMessage, watch_message, part_of;
     /// The rebalancer's controller.
-    WatchRebalancer("WatchRebalancer"): WatchRebalancerRequest -> WatchMessage, part_of;
+    WatchRebalancer("WatchRebalancer"): WatchRebalancerRequest -> WatchMessage, watch_message, part_of;
     /// The audit trail.
-    WatchAudit("WatchAudit"): WatchAuditRequest -> WatchAuditMessage, part_of_audit;
+    WatchAudit("WatchAudit"): WatchAuditRequest -> WatchAuditMessage, watch_audit_message, part_of_audit;
 }
 
 fn part_of(message: &v1::WatchMessage) -> Option<Part> {

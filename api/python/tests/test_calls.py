@@ -12,6 +12,7 @@ from fake_node import RPCS, FakeNode, begun, change, retryable, shard, snapshot
 
 from meshkit import Client, Context, MeshError, aio, v1
 from meshkit._transport import call, target, watch
+from meshkit._transport.attempt import Attempt
 
 
 @pytest.fixture(autouse=True)
@@ -191,6 +192,23 @@ def test_silent_watch_moves_to_another_node(node: FakeNode, other: FakeNode, mon
         last.messages.put(v1.Problem(code="compacted"))
         with pytest.raises(MeshError, match="^compacted"):
             next(messages)
+
+
+def test_watch_may_be_silent_for_three_of_the_intervals_that_its_node_names(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.reply("WatchShards", v1.WatchMessage(begun={"progress_interval": {"seconds": 10}}), snapshot(5))
+    limits, read = [], Attempt.read
+
+    def recording_read(self: Attempt[v1.WatchMessage], limit: float) -> object:
+        limits.append(limit)
+        return read(self, limit)
+
+    monkeypatch.setattr(watch, "SILENCE_MIN", 20)
+    monkeypatch.setattr(Attempt, "read", recording_read)
+    with Client(node.context()) as client:
+        assert any(message.revision == 5 for message in client.watch_shards())
+    assert limits[:2] == [20, 30]
 
 
 @pytest.mark.parametrize(("silence_max", "kept"), [(PATIENCE, 1), (0, 0)])

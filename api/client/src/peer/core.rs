@@ -29,7 +29,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum heartbeat interval, regardless of what the mesh sends.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// A watch is replaced if it still delivers older revisions this long after the leader named one.
+/// A watch is replaced if the view still lacks a revision this long after the leader named it.
 const WATCH_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// A shard's state in the peer's view.
@@ -284,6 +284,17 @@ impl Core {
                 self.on_heartbeat_response(now, sent, lease, Position { epoch, revision }, next);
                 self.on_hand_over_response(now, sent, Position { epoch, revision });
             }
+            Event::Unchanged {
+                sent,
+                after,
+                until,
+                epoch,
+            } => {
+                if sent >= self.known_since {
+                    self.skip_unchanged(epoch, after, until);
+                    self.check_watch_lag(now);
+                }
+            }
             Event::Unanswered => {
                 let is_urgent = self.has_lease(now) && !self.has_lease(now + LEASE_SHORT);
                 self.heartbeat_due = Some(now + if is_urgent { RETRY_URGENT } else { RETRY });
@@ -389,7 +400,7 @@ impl Core {
         });
     }
 
-    /// Checks the view after a message of the watch. A silent watch is replaced by its own timeout.
+    /// Checks the view after the watch or the leader has said how far it is complete.
     fn check_watch_lag(&mut self, now: Duration) {
         self.awaited_position
             .take_if(|(awaited, _)| self.view_position >= Some(*awaited));

@@ -77,6 +77,17 @@ pub enum Event {
         /// The interval until the next heartbeat.
         next: Duration,
     },
+    /// The response to a heartbeat shows that the peer's shards did not change between two revisions. Pass it first.
+    Unchanged {
+        /// The time at which the heartbeat was sent.
+        sent: Duration,
+        /// The heartbeat's `seen_revision`.
+        after: u64,
+        /// The response's `unchanged_until`.
+        until: u64,
+        /// The mesh's epoch according to its leader.
+        epoch: u64,
+    },
     /// A heartbeat was not answered.
     Unanswered,
     /// The mesh does not know this peer or rejects its credential, so the peer must not serve.

@@ -143,8 +143,8 @@ struct PeerTask {
     /// The time at which to restart the watch, if it has ended.
     watch_retry_at: Option<Instant>,
     started: LeaseInstant,
-    /// Running tasks. Each returns its result as an event.
-    tasks: JoinSet<Event>,
+    /// Running tasks. Each returns its result as events.
+    tasks: JoinSet<Vec<Event>>,
     acks: Arc<Semaphore>,
     preparations: Arc<Semaphore>,
     /// A flag per preparation, set if it is abandoned while it waits for a permit.
@@ -212,9 +212,13 @@ impl PeerTask {
         }
     }
 
-    fn on_task_finished(&mut self, result: Option<Result<Event, tokio::task::JoinError>>) {
+    fn spawn(&mut self, task: impl Future<Output = Event> + Send + 'static) {
+        self.tasks.spawn(task.map(|event| vec![event]));
+    }
+
+    fn on_task_finished(&mut self, result: Option<Result<Vec<Event>, tokio::task::JoinError>>) {
         match result {
-            Some(Ok(event)) => self.handle_event(event),
+            Some(Ok(events)) => events.into_iter().for_each(|event| self.handle_event(event)),
             // Panics in the program's callbacks do not get here, because their tasks catch them.
             Some(Err(error)) => tracing::error!(peer = self.peer.id, %error, "peer task failed"),
             None => {}
@@ -290,7 +294,7 @@ impl PeerTask {
             }
         };
         let serving = self.peer.serving.clone();
-        self.tasks.spawn(async move {
+        self.spawn(async move {
             let Err(why) = stopped.await else {
                 return Event::Stopped { shard };
             };
@@ -305,7 +309,7 @@ impl PeerTask {
         let (owner, serving) = (self.core.source(&shard).cloned(), self.peer.serving.clone());
         let abandoned = Arc::new(AtomicBool::new(false));
         self.preparing.insert(shard.clone(), Arc::clone(&abandoned));
-        self.tasks.spawn(async move {
+        self.spawn(async move {
             let _permit = permits.acquire_owned().await;
             if abandoned.load(Ordering::Acquire) {
                 // Abandoned while it waited for a permit. The program's `abandon` was already called.
@@ -356,7 +360,15 @@ impl PeerTask {
         let response = self.peer.wire.heartbeat(request);
         let (peer, contact, serving) = (self.peer.id.clone(), self.contact.clone(), self.peer.serving.clone());
         self.tasks.spawn(async move {
-            match response.await {
+            let response = response.await;
+            let unchanged = response.as_ref().ok().filter(|response| response.unchanged_until > 0);
+            let unchanged = unchanged.map(|response| Event::Unchanged {
+                sent,
+                after: seen_revision,
+                until: response.unchanged_until,
+                epoch: response.epoch,
+            });
+            let outcome = match response {
                 Ok(response) if handing_over && response.hand_over_ended => Event::Leave,
                 Ok(response) => Event::Answered {
                     sent,
@@ -381,7 +393,8 @@ impl PeerTask {
                         Event::Unanswered
                     }
                 }
-            }
+            };
+            unchanged.into_iter().chain([outcome]).collect()
         });
     }
 
@@ -403,7 +416,7 @@ impl PeerTask {
             ..AcknowledgeMoveRequest::default()
         };
         let (wire, permits): (Arc<dyn Wire>, _) = (Arc::clone(&self.peer.wire), Arc::clone(&self.acks));
-        self.tasks.spawn(async move {
+        self.spawn(async move {
             let _permit = permits.acquire_owned().await;
             let done = match wire.acknowledge(request).await {
                 Ok(()) => true,
@@ -428,6 +441,7 @@ impl PeerTask {
 fn start_watch(peer: &Peer, known: Known) -> mpsc::Receiver<Heard> {
     let request = WatchShardsRequest {
         peer: peer.id.clone(),
+        sparse_progress: true,
         ..WatchShardsRequest::default()
     };
     peer.wire.follow(request, known)

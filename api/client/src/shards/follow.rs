@@ -16,8 +16,7 @@ use crate::{
 const CHANNEL_CAPACITY: usize = 64;
 /// The delay before a failed watch is reopened.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The longest interval between two runs of the task in a process that is not paused. Progress messages come
-/// sooner, so the timer of a healthy watch never fires.
+/// The longest interval between two runs of the task in a process that is not paused.
 const TICK: Duration = Duration::from_millis(1_500);
 /// After a longer pause of the process, the messages that wait in the connection may be too old to confirm anything.
 const PAUSE_MAX: Duration = Duration::from_secs(4);

@@ -67,6 +67,15 @@ impl Reply {
     pub fn watch(messages: &[impl Message]) -> Self {
         Self::ok(&Frames {
             frames: messages.iter().map(Message::encode_to_vec).collect(),
+            stays_open: false,
+        })
+    }
+
+    /// A watch that falls silent after its first message.
+    pub fn silent_watch(first: &impl Message) -> Self {
+        Self::ok(&Frames {
+            frames: vec![first.encode_to_vec()],
+            stays_open: true,
         })
     }
 
@@ -402,6 +411,8 @@ impl v1::backup_service_server::BackupService for Fake {
 struct Frames {
     #[prost(bytes = "vec", repeated, tag = "1")]
     frames: Vec<Vec<u8>>,
+    #[prost(bool, tag = "2")]
+    stays_open: bool,
 }
 
 macro_rules! watches {
@@ -412,9 +423,12 @@ macro_rules! watches {
                 type $stream = tonic::codegen::BoxStream<v1::$message>;
 
                 async fn $method(&self, request: Request<v1::$request>) -> Result<Response<Self::$stream>, Status> {
-                    let (metadata, Frames { frames }, extensions) = self.handle($name, request).await?.into_parts();
+                    use tonic::codegen::tokio_stream::{self, StreamExt as _};
+                    let (metadata, Frames { frames, stays_open }, extensions) = self.handle($name, request).await?.into_parts();
                     let decode = |frame: Vec<u8>| v1::$message::decode(&*frame).map_err(|_| Status::internal("frame"));
-                    let stream: Self::$stream = Box::pin(tonic::codegen::tokio_stream::iter(frames.into_iter().map(decode)));
+                    let silence = tokio_stream::pending().take(usize::from(stays_open));
+                    let messages = tokio_stream::iter(frames.into_iter().map(decode));
+                    let stream: Self::$stream = Box::pin(messages.chain(silence));
                     Ok(Response::from_parts(metadata, stream, extensions))
                 }
             )*

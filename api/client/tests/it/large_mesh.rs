@@ -11,6 +11,7 @@ use std::{
 use api_client::{
     BoxStream, Client, Connect, ConnectError, Endpoint, Entropy, ShardMap, Stage,
     peer::{ClientWire, Wire as _},
+    watch::{Event, WatchShards},
 };
 use futures::future::BoxFuture;
 use prost::Message as _;
@@ -179,5 +180,26 @@ async fn refused_router_waits_for_the_retry_time_and_asks_its_next_node() {
         assert_eq!((full.asked().len(), free.asked().len()), (1, 0));
         map.wait(SECOND).await.unwrap();
         assert_eq!(free.asked().len(), usize::from(asks_next));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_counts_as_broken_after_three_of_the_intervals_that_its_node_names() {
+    for (interval_s, broken_after_s) in [(1, 5), (5, 15), (3_600, 30)] {
+        let network = Arc::new(Network::default());
+        let begun = watch_message::Begun {
+            progress_interval: (interval_s * SECOND).try_into().ok(),
+            ..Default::default()
+        };
+        let begun = WatchMessage {
+            message: Some(watch_message::Message::Begun(begun)),
+            ..WatchMessage::default()
+        };
+        network.nodes[0].says("WatchShards", [Reply::silent_watch(&begun)]);
+        let mut watch = client(&network, &[1]).watch::<WatchShards>(Default::default());
+        watch.next().await.unwrap();
+        let began = Instant::now();
+        assert!(matches!(watch.next().await, Ok(Event::Interrupted { .. })));
+        assert_eq!(began.elapsed().as_secs(), broken_after_s);
     }
 }

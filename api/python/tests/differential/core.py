@@ -19,6 +19,10 @@ def apply(core: Core, now: int, event: Json) -> None:
         case "answered":
             position = Position(event["epoch"], event["viewRevision"])
             core.on_heartbeat_response(now, event["sent"], event["lease"], event["next"], position)
+        case "unchanged":
+            core.on_unchanged(
+                now, event["sent"], Position(event["epoch"], event["seenRevision"]), event["unchangedUntil"]
+            )
         case "unanswered":
             core.on_heartbeat_failed(now)
         case "refused":

@@ -125,8 +125,14 @@ def core_steps(random: Random, decisions: list[Json]) -> Iterator[Json]:
     waiting: list[Json] = []
     for _ in range(STEPS):
         now += mesh.pause()
+        beat = next((call for call in waiting if call["type"] == "beat"), None)
         if mesh.rarely("stop", 0.01):
             event: Json = {"type": random.choice(["handOver", "handOver", "leave"])}
+        elif beat and mesh.rarely("unchanged", 0.1):
+            grant, seen = mesh.grant(), beat["seenRevision"]
+            until = random.choice([seen, grant["viewRevision"]])
+            event = {"type": "unchanged", "sent": beat["sent"], "epoch": grant["epoch"]}
+            event |= {"seenRevision": seen, "unchangedUntil": until}
         elif waiting and random.random() < 0.55:
             event = _result(random, mesh, waiting.pop(random.randrange(len(waiting))))
         else:

@@ -49,9 +49,14 @@ pub(crate) fn endpoints(mesh: &MeshState, id: &ClusterId) -> Vec<String> {
 }
 
 impl Core {
+    /// Returns the time over which this node's clients spread their retries. It is zero in a small mesh.
+    pub(crate) fn spread_ms(&self) -> i64 {
+        self.metrics.connections.get() / SPREAD_STEP_CONNECTIONS * SPREAD_STEP_MS
+    }
+
     /// Adds the headers by which peers and routers choose a node and spread their retries.
     pub(crate) fn put_nodes(&self, method: Option<&Method>, headers: &mut HeaderMap) {
-        let spread_ms = self.metrics.connections.get() / SPREAD_STEP_CONNECTIONS * SPREAD_STEP_MS;
+        let spread_ms = self.spread_ms();
         if spread_ms > 0 {
             headers.insert(names::SPREAD_MS, spread_ms.into());
         }

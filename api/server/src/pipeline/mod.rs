@@ -136,7 +136,7 @@ impl Pipeline {
             anonymous_watchers: AnonymousWatchers::new(&core.config.limits),
             routers: RouterConnections::default(),
             sign_ins: Semaphore::new(sign_in::CONCURRENT_MAX),
-            services: Services::new(Arc::clone(&core))?,
+            services: Services::new(Arc::clone(&core), Arc::clone(&watches))?,
             watches,
             http3: core.config.http3_port.and_then(alt_svc),
             requests: AtomicU64::new(0),

@@ -26,6 +26,7 @@ use crate::{
     core::Core,
     error::CODE,
     services,
+    watch::Hub,
     wire::{body::RequestBody, encoded},
 };
 
@@ -111,9 +112,9 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    pub(crate) fn new(core: Arc<Core>) -> Result<Self, tonic_reflection::server::Error> {
+    pub(crate) fn new(core: Arc<Core>, watches: Arc<Hub>) -> Result<Self, tonic_reflection::server::Error> {
         let limit = core.config.limits.body_bytes_max;
-        let api = Arc::new(services::Api::new(core));
+        let api = Arc::new(services::Api::new(core, watches));
         api.register_findings();
         let reflection = || {
             tonic_reflection::server::Builder::configure()

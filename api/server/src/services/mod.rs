@@ -46,6 +46,7 @@ use crate::{
     limits::{permits::Quota, rate::Buckets},
     mutate::{Mutation, MutationContext},
     read::paging::Page,
+    watch::Hub,
     wire::{convert, headers},
 };
 
@@ -55,6 +56,7 @@ pub(crate) const REBALANCER_LEVEL: u32 = 3;
 /// All services of one node.
 pub(crate) struct Api {
     core: Arc<Core>,
+    watches: Arc<Hub>,
     /// Cache of encoded shard pages.
     pages: shards::PageCache,
     peer_counts: peer_counts::PeerCountCache,
@@ -96,12 +98,13 @@ struct ServiceRequest<T> {
 }
 
 impl Api {
-    pub(crate) fn new(core: Arc<Core>) -> Self {
+    pub(crate) fn new(core: Arc<Core>, watches: Arc<Hub>) -> Self {
         Self {
             pages: shards::PageCache::new(core.config.limits.kept_pages_bytes_max),
             peer_counts: peer_counts::PeerCountCache::default(),
             observations: findings::Observations::start(&core),
             core,
+            watches,
             reports: Arc::new(Semaphore::new(node::REPORTS_AT_ONCE)),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),
             simulation_quota: Quota::new(SIMULATIONS_PER_PRINCIPAL),

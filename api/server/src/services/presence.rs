@@ -76,6 +76,7 @@ impl Api {
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
         let peer_view = self.peer_view(&rpc.call, &view, peer, report.seen_revision).await?;
+        let unchanged_until = self.watches.unchanged_until(&id, report.seen_revision, view.position());
         let (lease_ms, next_ms) = self.grant_lease(mesh, peer, peer_view, received_ms, report)?;
         let revision = view.position().revision;
         let response = v1::HeartbeatResponse {
@@ -86,6 +87,7 @@ impl Api {
             epoch: mesh.epoch().0,
             hand_over_ended: handing_over && self.hand_over_ended(mesh, &id),
             hottest_not_owned,
+            unchanged_until: unchanged_until.map_or(0, |revision| revision.0),
         };
         Ok(self.respond_at(revision, response))
     }

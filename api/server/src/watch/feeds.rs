@@ -197,6 +197,15 @@ impl Feeds {
         let revisions = inner.journal.revisions(&topics, after, limit)?;
         (after <= inner.head.revision).then_some((revisions, inner.head))
     }
+
+    /// Returns the revision up to which nothing after `after` names a topic, if that is known for the history of `upto`.
+    pub(super) fn unchanged_until(&self, topic: Topic, after: Revision, upto: Position) -> Option<Revision> {
+        let inner = self.inner.lock();
+        let named = inner.journal.revisions(&[topic], after, 1)?;
+        let until = named.first().map_or(inner.head.revision, |first| Revision(first.0 - 1));
+        let is_known = inner.head.timeline == upto.timeline && after <= until.min(upto.revision);
+        is_known.then(|| until.min(upto.revision))
+    }
 }
 
 impl Inner {

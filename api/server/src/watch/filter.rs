@@ -44,6 +44,8 @@ pub(crate) struct WatchOptions {
     pub(crate) token: String,
     pub(crate) snapshot: bool,
     pub(crate) progress: Option<ProtoDuration>,
+    /// True if the caller accepts a longer interval than `progress`.
+    pub(crate) sparse_progress: bool,
 }
 
 /// The selection of a watch. Watches with equal filters receive the same messages.

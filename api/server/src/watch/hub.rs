@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use raft::View;
-use statemachine::{Hash, MeshId, Position, RecordedUnit, Revision};
+use statemachine::{Hash, MeshId, PeerId, Position, RecordedUnit, Revision};
 use tokio::{
     sync::{
         Notify,
@@ -29,6 +29,7 @@ use super::{
     feeds::{Feeds, Subscription},
     filter::WatchFilter,
     replay,
+    topic::{self, Topic},
 };
 use crate::{
     core::Core,
@@ -109,6 +110,14 @@ impl Hub {
         let subscription = self.feeds.subscribe(filter, mesh, sent, at, subjects);
         self.feed_added.notify_one();
         subscription
+    }
+
+    /// Returns the revision up to which a peer's view at `seen` is complete, if that is known. It is at most `upto`.
+    pub(crate) fn unchanged_until(&self, peer: &PeerId, seen: Revision, upto: Position) -> Option<Revision> {
+        let topic = Topic::PeerShards(topic::hash(peer.as_str()));
+        self.feeds
+            .unchanged_until(topic, seen, upto)
+            .filter(|_| seen > Revision(0))
     }
 
     /// Returns the first tick after a time.

@@ -30,6 +30,7 @@ use proto::{codes::Code, v1::watch_message::Begun};
 use raft::{Consistency, View};
 use statemachine::{
     MeshState, PeerId, Position, Revision, TimelineId, is_planted,
+    presence::Terms,
     record::{Health, Kind, Peer},
 };
 use tokio::time::{Instant, timeout_at};
@@ -63,6 +64,9 @@ use crate::{
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(1);
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_MAX: Duration = Duration::from_secs(10);
+const PROGRESS_SPARSE_MAX: Duration = Duration::from_secs(5);
+/// From this feature level on, every leader advances a peer's view in its responses to heartbeats.
+const SPARSE_PROGRESS_LEVEL: u32 = 4;
 /// A starting peer gets frequent progress messages for this long. It serves only once its watch has passed its first lease.
 const START_UP: Duration = Duration::from_secs(2);
 /// Time for which a node that is behind a token waits to catch up.
@@ -102,7 +106,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let level = core.handle.view().state().mesh.feature_level();
     let (mut subject, watch_options) = WatchFilter::parse(method, message, level)?;
     let target = ConfinedTarget::of(core, &call, message)?;
-    let interval = interval(&watch_options)?;
+    let interval = interval(&watch_options)?.max(sparse_interval(core, &call, &watch_options));
     let permit = take_permit(core, &call, &subject)?;
     let required = RequiredRecords::of(method, message, wire)?;
     let (view, resumed) = start(core, &subject, &watch_options, &required, (headers, wire), &call).await?;
@@ -300,6 +304,20 @@ fn interval(watch_options: &WatchOptions) -> Result<Duration, Error> {
     } else {
         Err(invalid())
     }
+}
+
+/// Returns the interval for a peer that needs few progress messages; zero in a small mesh, where they cost little.
+///
+/// It is at most half of the peer's lease, because a leader that has just started cannot advance older views.
+fn sparse_interval(core: &Core, call: &Call, watch_options: &WatchOptions) -> Duration {
+    let view = core.handle.view();
+    let mesh = &view.state().mesh;
+    if !watch_options.sparse_progress || core.spread_ms() == 0 || mesh.feature_level() < SPARSE_PROGRESS_LEVEL {
+        return Duration::ZERO;
+    }
+    let peer = call.principal.peer.as_ref().and_then(|id| mesh.peer(id));
+    let terms = Terms::of(mesh.settings()).with_lease(peer.and_then(|peer| peer.recovery().lease_ms));
+    Duration::from_millis(terms.lease_ms / 2).min(PROGRESS_SPARSE_MAX)
 }
 
 /// Returns the first position and the snapshot of a watch without a resume token. `offset` spreads the retry times.

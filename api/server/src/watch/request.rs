@@ -27,6 +27,7 @@ pub(super) fn watch_options(token: String, snapshot: bool, progress: Option<Prot
         token,
         snapshot,
         progress,
+        sparse_progress: false,
     }
 }
 
@@ -182,6 +183,7 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
         shard,
         follow_endpoints,
         allow_missing: _,
+        sparse_progress,
     } = request;
     let filters = Filters {
         shards: filter::Shards::new(&namespace, &owner, status, &peer, shard)?,
@@ -193,7 +195,11 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
     let mut key = vec![namespace, owner, status.to_string(), peer, number];
     // Added only if set, so that tokens of earlier releases stay valid.
     key.extend(follow_endpoints.then(|| "endpoints".to_owned()));
-    Ok((selection, watch_options(token, snapshot, progress_interval), key))
+    let options = WatchOptions {
+        sparse_progress,
+        ..watch_options(token, snapshot, progress_interval)
+    };
+    Ok((selection, options, key))
 }
 
 pub(super) fn plans(request: v1::WatchRebalancePlansRequest) -> ParsedRequest {

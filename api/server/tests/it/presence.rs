@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use meshkit_api_server::Config;
+use proto::v1::{WatchShardsRequest, watch_message, watch_service_client::WatchServiceClient};
 use raft::{env::Clock as _, testing::SystemClock};
 use serde_json::{Value, json};
 use statemachine::{ObservePeers, PeerId, ShapeNamespace, record::Health};
@@ -9,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     shards::{get, hold, populated, propose},
-    world::{ADMIN, READ, TestResponse, World},
+    world::{ADMIN, OBSERVE, READ, TestResponse, World, until},
 };
 
 /// Returns four live peers. `p2` owns shards 1, 5 and 9 of `orders`.
@@ -137,6 +139,66 @@ async fn lease_without_a_reported_view_runs_out_only_after_an_unacknowledged_los
     for seen in [0, revision(&world) + 1_000] {
         lease_below(&world, "p2", seen, 10.0).await;
         assert!(lease(&world, "p1", seen).await >= 10.0);
+    }
+}
+
+/// Returns the revision up to which the leader says that a view at `seen` is complete.
+async fn unchanged_until(world: &World, peer: &str, seen: u64) -> u64 {
+    let response = beat(world, peer, json!({ "seenRevision": seen })).await.expect(200);
+    response["unchangedUntil"].as_u64().unwrap()
+}
+
+#[tokio::test]
+async fn heartbeat_advances_a_view_only_up_to_the_next_change_of_its_shards() {
+    let world = alive().await;
+    world.register("p5").await;
+    let before = revision(&world);
+    hold(&world, "orders/1", "pause").await;
+    let paused = revision(&world);
+    move_away(&world, "orders/0").await;
+    let moving = revision(&world);
+    world.register("p6").await;
+    until("a view that lacks nothing reaches the last revision", || async {
+        unchanged_until(&world, "p1", moving).await == revision(&world)
+    })
+    .await;
+    // The owner, the source and the target of a move.
+    for (peer, changed_at) in [("p2", paused), ("p1", moving), ("p5", moving)] {
+        assert_eq!(unchanged_until(&world, peer, before).await, changed_at - 1, "{peer}");
+    }
+    for unknown in [0, revision(&world) + 1_000] {
+        assert_eq!(unchanged_until(&world, "p1", unknown).await, 0);
+    }
+}
+
+/// Returns the progress interval of a new shard watch, in seconds.
+async fn progress_interval(world: &World, sparse_progress: bool) -> i64 {
+    let request = WatchShardsRequest {
+        sparse_progress,
+        ..WatchShardsRequest::default()
+    };
+    let mut client = WatchServiceClient::new(world.channel(1, None).await);
+    let watch = client.watch_shards(world.grpc(OBSERVE, request)).await;
+    let first = watch.unwrap().into_inner().message().await.unwrap().unwrap();
+    let Some(watch_message::Message::Begun(begun)) = first.message else {
+        panic!("{first:?}");
+    };
+    begun.progress_interval.unwrap().seconds
+}
+
+#[tokio::test]
+async fn progress_is_sparse_only_on_request_and_in_a_large_mesh_whose_leaders_all_advance_views() {
+    for (feature_level, sparse_s) in [(3, 1), (4, 5)] {
+        let mut config = Config::default();
+        config.limits.connections_per_address_anonymous_max = 1_000;
+        let world = World::at_level(1, config, feature_level).await;
+        assert_eq!(progress_interval(&world, true).await, 1);
+        let mut others = Vec::new();
+        for _ in 0..256 {
+            others.push(world.channel(1, None).await);
+        }
+        assert_eq!(progress_interval(&world, false).await, 1);
+        assert_eq!(progress_interval(&world, true).await, sparse_s);
     }
 }
 

@@ -52,6 +52,16 @@ impl Core {
         }
     }
 
+    /// Advances a view that has reached `after` in this epoch, because nothing changed between there and `until`.
+    pub(super) fn skip_unchanged(&mut self, epoch: u64, after: u64, until: u64) {
+        if let Some(seen) = &mut self.view_position
+            && seen.epoch == epoch
+            && seen.revision >= after
+        {
+            seen.revision = seen.revision.max(until);
+        }
+    }
+
     /// Records that the view is complete up to a revision. Does nothing before the first snapshot.
     ///
     /// If a watch of a later epoch resumes without a snapshot, the view is part of that epoch's history. A watch cannot

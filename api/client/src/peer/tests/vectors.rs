@@ -47,6 +47,12 @@ pub(super) fn event_of(event: &Value) -> Event {
             epoch: number("epoch"),
             next: time("next"),
         },
+        "unchanged" => Event::Unchanged {
+            sent: time("sent"),
+            after: number("seenRevision"),
+            until: number("unchangedUntil"),
+            epoch: number("epoch"),
+        },
         "unanswered" => Event::Unanswered,
         "refused" => Event::Refused,
         "begun" => Event::Begun {

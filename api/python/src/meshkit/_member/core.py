@@ -22,7 +22,7 @@ _RETRY_URGENT_MS = 100
 _LEASE_SHORT_MS = 3_000
 # A new leader must learn of a hand-over quickly.
 _INTERVAL_HAND_OVER_MS = 250
-# A watch is replaced if it still delivers older revisions this long after the leader named one.
+# A watch is replaced if the view still lacks a revision this long after the leader named it.
 _WATCH_LAG_MAX_MS = 3_000
 
 
@@ -99,6 +99,15 @@ class Core:
                 self.leave(now)
         if self.phase not in (Phase.RUNNING, Phase.LEAVING) and self._heartbeat_at is not None:
             self._heartbeat_at = min(self._heartbeat_at, now + _INTERVAL_HAND_OVER_MS)
+
+    def on_unchanged(self, now: float, sent: float, after: Position, until: int) -> None:
+        """Advances a view that has reached `after` in its epoch, because nothing changed between there and `until`."""
+        if sent < self._mesh_since:
+            return
+        seen = self.view_position
+        if seen is not None and seen.epoch == after.epoch and seen >= after:
+            self.view_position = max(seen, Position(seen.epoch, until))
+        self._check_watch_lag(now)
 
     def on_heartbeat_failed(self, now: float) -> None:
         is_urgent = self._has_lease(now) and not self._has_lease(now + _LEASE_SHORT_MS)
@@ -201,7 +210,7 @@ class Core:
         self._lease = _Lease(max(sent + lease, self.lease_until() or 0), position.epoch)
 
     def _check_watch_lag(self, now: float) -> None:
-        """Checks the view after a message of the watch. A silent watch is replaced by its own timeout."""
+        """Checks the view after the watch or the leader has said how far it is complete."""
         if self._awaited is None:
             return
         position, since = self._awaited

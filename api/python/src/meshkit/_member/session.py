@@ -178,6 +178,10 @@ class Session:
             return
         self._has_response = True
         self._log_success("heartbeat")
+        if response.unchanged_until:
+            after = Position(response.epoch, action.seen_revision)
+            core.on_unchanged(self._now(), sent, after, response.unchanged_until)
+            self._settle()
         now = self._now()
         if handing_over and response.hand_over_ended:
             core.leave(now)

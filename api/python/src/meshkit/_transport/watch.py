@@ -7,6 +7,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, Generic
 
+from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 
 from meshkit import v1
@@ -22,6 +23,7 @@ from meshkit._transport.session import Session
 
 # A node counts as gone after three progress intervals of silence, but no sooner than this many seconds.
 SILENCE_MIN = 5.0
+_PROGRESS_INTERVAL_MAX = 10.0
 # A watch stays at its node if a better one has not resumed it in this time.
 _MOVE_TIMEOUT = 1.0
 _RETRY_AFTER_MAX = 60.0
@@ -37,6 +39,15 @@ def _is_incomplete(message: Any) -> bool:
     """Returns True for a message that does not advance the watch: its first one, or an early piece of a snapshot."""
     kind = message.WhichOneof("message")
     return bool(kind == "begun" or (kind == "snapshot" and not message.snapshot.last))
+
+
+def _announced_interval(message: Any) -> Duration | None:
+    """Returns the progress interval that the first message of a stream names."""
+    return message.begun.progress_interval if message.begun.HasField("progress_interval") else None
+
+
+def _silence_max(interval: Duration) -> float:
+    return max(SILENCE_MIN, 3 * min(interval.ToMilliseconds() / 1000, _PROGRESS_INTERVAL_MAX))
 
 
 class Watch(Generic[M]):
@@ -101,7 +112,7 @@ class Watch(Generic[M]):
             await asyncio.sleep(asked + self._backoff.next() + self._session.reopen_delay())
 
     async def _read_stream(self) -> AsyncGenerator[M, None]:
-        silence_max = max(SILENCE_MIN, 3 * self._request.progress_interval.ToMilliseconds() / 1000)
+        silence_max = _silence_max(self._request.progress_interval)
         stream = await Call(self._session, self._rpc, self._request, self._options).stream()
         self._endpoint, self._has_run = stream.meta.endpoint, True
         table = self._session.directory.table
@@ -111,6 +122,8 @@ class Watch(Generic[M]):
                 if epoch is not None and (table.epoch or 0) > epoch:
                     # The serving cluster may be cut off, and unaware that another has taken over.
                     raise MeshError("not_active", "the mesh has a new epoch", retryable=True)
+                if (interval := _announced_interval(message)) is not None:
+                    silence_max = _silence_max(interval)
                 yield message
                 if self._request.token and not _is_incomplete(message) and (moved := await self._move(stream)):
                     stream, old = moved, stream
