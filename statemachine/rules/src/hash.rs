@@ -13,10 +13,16 @@ pub fn seed(domain: &str, text: &[u8]) -> u64 {
     hash.iter().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte))
 }
 
+/// Returns the hash that decides a key's shard.
+#[must_use]
+pub fn key_hash(key: &[u8]) -> u64 {
+    seed("meshkit.key", key)
+}
+
 /// Returns the shard of a key in a namespace of `shards` shards. The result depends on neither strategy nor peers.
 ///
 /// The key's hash is scaled to the number of shards (Lemire, "Fast random integer generation in an interval", 2019).
 #[must_use]
 pub fn shard_of(key: &[u8], shards: u32) -> u32 {
-    ((u128::from(seed("meshkit.key", key)) * u128::from(shards)) >> 64) as u32
+    ((u128::from(key_hash(key)) * u128::from(shards)) >> 64) as u32
 }

@@ -3,10 +3,17 @@
 //! This crate is pure, and holds no state and no encoding.
 
 pub mod hash;
+pub mod range;
 pub mod selector;
 
 /// Maximum number of shards whose load one heartbeat reports.
 pub const HOTTEST_MAX: usize = 16;
+/// Maximum number of elastic shards whose load one heartbeat reports.
+pub const RANGE_LOADS_MAX: usize = 64;
+/// The number of those, heaviest first, that carry octiles.
+pub const RANGE_OCTILES_MAX: usize = 16;
+/// The shortest time between two reports of load by range, in ms.
+pub const RANGE_LOADS_INTERVAL_MS: u64 = 5_000;
 /// Maximum number of failing shards that one heartbeat reports.
 pub const FAILURES_MAX: usize = 16;
 /// Maximum length of a failing shard's error in a heartbeat, in characters.
