@@ -3,7 +3,6 @@
 import { expect } from "@playwright/test";
 import {
   button,
-  DESKTOP,
   liveIndicator,
   openAction,
   PHONE,
@@ -15,16 +14,9 @@ import {
   submitButton,
   test,
 } from "./support/browser";
-import { inspect, SCREENSHOTS } from "./support/inspect";
+import { inspect, LOOKS } from "./support/inspect";
 
 const HOSTILE = `<img src=x onerror=alert(1)><script>alert(2)</script>"'&amp;${"W".repeat(60)}`;
-
-const LOOKS = [
-  { name: "desktop-light", viewport: DESKTOP, colorScheme: "light" },
-  { name: "phone-dark", viewport: PHONE, colorScheme: "dark" },
-  { name: "desktop-dark", viewport: DESKTOP, colorScheme: "dark" },
-  { name: "phone-light", viewport: PHONE, colorScheme: "light" },
-] as const;
 
 const ids = { operation: "", approval: "", plan: "", shard: 0 };
 
@@ -41,7 +33,7 @@ const mesh = sharedMesh(["--regions", "2", "--nodes", "1", ...fleet], async (mes
   ids.approval = (await mesh.send("POST", "/meshkit/peers/peer-0004:drain", why, mesh.file.tokens.operate)).id;
 });
 
-for (const { name: look, viewport, colorScheme } of LOOKS.slice(0, SCREENSHOTS ? 4 : 2)) {
+for (const { name: look, viewport, colorScheme } of LOOKS) {
   test(`all pages are accessible, fit the screen and show hostile text as text: ${look}`, async ({ page }) => {
     await page.setViewportSize(viewport);
     await page.emulateMedia({ colorScheme });

@@ -35,6 +35,8 @@ export interface Action {
   build: (values: Values) => { body?: object; args: string[] };
   /** True if the response is a new plan, which the console then opens. */
   makesPlan?: boolean;
+  /** The page that the console opens afterwards, if the action removes its record. */
+  nextPage?: string[];
 }
 
 /** The inputs that every mutation takes. */

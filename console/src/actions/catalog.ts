@@ -36,9 +36,10 @@ export function peerActions({ id, etag, status }: Peer): Action[] {
   }[status];
 }
 
-export function shardActions({ namespace, shard, etag, status }: Shard): Action[] {
+/** `neighbours` are the shards that this one can be merged with. */
+export function shardActions({ namespace, shard, etag, status, range }: Shard, neighbours: Shard[] = []): Action[] {
   const id = `${namespace}/${shard}`;
-  type Verb = "move" | "cancel-move" | "pause" | "resume" | "disable" | "enable";
+  type Verb = "move" | "cancel-move" | "pause" | "resume" | "disable" | "enable" | "split" | "merge";
   const action = (verb: Verb, explanation: string): Action => ({
     name: `shards.${verb.replace("-", "_")}`,
     label: sentence(verb.replace("-", " ")),
@@ -54,9 +55,32 @@ export function shardActions({ namespace, shard, etag, status }: Shard): Action[
     fields: [{ name: "to", label: "New owner", placeholder: "peer id", isRequired: true }],
     build: ({ to }) => ({ body: { to }, args: ["shards", "move", id, ...flag("to", to)] }),
   };
+  const split: Action = {
+    ...action("split", "New shards replace this one on its owner. Without a key or cuts, it is cut in the middle."),
+    fields: [
+      { name: "key", label: "Key that gets its own shard (optional)", placeholder: "such as customer-17" },
+      { name: "cuts", label: "Cuts (optional)", placeholder: "up to 7 hashes of 16 hex digits" },
+    ],
+    build: ({ key, cuts = "" }) => {
+      const hashes = cuts.split(/[\s,]+/).filter(Boolean);
+      return {
+        body: { key, cuts: hashes },
+        args: ["shards", "split", id, ...flag("key", key), ...hashes.flatMap((hash) => flag("at", hash))],
+      };
+    },
+    nextPage: ["namespaces", namespace],
+  };
+  const others = neighbours.map((other) => `${namespace}/${other.shard}`);
+  const merge: Action = {
+    ...action("merge", "One new shard replaces this one and its neighbour on their owner."),
+    fields: [{ name: "other", label: "Neighbour", options: others, initial: others[0] }],
+    build: ({ other = "" }) => ({ body: { other: Number(other.split("/")[1]) }, args: ["shards", "merge", id, other] }),
+    nextPage: ["namespaces", namespace],
+  };
+  const resize = [...(range && range.first !== range.last ? [split] : []), ...(others.length ? [merge] : [])];
   const disable = { ...action("disable", "No peer serves the shard until it is enabled."), isDangerous: true };
   return {
-    ACTIVE: [move, action("pause", "The shard stays with its owner, which keeps serving it."), disable],
+    ACTIVE: [move, ...resize, action("pause", "The shard stays with its owner, which keeps serving it."), disable],
     MOVING: [action("cancel-move", "The shard stays with its owner, unless it has already switched.")],
     PAUSED: [action("resume", "The shard may be moved again."), disable],
     DISABLED: [action("enable", "The owner serves the shard again, under a new fencing token.")],

@@ -35,6 +35,7 @@ function Dialog({ action }: { action: Action }) {
     announce(`${action.label} ${action.subject}: ${status === STAGED ? "waits for approval" : "accepted"}`);
     if (status === STAGED) navigate(href(["approvals", id]));
     else if (action.makesPlan) navigate(href(["plans", id]));
+    else if (action.nextPage) navigate(href(action.nextPage));
   };
   return (
     <dialog ref={dialog} aria-labelledby="action-title" onClose={() => openAction.set(undefined)}>

@@ -9,11 +9,18 @@ import { Message, RecordLink, Time } from "../ui/text";
 
 /** A full bar is twice the fair share. */
 const FULL_PERCENT = 200;
+/** From this percentage of its fair share, a peer is marked as overloaded. */
+export const OVERLOADED_PERCENT = 150;
+
+export function ShareBar({ percent }: { percent: number }) {
+  const tone = percent >= OVERLOADED_PERCENT ? "bad" : "busy";
+  return <Bar parts={[[tone, Math.min(percent, FULL_PERCENT)]]} total={FULL_PERCENT} />;
+}
 
 export function Share({ percent }: { percent: number }) {
   return (
     <span class="progress">
-      <Bar parts={[["busy", Math.min(percent, FULL_PERCENT)]]} total={FULL_PERCENT} />
+      <ShareBar percent={percent} />
       {percent} %
     </span>
   );

@@ -6,15 +6,21 @@ import type { Schema } from "../api/types";
 import { record, useList, useQuery } from "../state/query";
 import { href, useParam } from "../state/router";
 import { FilterField } from "../ui/fields";
-import { number, words } from "../ui/format";
+import { count, number, words } from "../ui/format";
 import { Facts, Loaded, Page, Section } from "../ui/layout";
 import { ListTable } from "../ui/table";
 import { Badge, RecordLink, Time } from "../ui/text";
+import { HeatMap } from "./heat-map";
 import { ShardMap } from "./shard-map";
+import { changesShardOf } from "./shard-map-data";
 import { FilteredShards } from "./shards";
 
 function ownershipOf({ ownership }: Schema<"Namespace">): string {
   return words(ownership).replace("ownership ", "");
+}
+
+function shardsOf({ elastic, shards }: Schema<"Namespace">): string {
+  return elastic ? "elastic" : number(shards);
 }
 
 export function NamespacesPage() {
@@ -31,7 +37,7 @@ export function NamespacesPage() {
           columns={{
             Namespace: (namespace) => <RecordLink kind="namespace" id={namespace.id} />,
             Phase: (namespace) => <Badge value={namespace.phase} />,
-            Shards: (namespace) => number(namespace.shards),
+            Shards: shardsOf,
             Replicas: (namespace) => namespace.replicas,
             Strategy: (namespace) => words(namespace.strategy),
             Ownership: ownershipOf,
@@ -59,6 +65,7 @@ export function NamespacePage({ id }: { id: string }) {
       <Loaded query={query}>
         {(namespace) => (
           <>
+            <HeatMap namespace={id} />
             <Section title="Shards">
               <FilteredShards namespace={id} />
             </Section>
@@ -76,7 +83,7 @@ function Locate({ namespace }: { namespace: string }) {
   const query = useQuery(
     async (reader) => (key ? reader.get("/meshkit/shards:locate", { namespace, key }) : null),
     [namespace, key],
-    { on: ({ after }) => key !== "" && after?.shard?.namespace === namespace },
+    { on: key ? changesShardOf(namespace) : [] },
   );
   return (
     <Section title="Locate a key">
@@ -87,6 +94,7 @@ function Locate({ namespace }: { namespace: string }) {
             <p role="status">
               The key is in <RecordLink kind="shard" id={`${namespace}/${shard.shard}`} />, owned by{" "}
               {shard.owner ? <RecordLink kind="peer" id={shard.owner} /> : "no peer"}.
+              {shard.readers.length > 0 && ` It has ${count(shard.readers.length, "reader")}.`}
             </p>
           )
         }
@@ -96,13 +104,15 @@ function Locate({ namespace }: { namespace: string }) {
 }
 
 function Details({ namespace }: { namespace: Schema<"Namespace"> }) {
-  const { policy, rebalance, operation } = namespace;
+  const { policy, rebalance, operation, elastic } = namespace;
   return (
     <Section title="Details">
       <Facts
         of={{
           Operation: operation && <RecordLink kind="operation" id={operation} />,
-          Shards: number(namespace.shards),
+          Shards: shardsOf(namespace),
+          "Cut bits": elastic?.cutBits,
+          "Readers per shard": elastic && (elastic.readersMax ? `up to ${elastic.readersMax}` : "none"),
           Replicas: namespace.replicas,
           Strategy: words(namespace.strategy),
           Ownership: ownershipOf(namespace),

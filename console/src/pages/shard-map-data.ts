@@ -19,6 +19,8 @@ export interface Holder {
   disabled: number;
   /** Set if the peer is suspect or dead. */
   silence?: string;
+  /** Its load in percent of its fair share, if its pool reports load. */
+  percent?: number;
 }
 
 export interface Placement {
@@ -67,9 +69,14 @@ async function readSilent(reader: Reader) {
   };
 }
 
+export function changesShardOf(namespace: string): (change: Change) => boolean {
+  return ({ before, after }) => (after ?? before)?.shard?.namespace === namespace;
+}
+
 export function usePlacement(namespace: string): Query<Placement> & { isHealthUnknown: boolean } {
-  const inNamespace = ({ before, after }: Change) => (after ?? before)?.shard?.namespace === namespace;
-  const placement = useQuery((reader) => readPlacement(reader, namespace), [namespace], { on: inNamespace });
+  const placement = useQuery((reader) => readPlacement(reader, namespace), [namespace], {
+    on: changesShardOf(namespace),
+  });
   const silent = useQuery(readSilent, [], { on: ({ before, after }) => before?.peer?.health !== after?.peer?.health });
   const data = useMemo(
     () =>

@@ -2,9 +2,15 @@
 
 import { useMemo, useState } from "preact/hooks";
 import { useParam } from "../state/router";
-import { Store, useStore } from "../state/store";
+import { narrow } from "../state/screen";
+import { useStore } from "../state/store";
 import { count, number } from "../ui/format";
-import { Loaded, Notice, Section } from "../ui/layout";
+import { HeatScale, heatClass } from "../ui/heat";
+import { Loaded, Notice, ProblemNotice, Section } from "../ui/layout";
+import { Squares } from "../ui/squares";
+import { RecordLink } from "../ui/text";
+import { OVERLOADED_PERCENT, ShareBar } from "./load";
+import { COLOURED_MAX, type Loads, NoLoad, ShardSquares, useLoads } from "./shard-loads";
 import { type Holder, MARKED_MAX, type Placement, usePlacement } from "./shard-map-data";
 
 const TILES_MAX = 48;
@@ -12,42 +18,6 @@ const TILES_MAX = 48;
 const NOTABLE_TILES = 12;
 const TILE_SQUARES_MAX = 120;
 const SHADES = 3;
-
-const phone = matchMedia("(width < 760px)");
-const narrow = new Store(phone.matches);
-phone.addEventListener("change", () => narrow.set(phone.matches));
-
-/** Returns one path per class. Thousands of squares are slow to paint, so healthy ones are runs that a grid cuts apart. */
-function pathsOf(classes: string[], columns: number, rows: number): [string, string][] {
-  const healthy = new Map<string, string>();
-  const exceptions = new Map<string, string>();
-  let length = 1;
-  classes.forEach((name, index) => {
-    const paths = name.startsWith("good") ? healthy : exceptions;
-    const end = (index % columns) + 1;
-    if (paths === healthy && end < columns && classes[index + 1] === name) {
-      length++;
-      return;
-    }
-    const run = `M${end - length} ${Math.floor(index / columns)}h${length - 0.2}v.8H${end - length}z`;
-    paths.set(name, (paths.get(name) ?? "") + run);
-    length = 1;
-  });
-  const grid = Array.from({ length: columns }, (_, column) => `M${column + 0.8} 0h.2V${rows}h-.2z`).join("");
-  return [...healthy, ["grid", grid], ...exceptions];
-}
-
-/** Draws one square per entry of `classes`. */
-function Squares({ classes, columns, rows }: { classes: string[]; columns: number; rows: number }) {
-  const paths = useMemo(() => pathsOf(classes, columns, rows), [classes, columns, rows]);
-  return (
-    <svg class="squares" viewBox={`0 0 ${columns} ${rows}`} aria-hidden="true">
-      {paths.map(([name, path]) => (
-        <path key={name} class={name} d={path} />
-      ))}
-    </svg>
-  );
-}
 
 function describe({ owned, replicas, moving, incoming, paused, disabled, silence }: Holder): string {
   const others = Object.entries({ leaving: moving, arriving: incoming, paused, disabled })
@@ -58,19 +28,34 @@ function describe({ owned, replicas, moving, incoming, paused, disabled, silence
     .join(", ");
 }
 
+function isOverloaded({ percent = 0 }: Holder): boolean {
+  return percent >= OVERLOADED_PERCENT;
+}
+
 /** Returns the tone of the peer's worst condition, or undefined. */
-function troubleOf({ silence, disabled, paused, moving, incoming }: Holder): string | undefined {
-  if (silence || disabled) return "bad";
+function troubleOf(holder: Holder): string | undefined {
+  const { silence, disabled, paused, moving, incoming } = holder;
+  if (silence || disabled || isOverloaded(holder)) return "bad";
   if (paused) return "warn";
   return moving || incoming ? "busy" : undefined;
 }
 
 function notable(holders: Holder[]): Holder[] {
   const rank = (holder: Holder) => ["busy", "warn", "bad"].indexOf(troubleOf(holder) ?? "");
-  return [...holders].sort((a, b) => rank(b) - rank(a) || b.owned - a.owned).slice(0, NOTABLE_TILES);
+  const fullest = (a: Holder, b: Holder) => (b.percent ?? 0) - (a.percent ?? 0) || b.owned - a.owned;
+  return [...holders].sort((a, b) => rank(b) - rank(a) || fullest(a, b)).slice(0, NOTABLE_TILES);
 }
 
-function Tiles({ holders, most }: { holders: Holder[]; most: number }) {
+/** Colours a peer's shards in order of their ranges. A square of several shards has the colour of the heaviest. */
+function heatSquaresOf({ peer }: Holder, { shards, mean }: Loads, scale: number): string[] {
+  const loads = shards.filter(({ owner }) => owner === peer).map(({ load }) => load ?? 0);
+  return Array.from({ length: Math.ceil(loads.length / scale) }, (_, index) =>
+    heatClass(Math.max(...loads.slice(index * scale, (index + 1) * scale)), mean),
+  );
+}
+
+/** The squares show load if `loads` is given, and status otherwise. */
+function Tiles({ holders, most, loads }: { holders: Holder[]; most: number; loads?: Loads }) {
   const [owner, setOwner] = useParam("owner");
   const scale = Math.ceil(most / TILE_SQUARES_MAX);
   const columns = most > 24 ? 20 : 12;
@@ -84,7 +69,10 @@ function Tiles({ holders, most }: { holders: Holder[]; most: number }) {
     ];
     return parts.flatMap(([name, size]) => Array<string>(Math.ceil(Math.max(size, 0) / scale)).fill(name));
   };
-  const tiles = holders.map((holder) => ({ holder, classes: squaresOf(holder) }));
+  const tiles = holders.map((holder) => ({
+    holder,
+    classes: loads ? heatSquaresOf(holder, loads, scale) : squaresOf(holder),
+  }));
   const rows = Math.max(1, ...tiles.map(({ classes }) => Math.ceil(classes.length / columns)));
   return (
     <>
@@ -93,12 +81,18 @@ function Tiles({ holders, most }: { holders: Holder[]; most: number }) {
           <button
             key={holder.peer}
             type="button"
-            class={troubleOf(holder)}
+            class={isOverloaded(holder) ? "bad overloaded" : troubleOf(holder)}
             aria-pressed={holder.peer === owner}
             onClick={() => setOwner(holder.peer === owner ? "" : holder.peer)}
           >
             <strong>{holder.peer}</strong>
             <Squares classes={classes} columns={columns} rows={rows} />
+            {holder.percent !== undefined && (
+              <span class="share">
+                <ShareBar percent={holder.percent} />
+                {number(holder.percent)} % of its share
+              </span>
+            )}
             <small>{describe(holder)}</small>
           </button>
         ))}
@@ -138,40 +132,102 @@ function PeerSquares({ holders, most }: { holders: Holder[]; most: number }) {
       <small>
         {shown ? `${shown.peer}: ${describe(shown)}` : "A square is a peer. A stronger green means more shards."}
       </small>
-      <h3>Peers with exceptions or the most shards</h3>
     </>
   );
 }
 
-function Body({ placement }: { placement: Placement }) {
-  const { holders, shards, unowned, isPartlyMarked } = placement;
+function Overload({ holders }: { holders: Holder[] }) {
+  const overloaded = holders.filter(isOverloaded).sort((a, b) => (b.percent ?? 0) - (a.percent ?? 0));
+  const [fullest] = overloaded;
+  if (!fullest) return null;
+  return (
+    <Notice tone="bad">
+      <span>
+        <RecordLink kind="peer" id={fullest.peer} /> carries {number(fullest.percent ?? 0)} % of its fair share.{" "}
+        {overloaded.length > 1 && `${number(overloaded.length)} peers carry ${OVERLOADED_PERCENT} % or more.`}
+      </span>
+    </Notice>
+  );
+}
+
+interface BodyProps {
+  placement: Placement;
+  percents?: Loads["percents"];
+  /** Set to colour the map by load. */
+  loads?: Loads;
+}
+
+function Body({ placement, percents, loads }: BodyProps) {
+  const { shards, unowned, isPartlyMarked } = placement;
+  const holders = useMemo(
+    () => placement.holders.map((holder) => ({ ...holder, percent: percents?.get(holder.peer) })),
+    [placement, percents],
+  );
   const most = holders.reduce((most, { owned }) => Math.max(most, owned), 1);
   const isLarge = holders.length > TILES_MAX;
+  const totals = `${count(shards, "shard")} on ${count(holders.length, "peer")}`;
   return (
     <>
       {unowned > 0 && <Notice tone="bad">{count(unowned, "shard")} without an owner</Notice>}
-      <ul class="legend">
-        <li>
-          {count(shards, "shard")} on {count(holders.length, "peer")}
-        </li>
-        <li class="good">active</li>
-        <li class="busy">moving</li>
-        <li class="warn">paused</li>
-        <li class="bad">disabled, or owner silent</li>
-      </ul>
-      {isLarge && <PeerSquares holders={holders} most={most} />}
-      {holders.length > 0 && <Tiles holders={isLarge ? notable(holders) : holders} most={most} />}
+      <Overload holders={holders} />
+      {loads ? (
+        <>
+          <div class="heat-legend">
+            <p class="legend">{totals}, in order of their key hashes</p>
+            <HeatScale />
+          </div>
+          {shards > COLOURED_MAX && (
+            <small>Only the {number(COLOURED_MAX)} heaviest are drawn, and the mean is theirs.</small>
+          )}
+          <ShardSquares loads={loads} />
+        </>
+      ) : (
+        <>
+          <ul class="legend">
+            <li>{totals}</li>
+            <li class="good">active</li>
+            <li class="busy">moving</li>
+            <li class="warn">paused</li>
+            <li class="bad">disabled, or owner silent{isLarge && " or overloaded"}</li>
+          </ul>
+          {isLarge && <PeerSquares holders={holders} most={most} />}
+        </>
+      )}
+      {isLarge && <h3>Peers with exceptions or the most load</h3>}
+      {holders.length > 0 && <Tiles holders={isLarge ? notable(holders) : holders} most={most} loads={loads} />}
       {isPartlyMarked && <Notice tone="warn">Only the first {number(MARKED_MAX)} of each kind are marked.</Notice>}
     </>
   );
 }
 
 export function ShardMap({ namespace }: { namespace: string }) {
+  const [colour, setColour] = useParam("colour");
+  const isByLoad = colour === "load";
   const query = usePlacement(namespace);
+  const { data: loads, error } = useLoads(namespace, isByLoad);
+  const coloured = isByLoad && loads?.withShards ? loads : undefined;
+  const colours = (
+    <div class="switch">
+      <button type="button" aria-label="Colour by status" aria-pressed={!isByLoad} onClick={() => setColour("")}>
+        Status
+      </button>
+      <button type="button" aria-label="Colour by load" aria-pressed={isByLoad} onClick={() => setColour("load")}>
+        Load
+      </button>
+    </div>
+  );
   return (
-    <Section title="Shard map">
-      {query.isHealthUnknown && <Notice tone="warn">The leader does not respond, so health may be out of date.</Notice>}
-      <Loaded query={query}>{(placement) => <Body placement={placement} />}</Loaded>
+    <Section title="Shard map" aside={colours}>
+      {(query.isHealthUnknown || error?.isTransient) && (
+        <Notice tone="warn">The leader does not respond, so health and load may be out of date.</Notice>
+      )}
+      {isByLoad && error && !error.isTransient && <ProblemNotice problem={error.problem} />}
+      {coloured && !coloured.heaviest && <NoLoad />}
+      <Loaded query={query}>
+        {(placement) => (
+          <Body placement={placement} percents={loads?.percents} loads={coloured?.heaviest && coloured} />
+        )}
+      </Loaded>
     </Section>
   );
 }

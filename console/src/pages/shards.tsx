@@ -2,14 +2,19 @@
 
 import { ActionButtons } from "../actions/buttons";
 import { shardActions } from "../actions/catalog";
-import type { Shard } from "../api/types";
+import type { Reader } from "../api/client";
+import type { Change, Shard } from "../api/types";
 import { record, useList, useQuery } from "../state/query";
 import { useParam } from "../state/router";
 import { EnumFilter, FilterField } from "../ui/fields";
 import { words } from "../ui/format";
 import { Facts, Loaded, Page, Section } from "../ui/layout";
+import { describeWidth, precedes, Range } from "../ui/range";
 import { ListTable } from "../ui/table";
 import { Badge, RecordLink, reasonOf, Time } from "../ui/text";
+
+/** The most shards of one owner among which a shard's neighbours are searched. */
+const SIBLINGS_MAX = 5000;
 
 interface Filter {
   namespace?: string;
@@ -30,11 +35,11 @@ function ownerOf({ owner }: Shard) {
   return owner ? <RecordLink kind="peer" id={owner} /> : <Badge value="no owner" tone="bad" />;
 }
 
-function replicasOf({ replicas }: Shard) {
+function linksTo(peers: string[]) {
   return (
-    replicas.length > 0 && (
+    peers.length > 0 && (
       <span class="chips">
-        {replicas.map((peer) => (
+        {peers.map((peer) => (
           <RecordLink key={peer} kind="peer" id={peer} />
         ))}
       </span>
@@ -55,9 +60,11 @@ export function ShardTable({ first, empty, ...filter }: Filter & { first?: numbe
       columns={{
         Shard: (shard) => <RecordLink kind="shard" id={`${shard.namespace}/${shard.shard}`} />,
         Status: (shard) => <Badge value={shard.status} />,
+        Range: ({ range }) => range && <Range of={range} />,
         Owner: (shard) => !filter.owner && ownerOf(shard),
         "Moving to": ({ moving }) => moving && <RecordLink kind="peer" id={moving.to} />,
-        Replicas: replicasOf,
+        Replicas: (shard) => linksTo(shard.replicas),
+        Readers: (shard) => linksTo(shard.readers),
         Changed: (shard) => <Time at={shard.changedAt} />,
       }}
     />
@@ -93,6 +100,19 @@ export function ShardsPage() {
   );
 }
 
+/** Returns the adjacent shards that have the same owner. Only those can be merged with the shard. */
+function useNeighbours(shard?: Shard): Shard[] | undefined {
+  const { namespace = "", owner = "", range } = shard ?? {};
+  const read = async (reader: Reader) => {
+    if (!range) return undefined;
+    const { items } = await reader.list("/meshkit/shards", { namespace, owner }, SIBLINGS_MAX);
+    const isAdjacent = (other: Shard) => other.range && (precedes(other.range, range) || precedes(range, other.range));
+    return items.filter((other) => other.owner === owner && isAdjacent(other));
+  };
+  const on = ({ before, after }: Change) => [before, after].some((it) => matches({ namespace, owner }, it?.shard));
+  return useQuery(read, [namespace, owner, range], { on }).data;
+}
+
 export function ShardPage({ namespace, shard: index }: { namespace: string; shard: number }) {
   const id = `${namespace}/${index}`;
   const params = { namespace, shard: index };
@@ -104,14 +124,15 @@ export function ShardPage({ namespace, shard: index }: { namespace: string; shar
     { on, first: 20 },
   );
   const shard = query.data;
+  const neighbours = useNeighbours(shard);
   return (
     <Page
       title={id}
       parent={[namespace, "namespaces", namespace]}
       badges={shard && <Badge value={shard.status} />}
-      actions={shard && <ActionButtons actions={shardActions(shard)} />}
+      actions={shard && <ActionButtons actions={shardActions(shard, neighbours)} />}
     >
-      <Loaded query={query}>{(shard) => <Details shard={shard} />}</Loaded>
+      <Loaded query={query}>{(shard) => <Details shard={shard} neighbours={neighbours} />}</Loaded>
       <Section title="History">
         <ListTable
           query={history}
@@ -122,6 +143,7 @@ export function ShardPage({ namespace, shard: index }: { namespace: string; shar
             Status: (entry) => <Badge value={entry.shard?.status ?? "removed"} />,
             Owner: ({ previousOwner, shard }) =>
               [...new Set([previousOwner, shard?.owner])].filter(Boolean).join(" → "),
+            Range: ({ shard }) => shard?.range && <Range of={shard.range} />,
             Time: (entry) => <Time at={entry.at} />,
             By: (entry) => entry.askedBy || entry.actor,
             Reason: (entry) => reasonOf({ reason: entry.reason || entry.why, ticket: entry.ticket }),
@@ -135,8 +157,20 @@ export function ShardPage({ namespace, shard: index }: { namespace: string; shar
   );
 }
 
-function Details({ shard }: { shard: Shard }) {
-  const { moving, token } = shard;
+function Neighbours({ of }: { of: Shard[] }) {
+  if (!of.length) return <>none; to merge, move an adjacent shard to this owner</>;
+  const ids = of.map(({ namespace, shard }) => `${namespace}/${shard}`);
+  return (
+    <span class="chips">
+      {ids.map((id) => (
+        <RecordLink key={id} kind="shard" id={id} />
+      ))}
+    </span>
+  );
+}
+
+function Details({ shard, neighbours }: { shard: Shard; neighbours?: Shard[] }) {
+  const { moving, token, range } = shard;
   return (
     <Section title="Details">
       <Facts
@@ -145,8 +179,13 @@ function Details({ shard }: { shard: Shard }) {
           "Moving to": moving && <RecordLink kind="peer" id={moving.to} />,
           "Move step": moving && words(moving.step),
           "Moved by": moving?.actor,
+          "First hash": range && <code>{range.first}</code>,
+          "Last hash": range && <code>{range.last}</code>,
+          Width: range && describeWidth(range),
+          "Neighbours on its owner": neighbours && <Neighbours of={neighbours} />,
           Endpoints: shard.ownerEndpoints.join(", "),
-          Replicas: replicasOf(shard),
+          Replicas: linksTo(shard.replicas),
+          Readers: linksTo(shard.readers),
           "Fencing token": token && `mesh epoch ${token.meshEpoch}, shard epoch ${token.shardEpoch}`,
           Changed: <Time at={shard.changedAt} />,
         }}

@@ -3,6 +3,7 @@
 import type { Change, Schema } from "../api/types";
 import { count } from "./format";
 import { Notice } from "./layout";
+import { describeWidth, shortRange } from "./range";
 import { Time } from "./text";
 
 const RECORDS_MAX = 10;
@@ -31,7 +32,11 @@ function fieldsOf(record: NonNullable<Change["after"]>): Map<string, string> {
 
 function effectOf({ kind, id, before, after }: Change): Effect {
   const record = `${kind}/${id}`;
-  if (!before || !after) return { record, summary: after ? "created" : "removed", differences: [] };
+  if (!before || !after) {
+    const range = (after ?? before)?.shard?.range;
+    const hashes = range ? `: ${shortRange(range)}, ${describeWidth(range)}` : "";
+    return { record, summary: `${after ? "created" : "removed"}${hashes}`, differences: [] };
+  }
   const [old, now] = [fieldsOf(before), fieldsOf(after)];
   const differences = [...new Set([...old.keys(), ...now.keys()])]
     .map((field) => ({ field, before: old.get(field) ?? "", after: now.get(field) ?? "" }))

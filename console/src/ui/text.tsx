@@ -50,6 +50,18 @@ export function Time({ at }: { at?: string }) {
   );
 }
 
+/** Shows a time of day. */
+export function Clock({ atMs, withSeconds }: { atMs: number; withSeconds?: boolean }) {
+  const timeZone = useStore(zone) === "utc" ? "UTC" : undefined;
+  const date = new Date(atMs);
+  const timeStyle = withSeconds ? "medium" : "short";
+  return (
+    <time dateTime={date.toISOString()}>
+      {date.toLocaleTimeString(undefined, { timeStyle, hourCycle: "h23", timeZone })}
+    </time>
+  );
+}
+
 const PAGES = new Map([
   ["peer", "peers"],
   ["namespace", "namespaces"],

@@ -12,11 +12,11 @@ export const DESKTOP = { width: 1360, height: 900 };
 
 /** `newPerson` opens a page with its own cookies. */
 export const test = base.extend<{ newPerson: () => Promise<Page> }>({
-  newPerson: async ({ browser }, use) => {
+  newPerson: async ({ browser, hasTouch }, use) => {
     const faults: string[] = [];
     const contexts: BrowserContext[] = [];
     await use(async () => {
-      const context = await browser.newContext({ viewport: DESKTOP });
+      const context = await browser.newContext({ viewport: DESKTOP, hasTouch });
       contexts.push(context);
       context.on("weberror", (error) => faults.push(String(error.error())));
       await context.exposeFunction("reportViolation", (text: string) => faults.push(text));

@@ -4,10 +4,20 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { expect, type Page } from "@playwright/test";
 import type axe from "axe-core";
+import { DESKTOP, PHONE } from "./browser";
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 /** If set, the folder for screenshots of every page at both widths and in both themes. */
-export const SCREENSHOTS = process.env.MESHKIT_SCREENSHOTS;
+const SCREENSHOTS = process.env.MESHKIT_SCREENSHOTS;
+
+export const LOOKS = (
+  [
+    { name: "desktop-light", viewport: DESKTOP, colorScheme: "light" },
+    { name: "phone-dark", viewport: PHONE, colorScheme: "dark" },
+    { name: "desktop-dark", viewport: DESKTOP, colorScheme: "dark" },
+    { name: "phone-light", viewport: PHONE, colorScheme: "light" },
+  ] as const
+).slice(0, SCREENSHOTS ? 4 : 2);
 
 export async function inspect(page: Page, name: string, look: string): Promise<void> {
   await expect(page.locator(".loading")).toHaveCount(0);

@@ -147,7 +147,18 @@ export class Mesh {
     const out = join(this.directory, `${id}.jwt`);
     const key = join(this.directory, "jwt.key");
     await run(join(BIN, "meshkit-node"), ["certs", "token", "--key", key, "--mesh", "dev", "--peer", id, "--out", out]);
-    const beat = () => this.send("POST", `/meshkit/peers/${id}:heartbeat`, {}, readFileSync(out, "utf8").trim());
+    await this.keepAlive(id, readFileSync(out, "utf8").trim(), async () => ({}));
+  }
+
+  /** Joins a peer that accepts ranges, sends `report` in its heartbeats, and acknowledges no move. */
+  async addReportingPeer(service: string, id: string, report: () => Promise<object>): Promise<void> {
+    const request = { id, endpoints: ["127.0.0.1:9001"], acceptsRanges: true };
+    const { secret } = await this.send<{ secret: string }>("POST", `/meshkit/services/${service}:join`, request);
+    await this.keepAlive(id, secret, report);
+  }
+
+  private async keepAlive(id: string, token: string, report: () => Promise<object>): Promise<void> {
+    const beat = async () => this.send("POST", `/meshkit/peers/${id}:heartbeat`, await report(), token);
     await beat();
     // A lost heartbeat is followed by the next.
     const timer = setInterval(() => beat().catch(() => {}), HEARTBEAT_MS);
