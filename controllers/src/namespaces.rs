@@ -247,7 +247,7 @@ fn create_batch(
     cache: &mut CachedLayout,
 ) -> Vec<Command> {
     let (_, layout) = cache.get_or_insert_with(|| (operation.id.clone(), first_layout(mesh, namespace, loads)));
-    let (first, shards) = (operation.done as usize, namespace.spec.shards as usize);
+    let (first, shards) = (operation.done as usize, namespace.first_shard_count() as usize);
     let batch = first..first.saturating_add(BATCH_MAX).min(shards);
     let placements = batch.map(|shard| Placement {
         owner: layout.owner(shard).cloned(),

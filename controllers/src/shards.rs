@@ -1,4 +1,5 @@
 //! Moves shards off peers that are drained, dead or handing over, and restores missing and crowded copies.
+//! It also removes the readers that cannot stay.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +23,7 @@ use crate::{
 const MOVES_MAX: usize = 200;
 /// Maximum number of shards whose copies one command changes.
 const COPIES_MAX: usize = 200;
-/// Maximum number of move steps ended per pass. Each is a command.
+/// Maximum number of move steps ended per pass, and of shards that lose readers. Each is a command.
 const ENDS_MAX: usize = 64;
 /// Backoff after a round that changed nothing.
 const IDLE_BACKOFF: Duration = Duration::from_secs(1);
@@ -164,6 +165,7 @@ fn commands(mesh: &MeshState, round: Round) -> Vec<Command> {
     let ends = round.end.into_iter().take(ENDS_MAX);
     commands.extend(ends.map(Command::from));
     commands.extend(moves.into_iter().map(Command::from));
+    commands.extend(round.readers.into_iter().take(ENDS_MAX).map(Command::from));
     if !round.copies.is_empty() {
         let copies = round.copies.into_iter().take(COPIES_MAX).collect();
         commands.push(PlaceCopies { copies }.into());

@@ -24,5 +24,11 @@ pub fn key_hash(key: &[u8]) -> u64 {
 /// The key's hash is scaled to the number of shards (Lemire, "Fast random integer generation in an interval", 2019).
 #[must_use]
 pub fn shard_of(key: &[u8], shards: u32) -> u32 {
-    ((u128::from(key_hash(key)) * u128::from(shards)) >> 64) as u32
+    shard_of_hash(key_hash(key), shards)
+}
+
+/// Returns the shard of a key's hash in a namespace of `shards` shards.
+#[must_use]
+pub fn shard_of_hash(hash: u64, shards: u32) -> u32 {
+    ((u128::from(hash) * u128::from(shards)) >> 64) as u32
 }

@@ -65,6 +65,7 @@ impl Handler for HoldShard {
         let fences = to == ShardStatus::Disabled || from == ShardStatus::Disabled;
         let after = Shard {
             status: to,
+            readers: if fences { Vec::new() } else { before.readers.clone() },
             epoch: before.epoch.saturating_add(u64::from(fences)),
             ticket: view.origin.ticket.clone(),
             ..before.clone()

@@ -1,4 +1,4 @@
-//! Moves and drains of callers whose scopes are limited to services or namespaces.
+//! Moves, splits, merges and drains of callers whose scopes are limited to services or namespaces.
 
 use crate::{
     Effects, Handler, LimitedChange, MeshState, PeerId, Rejection, Rule, View,
@@ -12,14 +12,18 @@ impl LimitedChange {
             Self::Drain(command) => command,
             Self::DrainWithTerms(command) => command,
             Self::DrainMany(command, _) => command,
+            Self::Split(command) => command,
+            Self::Merge(command) => command,
         }
     }
 
-    /// Returns the strictest `approvals` of the namespaces whose shards the change may move.
+    /// Returns the strictest `approvals` of the namespaces whose shards the change may move or replace.
     fn namespace_approvers(&self, mesh: &MeshState) -> Approvers {
         let service_of = |id: &PeerId| mesh.peer(id).and_then(Peer::service);
         let (namespace, services) = match self {
             Self::Move(command) => (Some(&command.id.namespace), Vec::new()),
+            Self::Split(command) => (Some(&command.id.namespace), Vec::new()),
+            Self::Merge(command) => (Some(&command.left.namespace), Vec::new()),
             Self::Drain(command) => (None, Vec::from_iter(service_of(&command.id))),
             Self::DrainWithTerms(command) => (None, Vec::from_iter(service_of(&command.id))),
             Self::DrainMany(_, services) => (None, Vec::from_iter(services)),

@@ -15,6 +15,7 @@ mod demote_cluster;
 mod deregister_peer;
 mod drain_peer;
 mod drain_peers;
+mod elastic;
 mod expire_drain;
 mod finalize_upgrade;
 mod handler;
@@ -156,6 +157,18 @@ fn check_quota(
     )
 }
 
+/// Rejects if `more` shards would exceed `limits.shards`. Shards that namespaces have yet to create count too.
+fn check_shards_limit(view: &View<'_>, more: u64) -> Result<(), Rejection> {
+    let (measured, limit) = (view.mesh.reserved_shard_count() + more, view.mesh.settings().shards_max);
+    view.check(check::SHARDS_BELOW_LIMIT, measured, limit, measured <= limit, || {
+        Rejection::ResourceExhausted {
+            what: "shards".to_owned(),
+            measured,
+            limit,
+        }
+    })
+}
+
 /// Rejects a new operation if `limits.operations_running` is reached.
 fn check_operations_limit(view: &View<'_>) -> Result<(), Rejection> {
     let running = view.mesh.running_operation_count();
@@ -259,7 +272,7 @@ fn with_drain_progress(view: &View<'_>, effects: Effects) -> Effects {
     drains.fold(effects, Effects::put)
 }
 
-/// Rejects if the peer owns shards, holds replicas, or is the target of a move.
+/// Rejects if the peer owns shards, holds replicas, is a reader, or is the target of a move.
 fn check_owns_nothing(view: &View<'_>, peer: &PeerId) -> Result<(), Rejection> {
     let shards = view.mesh.involved_shard_count(peer);
     view.check(check::PEER_OWNS_NOTHING, shards, 0, shards == 0, || {

@@ -383,7 +383,7 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
 }
 
 /// Returns the reason why a peer cannot take the shard, or `None` if it can.
-fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
+pub(super) fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
     if placement_status(target) != PlacementStatus::AcceptsShards {
         return Some(match target.status {
             PeerStatus::Active if target.is_starting() => "not alive yet",
@@ -391,8 +391,12 @@ fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'sta
             PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained => target.status.as_str(),
         });
     }
-    if !view.mesh.namespace(&shard.id.namespace)?.allows_service_of(target) {
-        return Some("not a peer of the namespace's service");
+    let namespace = view.mesh.namespace(&shard.id.namespace)?;
+    if !namespace.allows_service_of(target) {
+        return Some(match target.service() {
+            Some(service) if service.as_str() == namespace.service_name() => "too old for an elastic namespace",
+            Some(_) | None => "not a peer of the namespace's service",
+        });
     }
     let peer_filter = PeerFilter::of(view.mesh, &shard.id.namespace)?;
     (!peer_filter.matches(target)).then_some("not selected by the namespace")

@@ -1,13 +1,13 @@
 //! `namespaces.create`, `namespaces.set_policy`, `namespaces.delete`
 
-use super::{check_operations_limit, check_quota, drain_peer::prune_operations, require_namespace};
+use super::{check_operations_limit, check_quota, check_shards_limit, drain_peer::prune_operations, require_namespace};
 use crate::{
-    CreateNamespace, DeleteNamespace, Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule,
-    ServiceId, SetNamespacePolicy, View, check,
+    CreateNamespace, DeleteNamespace, Effects, Event, Handler, MeshState, NamespaceId, OperationId, Record, Rejection,
+    Rule, ServiceId, SetNamespacePolicy, View, check, protection,
     rebalance::policy::check_namespace,
     record::{
-        Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, Operation, OperationKind, OperationOptions,
-        OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step,
+        Approvers, Elastic, Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, Operation, OperationKind,
+        OperationOptions, OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step,
     },
 };
 
@@ -36,7 +36,7 @@ impl Handler for CreateNamespace {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         view.check_result(check::FIELDS_VALID, self.spec.check(view.mesh.feature_level()))?;
-        self.create(view, RebalancePolicy::default(), None, Ownership::Exclusive)
+        self.create(view, RebalancePolicy::default(), None, Ownership::Exclusive, None)
     }
 }
 
@@ -48,6 +48,7 @@ impl CreateNamespace {
         rebalance: RebalancePolicy,
         service: Option<ServiceId>,
         ownership: Ownership,
+        elastic: Option<Elastic>,
     ) -> Result<Effects, Rejection> {
         let taken = view.mesh.namespace(&self.id).map(|existing| Rejection::AlreadyExists {
             kind: "namespace".to_owned(),
@@ -58,30 +59,23 @@ impl CreateNamespace {
         let settings = view.mesh.settings();
         let (measured, limit) = (view.mesh.namespace_count(), settings.namespaces_max);
         check_quota(view, check::NAMESPACES_BELOW_LIMIT, "namespaces", measured, limit)?;
-        // Count the shards that other namespaces have yet to create, too.
-        let reserved = view.mesh.namespaces_after(None);
-        let reserved: u64 = reserved.map(|other| u64::from(other.spec.shards)).sum();
-        let (measured, limit) = (reserved + u64::from(self.spec.shards), settings.shards_max);
-        let exhausted = || Rejection::ResourceExhausted {
-            what: "shards".to_owned(),
-            measured,
-            limit,
-        };
-        view.check(check::SHARDS_BELOW_LIMIT, measured, limit, measured <= limit, exhausted)?;
-        let steps = ["make its shards"];
-        let (effects, operation) = begin_operation(view, &self.id, &steps, self.spec.shards)?;
-        let namespace = Namespace {
+        let mut namespace = Namespace {
             id: self.id.clone(),
             spec: self.spec.clone(),
             phase: NamespacePhase::Creating,
-            operation: Some(operation),
+            operation: None,
             target: None,
             ticket: view.origin.ticket.clone(),
             meta: Meta::default(),
             rebalance,
             service,
             ownership,
+            elastic,
         };
+        let shards = namespace.first_shard_count();
+        check_shards_limit(view, shards.into())?;
+        let (effects, operation) = begin_operation(view, &self.id, &["make its shards"], shards)?;
+        namespace.operation = Some(operation);
         Ok(effects
             .put(Record::Namespace(namespace.into()))
             .event(Event::NamespaceCreated(self.id.clone())))
@@ -106,21 +100,29 @@ impl Handler for SetNamespacePolicy {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        set_policy(view, &self.id, Some(self.policy), None)
+        set_policy(view, require_namespace(view, &self.id)?, Some(self.policy), None, None)
     }
 }
 
-/// Replaces a namespace's policy. Its rules for the rebalancer stay unless new ones are given.
+/// Returns the approvers of a change of policy. Weakening the namespace's approval rule needs the approvers of that rule.
+pub(super) fn approvers_of_policy(mesh: &MeshState, id: &NamespaceId, after: Option<&RebalancePolicy>) -> Approvers {
+    let current = mesh.namespace(id).map(|namespace| namespace.rebalance.approvals);
+    let weakened = current.filter(|current| after.is_some_and(|after| after.approvals < *current));
+    protection::approvers(mesh, "namespaces.set_policy").max(weakened.unwrap_or(Approvers::None))
+}
+
+/// Replaces those parts of a namespace's policy that are given.
 pub(super) fn set_policy(
     view: &View<'_>,
-    id: &NamespaceId,
+    before: &Namespace,
     policy: Option<NamespacePolicy>,
     rebalance: Option<&RebalancePolicy>,
+    elastic: Option<Elastic>,
 ) -> Result<Effects, Rejection> {
-    let before = require_namespace(view, id)?;
     let mut after = before.clone();
     after.spec.policy = policy.unwrap_or(before.spec.policy);
-    let mut checked = after.spec.check(view.mesh.feature_level());
+    after.elastic = elastic.or(before.elastic);
+    let mut checked = after.check_spec(&after.spec, view.mesh.feature_level());
     if let Some(rebalance) = rebalance.filter(|rebalance| **rebalance != before.rebalance) {
         checked = checked.and_then(|()| check_namespace(view.mesh.settings(), rebalance, before.spec.replicas));
         after.rebalance = rebalance.clone();
@@ -132,7 +134,7 @@ pub(super) fn set_policy(
     after.ticket = view.origin.ticket.clone();
     Ok(Effects::default()
         .put(Record::Namespace(after.into()))
-        .event(Event::NamespaceChanged(id.clone())))
+        .event(Event::NamespaceChanged(before.id.clone())))
 }
 
 impl Handler for DeleteNamespace {
@@ -176,7 +178,8 @@ impl Handler for DeleteNamespace {
                 served,
             }
         })?;
-        let (effects, operation) = begin_operation(view, &self.id, &["take its shards away"], before.spec.shards)?;
+        let shards = view.mesh.shard_count_of(before);
+        let (effects, operation) = begin_operation(view, &self.id, &["take its shards away"], shards)?;
         let after = Namespace {
             phase: NamespacePhase::Deleting,
             operation: Some(operation),

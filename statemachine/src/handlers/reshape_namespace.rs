@@ -58,7 +58,9 @@ impl Handler for ReshapeNamespace {
         let before = require_namespace(view, &self.id)?;
         check_idle(view, before)?;
         let (shards, requested) = (before.spec.shards, self.spec.shards);
-        view.check(check::SHARD_COUNT_KEPT, requested, shards, requested == shards, || {
+        // An elastic namespace refuses any number of shards below, as an invalid field.
+        let is_kept = requested == shards || before.elastic.is_some();
+        view.check(check::SHARD_COUNT_KEPT, requested, shards, is_kept, || {
             Rejection::ShardCountFixed {
                 namespace: self.id.clone(),
                 shards,
@@ -69,11 +71,7 @@ impl Handler for ReshapeNamespace {
             policy: before.spec.policy,
             ..self.spec.clone()
         };
-        view.check_result(
-            check::FIELDS_VALID,
-            spec.check(view.mesh.feature_level())
-                .and_then(|()| self.target.check(shards)),
-        )?;
+        self.check_fields(view, before, &spec)?;
         let placed = self
             .target
             .owners
@@ -89,7 +87,7 @@ impl Handler for ReshapeNamespace {
         })?;
         self.check_targets(view, before)?;
         let moved = count_moves(view.mesh, before, &self.target);
-        let measured = moved.avoidable_permille(shards);
+        let measured = moved.avoidable_permille(view.mesh.shard_count_of(before));
         let limit = self.moved_permille_max.unwrap_or(before.spec.policy.moved_permille_max);
         let within = measured <= limit;
         view.check(
@@ -125,6 +123,21 @@ impl Handler for ReshapeNamespace {
 }
 
 impl ReshapeNamespace {
+    /// Checks the new spec, and that the target was planned for the shards that the namespace has now.
+    fn check_fields(&self, view: &View<'_>, namespace: &Namespace, spec: &NamespaceSpec) -> Result<(), Rejection> {
+        let (mesh, end) = (view.mesh, view.mesh.shard_number_end(namespace));
+        let valid = namespace.check_spec(spec, mesh.feature_level());
+        // A split or merge frees a number for which the target names an owner.
+        let mut holes = mesh.free_numbers(&self.id).take_while(|number| *number < end);
+        let is_outdated =
+            self.target.owners.len() != end as usize || holes.any(|number| self.target.owner(number).is_some());
+        if namespace.elastic.is_some() && valid.is_ok() && is_outdated {
+            let namespace = self.id.clone();
+            return view.check_result(check::SHARDS_AS_PLANNED, Err(Rejection::ShardsChanged { namespace }));
+        }
+        view.check_result(check::FIELDS_VALID, valid.and_then(|()| self.target.check(end)))
+    }
+
     /// Checks that every target peer currently accepts shards.
     fn check_targets(&self, view: &View<'_>, namespace: &Namespace) -> Result<(), Rejection> {
         let moving = view.mesh.shards_of(&self.id).filter_map(|shard| {

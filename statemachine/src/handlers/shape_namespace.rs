@@ -6,8 +6,8 @@ use crate::{
     plan::shards::{PlacementStatus, placement_status},
     presence::Terms,
     record::{
-        Health, Kind, Meta, Namespace, NamespacePhase, Operation, OperationState, Phase, Shard, ShardId, ShardStatus,
-        Step,
+        HashRange, Health, Kind, Meta, Namespace, NamespacePhase, Operation, OperationState, Phase, Shard, ShardId,
+        ShardStatus, Step,
     },
 };
 
@@ -51,7 +51,8 @@ impl ShapeNamespace {
     }
 
     fn create_shards(&self, view: &View<'_>, namespace: &Namespace) -> Result<Vec<Record>, Rejection> {
-        let remaining = namespace.spec.shards.saturating_sub(self.done) as usize;
+        let total = namespace.first_shard_count();
+        let remaining = total.saturating_sub(self.done) as usize;
         let count = self.placements.len();
         if count == 0 || count > remaining.min(BATCH_MAX) || !self.are_placements_valid(view, namespace) {
             return Err(self.outdated());
@@ -75,6 +76,8 @@ impl ShapeNamespace {
                 ticket: view.origin.ticket.clone(),
                 meta: Meta::default(),
                 balanced_ms: None,
+                range: namespace.elastic.and(HashRange::of_fixed(index, total)),
+                readers: Vec::new(),
             };
             Record::Shard(shard.into())
         });
@@ -108,7 +111,7 @@ impl Handler for ShapeNamespace {
                 let done = self
                     .done
                     .saturating_add(u32::try_from(effects.puts.len()).unwrap_or(u32::MAX));
-                let is_complete = done >= namespace.spec.shards;
+                let is_complete = done >= namespace.first_shard_count();
                 let (advanced, ended) = record_progress(view, before, done, is_complete);
                 effects = effects.and(advanced);
                 ended.then(|| Namespace {

@@ -211,8 +211,14 @@ fn is_housekeeping(kind: Kind) -> bool {
 }
 
 /// Returns the records that approvers agree to. The topology is left out, because replication keeps changing it.
+///
+/// So are the new shards of a split or merge. They follow from the command and the deleted shards, except for their
+/// numbers, which change with every other split and merge in the namespace.
 fn requested_puts(effects: &Effects) -> impl Iterator<Item = &Record> {
-    effects.puts.iter().filter(|put| put.kind() != Kind::Topology)
+    effects.puts.iter().filter(|put| match put {
+        Record::Shard(shard) => shard.range.is_none() || shard.meta.version > 0,
+        _ => put.kind() != Kind::Topology,
+    })
 }
 
 /// Hashes the records that `effects` put and delete, as encoded at a feature level.

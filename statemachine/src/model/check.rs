@@ -110,6 +110,8 @@ rules! {
     NAME_FREE: "name_in_use", "no other process can hold a lease under the name";
     /// Joining.
     JOINED_BELOW_LIMIT: "join_limit", "the service has room for one more peer";
+    /// Joining.
+    CLIENT_SUPPORTED: "client_too_old", "the process can serve a namespace of the service";
     /// Leaving.
     SECRET_IS_CURRENT: "unauthenticated", "the caller has the peer's current secret";
     /// Lifting a revocation.
@@ -164,6 +166,22 @@ rules! {
     MOVES_OF_NAMESPACE_BELOW_LIMIT: "resource_exhausted", "there is room for one more move of the namespace";
     /// Move.
     MOVES_OF_PEER_BELOW_LIMIT: "resource_exhausted", "there is room for one more move of the peer";
+    /// Split, merge, readers.
+    NAMESPACE_ELASTIC: "namespace_not_elastic", "the namespace is elastic";
+    /// Split, merge, readers. A reshape shows it only if it fails.
+    SHARDS_AS_PLANNED: "shards_changed", "the shards have not changed since the request was planned";
+    /// Split, merge.
+    SHARD_RESIZABLE: "shard_transition", "the shard is active";
+    /// Split, merge.
+    OWNER_READY: "owner_not_ready", "the owner is alive and not drained";
+    /// Split, merge.
+    NUMBERS_FREE: "resource_exhausted", "the namespace has enough free shard numbers";
+    /// Merge.
+    SHARDS_ADJACENT: "shards_not_adjacent", "the shards are neighbours";
+    /// Merge.
+    OWNER_SHARED: "owners_differ", "the shards have the same owner";
+    /// Merge.
+    SHARDS_UNREAD: "shard_has_readers", "the shards have no readers";
     /// Steps of a move.
     MOVE_AT_STEP: "move_over", "the move is at that step";
     /// Acknowledging.

@@ -213,6 +213,29 @@ pub enum Event {
     PeerJoined(PeerId),
     /// A joined peer reported that it has stopped.
     PeerLeft(PeerId),
+    /// A shard was replaced by several new ones.
+    ShardSplit {
+        /// The removed shard.
+        shard: ShardId,
+        /// The new shards, in order of their ranges.
+        into: Vec<ShardId>,
+    },
+    /// Two adjacent shards were replaced by a new one.
+    ShardsMerged {
+        /// The removed shard with the lower hashes.
+        left: ShardId,
+        /// The removed shard with the higher hashes.
+        right: ShardId,
+        /// The new shard.
+        into: ShardId,
+    },
+    /// A controller changed the readers of a shard.
+    ShardReadersChanged {
+        /// The shard.
+        shard: ShardId,
+        /// Its new readers.
+        readers: Vec<PeerId>,
+    },
 }
 
 /// A request that was refused before it became a command.

@@ -58,7 +58,7 @@ fn close_fuller_peers(mesh: &MeshState, namespace: &Namespace, members: Placemen
         .map(|(id, member)| (fullness(id, member.weight), id.clone()))
         .collect();
     open.sort_unstable();
-    let needed = spec.shards.max(spec.replicas + 1) as usize;
+    let needed = namespace.first_shard_count().max(spec.replicas + 1) as usize;
     let fuller: BTreeSet<&PeerId> = open.iter().skip(needed).map(|(_, id)| id).collect();
     members.close_to_new_shards(&fuller)
 }

@@ -113,6 +113,7 @@ fn is_anything_held(mesh: &MeshState) -> bool {
 enum ShardRole {
     Owned,
     Copy,
+    Reader,
     Incoming,
 }
 
@@ -121,6 +122,7 @@ enum ShardRole {
 struct RoleCounts {
     owned: u64,
     copies: u64,
+    reads: u64,
     incoming: u64,
 }
 
@@ -130,8 +132,10 @@ impl RoleCounts {
         let target = shard.moving.as_ref().map(|moving| &moving.to);
         let owner = shard.owner.iter().map(|peer| (peer, ShardRole::Owned));
         let copies = shard.replicas.iter().map(|peer| (peer, ShardRole::Copy));
+        let readers = shard.readers.iter().map(|peer| (peer, ShardRole::Reader));
         owner
             .chain(copies)
+            .chain(readers)
             .chain(target.map(|peer| (peer, ShardRole::Incoming)))
     }
 
@@ -139,6 +143,7 @@ impl RoleCounts {
         let count = match role {
             ShardRole::Owned => &mut self.owned,
             ShardRole::Copy => &mut self.copies,
+            ShardRole::Reader => &mut self.reads,
             ShardRole::Incoming => &mut self.incoming,
         };
         *count += 1;
@@ -198,6 +203,7 @@ impl<'a> ShardView<'a> {
         RoleCounts {
             owned: count(self.mesh.owned_count(peer), before.owned, after.owned),
             copies: count(self.mesh.replica_count(peer), before.copies, after.copies),
+            reads: count(self.mesh.read_count(peer), before.reads, after.reads),
             incoming: count(self.mesh.incoming_count(peer), before.incoming, after.incoming),
         }
     }
@@ -232,7 +238,14 @@ impl<'a> ShardView<'a> {
             RoleCounts {
                 owned: 0,
                 copies: 0,
+                reads: reads @ 1..,
+                ..
+            } => return format!("owns nothing; is still a reader of {}", pluralize(reads, "shard")),
+            RoleCounts {
+                owned: 0,
+                copies: 0,
                 incoming: 0,
+                ..
             } if step <= 1 => {
                 return "owns nothing; gives data planes time to notice that it takes no new work".to_owned();
             }
@@ -240,11 +253,13 @@ impl<'a> ShardView<'a> {
                 owned: 0,
                 copies: 0,
                 incoming: 0,
+                ..
             } => return "owns nothing; sees that it stays so".to_owned(),
             RoleCounts {
                 owned: 0,
                 copies: 0,
                 incoming,
+                ..
             } => {
                 let summary = format!(
                     "owns nothing; waits until {} to it are given up",

@@ -7,6 +7,7 @@ pub mod drain_peers;
 pub mod hand_over;
 pub mod move_backoff;
 pub mod move_limits;
+pub mod readers;
 pub mod reconcile;
 pub mod reshape;
 pub mod retention;

@@ -11,6 +11,7 @@ use super::{
     hand_over::is_handing_over,
     move_backoff::MoveBackoff,
     move_limits::{MoveStart, RunningMoves},
+    readers,
     shard_troubles::ShardTroubles,
     shards::{
         LayoutGoal, PlacementPeers, can_assign_without_move, compute_layout, has_serving_owner, may_keep_shards,
@@ -19,7 +20,7 @@ use super::{
     targets::{LoadProjection, Readiness, Targets},
 };
 use crate::{
-    BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
+    BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, SetReaders, StepEnd,
     load::Loads,
     presence::{Condition, ShardCall},
     record::{Move, MoveCause, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
@@ -40,6 +41,8 @@ pub struct Round {
     pub begin: Vec<MoveStart>,
     /// Replica changes: the shard, its version, and its new replicas.
     pub copies: Vec<(ShardId, u64, Vec<PeerId>)>,
+    /// Removals of readers that cannot stay.
+    pub readers: Vec<SetReaders>,
     /// Number of shards that must move but wait for a concurrency limit.
     pub waiting: u64,
     /// Number of shards that must move but have no eligible target.
@@ -50,7 +53,7 @@ impl Round {
     /// Returns true if the round has no actions.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.end.is_empty() && self.begin.is_empty() && self.copies.is_empty()
+        self.end.is_empty() && self.begin.is_empty() && self.copies.is_empty() && self.readers.is_empty()
     }
 
     /// Returns commands that each begin at most `max` moves. Moves of a drain are grouped under its operation.
@@ -81,11 +84,11 @@ fn drain_of(mesh: &MeshState, (id, _, _, cause): &MoveStart) -> Option<Operation
     }
 }
 
-/// Returns true if the replicated state shows a shard that needs another owner or copy. If there is none, and no peer
-/// is about to stop, [`round`] does not depend on the loads.
+/// Returns true if the replicated state shows a shard that needs another owner, copy or fewer readers. If there is
+/// none, and no peer is about to stop, [`round`] does not depend on the loads.
 #[must_use]
 pub fn has_shards_to_place(mesh: &MeshState) -> bool {
-    shards_to_place(mesh).next().is_some()
+    shards_to_place(mesh).next().is_some() || readers::removals(mesh, &Loads::default()).next().is_some()
 }
 
 /// Returns the shards that need another owner or copy, judging only by the replicated state. May contain duplicates.
@@ -118,6 +121,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         .filter_map(|shard| step_to_end(mesh, loads, &avoid.shards, shard, now_ms));
     let mut round = Round {
         end: ends.take(ROUND_MAX).collect(),
+        readers: readers::removals(mesh, loads).take(ROUND_MAX).collect(),
         ..Round::default()
     };
     let handing_over = loads
@@ -386,7 +390,7 @@ fn place(
                 // The strategy never moves a shard off an eligible owner, and an owner that is handing over is still
                 // eligible. It also ignores other namespaces, which matters if a service has fewer shards than peers.
                 let proposed = || {
-                    let is_small = (spec.shards as usize) < candidates.all.ids.len()
+                    let is_small = (mesh.shard_count_of(namespace) as usize) < candidates.all.ids.len()
                         && mesh.joined_count(namespace.service_name()) > 0;
                     if targets.has_load_reports || is_small || owner.is_some_and(|owner| may_keep_shards(mesh, owner)) {
                         return None;

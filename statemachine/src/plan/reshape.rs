@@ -84,8 +84,11 @@ fn owner_stays(mesh: &MeshState, shard: &Shard) -> bool {
 /// Returns the peer that a shard should move to now, or `None` if it is in place or cannot move.
 fn move_target<'a>(mesh: &MeshState, shard: &Shard, target: &'a ReshapeTarget) -> Option<&'a PeerId> {
     planned_owner(shard, target).filter(|to| {
-        mesh.peer(to)
-            .is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards)
+        // An older process may have taken the name over since the reshape was planned.
+        let peer = mesh
+            .peer(to)
+            .filter(|peer| shard.range.is_none() || peer.accepts_ranges());
+        peer.is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards)
     })
 }
 

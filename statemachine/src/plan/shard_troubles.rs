@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::shards::has_serving_owner;
 use crate::{
-    MeshState, PeerId,
+    MeshState, PeerId, Revision,
     presence::{Reports, ShardCall},
     record::{MoveCause, Shard, ShardId},
 };
@@ -35,6 +35,8 @@ pub struct ShardTroubles {
 
 #[derive(Debug, Default, Clone)]
 struct Failures {
+    /// The revision that created the shard, which tells apart shards that had the same number.
+    created: Option<Revision>,
     count: u32,
     last_ms: u64,
     /// The peer that could not take the shard in the last attempt; none if its owner could not stop it.
@@ -145,7 +147,9 @@ impl ShardTroubles {
     pub(super) fn update(&mut self, mesh: &MeshState, now_ms: u64) {
         self.failures.retain(|id, failures| {
             let reported_ms = failures.report.as_ref().map_or(0, |(_, at_ms)| *at_ms);
-            mesh.shard(id).is_some() && now_ms < failures.last_ms.max(reported_ms) + KEPT_MS
+            let created = mesh.shard(id).map(|shard| shard.meta.created.revision);
+            created.is_some_and(|created| *failures.created.get_or_insert(created) == created)
+                && now_ms < failures.last_ms.max(reported_ms) + KEPT_MS
         });
         self.repairs.retain(|id, repair| {
             let shard = mesh.shard(id).filter(|shard| shard.epoch == repair.epoch);

@@ -143,6 +143,20 @@ pub(super) fn has_serving_owner(mesh: &MeshState, shard: &Shard) -> bool {
     owner.is_some_and(|owner| owner.health != Health::Dead && !owner.is_starting())
 }
 
+/// Returns the state of a shard's owner, if it rules out a split or merge.
+///
+/// A successor is not alive until its shards are fenced, in order of number, so no new shard escapes that walk.
+/// A drained owner must only lose shards, so that its drain ends.
+#[must_use]
+pub fn why_not_resizable(mesh: &MeshState, shard: &Shard) -> Option<&'static str> {
+    let owner = mesh.peer(shard.owner.as_ref()?)?;
+    match owner.health {
+        Health::Alive => owner.must_evacuate().then_some(owner.status.as_str()),
+        Health::Unknown => Some("not alive yet"),
+        Health::Suspect | Health::Dead => Some(owner.health.as_str()),
+    }
+}
+
 /// Returns true if a joined peer would be the shard's first owner. Nothing is handed over, so no move is needed.
 pub(crate) fn can_assign_without_move(mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
     shard.owner.is_none() && mesh.peer(to).is_some_and(|peer| peer.joined.is_some())
@@ -205,7 +219,7 @@ pub(super) fn has_possible_owner(mesh: &MeshState, namespace: &Namespace, accept
 pub struct Layout {
     /// The peers that the shards are placed on.
     pub members: PlacementPeers,
-    /// The assignment, by member index.
+    /// The member indexes for each shard number. A number that no shard has gets no members.
     pub map: Map,
 }
 
@@ -229,7 +243,7 @@ impl Layout {
                 *seat = previous;
             }
         }
-        assign(wanted, namespace, spec, members, &before)
+        assign(wanted, mesh, namespace, spec, members, &before)
     }
 
     /// Returns a shard's new replicas. `may_keep_shards` tests a current replica's peer. A moving shard is
@@ -314,21 +328,53 @@ pub fn compute_layout_while(
     purpose: LayoutGoal,
 ) -> Option<Layout> {
     let before = current_map(mesh, namespace, spec, &members, purpose);
-    assign(wanted, namespace, spec, members, &before)
+    assign(wanted, mesh, namespace, spec, members, &before)
 }
 
-/// Runs the namespace's strategy from the map `before`.
+/// Returns the numbers of the shards to place, in order. A spec with a fixed count needs no stored namespace.
+fn numbers_to_place(mesh: &MeshState, namespace: &NamespaceId, spec: &NamespaceSpec) -> Vec<u32> {
+    match mesh.namespace(namespace).filter(|one| one.elastic.is_some()) {
+        Some(elastic) => mesh.shard_numbers(elastic),
+        None => (0..spec.shards).collect(),
+    }
+}
+
+/// Returns the rows of the given shard numbers, from a table with `width` entries for each number.
+fn gather<T: Copy>(table: &[T], width: usize, numbers: &[u32]) -> Vec<T> {
+    let rows = numbers.iter().map(|number| &table[*number as usize * width..][..width]);
+    rows.flatten().copied().collect()
+}
+
+/// Reverses [`gather`]. The other numbers get empty rows.
+fn scatter(rows: &[Option<usize>], width: usize, numbers: &[u32]) -> Vec<Option<usize>> {
+    let mut table = Vec::with_capacity(rows.len());
+    for (number, row) in numbers.iter().zip(rows.chunks(width.max(1))) {
+        table.resize(*number as usize * width, None);
+        table.extend_from_slice(row);
+    }
+    table
+}
+
+/// Runs the namespace's strategy from the map `before`. The strategy sees only the numbers that shards have.
 fn assign(
     wanted: &dyn Fn() -> bool,
+    mesh: &MeshState,
     namespace: &NamespaceId,
     spec: &NamespaceSpec,
     members: PlacementPeers,
     before: &Map,
 ) -> Option<Layout> {
-    let seeds: Vec<u64> = (0..spec.shards)
-        .map(|shard| strategy::shard_seed(namespace.as_str(), shard))
+    let numbers = numbers_to_place(mesh, namespace, spec);
+    let seeds: Vec<u64> = numbers
+        .iter()
+        .map(|number| strategy::shard_seed(namespace.as_str(), *number))
         .collect();
     let replicas = spec.replicas as usize;
+    let before = &Map {
+        owners: gather(&before.owners, 1, &numbers),
+        replicas: gather(&before.replicas, replicas, &numbers),
+        pinned: gather(&before.pinned, 1, &numbers),
+    };
     let all = &members.members;
     let map = match spec.strategy {
         StrategyKind::Ring => strategy::assign_while(wanted, &Ring::new(all), all, &seeds, replicas, before),
@@ -339,8 +385,13 @@ fn assign(
             let strategy = Locality::new(all, &spec.region);
             strategy::assign_while(wanted, &strategy, all, &seeds, replicas, before)
         }
+    }?;
+    let map = Map {
+        owners: scatter(&map.owners, 1, &numbers),
+        replicas: scatter(&map.replicas, replicas, &numbers),
+        ..map
     };
-    map.map(|map| Layout { members, map })
+    Some(Layout { members, map })
 }
 
 /// Returns the current placement by member index. A moving shard counts for its target.
@@ -351,7 +402,8 @@ fn current_map(
     members: &PlacementPeers,
     purpose: LayoutGoal,
 ) -> Map {
-    let (shards, replicas) = (spec.shards as usize, spec.replicas as usize);
+    let last = numbers_to_place(mesh, namespace, spec).pop();
+    let (shards, replicas) = (last.map_or(0, |last| last as usize + 1), spec.replicas as usize);
     let mut map = Map {
         owners: vec![None; shards],
         replicas: vec![None; shards * replicas],

@@ -167,7 +167,7 @@ impl<'a> Simulator<'a> {
             peers: scenario.peers.clone().unwrap_or_else(|| namespace.spec.peers.clone()),
             ..namespace.spec.clone()
         };
-        spec.check(mesh.feature_level())?;
+        namespace.check_spec(&spec, mesh.feature_level())?;
         let holders = PeerFilter::new(mesh, namespace, &spec);
         // Removed peers count too, because a drain leaves them registered.
         let any_heartbeat = mesh
@@ -188,7 +188,7 @@ impl<'a> Simulator<'a> {
             scenario.purpose(),
             &mut self.projection,
         );
-        Ok(after.map(|after| compare(mesh, &namespace.id, &spec, peers, &after)))
+        Ok(after.map(|after| compare(mesh, namespace, &spec, peers, &after)))
     }
 }
 
@@ -264,7 +264,7 @@ fn newcomer(id: &PeerId) -> Result<Peer, Rejection> {
 
 fn compare(
     mesh: &MeshState,
-    id: &NamespaceId,
+    namespace: &Namespace,
     spec: &NamespaceSpec,
     peers: &BTreeMap<PeerId, Peer>,
     after: &Layout,
@@ -273,14 +273,14 @@ fn compare(
         moved: Vec::new(),
         copied: 0,
         loads: BTreeMap::new(),
-        shards: spec.shards,
+        shards: mesh.shard_count_of(namespace),
         unowned: 0,
         held: 0,
     };
     for peer in peers.keys() {
         simulation.loads.entry(peer.clone()).or_default();
     }
-    for shard in mesh.shards_of(id) {
+    for shard in mesh.shards_of(&namespace.id) {
         let index = shard.id.index;
         let at = index as usize;
         let may_keep_shards = |peer: &PeerId| {

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use imbl::{OrdMap, OrdSet};
 
 use crate::{
-    PeerId,
+    NamespaceId, PeerId,
     record::{Shard, ShardId},
 };
 
@@ -39,6 +39,16 @@ impl ByPeer {
     /// Returns the number of shards of each peer that has any, in order of peer.
     pub(super) fn counts(&self) -> impl Iterator<Item = (&PeerId, u64)> {
         self.0.iter().map(|(peer, shards)| (peer, shards.len() as u64))
+    }
+
+    /// Returns true if a peer has a shard of the namespace.
+    pub(super) fn has_any_in(&self, peer: &PeerId, namespace: &NamespaceId) -> bool {
+        let first = ShardId {
+            namespace: namespace.clone(),
+            index: 0,
+        };
+        let next = self.0.get(peer).and_then(|shards| shards.range(first..).next());
+        next.is_some_and(|shard| shard.namespace == *namespace)
     }
 
     /// Returns a peer's shards, from the one after `after`.

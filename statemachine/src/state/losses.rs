@@ -9,7 +9,7 @@ use imbl::OrdMap;
 
 use super::MeshState;
 use crate::{
-    Change, PeerId, Record, Revision, Unit,
+    Change, Event, Outcome, PeerId, Record, Revision, Unit,
     record::{Health, MoveStep, Peer, Shard, ShardStatus},
 };
 
@@ -72,11 +72,20 @@ fn server(shard: &Shard) -> Option<(&PeerId, u64)> {
     Some((shard.owner.as_ref().filter(|_| is_served)?, shard.epoch))
 }
 
+/// Returns true if the unit splits or merges shards.
+fn is_resize(unit: &Unit) -> bool {
+    let resizes = |event: &Event| matches!(event, Event::ShardSplit { .. } | Event::ShardsMerged { .. });
+    matches!(&unit.outcome, Outcome::Applied { events, .. } if events.iter().any(resizes))
+}
+
 impl MeshState {
     /// Indexes a change, whichever command made it.
     pub(super) fn index_loss(&mut self, change: &Change, unit: &Unit) {
         let (before, after) = match (&change.before, &change.after) {
             (Some(Record::Shard(before)), Some(Record::Shard(after))) => (before, Some(&**after)),
+            // The owner keeps every hash, so it may serve the old shard until its view catches up. If it later loses a
+            // new shard, that loss outdates every earlier view, including one that lacks the resize.
+            (Some(Record::Shard(_)), None) if is_resize(unit) => return,
             (Some(Record::Shard(before)), None) => (before, None),
             (Some(Record::Peer(peer)), None) => {
                 self.losses.by_peer.remove(&peer.id);

@@ -13,6 +13,7 @@ mod losses;
 mod peer_filter;
 mod plans;
 pub mod protection;
+mod ranges;
 mod records;
 mod role;
 mod scrub;

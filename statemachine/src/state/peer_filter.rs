@@ -46,6 +46,7 @@ impl<'a> PeerFilter<'a> {
 pub(crate) struct PeerFilterKey<'a> {
     selector: &'a str,
     admits_registered: bool,
+    is_elastic: bool,
     /// None if no peer has joined the service, so that namespaces of registered peers share a key.
     service: Option<&'a str>,
 }
@@ -55,6 +56,7 @@ impl<'a> PeerFilterKey<'a> {
         Self {
             selector: &namespace.spec.peers,
             admits_registered: namespace.service.is_none(),
+            is_elastic: namespace.elastic.is_some(),
             service: Some(namespace.service_name()).filter(|service| mesh.joined_count(service) > 0),
         }
     }

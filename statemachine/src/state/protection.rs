@@ -32,6 +32,9 @@ const IMPLIED_RULES: &[(&str, &str, u32)] = &[
     ("namespaces.set_policy", "namespaces.reshape", EXTENDED_RULES_LEVEL),
     // A plan moves shards.
     ("rebalance.execute", "shards.move", EXTENDED_RULES_LEVEL),
+    // A split or merge replaces shards and their tokens. An owner without `resize` stops and starts, as in a move.
+    ("shards.split", "shards.move", 4),
+    ("shards.merge", "shards.move", 4),
     // A rollback sets earlier values, and the same values can be set by hand.
     ("config.rollback", "config.set", EXTENDED_RULES_LEVEL),
     ("config.set", "config.rollback", EXTENDED_RULES_LEVEL),

@@ -179,6 +179,7 @@ impl MeshState {
                 "the list of requests that wait for approval",
             ),
             (self.shards.indexes_match(), "a list of shards"),
+            (self.ranges_cover_all_hashes(), "the list of a namespace's ranges"),
             (self.services_index_matches(), "the list of joined peers"),
             (self.evacuation_index_matches(), "the list of peers to evacuate"),
             (recent, "position, chain or digest"),

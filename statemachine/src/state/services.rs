@@ -95,13 +95,15 @@ impl MeshState {
     /// Returns true if a namespace belongs to the service and is not being deleted.
     #[must_use]
     pub fn has_service(&self, service: &ServiceId) -> bool {
-        let belongs = |namespace: &Namespace| {
-            namespace.service_name() == service.as_str() && namespace.phase != NamespacePhase::Deleting
-        };
+        self.has_namespace_of(service, |namespace| namespace.phase != NamespacePhase::Deleting)
+    }
+
+    /// Returns true if a namespace of the service passes a test.
+    pub(crate) fn has_namespace_of(&self, service: &ServiceId, test: impl Fn(&Namespace) -> bool) -> bool {
         let namespaces = &self.shards.namespaces;
         // Most services are named after a namespace, which saves the scan.
         let mut candidates = namespaces.get(service.as_str()).into_iter().chain(namespaces.values());
-        candidates.any(|row| belongs(&row.record))
+        candidates.any(|row| row.record.service_name() == service.as_str() && test(&row.record))
     }
 
     /// Returns the number of peers that joined a service, dead ones included.
@@ -124,6 +126,7 @@ impl MeshState {
             .get(namespace.service_name())
             .filter(|_| !has_registered);
         let joined = service.into_iter().flat_map(|service| service.peers.values());
+        let joined = joined.filter(|peer| namespace.elastic.is_none() || peer.accepts_ranges());
         all.filter(|peer| namespace.allows_service_of(peer))
             .chain(joined)
             .map(|peer| &**peer)

@@ -4,20 +4,23 @@ use std::{ops::Bound, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{MeshState, Row, by_peer::ByPeer};
+use super::{MeshState, Row, by_peer::ByPeer, ranges::Ranges};
 use crate::{
     Hash, NamespaceId, PeerId,
     record::{FencingToken, Namespace, Shard, ShardId, ShardStatus},
     selector::Selector,
 };
 
-/// The shards, indexed by owner, replica and move target.
+/// The shards, indexed by owner, replica, reader, move target and range.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Shards {
     pub(super) namespaces: OrdMap<NamespaceId, Row<Namespace>>,
     pub(super) all: OrdMap<ShardId, Row<Shard>>,
     owned: ByPeer,
     replicated: ByPeer,
+    read: ByPeer,
+    with_readers: OrdSet<ShardId>,
+    pub(super) ranges: Ranges,
     /// Moving shards, by target peer.
     moving: ByPeer,
     unowned: OrdSet<ShardId>,
@@ -50,6 +53,11 @@ impl Shards {
         for replica in &shard.replicas {
             self.replicated.insert(replica, id);
         }
+        for reader in &shard.readers {
+            self.read.insert(reader, id);
+            self.with_readers.insert(id.clone());
+        }
+        self.ranges.insert(shard);
         self.update_replica_count(&id.namespace, |count| count.saturating_add(shard.replicas.len() as u64));
         *self.statuses.entry(shard.status).or_default() += 1;
         if let Some(moving) = &shard.moving {
@@ -68,6 +76,11 @@ impl Shards {
         for replica in &before.replicas {
             self.replicated.remove(replica, id);
         }
+        for reader in &before.readers {
+            self.read.remove(reader, id);
+            self.with_readers.remove(id);
+        }
+        self.ranges.remove(&before);
         self.update_replica_count(&id.namespace, |count| {
             count.saturating_sub(before.replicas.len() as u64)
         });
@@ -96,6 +109,9 @@ impl Shards {
         }
         derived.owned == self.owned
             && derived.replicated == self.replicated
+            && derived.read == self.read
+            && derived.with_readers == self.with_readers
+            && derived.ranges == self.ranges
             && derived.moving == self.moving
             && derived.unowned == self.unowned
             && derived.statuses == self.statuses
@@ -196,6 +212,23 @@ impl MeshState {
         self.shards.replicated.shards_of(peer, None)
     }
 
+    /// Returns the shards of which a peer is a reader, in order.
+    pub fn read_by(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
+        self.shards.read.shards_of(peer, None)
+    }
+
+    /// Returns the shards that have readers, in order.
+    pub fn shards_with_readers(&self) -> impl Iterator<Item = &Shard> {
+        self.shards.with_readers.iter().filter_map(|id| self.shard(id))
+    }
+
+    /// Returns true if a peer owns, holds a replica of, reads or is about to own a shard of the namespace.
+    pub(crate) fn is_involved_in(&self, peer: &PeerId, namespace: &NamespaceId) -> bool {
+        let shards = &self.shards;
+        let roles = [&shards.owned, &shards.replicated, &shards.read, &shards.moving];
+        roles.iter().any(|role| role.has_any_in(peer, namespace))
+    }
+
     /// Returns the shards that are moving to a peer, in order.
     pub fn moving_to(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
         self.shards.moving.shards_of(peer, None)
@@ -220,7 +253,7 @@ impl MeshState {
             .get(&namespace.id)
             .copied()
             .unwrap_or_default();
-        let short = copies < u64::from(wanted) * u64::from(namespace.spec.shards);
+        let short = copies < u64::from(wanted) * u64::from(self.shard_count_of(namespace));
         let shards = short.then(|| self.shards_of(&namespace.id)).into_iter().flatten();
         shards.filter(move |shard| shard.replicas.len() < wanted as usize)
     }
@@ -242,10 +275,16 @@ impl MeshState {
         self.shards.owned.counts()
     }
 
-    /// Returns the number of shards that a peer owns, holds as a replica, or is about to own.
+    /// Returns the number of shards that a peer owns, holds as a replica, reads, or is about to own.
     #[must_use]
     pub fn involved_shard_count(&self, peer: &PeerId) -> u64 {
-        self.owned_count(peer) + self.replica_count(peer) + self.incoming_count(peer)
+        self.owned_count(peer) + self.replica_count(peer) + self.read_count(peer) + self.incoming_count(peer)
+    }
+
+    /// Returns the number of shards of which a peer is a reader.
+    #[must_use]
+    pub fn read_count(&self, peer: &PeerId) -> u64 {
+        self.shards.read.count(peer)
     }
 
     /// Returns the number of shards that a peer holds as a replica.

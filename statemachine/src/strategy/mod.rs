@@ -10,7 +10,7 @@ mod locality;
 mod rendezvous;
 mod ring;
 
-pub use statemachine_rules::hash::shard_of;
+pub use statemachine_rules::hash::{key_hash, shard_of};
 
 pub use self::{
     assign::{Bounds, assign, assign_while},

@@ -11,6 +11,7 @@ mod backup;
 mod clusters_and_settings;
 mod control;
 mod drains;
+mod elastic;
 mod encodings;
 mod handlers;
 mod joining;

@@ -12,6 +12,7 @@ use meshkit_statemachine::{
 use proptest::prelude::*;
 
 use crate::backup;
+use crate::elastic::generator::{self as elastic, ElasticStep, pages};
 use crate::plans::generator::{self, PlanStep};
 use crate::revocations::{lift, revoke};
 use crate::world::{World, key, peer_id, register};
@@ -57,6 +58,8 @@ pub enum Step {
     LiftRevocation,
     /// A command of the rebalancer, or one that leads up to it.
     Plan(PlanStep),
+    /// A command on an elastic namespace, or one that leads up to it.
+    Elastic(ElasticStep),
 }
 
 /// Valid values, including limits below the mesh's current usage, and one value that is out of range.
@@ -128,6 +131,7 @@ pub fn step() -> impl Strategy<Value = (Step, Option<u8>)> {
         1 => proptest::option::of(0_u8..40).prop_map(Step::EndSessions),
         1 => prop_oneof![Just(Step::Revoke), Just(Step::LiftRevocation)],
         16 => generator::step().prop_map(Step::Plan),
+        16 => elastic::step().prop_map(Step::Elastic),
     ];
     (step, proptest::option::weighted(0.3, 0_u8..6))
 }
@@ -274,6 +278,7 @@ pub fn command(step: &Step, world: &World) -> Option<Command> {
         Step::Revoke => revoke("alice", None),
         Step::LiftRevocation => lift("alice"),
         Step::Plan(step) => generator::command(*step, world)?,
+        Step::Elastic(step) => elastic::command(*step, world)?,
         Step::Wait(_) => return None,
     })
 }
@@ -300,6 +305,7 @@ fn play(
         }
         let before = world.state.clone();
         let recorded = world.propose(proposal.clone());
+        elastic::assert_invariants(&before.mesh, &world.state.mesh);
         each(&before, &proposal, &world, &recorded);
         proposals.push(proposal);
     }
@@ -452,6 +458,7 @@ proptest! {
             let approvals = |state: &State| state.mesh.approvals_before(None).cloned().collect::<Vec<_>>();
             prop_assert_eq!(approvals(&state), approvals(was));
             prop_assert_eq!(state.mesh.pending_approval_count(), was.mesh.pending_approval_count());
+            prop_assert!(state.mesh.shards_by_range(&pages()).eq(was.mesh.shards_by_range(&pages())));
             prop_assert!(state.mesh.plans().eq(was.mesh.plans()));
             prop_assert_eq!(state.mesh.rebalancer(), was.mesh.rebalancer());
             prop_assert_eq!(state.mesh.config(), was.mesh.config());

@@ -11,7 +11,39 @@ use statemachine::{
 
 /// Returns at least one sample of every rejection. Add samples of new rejections here.
 pub fn all() -> Vec<Rejection> {
-    of_level_3()
+    let namespace = NamespaceId::new("orders").unwrap();
+    let peer = PeerId::new("p1").unwrap();
+    let shard = |index| ShardId {
+        namespace: namespace.clone(),
+        index,
+    };
+    let of_level_4 = [
+        Rejection::ClientTooOld {
+            service: "shop".parse().unwrap(),
+        },
+        Rejection::NameHoldsRanges { peer: peer.clone() },
+        Rejection::NamespaceNotElastic {
+            namespace: namespace.clone(),
+        },
+        Rejection::ShardsChanged {
+            namespace: namespace.clone(),
+        },
+        Rejection::OwnerNotReady {
+            shard: shard(1),
+            peer,
+            why: "suspect".to_owned(),
+        },
+        Rejection::ShardsNotAdjacent {
+            left: shard(1),
+            right: shard(3),
+        },
+        Rejection::OwnersDiffer {
+            left: shard(1),
+            right: shard(2),
+        },
+        Rejection::ShardHasReaders { shard: shard(1) },
+    ];
+    of_level_3().into_iter().chain(of_level_4).collect()
 }
 
 /// Returns the samples of feature level 3, in the order of `texts-level-3-rejections.txt`.

@@ -68,7 +68,7 @@ fn shape(world: &World, operation: &OperationId, most: usize) -> Command {
         NamespacePhase::Creating => {
             let members = PlacementPeers::of(mesh, namespace);
             let layout = compute_layout(mesh, &namespace.id, &namespace.spec, members, LayoutGoal::Balance);
-            let next = done as usize..(done as usize + most).min(namespace.spec.shards as usize);
+            let next = done as usize..(done as usize + most).min(namespace.first_shard_count() as usize);
             let place = |shard: usize| Placement {
                 owner: layout.owner(shard).cloned(),
                 replicas: layout.replicas(shard).cloned().collect(),

@@ -75,6 +75,13 @@ const FIRST: Version = Version {
     to_older: None,
 };
 
+/// The version of a shard map with elastic shards. The SDK converts it, and writes the first one for all other maps.
+const WITH_RANGES: Version = Version {
+    number: 2,
+    level: 4,
+    ..FIRST
+};
+
 /// A second record version for this crate's unit tests. The first version has one extra leading byte.
 #[cfg(test)]
 const PLANTED: Version = Version {
@@ -130,7 +137,7 @@ impl Format {
             Self::Store => row(0, "the store", &[FIRST]),
             Self::Directory => row(0, "the data directory", &[FIRST]),
             Self::AuditExport => row(0, "the export", &[FIRST]),
-            Self::ShardMap => row(0, "the map of shards", &[FIRST]),
+            Self::ShardMap => row(0, "the map of shards", &[FIRST, WITH_RANGES]),
         }
     }
 

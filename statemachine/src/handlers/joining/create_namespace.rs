@@ -27,6 +27,6 @@ impl Handler for CreateServiceNamespace {
         let checked = check_namespace(view.mesh.settings(), &self.rebalance, spec.replicas);
         view.check_result(check::FIELDS_VALID, spec.check(view.mesh.feature_level()).and(checked))?;
         self.create
-            .create(view, self.rebalance.clone(), self.service.clone(), self.ownership)
+            .create(view, self.rebalance.clone(), self.service.clone(), self.ownership, None)
     }
 }

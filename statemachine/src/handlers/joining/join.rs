@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use super::{fence::fence_batch, forget::forget};
 use crate::{
-    Effects, Event, Handler, JoinPeer, JoinPeerWithLease, Record, Rejection, Rule, ServiceId, View, check,
+    Effects, Event, Handler, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, Record, Rejection, Rule, ServiceId, View,
+    check,
     handlers::check_quota,
-    record::{Health, JoinedProcess, Kind, Peer, PeerSpec, Recovery},
+    record::{Health, JoinedProcess, Kind, Namespace, NamespacePhase, Peer, PeerSpec, Recovery},
 };
 
 impl Handler for JoinPeer {
@@ -27,6 +28,7 @@ impl Handler for JoinPeer {
         &[
             check::FIELDS_VALID,
             check::SERVICE_EXISTS,
+            check::CLIENT_SUPPORTED,
             check::NAME_OF_SERVICE,
             check::NAME_FREE,
             check::JOINED_BELOW_LIMIT,
@@ -35,7 +37,7 @@ impl Handler for JoinPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        self.join(view, None)
+        self.join(view, None, false)
     }
 }
 
@@ -57,12 +59,34 @@ impl Handler for JoinPeerWithLease {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        self.join.join(view, Some(self.lease_ms))
+        self.join.join(view, Some(self.lease_ms), false)
+    }
+}
+
+impl Handler for JoinPeerWithRanges {
+    fn action(&self) -> &'static str {
+        self.join.action()
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        self.join.target()
+    }
+
+    fn min_feature_level(&self) -> u32 {
+        4
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        self.join.rules()
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        self.join.join(view, self.lease_ms, true)
     }
 }
 
 impl JoinPeer {
-    fn join(&self, view: &View<'_>, lease_ms: Option<u64>) -> Result<Effects, Rejection> {
+    fn join(&self, view: &View<'_>, lease_ms: Option<u64>, accepts_ranges: bool) -> Result<Effects, Rejection> {
         view.check_result(check::FIELDS_VALID, self.check_fields(view, lease_ms))?;
         let exists = view.mesh.has_service(&self.service);
         view.check(check::SERVICE_EXISTS, u8::from(exists), 1, exists, || {
@@ -70,11 +94,11 @@ impl JoinPeer {
                 service: self.service.clone(),
             }
         })?;
+        self.check_supported(view, accepts_ranges)?;
         let Some(before) = view.mesh.peer(&self.id) else {
             let evicted = self.make_room(view)?;
-            return Ok(self
-                .assign_name(view, Peer::new(self.id.clone(), self.spec.clone()), lease_ms)
-                .and(evicted));
+            let peer = Peer::new(self.id.clone(), self.spec.clone());
+            return Ok(self.assign_name(view, peer, lease_ms, accepts_ranges).and(evicted));
         };
         let holder = before.service().map_or("a registered peer", ServiceId::as_str);
         let is_own = before.service() == Some(&self.service);
@@ -93,11 +117,16 @@ impl JoinPeer {
         };
         let Some(joined) = self.as_same_process(before) else {
             self.check_name_free(view, before)?;
-            return Ok(self.assign_name(view, after, lease_ms));
+            if before.accepts_ranges() && !accepts_ranges {
+                self.check_inherits_no_ranges(view)?;
+            }
+            return Ok(self.assign_name(view, after, lease_ms, accepts_ranges));
         };
         after.joined = Some(Arc::new(JoinedProcess {
             subject: view.origin.actor.clone(),
             credential_issued_s: self.credential_issued_s,
+            // Its first join may have come before feature level 4.
+            accepts_ranges: joined.accepts_ranges || accepts_ranges,
             ..joined.clone()
         }));
         Ok(match after == *before {
@@ -152,6 +181,29 @@ impl JoinPeer {
         )
     }
 
+    /// Rejects a process that cannot serve ranges, if it would never get a shard.
+    fn check_supported(&self, view: &View<'_>, accepts_ranges: bool) -> Result<(), Rejection> {
+        let is_fixed = |one: &Namespace| one.elastic.is_none() && one.phase != NamespacePhase::Deleting;
+        let is_supported = accepts_ranges || view.mesh.has_namespace_of(&self.service, is_fixed);
+        view.check(check::CLIENT_SUPPORTED, is_supported, true, is_supported, || {
+            Rejection::ClientTooOld {
+                service: self.service.clone(),
+            }
+        })
+    }
+
+    /// Rejects a takeover by a process that cannot serve ranges, until the name's elastic shards have moved.
+    fn check_inherits_no_ranges(&self, view: &View<'_>) -> Result<(), Rejection> {
+        let is_inherited = |one: &Namespace| one.elastic.is_some() && view.mesh.is_involved_in(&self.id, &one.id);
+        if !view.mesh.has_namespace_of(&self.service, is_inherited)
+            || statemachine_rules::is_planted("old-peer-takes-range")
+        {
+            return Ok(());
+        }
+        let peer = self.id.clone();
+        view.check_result(check::NAME_FREE, Err(Rejection::NameHoldsRanges { peer }))
+    }
+
     /// Checks the limits for a new name. At a limit, forgets the service's longest-dead peer early.
     ///
     /// A replacement often starts before its predecessor has left or is declared dead, so `join.surge` widens the limits.
@@ -185,7 +237,7 @@ impl JoinPeer {
     }
 
     /// Gives the name to the new process. The peer's status stays, and its shards get new tokens.
-    fn assign_name(&self, view: &View<'_>, mut peer: Peer, lease_ms: Option<u64>) -> Effects {
+    fn assign_name(&self, view: &View<'_>, mut peer: Peer, lease_ms: Option<u64>, accepts_ranges: bool) -> Effects {
         let recovery = Recovery {
             lease_ms,
             early_deaths: early_deaths(view, &peer),
@@ -201,6 +253,7 @@ impl JoinPeer {
             at: view.stamp,
             fenced_through: None,
             recovery,
+            accepts_ranges,
         };
         fence_batch(view, peer, joined).event(Event::PeerJoined(self.id.clone()))
     }

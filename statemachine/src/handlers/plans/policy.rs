@@ -3,8 +3,10 @@
 use crate::{
     CreateNamespaceWithRebalance, CreateServiceNamespace, Effects, Handler, MeshState, Rejection, Rule,
     SetRebalancePolicy, View, check,
-    handlers::namespaces::set_policy,
-    protection,
+    handlers::{
+        namespaces::{approvers_of_policy, set_policy},
+        require_namespace,
+    },
     record::{Approvers, Kind, Ownership},
 };
 
@@ -53,14 +55,12 @@ impl Handler for SetRebalancePolicy {
         &[check::NAMESPACE_EXISTS, check::FIELDS_VALID]
     }
 
-    /// Weakening the namespace's approval rule needs the approvers of that rule.
     fn approvers(&self, mesh: &MeshState) -> Approvers {
-        let current = mesh.namespace(&self.id).map(|namespace| namespace.rebalance.approvals);
-        let weakened = current.filter(|current| self.rebalance.approvals < *current);
-        protection::approvers(mesh, self.action()).max(weakened.unwrap_or(Approvers::None))
+        approvers_of_policy(mesh, &self.id, Some(&self.rebalance))
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        set_policy(view, &self.id, self.policy, Some(&self.rebalance))
+        let before = require_namespace(view, &self.id)?;
+        set_policy(view, before, self.policy, Some(&self.rebalance), None)
     }
 }

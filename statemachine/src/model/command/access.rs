@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DrainPeer, DrainPeerWithTerms, DrainPeers, MoveShard};
+use super::{DrainPeer, DrainPeerWithTerms, DrainPeers, MergeShards, MoveShard, SplitShard};
 use crate::{
     ApprovalId, Hash, ServiceId,
     model::kinds::{Scope, SessionScope},
@@ -50,7 +50,7 @@ pub struct BeginLimitedSession {
     pub limited: Vec<String>,
 }
 
-/// A move or drain whose requester has a limited scope. It also needs the `approvals` of the namespaces that it affects.
+/// A move, drain, split or merge whose requester has a limited scope. It also needs the `approvals` of its namespaces.
 ///
 /// The order is part of the encoding: add at the end, remove nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +63,10 @@ pub enum LimitedChange {
     DrainWithTerms(DrainPeerWithTerms),
     /// Drains the peers that match a selector, among those that joined these services.
     DrainMany(DrainPeers, Vec<ServiceId>),
+    /// Splits a shard.
+    Split(SplitShard),
+    /// Merges two shards.
+    Merge(MergeShards),
 }
 
 /// Ends one session of a subject, or all of them.

@@ -107,6 +107,12 @@ macro_rules! with_commands {
             EndRestartWaits,
             BeginLimitedSession,
             LimitedChange,
+            CreateElasticNamespace,
+            SetElasticPolicy,
+            JoinPeerWithRanges,
+            SplitShard,
+            MergeShards,
+            SetReaders,
         }
     };
 }

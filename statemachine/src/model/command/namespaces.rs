@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     NamespaceId, OperationId, PeerId, ServiceId,
-    model::kinds::{NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, ReshapeTarget},
+    model::kinds::{Elastic, NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, ReshapeTarget},
 };
 
 /// Creates a namespace, and starts an operation that creates its shards.
@@ -38,6 +38,15 @@ pub struct CreateServiceNamespace {
     pub ownership: Ownership,
 }
 
+/// Creates an elastic namespace. It needs a service, and its spec has 0 shards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateElasticNamespace {
+    /// The namespace.
+    pub create: CreateServiceNamespace,
+    /// Its settings for cuts and readers.
+    pub elastic: Elastic,
+}
+
 /// Changes the policy for a namespace's moves. Running moves keep the policy that they began with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNamespacePolicy {
@@ -56,6 +65,19 @@ pub struct SetRebalancePolicy {
     pub policy: Option<NamespacePolicy>,
     /// Its rules for the rebalancer.
     pub rebalance: RebalancePolicy,
+}
+
+/// Sets the limit of readers of an elastic namespace, with its other policies. A controller removes surplus readers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetElasticPolicy {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// The limits of all its moves; none to keep them.
+    pub policy: Option<NamespacePolicy>,
+    /// Its rules for the rebalancer; none to keep them.
+    pub rebalance: Option<RebalancePolicy>,
+    /// Maximum number of readers of one shard.
+    pub readers_max: u32,
 }
 
 /// Starts an operation that deletes a namespace and all its shards. Unless forced, every shard must be disabled.

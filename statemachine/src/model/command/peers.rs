@@ -125,6 +125,15 @@ pub struct JoinPeerWithLease {
     pub lease_ms: u64,
 }
 
+/// Joins a process that can serve the shards of elastic namespaces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinPeerWithRanges {
+    /// The join.
+    pub join: JoinPeer,
+    /// The lease that it asks for, in ms. A repeated join keeps the first one.
+    pub lease_ms: Option<u64>,
+}
+
 /// Records that a joined peer's process has exited without leaving.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportCrash {

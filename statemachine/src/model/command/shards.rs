@@ -1,4 +1,4 @@
-//! Commands that hold, move and replicate shards.
+//! Commands that hold, move, replicate, split and merge shards.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub enum HoldAction {
     Pause,
     /// Allows the shard to move again.
     Resume,
-    /// Takes the shard out of service and invalidates its owner's fencing token.
+    /// Takes the shard out of service, invalidates its owner's fencing token and removes its readers.
     Disable,
     /// Lets the owner serve the shard again, with a new fencing token.
     Enable,
@@ -82,4 +82,37 @@ pub struct EndMoveStep {
 pub struct PlaceCopies {
     /// For each shard: its id, its version at planning time, and its new replicas (excluding the owner).
     pub copies: Vec<(ShardId, u64, Vec<PeerId>)>,
+}
+
+/// Replaces a shard of an elastic namespace by new shards with the same owner, replicas and readers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitShard {
+    /// The shard.
+    pub id: ShardId,
+    /// Its epoch at planning time, which tells apart shards that had the same number.
+    pub epoch: u64,
+    /// The first hash of each new shard after the first one, in rising order. Without cuts, nothing changes.
+    pub cuts: Vec<u64>,
+}
+
+/// Replaces two adjacent shards of one owner by a new shard. They may be named in either order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeShards {
+    /// The shard that `If-Match` applies to.
+    pub left: ShardId,
+    /// Its neighbour.
+    pub right: ShardId,
+    /// The epochs of `left` and `right` at planning time.
+    pub epochs: (u64, u64),
+}
+
+/// Replaces the readers of a shard, as planned by a controller. Its fencing token stays.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetReaders {
+    /// The shard.
+    pub id: ShardId,
+    /// Its version at planning time.
+    pub version: u64,
+    /// Its new readers.
+    pub readers: Vec<PeerId>,
 }

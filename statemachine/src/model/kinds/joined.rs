@@ -25,6 +25,9 @@ pub struct JoinedProcess {
     /// Since feature level 4.
     #[serde(skip)]
     pub recovery: Recovery,
+    /// True if it can serve the shards of elastic namespaces. Since feature level 4.
+    #[serde(skip)]
+    pub accepts_ranges: bool,
 }
 
 /// The facts that decide how soon a process's shards move after it fails, and how soon its name gets shards again.

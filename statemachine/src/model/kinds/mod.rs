@@ -23,6 +23,7 @@ mod topology;
 mod weights;
 
 use serde::{Deserialize, Serialize};
+pub use statemachine_rules::range::{HashRange, format_hash, parse_hash};
 
 pub use self::{
     approval::{ApprovalState, Approvers, Decision, ReadVersion, Scope},
@@ -38,7 +39,8 @@ pub use self::{
     joined::{JoinedProcess, Recovery},
     mesh::Mesh,
     namespace::{
-        HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, ReshapeTarget, StrategyKind,
+        Elastic, HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, ReshapeTarget,
+        StrategyKind,
     },
     operation::{
         Deadline, Operation, OperationKind, OperationOptions, OperationState, Phase, SelectedPeer, SelectedState,

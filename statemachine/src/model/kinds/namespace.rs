@@ -80,12 +80,39 @@ pub struct NamespaceSpec {
     pub region: String,
     /// Label selector for the peers that may hold its shards. If empty, any peer may.
     pub peers: String,
-    /// Number of shards.
+    /// Number of shards; 0 in an elastic namespace.
     pub shards: u32,
     /// Number of replicas per shard, excluding the owner.
     pub replicas: u32,
     /// The policy for its moves.
     pub policy: NamespacePolicy,
+}
+
+/// The settings of a namespace whose shards are ranges of key hashes, which split and merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Elastic {
+    /// Cuts fall only within this many of a hash's top bits. Fixed at creation.
+    pub cut_bits: u32,
+    /// Maximum number of readers of one shard.
+    pub readers_max: u32,
+}
+
+impl Elastic {
+    /// The number of equal shards that an elastic namespace starts with.
+    pub const FIRST_SHARDS: u32 = 16;
+    /// The highest value of `readers_max`.
+    pub const READERS_MAX: u32 = 16;
+    /// Maximum number of cuts in one split.
+    pub const CUTS_MAX: usize = 7;
+}
+
+impl Default for Elastic {
+    fn default() -> Self {
+        Self {
+            cut_bits: u64::BITS,
+            readers_max: 0,
+        }
+    }
 }
 
 /// The lifecycle phase of a namespace.
@@ -140,6 +167,9 @@ pub struct Namespace {
     /// Fixed at creation. Since feature level 3.
     #[serde(skip)]
     pub ownership: Ownership,
+    /// None if the number of shards is fixed. Since feature level 4.
+    #[serde(skip)]
+    pub elastic: Option<Elastic>,
 }
 
 impl Namespace {
@@ -149,10 +179,17 @@ impl Namespace {
         self.service.as_ref().map_or(self.id.as_str(), ServiceId::as_str)
     }
 
-    /// Returns true if the peer's service allows it to hold the namespace's shards. The selector applies as well.
+    /// Returns the number of shards that the namespace is created with.
+    #[must_use]
+    pub fn first_shard_count(&self) -> u32 {
+        self.elastic.map_or(self.spec.shards, |_| Elastic::FIRST_SHARDS)
+    }
+
+    /// Returns true if the peer's service and release allow it to hold the namespace's shards. The selector applies too.
     #[must_use]
     pub fn allows_service_of(&self, peer: &Peer) -> bool {
         match peer.service() {
+            _ if self.elastic.is_some() && !peer.accepts_ranges() => false,
             Some(service) => service.as_str() == self.service_name(),
             None => self.service.is_none(),
         }
@@ -167,7 +204,7 @@ pub struct ReshapeTarget {
     /// The peers that shards may go to.
     pub peers: Vec<PeerId>,
     /// Each shard's owner as an index into `peers`, ordered by shard index. [`Self::NO_OWNER`] marks a shard without
-    /// one.
+    /// one, and an index that no shard has.
     pub owners: Vec<u16>,
 }
 

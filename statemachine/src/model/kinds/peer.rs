@@ -141,6 +141,12 @@ impl Peer {
         self.joined.as_ref().map(|joined| &joined.service)
     }
 
+    /// Returns true if its process can serve the shards of elastic namespaces.
+    #[must_use]
+    pub fn accepts_ranges(&self) -> bool {
+        self.joined.as_ref().is_some_and(|joined| joined.accepts_ranges)
+    }
+
     /// Returns the recovery facts of its process; the defaults if an operator registered it.
     #[must_use]
     pub fn recovery(&self) -> Recovery {

@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{HandOff, Meta};
+use super::{HandOff, HashRange, Meta};
 use crate::{Epoch, NamespaceId, OperationId, PeerId, Revision};
 
 /// Identifies a shard.
@@ -12,7 +12,7 @@ use crate::{Epoch, NamespaceId, OperationId, PeerId, Revision};
 pub struct ShardId {
     /// Its namespace.
     pub namespace: NamespaceId,
-    /// Its index, from 0.
+    /// Its index, from 0. An elastic namespace reuses the indexes of shards that were split or merged.
     pub index: u32,
 }
 
@@ -165,6 +165,12 @@ pub struct Shard {
     /// Mesh time at which a plan for load, or a rollback, last moved it: the start of its cooldown. Since feature level 3.
     #[serde(skip)]
     pub balanced_ms: Option<u64>,
+    /// Its key hashes, in an elastic namespace. They never change. Since feature level 4.
+    #[serde(skip)]
+    pub range: Option<HashRange>,
+    /// The peers that serve reads besides the owner. They have no fencing token. Since feature level 4.
+    #[serde(skip)]
+    pub readers: Vec<PeerId>,
 }
 
 /// The right to serve a shard. Each token is greater than all earlier ones, even after a failover.
@@ -183,19 +189,20 @@ impl fmt::Display for FencingToken {
 }
 
 impl Shard {
-    /// Returns true if the peer is the shard's owner, one of its replicas, or the target of its move.
+    /// Returns true if the peer is the shard's owner, one of its replicas or readers, or the target of its move.
     #[must_use]
     pub fn involves(&self, peer: &PeerId) -> bool {
         let target = self.moving.as_ref().map(|moving| &moving.to);
         self.owner
             .iter()
             .chain(&self.replicas)
+            .chain(&self.readers)
             .chain(target)
             .any(|other| other == peer)
     }
 
     /// Returns the shard with a new owner and the next epoch. If the new owner was a replica, the old owner replaces
-    /// it.
+    /// it. If it was a reader, it stops being one.
     #[must_use]
     pub fn with_owner(&self, owner: PeerId) -> Self {
         let mut replicas = self.replicas.clone();
@@ -205,9 +212,10 @@ impl Shard {
                 None => drop(replicas.remove(index)),
             }
         }
-        let owner = Some(owner);
+        let readers = self.readers.iter().filter(|reader| **reader != owner);
         Self {
-            owner,
+            readers: readers.cloned().collect(),
+            owner: Some(owner),
             replicas,
             status: ShardStatus::Active,
             epoch: self

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Approval, Certificate, Checkpoint, Cluster, Config, JoinedProcess, Mesh, Namespace, Operation, OperationOptions,
-    Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Recovery, Revocation, Session, Shard,
-    Topology,
+    Approval, Certificate, Checkpoint, Cluster, Config, Elastic, HashRange, JoinedProcess, Mesh, Namespace, Operation,
+    OperationOptions, Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Recovery, Revocation,
+    Session, Shard, Topology,
 };
-use crate::ServiceId;
+use crate::{PeerId, ServiceId};
 
 /// The encoding of a record. The order is part of the encoding: add at the end, remove nothing.
 ///
@@ -62,6 +62,12 @@ pub(super) enum Stored {
     PeerWithRecovery(Arc<Peer>, String, u64, Arc<JoinedProcess>, Recovery),
     /// Level 4: a session with [`Session::limited`].
     SessionWithLimits(Arc<Session>, Vec<String>),
+    /// Level 4: the fields of `PeerWithRecovery`, of a process with [`JoinedProcess::accepts_ranges`].
+    PeerWithRanges(Arc<Peer>, String, u64, Arc<JoinedProcess>, Recovery),
+    /// Level 4: the fields of `NamespaceOfService`, and [`Namespace::elastic`].
+    NamespaceElastic(Arc<Namespace>, RebalancePolicy, Option<ServiceId>, Ownership, Elastic),
+    /// Level 4: a shard with [`Shard::balanced_ms`], [`Shard::range`] and [`Shard::readers`].
+    ShardWithRange(Arc<Shard>, Option<u64>, (u64, u64), Vec<PeerId>),
 }
 
 impl From<Record> for Stored {
@@ -72,6 +78,9 @@ impl From<Record> for Stored {
                 let (reason, since_ms) = (record.status_reason.clone(), record.health_since_ms);
                 let recovery = record.recovery();
                 match record.joined.clone() {
+                    Some(joined) if joined.accepts_ranges => {
+                        Self::PeerWithRanges(record, reason, since_ms, joined, recovery)
+                    }
                     Some(joined) if recovery != Recovery::default() => {
                         Self::PeerWithRecovery(record, reason, since_ms, joined, recovery)
                     }
@@ -101,16 +110,23 @@ impl From<Record> for Stored {
             Record::Session(record) => Self::Session(record),
             Record::Namespace(record) if record.service.is_some() || record.ownership != Ownership::Exclusive => {
                 let (policy, service, ownership) = (record.rebalance.clone(), record.service.clone(), record.ownership);
-                Self::NamespaceOfService(record, policy, service, ownership)
+                match record.elastic {
+                    Some(elastic) => Self::NamespaceElastic(record, policy, service, ownership, elastic),
+                    None => Self::NamespaceOfService(record, policy, service, ownership),
+                }
             }
             Record::Namespace(record) if record.rebalance != RebalancePolicy::default() => {
                 let policy = record.rebalance.clone();
                 Self::NamespaceWithRebalance(record, policy)
             }
             Record::Namespace(record) => Self::Namespace(record),
-            Record::Shard(record) => match record.balanced_ms {
-                Some(balanced_ms) => Self::ShardBalanced(record, balanced_ms),
-                None => Self::Shard(record),
+            Record::Shard(record) => match (record.range, record.balanced_ms) {
+                (Some(HashRange { first, last }), balanced_ms) => {
+                    let readers = record.readers.clone();
+                    Self::ShardWithRange(record, balanced_ms, (first, last), readers)
+                }
+                (None, Some(balanced_ms)) => Self::ShardBalanced(record, balanced_ms),
+                (None, None) => Self::Shard(record),
             },
             Record::Plan(record) => Self::Plan(record),
             Record::PlanBody(record) => Self::PlanBody(record),
@@ -182,6 +198,22 @@ impl TryFrom<Stored> for Record {
             Stored::PeerWithRecovery(record, reason, since_ms, mut joined, recovery) => {
                 Arc::make_mut(&mut joined).recovery = recovery;
                 return Stored::PeerJoined(record, reason, since_ms, joined).try_into();
+            }
+            Stored::PeerWithRanges(record, reason, since_ms, mut joined, recovery) => {
+                let process = Arc::make_mut(&mut joined);
+                (process.recovery, process.accepts_ranges) = (recovery, true);
+                return Stored::PeerJoined(record, reason, since_ms, joined).try_into();
+            }
+            Stored::NamespaceElastic(_, _, None, ..) => return Err("an elastic namespace has no service"),
+            Stored::NamespaceElastic(mut record, policy, service, ownership, elastic) => {
+                Arc::make_mut(&mut record).elastic = Some(elastic);
+                return Stored::NamespaceOfService(record, policy, service, ownership).try_into();
+            }
+            Stored::ShardWithRange(_, _, (first, last), _) if first > last => return Err("a shard's range is empty"),
+            Stored::ShardWithRange(mut record, balanced_ms, (first, last), readers) => {
+                let (shard, range) = (Arc::make_mut(&mut record), HashRange { first, last });
+                (shard.balanced_ms, shard.range, shard.readers) = (balanced_ms, Some(range), readers);
+                Self::Shard(record)
             }
             Stored::NamespaceOfService(_, _, None, Ownership::Exclusive) => {
                 return Err("a namespace with a service or affinity has neither");

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use super::{
-    ClusterSpec, Definition, MoveReason, NamespaceSpec, PRIORITY_MAX, PeerSpec, PlanBody, ReshapeTarget, ShardId,
-    WEIGHT_MAX, check_attributes,
+    ClusterSpec, Definition, Elastic, MoveReason, Namespace, NamespaceSpec, PRIORITY_MAX, PeerSpec, PlanBody,
+    ReshapeTarget, ShardId, WEIGHT_MAX, check_attributes,
 };
 use crate::{Rejection, model::rejection::check_range, selector::Selector, strategy::SHARDS_MAX};
 
@@ -88,13 +88,51 @@ impl ClusterSpec {
     }
 }
 
+impl Namespace {
+    /// Validates a spec that the namespace would get, in a mesh of this feature level.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidArgument`] with the first invalid field and the reason.
+    pub fn check_spec(&self, spec: &NamespaceSpec, level: u32) -> Result<(), Rejection> {
+        match self.elastic {
+            Some(elastic) => elastic.check(spec, level),
+            None => spec.check(level),
+        }
+    }
+}
+
+impl Elastic {
+    /// Validates the settings and the spec of an elastic namespace.
+    pub(crate) fn check(self, spec: &NamespaceSpec, level: u32) -> Result<(), Rejection> {
+        if spec.shards != 0 {
+            return Err(Rejection::invalid(
+                "shards",
+                "an elastic namespace has no fixed number of shards",
+            ));
+        }
+        let cut_bits = u64::from(Self::FIRST_SHARDS.ilog2())..=u64::BITS.into();
+        check_range("elastic.cutBits", self.cut_bits.into(), cut_bits)?;
+        check_range(
+            "elastic.readersMax",
+            self.readers_max.into(),
+            0..=Self::READERS_MAX.into(),
+        )?;
+        spec.check_placement(level)
+    }
+}
+
 impl NamespaceSpec {
-    /// Validates the syntax and limits of every field, in a mesh of this feature level.
+    /// Validates the spec of a namespace with a fixed number of shards, in a mesh of this feature level.
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] with the first invalid field and the reason.
     pub fn check(&self, level: u32) -> Result<(), Rejection> {
         check_range("shards", self.shards.into(), 1..=SHARDS_MAX.into())?;
+        self.check_placement(level)
+    }
+
+    /// Validates every field but the number of shards.
+    fn check_placement(&self, level: u32) -> Result<(), Rejection> {
         check_range("replicas", self.replicas.into(), 0..=REPLICAS_MAX.into())?;
         check_range("policy.movesMax", self.policy.moves_max.into(), 1..=MOVES_MAX.into())?;
         check_range("policy.step", self.policy.step_ms, STEP_MS)?;

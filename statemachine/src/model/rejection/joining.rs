@@ -1,4 +1,6 @@
 //! Rejections about joining and leaving, added with feature level 3.
+//!
+//! This section is released: do not add, remove or reorder entries or fields.
 
 macro_rules! joining {
     ($($earlier:tt)*) => { rejections! { $($earlier)*

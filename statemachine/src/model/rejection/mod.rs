@@ -21,6 +21,8 @@ mod level_3;
 mod regions;
 #[macro_use]
 mod joining;
+#[macro_use]
+mod elastic;
 
 use std::{fmt::Display, ops::RangeInclusive};
 
@@ -35,7 +37,7 @@ use crate::{
 };
 
 // The order of sections, and of entries within them, is part of the encoding.
-rejections! { [general mesh approvals drains shards level_3 regions joining] }
+rejections! { [general mesh approvals drains shards level_3 regions joining elastic] }
 
 impl Rejection {
     pub(crate) fn invalid(field: impl Into<String>, why: impl Into<String>) -> Self {

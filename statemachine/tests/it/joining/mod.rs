@@ -53,7 +53,7 @@ pub fn leave(peer: u8, process: u8) -> LeavePeer {
     }
 }
 
-fn create(shards: u32, replicas: u32) -> CreateServiceNamespace {
+pub fn create(shards: u32, replicas: u32) -> CreateServiceNamespace {
     CreateServiceNamespace {
         create: CreateNamespace {
             id: orders(),
@@ -86,16 +86,16 @@ pub fn shop(shards: u32, replicas: u32) -> World {
 
 /// Applies a command, and returns its number of changes.
 #[track_caller]
-fn run(world: &mut World, command: impl Into<Command>) -> usize {
+pub fn run(world: &mut World, command: impl Into<Command>) -> usize {
     world.run(command.into()).unwrap().unit.changes().len()
 }
 
 #[track_caller]
-fn refusal(world: &mut World, command: impl Into<Command>) -> &'static str {
+pub fn refusal(world: &mut World, command: impl Into<Command>) -> &'static str {
     world.run(command.into()).unwrap_err().code()
 }
 
-fn set(world: &mut World, name: &str, value: u64) {
+pub fn set(world: &mut World, name: &str, value: u64) {
     run(
         world,
         SetConfig {
@@ -113,12 +113,12 @@ fn accepts(world: &World, peer: u8, process: u8) -> bool {
     world.state.mesh.accepts_peer_secret(&peer_id(peer), secret(process))
 }
 
-fn set_health(world: &mut World, number: u8, health: Health) {
+pub fn set_health(world: &mut World, number: u8, health: Health) {
     run(world, observe(&peer_id(number), peer(world, number).health, health));
 }
 
 /// Joins process 1 under a name, and makes it alive.
-fn start(world: &mut World, peer: u8) {
+pub fn start(world: &mut World, peer: u8) {
     run(world, join(peer, 1));
     set_health(world, peer, Health::Alive);
 }
@@ -136,6 +136,9 @@ pub fn repair(world: &mut World) {
     }
     for end in round.end {
         run(world, end);
+    }
+    for removal in round.readers {
+        run(world, removal);
     }
     run(world, PlaceCopies { copies: round.copies });
 }

@@ -154,3 +154,19 @@ fn malformed_import_is_rejected() {
         "invalid_argument"
     );
 }
+
+#[test]
+fn import_skips_splits_and_tokens_still_rise() {
+    use crate::{elastic, shards::shard};
+    let (mut a, mut b) = pair();
+    applied(&mut a, elastic::create(0));
+    crate::shards::finish(&mut a, 500);
+    catch_up(&mut b, &a);
+    let halves = elastic::halve(&a, 0);
+    let units = vec![applied(&mut a, halves).bytes.to_vec()];
+    b.run(seize(&b).into()).unwrap();
+    let (tail, last) = ("t1".to_owned(), true);
+    assert_eq!(import(&mut b, ImportTail { tail, units, last }), [Unsupported]);
+    assert_eq!(b.state.mesh.shard_count(), 16);
+    assert!(b.state.mesh.token(&shard(&b, 0)) > a.state.mesh.token(&shard(&a, 16)));
+}
