@@ -1,4 +1,4 @@
-"""Measures the Python router at 65,536 shards: a lookup, and a start from the cache file without a control plane.
+"""Measures the Python router at 65,536 fixed and elastic shards: a lookup, and a start from the cache file without a control plane.
 
 Run it with `scripts/python.sh bench/python/router_speed.py`. It needs no mesh: the map is synthetic.
 """
@@ -30,11 +30,15 @@ print(imported - began, time.perf_counter() - imported)
 """
 
 
-def write_map(path: Path) -> None:
+def write_map(path: Path, is_elastic: bool) -> None:
+    width = 2**64 // SHARDS
     shards = [
         v1.Shard(
             shard=number,
-            shard_count=SHARDS,
+            shard_count=0 if is_elastic else SHARDS,
+            range={"first": f"{number * width:016x}", "last": f"{(number + 1) * width - 1:016x}"}
+            if is_elastic
+            else None,
             owner=f"orders-{number % PEERS}",
             owner_endpoints=[f"pod-{number % PEERS}:8443"],
             token=v1.FencingToken(mesh_epoch=1, shard_epoch=1_000 + number),
@@ -61,12 +65,12 @@ def report(name: str, values: list[float]) -> None:
     print(f"{name:<32} median {statistics.median(values):7.2f}  min {min(values):7.2f}  max {max(values):7.2f}")
 
 
-def main() -> None:
-    logging.getLogger("meshkit").setLevel(logging.ERROR)
+def measure(is_elastic: bool) -> None:
+    print("elastic namespace" if is_elastic else "fixed namespace")
     with tempfile.TemporaryDirectory() as folder, socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         endpoint, path = f"http://127.0.0.1:{refusing.getsockname()[1]}", Path(folder, "map")
-        write_map(path)
+        write_map(path, is_elastic)
         with Router.connect("orders", context=Context((endpoint,)), cache=path) as router:
             report("lookup (µs)", [lookup_us(router, run) for run in range(RUNS)])
         starts = [start_ms(endpoint, path) for _ in range(RUNS)]
@@ -75,4 +79,6 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    logging.getLogger("meshkit").setLevel(logging.ERROR)
+    measure(is_elastic=False)
+    measure(is_elastic=True)

@@ -8,11 +8,11 @@ from meshkit import aio, v1
 from meshkit._client import Client
 from meshkit._context import Context
 from meshkit._errors import MeshError, NoOwner, NotOwner
-from meshkit._keys import shard_of
+from meshkit._keys import HashRange, key_hash, shard_of
 from meshkit._member.claims import Hold
 from meshkit._member.member import Member
-from meshkit._member.model import Claim, Listener, Shard, Source, StopReason
-from meshkit._router import Owner, Router
+from meshkit._member.model import Claim, Listener, ReadClaim, Shard, Source, StopReason
+from meshkit._router import Owner, Reader, Router
 from meshkit._token import Token
 from meshkit._transport.rpc import Meta
 
@@ -20,6 +20,7 @@ __all__ = [
     "Claim",
     "Client",
     "Context",
+    "HashRange",
     "Hold",
     "Listener",
     "Member",
@@ -28,12 +29,15 @@ __all__ = [
     "NoOwner",
     "NotOwner",
     "Owner",
+    "ReadClaim",
+    "Reader",
     "Router",
     "Shard",
     "Source",
     "StopReason",
     "Token",
     "aio",
+    "key_hash",
     "shard_of",
     "v1",
 ]

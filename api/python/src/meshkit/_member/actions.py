@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from meshkit import v1
-from meshkit._member.model import ShardKey, Source, StopReason
+from meshkit._member.model import Source, StopReason
+from meshkit._member.ranges import Span
 from meshkit._token import Token
 
 
@@ -24,38 +25,55 @@ class RestartWatch:
 
 @dataclass(frozen=True)
 class Prepare:
-    shard: ShardKey
+    shard: Span
     move: int
     source: Source | None
 
 
 @dataclass(frozen=True)
 class Abandon:
-    shard: ShardKey
+    shard: Span
 
 
 @dataclass(frozen=True)
 class Start:
-    shard: ShardKey
+    shard: Span
     token: Token
     affinity: bool
-    shard_count: int
 
 
 @dataclass(frozen=True)
 class Stop:
-    shard: ShardKey
+    shard: Span
     token: Token
     reason: StopReason
 
 
 @dataclass(frozen=True)
+class Resize:
+    """Replaces served shards by others with the same hashes. Both sides are in order of their ranges."""
+
+    old: tuple[Start, ...]
+    new: tuple[Start, ...]
+
+
+@dataclass(frozen=True)
+class Standby:
+    """Follows a shard's owner as a replica or a reader. Without an owner, it ends the following."""
+
+    shard: Span
+    owner: Source | None = None
+    is_reader: bool = False
+    affinity: bool = False
+
+
+@dataclass(frozen=True)
 class Acknowledge:
-    shard: ShardKey
+    shard: Span
     move: int
     step: v1.Shard.Move.Step
     token: Token
     failed: bool
 
 
-Action = Heartbeat | RestartWatch | Prepare | Abandon | Start | Stop | Acknowledge
+Action = Heartbeat | RestartWatch | Prepare | Abandon | Start | Stop | Resize | Standby | Acknowledge

@@ -1,18 +1,24 @@
-"""Runs each shard's callbacks in order, and publishes its claim between `start` and `stop`. A stop waits for held claims."""
+"""Runs the callbacks of overlapping shards in order, and publishes each claim between `start` and `stop`.
+
+A stop waits for held claims.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from meshkit import v1
 from meshkit._errors import MeshError
-from meshkit._member.actions import Prepare, Start
-from meshkit._member.claims import ClaimTable
+from meshkit._member.actions import Prepare, Resize, Standby, Start
+from meshkit._member.call_order import CallOrder
+from meshkit._member.claims import ClaimTable, Releases
 from meshkit._member.failures import Failures
 from meshkit._member.invoker import Invoker
-from meshkit._member.model import ShardKey, Source, StopReason
+from meshkit._member.model import StopReason
 from meshkit._member.options import Options
+from meshkit._member.ranges import RangeMap, Span
 from meshkit._member.tasks import Tasks
 
 # The first and the longest delay before a failed start is repeated.
@@ -28,21 +34,27 @@ class Callbacks:
     ) -> None:
         self.tasks = Tasks(fail)
         self.failures = Failures(claims.clock)
-        # The listener's state: started without a completed stop, and prepared without a start or abandon.
-        self.unstopped: set[ShardKey] = set()
-        self._prepared: set[ShardKey] = set()
-        # The core's latest order. A queued call is skipped if its order was withdrawn.
-        self._orders: dict[ShardKey, Prepare | Start] = {}
-        self._followed: set[ShardKey] = set()
-        # For each shard that is meant to be served: a future that its stop resolves.
-        self._unwanted: dict[ShardKey, asyncio.Future[None]] = {}
-        self._queue_tails: dict[ShardKey, asyncio.Task[None]] = {}
+        # A listener without these methods has no state to divide, so a resize only swaps the claims.
+        self.swaps = not any(map(invoker.has, ("start", "stop", "resize")))
+        self.resizes = self.swaps or invoker.has("resize")
+        # The listener's state: started without a completed stop, prepared without a start or abandon, and followed.
+        self.unstopped = RangeMap[Span]()
+        self._prepared: set[Span] = set()
+        self._followed: set[Span] = set()
+        # The core's latest orders. A queued call is skipped if its order was withdrawn.
+        self._orders: dict[Span, Prepare | Start] = {}
+        self._standby_orders: dict[Span, Standby] = {}
+        # For each shard that is meant to be served: a future that its stop resolves to false, or a resize to true.
+        self._unwanted: dict[Span, asyncio.Future[bool]] = {}
+        # The claims that a shard took over without waiting: those on its parents, or those from its time as a reader.
+        self._inherited: dict[Span, Releases] = {}
+        self._order = CallOrder(self.tasks)
         self._invoker = invoker
         self._claims = claims
         self._hold_timeout = options.listener_timeout
         self._ends_on_failed_start = options.end_on_failed_start
         self._fail = fail
-        self._closed = False
+        self._closed = self._has_failed_resize = False
 
     def prepare(self, order: Prepare, done: Callable[[bool], None]) -> None:
         shard = order.shard
@@ -53,126 +65,199 @@ class Callbacks:
             return wanted
 
         async def job() -> None:
-            error = await self._invoker.call("prepare", shard, order.source, begin=begin)
+            error = await self._call("prepare", shard, order.source, begin=begin)
             if error:
                 self.failures.add(shard, v1.ShardFailure.PREPARE, error)
             done(error is None and self._orders.get(shard) is order)
 
         self._orders[shard] = order
-        self._enqueue(shard, job)
+        self._order.enqueue([shard], job)
 
-    def abandon(self, shard: ShardKey) -> None:
+    def abandon(self, shard: Span) -> None:
         self._orders.pop(shard, None)
-        self._enqueue(shard, lambda: self._abandon(shard))
+        self._order.enqueue([shard], lambda: self._abandon(shard))
 
-    def follow(self, shard: ShardKey, owner: Source | None) -> None:
-        """Follows the shard's owner, or stops following if there is none."""
-
-        async def job() -> None:
-            if owner:
-                self._followed.add(shard)
-                await self._invoker.call("follow", shard, owner)
-            elif shard in self._followed:
-                self._followed.discard(shard)
-                await self._invoker.call("unfollow", shard)
-
-        self._enqueue(shard, job)
-
-    def start(self, order: Start) -> None:
+    def follow(self, order: Standby) -> None:
+        """Follows the shard's owner, or stops following if there is none. A reader can be claimed afterwards."""
         shard = order.shard
-        unwanted = self._unwanted[shard] = asyncio.Future[None]()
-
-        def begin() -> bool:
-            if wanted := self._orders.get(shard) is order:
-                self._prepared.discard(shard)
-                self._followed.discard(shard)
-                self.unstopped.add(shard)
-            return wanted
-
-        async def job() -> None:
-            delay = _RESTART_DELAY_MIN_S
-            while error := await self._invoker.call("start", shard, order.token, begin=begin):
-                # Without a cause the callback hangs, so the shard could neither move nor restart.
-                if self._ends_on_failed_start or error.__cause__ is None:
-                    return self._fail(error)
-                if not unwanted.done():
-                    self.failures.add(shard, v1.ShardFailure.START, error)
-                # The shard was never claimed, so a cleanup that raises leaves no owner behind.
-                error = await self._invoker.call("stop", shard, order.token, StopReason.LOST)
-                if error and error.__cause__ is None:
-                    return self._fail(error)
-                self.unstopped.discard(shard)
-                await asyncio.wait([unwanted], timeout=delay)
-                delay = min(delay * 2, _RESTART_DELAY_MAX_S)
-            if self._orders.get(shard) is order:
-                self.failures.remove(shard)
-                self._claims.add(shard, order.token, order.affinity, order.shard_count)
-
-        self._orders[shard] = order
-        self._enqueue(shard, job)
-
-    def stop(self, shard: ShardKey, reason: StopReason, done: Callable[[bool], None]) -> None:
-        order = self._orders.pop(shard)
-        released = self._claims.remove(shard)
-        self.failures.remove(shard)
-        if unwanted := self._unwanted.pop(shard, None):
-            unwanted.set_result(None)
+        released = set() if order.is_reader else self._claims.remove(shard.key)
 
         async def job() -> None:
             if released:
-                await self._wait_for_holds(shard, released)
-            if isinstance(order, Prepare) or shard not in self.unstopped:
-                await self._abandon(shard)
-            elif (error := await self._invoker.call("stop", shard, order.token, reason)) is None:
-                self.unstopped.discard(shard)
-            elif error.__cause__ is None:
-                # The callback hangs, so the shard could neither move nor restart.
-                self._fail(error)
+                # A read that is held for too long endangers no other peer, so this peer goes on.
+                await asyncio.wait(released, timeout=self._hold_timeout)
+            if order.owner:
+                self._followed.add(shard)
+                error = await self._call("follow", shard, order.owner, order.is_reader)
+                is_wanted = order.is_reader and self._standby_orders.get(shard) is order
+                if is_wanted and not error and shard.key not in self._claims:
+                    self._claims.add(shard, None, order.affinity)
             else:
-                self.failures.add(shard, v1.ShardFailure.STOP, error)
-            done(shard not in self.unstopped)
+                await self._unfollow(shard)
 
-        self._enqueue(shard, job)
+        self._standby_orders.pop(shard, None)
+        if order.owner:
+            self._standby_orders[shard] = order
+        self._order.enqueue([shard], job)
+
+    def start(self, order: Start) -> None:
+        shard = order.shard
+        unwanted = self._want(order, self._claims.remove(shard.key))
+        self._order.enqueue([shard], lambda: self._start(order, unwanted))
+
+    def stop(self, shard: Span, reason: StopReason, done: Callable[[bool], None]) -> None:
+        order, released = self._orders[shard], self._withdraw(shard)
+
+        async def job() -> None:
+            await self._wait_for_holds("stop", shard, released)
+            await (self._end(order, reason) if isinstance(order, Start) else self._abandon(shard))
+            done(not self.unstopped.overlapping(shard.extent))
+
+        self._order.enqueue([shard], job)
+
+    def resize(self, order: Resize) -> None:
+        """Replaces served shards by others with the same keys."""
+        is_swap = self.swaps and all(old.shard.key in self._claims for old in order.old)
+        released = self._claims.swap(order.old, order.new) if is_swap else set()
+        released.update(future for old in order.old for future in self._withdraw(old.shard, is_resized=True))
+        unwanted = [self._want(new, released if is_swap else set()) for new in order.new]
+        if is_swap:
+            return self._mark_started(*order.new)
+        is_resized = False
+
+        async def job() -> None:
+            nonlocal is_resized
+            await self._wait_for_holds("resize", order.old[0].shard, released)
+            if is_resized := all(self._is_started(old.shard) for old in order.old):
+                return await self._resize(order)
+            # The listener lacks a part of the state, so the new shards start from nothing.
+            for old in order.old:
+                await self._end(old, StopReason.RESIZED)
+
+        async def start_unless_resized(new: Start, unwanted: asyncio.Future[bool]) -> None:
+            if not is_resized:
+                await self._start(new, unwanted)
+
+        self._order.enqueue([one.shard for one in (*order.old, *order.new)], job)
+        for new, future in zip(order.new, unwanted, strict=True):
+            self._order.enqueue([new.shard], partial(start_unless_resized, new, future))
 
     def release_all(self, reason: StopReason) -> None:
         """Stops every started shard, abandons every prepared one, and ends all following."""
         for shard in list(self._orders):
             self.stop(shard, reason, lambda _: None)
-        for shard in self._followed | self._queue_tails.keys():
-            self.follow(shard, None)
+        for shard in list(self._standby_orders):
+            self.follow(Standby(shard))
 
     async def close(self) -> None:
         self._closed = True
         await self.tasks.cancel()
 
-    async def _wait_for_holds(self, shard: ShardKey, released: asyncio.Future[None]) -> None:
-        """Never returns while a claim is held. At the time limit the peer ends, which cancels this wait."""
-        if not (await asyncio.wait([released], timeout=self._hold_timeout))[0]:
-            detail = f"cannot stop shard {shard[0]}/{shard[1]}: a claim is still held after {self._hold_timeout:g} s"
-            self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))
-            await released
+    def _want(self, order: Start, inherited: Releases) -> asyncio.Future[bool]:
+        """Records the order to serve a shard. Returns a future that resolves once the order is withdrawn."""
+        self._orders[order.shard] = order
+        self._inherited[order.shard] = {future for future in inherited if not future.done()}
+        self._standby_orders.pop(order.shard, None)
+        unwanted = self._unwanted[order.shard] = asyncio.Future[bool]()
+        return unwanted
 
-    async def _abandon(self, shard: ShardKey) -> None:
+    def _withdraw(self, shard: Span, *, is_resized: bool = False) -> Releases:
+        """Withdraws a shard's order, and refuses further claims."""
+        del self._orders[shard]
+        self.failures.remove(shard)
+        if unwanted := self._unwanted.pop(shard, None):
+            unwanted.set_result(is_resized)
+        return self._claims.remove(shard.key) | self._inherited.pop(shard, set())
+
+    def _is_started(self, shard: Span) -> bool:
+        return shard in self.unstopped.overlapping(shard.extent)
+
+    def _mark_started(self, *orders: Start) -> None:
+        for order in orders:
+            self._prepared.discard(order.shard)
+            self._followed.discard(order.shard)
+            self.unstopped.put(order.shard.extent, order.shard)
+
+    def _publish(self, order: Start) -> None:
+        if self._orders.get(order.shard) is order:
+            self.failures.remove(order.shard)
+            self._claims.add(order.shard, order.token, order.affinity)
+
+    async def _start(self, order: Start, unwanted: asyncio.Future[bool]) -> None:
+        shard, delay = order.shard, _RESTART_DELAY_MIN_S
+
+        def begin() -> bool:
+            # A shard that is resized before its first attempt still starts, or it would lose what was prepared.
+            is_owed = not unwanted.done() or (unwanted.result() and delay == _RESTART_DELAY_MIN_S)
+            if wanted := is_owed and not self._has_failed_resize:
+                self._mark_started(order)
+            return wanted
+
+        while error := await self._call("start", shard, order.token, begin=begin):
+            # Without a cause the callback hangs, so the shard could neither move nor restart.
+            if self._ends_on_failed_start or error.__cause__ is None:
+                return self._fail(error)
+            if not unwanted.done():
+                self.failures.add(shard, v1.ShardFailure.START, error)
+            # The shard was never claimed, so a cleanup that raises leaves no owner behind.
+            error = await self._call("stop", shard, order.token, StopReason.LOST)
+            if error and error.__cause__ is None:
+                return self._fail(error)
+            self.unstopped.remove(shard.extent)
+            await asyncio.wait([unwanted], timeout=delay)
+            delay = min(delay * 2, _RESTART_DELAY_MAX_S)
+        if not self._has_failed_resize:
+            self._publish(order)
+
+    async def _end(self, order: Start, reason: StopReason) -> None:
+        if not self._is_started(order.shard):
+            # A skipped start has ended neither the preparation nor the following.
+            await self._abandon(order.shard)
+            await self._unfollow(order.shard)
+        elif (error := await self._call("stop", order.shard, order.token, reason)) is None:
+            self.unstopped.remove(order.shard.extent)
+        elif error.__cause__ is None:
+            # The callback hangs, so the shard could neither move nor restart.
+            self._fail(error)
+        else:
+            self.failures.add(order.shard, v1.ShardFailure.STOP, error)
+
+    async def _resize(self, order: Resize) -> None:
+        old, new = ({one.shard.public: one.token for one in side} for side in (order.old, order.new))
+        if error := await self._invoker.call("resize", [one.shard for one in (*order.old, *order.new)], old, new):
+            # The listener's state is unknown now. The old ones stay unstopped, so no move is acknowledged.
+            self._has_failed_resize = True
+            return self._fail(error)
+        self._mark_started(*order.new)
+        for one in order.new:
+            self._publish(one)
+
+    async def _wait_for_holds(self, verb: str, shard: Span, released: Releases) -> None:
+        """Never returns while a claim is held. At the time limit the peer ends, which cancels this wait."""
+        if released and (await asyncio.wait(released, timeout=self._hold_timeout))[1]:
+            detail = f"cannot {verb} shard {shard}: a claim is still held after {self._hold_timeout:g} s"
+            self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))
+            await asyncio.wait(released)
+
+    async def _abandon(self, shard: Span) -> None:
         def retry(_: object) -> None:
             if shard not in self._orders and not self._closed:
                 self.abandon(shard)
 
         if shard not in self._prepared:
             return
-        if overdue := self._invoker.overdue_call(shard):
-            overdue.add_done_callback(retry)
+        if overdue := self._invoker.overdue_calls([shard]):
+            overdue[0].add_done_callback(retry)
         else:
             self._prepared.discard(shard)
-            await self._invoker.call("abandon", shard)
+            await self._call("abandon", shard)
 
-    def _enqueue(self, shard: ShardKey, job: Callable[[], Awaitable[None]]) -> None:
-        previous = self._queue_tails.get(shard)
+    async def _unfollow(self, shard: Span) -> None:
+        if shard in self._followed:
+            self._followed.discard(shard)
+            await self._call("unfollow", shard)
 
-        async def run() -> None:
-            if previous:
-                await asyncio.wait([previous])
-            await job()
-            if self._queue_tails[shard] is asyncio.current_task():
-                del self._queue_tails[shard]
-
-        self._queue_tails[shard] = self.tasks.spawn(run())
+    def _call(
+        self, name: str, shard: Span, *arguments: object, begin: Callable[[], bool] = lambda: True
+    ) -> Awaitable[MeshError | None]:
+        return self._invoker.call(name, [shard], shard.public, *arguments, begin=begin)

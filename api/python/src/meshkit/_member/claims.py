@@ -1,79 +1,77 @@
-"""The shards that requests may use now, and their load.
+"""The shards that requests may use now, as their owner or as a reader.
 
-Only the event loop changes the table. Readers take no lock, so signal handlers and listeners can be readers.
+Only the event loop changes the table. Requests take no lock, so signal handlers and listeners can use it too.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import heapq
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Any, Generic, TypeVar
 
 from meshkit import v1
 from meshkit._clock import Clock
-from meshkit._keys import shard_of
-from meshkit._member.model import FIGURE_MAX, Claim, Shard, ShardKey
+from meshkit._keys import key_hash
+from meshkit._member.actions import Start
+from meshkit._member.meter import Counter, Meter
+from meshkit._member.model import Claim, ReadClaim, Shard, ShardKey
+from meshkit._member.ranges import RangeMap, Span
 from meshkit._token import Token
 
-_CAPACITY_DEFAULT = 1_000_000
-_HOTTEST_MAX = 16
-_PERIOD_S = 3.0
-# Keeps a shard's first request from looking like a spike.
-_SPAN_MIN_S = 0.25
+ClaimT = TypeVar("ClaimT")
+Releases = set[asyncio.Future[None]]
+"""One future for each removed shard with held claims. It resolves once all of them are released."""
 
 
-class _Entry:
-    """A served shard, its held claims and its cost counter."""
+class Entry:
+    """A shard that is served or read, and its held claims."""
 
-    __slots__ = ("affinity", "claim", "cost", "current", "holds", "on_release", "previous")
+    __slots__ = ("affinity", "claim", "counter", "holds", "on_release", "shard")
 
-    def __init__(self, claim: Claim, affinity: bool, now: float) -> None:
-        self.claim = claim
+    def __init__(self, shard: Span, token: Token | None, affinity: bool, now: float) -> None:
+        self.shard = shard
+        self.claim = token and Claim(shard.public, token, False)
         self.affinity = affinity
-        self.holds: set[Hold] = set()
-        # Set once the shard stops. A reader adds its hold before it loads this, and the writer sets this before it
-        # looks for holds. So the reader gives up, or the writer sees the hold.
+        self.counter = Counter(shard, token is None, now)
+        self.holds: set[Hold[Any]] = set()
+        # Set once the entry has left the table. A request adds its hold before it loads this, and the loop sets this
+        # before it looks for holds. So the request looks again, or the loop sees the hold.
         self.on_release: Callable[[], object] | None = None
-        self.cost = 0.0
-        # The time and the counter's value at the start of the last two periods.
-        self.previous = self.current = (now, 0.0)
-
-    def sample(self, now: float) -> float:
-        """Returns the cost per second over the current period and the one before."""
-        cost = self.cost
-        if now - self.current[0] >= _PERIOD_S:
-            self.previous, self.current = self.current, (now, cost)
-        since, before = self.previous
-        return max(cost - before, 0) / max(now - since, _SPAN_MIN_S)
 
 
-class Hold:
+class Hold(Generic[ClaimT]):
     """A claim that delays its shard's stop until a `with` or `async with` block ends. Entering returns the claim or None."""
 
-    __slots__ = ("_entry", "_key", "_namespace", "_table", "holder")
+    __slots__ = ("_caller", "_entry", "_find", "_key", "_namespace", "holder")
 
-    def __init__(self, table: ClaimTable, namespace: str, key: bytes | str) -> None:
-        self._table = table
+    def __init__(
+        self,
+        find: Callable[[str, bytes | str], tuple[Entry, ClaimT] | None],
+        caller: Callable[[], object],
+        namespace: str,
+        key: bytes | str,
+    ) -> None:
+        self._find = find
+        self._caller = caller
         self._namespace = namespace
         self._key = key
-        self._entry: _Entry | None = None
+        self._entry: Entry | None = None
         self.holder: object = None
 
-    def __enter__(self) -> Claim | None:
+    def __enter__(self) -> ClaimT | None:
         if self._entry:
             raise RuntimeError("cannot enter a hold twice: call `hold` for each request")
-        entry, claim = self._table.find(self._namespace, self._key)
-        if entry is None or claim is None:
-            return None
-        self._entry, self.holder = entry, self._table.caller()
-        entry.holds.add(self)
-        if entry.on_release:
+        while found := self._find(self._namespace, self._key):
+            entry, claim = found
+            self._entry, self.holder = entry, self._caller()
+            entry.holds.add(self)
+            if not entry.on_release:
+                return claim
             self.__exit__()
-            return None
-        return claim
+        return None
 
     def __exit__(self, *exception: object) -> None:
         if entry := self._entry:
@@ -86,7 +84,7 @@ class Hold:
     def __bool__(self) -> bool:
         raise TypeError("cannot test a hold: write `with member.hold(key) as claim`, and test the claim")
 
-    async def __aenter__(self) -> Claim | None:
+    async def __aenter__(self) -> ClaimT | None:
         return self.__enter__()
 
     async def __aexit__(self, *exception: object) -> None:
@@ -100,72 +98,82 @@ class ClaimTable:
         """`caller` identifies the current thread or task."""
         self.clock = clock
         self.caller = caller
-        # Readers load this before the entries, and the writer removes entries before it extends this.
+        # Requests load this before the entries, and the loop removes entries before it extends this.
         # A new lease therefore never covers a shard that was lost with the old one.
         self.confirmed_until = -math.inf
-        self._entries: dict[ShardKey, _Entry] = {}
-        self._stopping: dict[ShardKey, _Entry] = {}
-        self._shard_counts: dict[str, int] = {}
-        self._has_costs = False
+        self._entries: dict[ShardKey, Entry] = {}
+        self._by_hash = RangeMap[Entry]()
+        self._removed_while_held: set[Entry] = set()
+        self._meter = Meter(clock)
 
-    def add(self, key: ShardKey, token: Token, affinity: bool, shard_count: int) -> None:
-        self._shard_counts[key[0]] = shard_count
-        self._entries[key] = _Entry(Claim(Shard(*key), token, False), affinity, self.clock())
+    def __contains__(self, key: ShardKey) -> bool:
+        return key in self._entries
 
-    def remove(self, key: ShardKey) -> asyncio.Future[None] | None:
-        """Refuses further claims. If some are held, returns a future that resolves once all are released."""
+    def add(self, shard: Span, token: Token | None, affinity: bool) -> None:
+        """Grants claims on a shard. Without a token, it grants only those for reading."""
+        entry = self._entries[shard.key] = Entry(shard, token, affinity, self.clock())
+        self._by_hash.put(shard.hashes, entry)
+
+    def remove(self, key: ShardKey) -> Releases:
+        """Refuses further claims."""
         if (entry := self._entries.get(key)) is None:
-            return None
+            return set()
         loop = asyncio.get_running_loop()
         released: asyncio.Future[None] = loop.create_future()
 
         def check() -> None:
             if not entry.holds and not released.done():
-                del self._stopping[key]
+                self._removed_while_held.remove(entry)
                 released.set_result(None)
 
-        entry.on_release = partial(loop.call_soon_threadsafe, check)
-        self._stopping[key] = entry
+        self._removed_while_held.add(entry)
+        self._by_hash.discard(entry.shard.hashes, entry)
         del self._entries[key]
+        entry.on_release = partial(loop.call_soon_threadsafe, check)
         check()
-        return None if released.done() else released
+        return set() if released.done() else {released}
+
+    def swap(self, old: Iterable[Start], new: Iterable[Start]) -> Releases:
+        """Replaces shards by others with the same keys. No claim is refused meanwhile."""
+        for order in new:
+            self.add(order.shard, order.token, order.affinity)
+        return {released for order in old for released in self.remove(order.shard.key)}
 
     def is_held_by_caller(self) -> bool:
-        caller, entries = self.caller(), [*self._entries.copy().values(), *self._stopping.copy().values()]
+        caller, entries = self.caller(), [*self._entries.copy().values(), *self._removed_while_held.copy()]
         return any(hold.holder == caller for entry in entries for hold in entry.holds.copy())
 
-    def find(self, namespace: str, key: bytes | str) -> tuple[_Entry | None, Claim | None]:
-        until = self.confirmed_until
-        count = self._shard_counts.get(namespace)
-        entry = self._entries.get((namespace, shard_of(key, count or 1)))
-        if entry is None or not count:
-            return None, None
-        if self.clock() < until:
-            return entry, entry.claim
-        return entry, entry.claim._replace(believed=True) if entry.affinity else None
+    def find(self, namespace: str, key: bytes | str) -> tuple[Entry, Claim] | None:
+        until, hash = self.confirmed_until, key_hash(key)
+        entry = self._by_hash.get(namespace, hash)
+        if entry is None or (claim := entry.claim) is None:
+            return None
+        believed = self.clock() >= until
+        if believed and not entry.affinity:
+            return None
+        if believed or entry.shard.is_elastic:
+            claim = Claim(claim.shard, claim.token, believed)
+            claim._hash = hash if entry.shard.is_elastic else None
+        return entry, claim
+
+    def find_read(self, namespace: str, key: bytes | str) -> tuple[Entry, ReadClaim] | None:
+        until, hash = self.confirmed_until, key_hash(key)
+        entry = self._by_hash.get(namespace, hash)
+        believed = self.clock() >= until
+        if entry is None or (believed and not entry.affinity):
+            return None
+        return entry, ReadClaim(entry.shard.public, entry.claim is None, believed, hash)
 
     def tokens(self) -> dict[Shard, Token]:
         until = self.confirmed_until
-        entries = sorted(self._entries.copy().items())
+        entries = [entry for _, entry in sorted(self._entries.copy().items())]
         confirmed = self.clock() < until
-        return {entry.claim.shard: entry.claim.token for _, entry in entries if confirmed or entry.affinity}
+        return {one.claim.shard: one.claim.token for one in entries if one.claim and (confirmed or one.affinity)}
 
-    def record(self, key: ShardKey, cost: float) -> None:
-        if not 0 <= cost <= FIGURE_MAX:
-            raise ValueError(f"cannot record a cost of {cost!r}: expected a number from 0 to 2**53 - 1")
-        self._has_costs = True
-        if entry := self._entries.get(key):
-            entry.cost += cost
+    def record(self, key: ShardKey, cost: float, hash: int | None, is_read: bool) -> None:
+        """With a hash, the cost goes to the shard that has it now, even if the claimed one was split meanwhile."""
+        entry = self._entries.get(key) if hash is None else self._by_hash.get(key[0], hash)
+        self._meter.record(entry.counter if entry else None, cost, hash, is_read)
 
-    def fill_load(self, request: v1.HeartbeatRequest) -> None:
-        """Sets `hottest`, and `load` and `capacity` if they are 0. Changes nothing until a cost has been recorded."""
-        now = self.clock()
-        rates = [(rate, key) for key, entry in self._entries.items() if (rate := entry.sample(now))]
-        if not self._has_costs:
-            return
-        total = sum(rate for rate, _ in rates)
-        request.capacity = request.capacity or _CAPACITY_DEFAULT
-        request.load = request.load or min(math.ceil(total), FIGURE_MAX)
-        for rate, (namespace, shard) in heapq.nlargest(_HOTTEST_MAX, rates):
-            if load := min(int(rate * request.load / total), request.load):
-                request.hottest.add(namespace=namespace, shard=shard, load=load)
+    def fill_load(self, request: v1.HeartbeatRequest, epoch_of: Callable[[ShardKey], int]) -> None:
+        self._meter.fill(request, (entry.counter for entry in self._entries.values()), epoch_of)

@@ -1,4 +1,4 @@
-"""A peer's lease, epoch and hand-over, without IO or a clock. `api/vectors/lease.json` specifies the behaviour.
+"""A peer's lease, epoch and hand-over, without IO or a clock. The shared vectors specify the behaviour.
 
 Report an event, then call `settle` for the actions that follow. Times are milliseconds since the peer began.
 """
@@ -49,8 +49,11 @@ class _Lease(NamedTuple):
 
 
 class Core:
-    def __init__(self, peer: str) -> None:
+    def __init__(self, peer: str, resizes: bool = False) -> None:
+        """With `resizes`, a split or merge replaces served shards in one action. Otherwise they stop and start."""
         self.shards = Reconciler()
+        self._resizes = resizes
+        self._may_resize = False
         self.phase = Phase.RUNNING
         self.view_position: Position | None = None
         self._peer = peer
@@ -145,13 +148,18 @@ class Core:
         self.shards.clear()
         self.view_position, self._awaited = Position(), None
         self.on_changes(now, revision, shards, ())
+        # Only a unit proves that no other peer owned the keys between the old shards and the new ones.
+        self._may_resize = False
 
     def on_changes(self, now: float, revision: int, shards: Iterable[v1.Shard], removed: Iterable[ShardKey]) -> None:
+        self._may_resize = self._resizes
         for key in removed:
             self.shards.remove(key)
         for shard in shards:
-            self._watch_epoch = max(self._watch_epoch or 0, shard.token.mesh_epoch)
-            self.shards.put((shard.namespace, shard.shard), ShardView.of(shard, self._peer))
+            self.shards.remove((shard.namespace, shard.shard))
+            if view := ShardView.of(shard, self._peer):
+                self._watch_epoch = max(self._watch_epoch or 0, shard.token.mesh_epoch)
+                self.shards.add(view)
         epoch = self._watch_epoch or 0
         if self.view_position is not None:
             self.view_position = max(self.view_position, Position(epoch, revision))
@@ -190,7 +198,8 @@ class Core:
             view_in_epoch=self._view_reached(Position(self._epoch, 0)),
             view_caught_up=self._view_reached(self._required_position),
         )
-        return actions + self.shards.reconcile(now, gate)
+        may_resize, self._may_resize = self._may_resize, False
+        return actions + self.shards.reconcile(now, gate, may_resize)
 
     def _enter(self, now: float, phase: Phase) -> None:
         self.phase = phase

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections.abc import Callable
 
 from meshkit import v1
 from meshkit._clock import Clock
 from meshkit._errors import MeshError
-from meshkit._member.model import ShardKey
+from meshkit._member.ranges import Span
 
 _FAILURES_MAX = 16
 _ERROR_CHARS_MAX = 200
@@ -19,19 +20,24 @@ _REPORTED_FOR_S = {v1.ShardFailure.PREPARE: 5, v1.ShardFailure.START: math.inf, 
 class Failures:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._all: dict[ShardKey, tuple[float, v1.ShardFailure]] = {}
+        self._all: dict[Span, tuple[float, v1.ShardFailure]] = {}
 
-    def add(self, shard: ShardKey, call: v1.ShardFailure.Call, error: MeshError) -> None:
+    def add(self, shard: Span, call: v1.ShardFailure.Call, error: MeshError) -> None:
         method = v1.ShardFailure.Call.Name(call).lower()
         text = f"listener.{method} raised {error.__cause__!r}" if error.__cause__ else error.detail
         text = text[:_ERROR_CHARS_MAX].encode(errors="replace").decode()
-        self._all[shard] = self._clock(), v1.ShardFailure(namespace=shard[0], shard=shard[1], call=call, error=text)
+        self._all[shard] = self._clock(), v1.ShardFailure(call=call, error=text)
 
-    def remove(self, shard: ShardKey) -> None:
+    def remove(self, shard: Span) -> None:
         self._all.pop(shard, None)
 
-    def report(self) -> list[v1.ShardFailure]:
-        """Returns the failures for a heartbeat, the latest first."""
+    def report(self, successors: Callable[[Span], list[Span]]) -> list[v1.ShardFailure]:
+        """Returns the failures for a heartbeat, the latest first. They name the shards that have the keys now."""
         now = self._clock()
         self._all = {shard: (at, one) for shard, (at, one) in self._all.items() if now < at + _REPORTED_FOR_S[one.call]}
-        return [one for _, one in heapq.nlargest(_FAILURES_MAX, self._all.values(), key=lambda entry: entry[0])]
+        failures = [
+            v1.ShardFailure(namespace=current.key[0], shard=current.key[1], call=one.call, error=one.error)
+            for shard, (_, one) in heapq.nlargest(_FAILURES_MAX, self._all.items(), key=lambda item: item[1][0])
+            for current in (successors(shard) if shard.is_elastic else [shard])
+        ]
+        return failures[:_FAILURES_MAX]

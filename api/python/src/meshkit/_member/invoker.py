@@ -6,12 +6,12 @@ import asyncio
 import inspect
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 
 from meshkit._errors import MeshError
 from meshkit._member.listener import Method
-from meshkit._member.model import Shard, ShardKey
+from meshkit._member.ranges import Span
 from meshkit._member.workers import Workers
 
 _log = logging.getLogger("meshkit")
@@ -30,7 +30,7 @@ class Invoker:
         self._workers = Workers()
         self._permits = {name: asyncio.Semaphore(CALLS_MAX) for name in methods}
         self._calls: set[asyncio.Task[BaseException | None]] = set()
-        self._overdue: dict[ShardKey | None, asyncio.Future[BaseException | None]] = {}
+        self._overdue: dict[asyncio.Future[BaseException | None], Sequence[Span]] = {}
         self._overdue_counts = Counter[str]()
 
     def open(self) -> None:
@@ -47,21 +47,24 @@ class Invoker:
         """Returns true if the caller runs inside one of this listener's methods."""
         return _current_call.get() in self._calls
 
-    def overdue_call(self, shard: ShardKey) -> asyncio.Future[BaseException | None] | None:
-        return self._overdue.get(shard)
+    def has(self, name: str) -> bool:
+        return name in self._methods
+
+    def overdue_calls(self, shards: Sequence[Span]) -> list[asyncio.Future[BaseException | None]]:
+        """Returns the overdue calls that use a number or a hash of these shards."""
+        overdue = self._overdue.items()
+        return [call for call, used in overdue if any(one.conflicts_with(other) for one in used for other in shards)]
 
     async def call(
-        self, name: str, shard: ShardKey | None, *arguments: object, begin: Callable[[], bool] = lambda: True
+        self, name: str, shards: Sequence[Span], *arguments: object, begin: Callable[[], bool] = lambda: True
     ) -> MeshError | None:
         """Logs and returns the call's failure, if any. The failure has a cause only if the method raised.
 
         `begin` runs after all waiting, and can skip the call.
         """
-        subject = f"listener.{name} for shard {shard[0]}/{shard[1]}" if shard else f"listener.{name}"
-        if earlier := self._overdue.get(shard):
-            await asyncio.wait([earlier], timeout=self._timeout)
-            if not earlier.done():
-                return _failure(f"cannot call {subject}: the previous callback has not returned")
+        subject = f"listener.{name} for shard {shards[0]}" if shards else f"listener.{name}"
+        if (earlier := self.overdue_calls(shards)) and (await asyncio.wait(earlier, timeout=self._timeout))[1]:
+            return _failure(f"cannot call {subject}: the previous callback has not returned")
         method = self._methods.get(name)
         if method is None:
             begin()
@@ -71,28 +74,27 @@ class Invoker:
                 return _failure(f"cannot call {subject}: {CALLS_MAX} earlier calls have not returned")
             if not begin():
                 return None
-            call = asyncio.Task(self._invoke(method, (Shard(*shard), *arguments) if shard else arguments))
+            call = asyncio.Task(self._invoke(method, arguments))
             self._calls.add(call)
             call.add_done_callback(self._calls.discard)
             try:
                 await asyncio.wait([call], timeout=self._timeout)
             except asyncio.CancelledError:
                 # The loop is shutting down, and the thread may still run. No later call may overlap with it.
-                self._overdue[shard] = asyncio.Future()
+                self._overdue[asyncio.Future()] = shards
                 raise
             if not call.done():
-                self._track_overdue(name, shard, call)
+                self._track_overdue(name, shards, call)
                 return _failure(f"{subject} did not return within {self._timeout:g} s (listener_timeout)")
         error = call.result()
         return None if error is None else _failure(f"{subject} raised {error!r}", error)
 
-    def _track_overdue(self, name: str, shard: ShardKey | None, call: asyncio.Task[BaseException | None]) -> None:
+    def _track_overdue(self, name: str, shards: Sequence[Span], call: asyncio.Task[BaseException | None]) -> None:
         def returned(_: object) -> None:
             self._overdue_counts[name] -= 1
-            if self._overdue.get(shard) is call:
-                del self._overdue[shard]
+            del self._overdue[call]
 
-        self._overdue[shard] = call
+        self._overdue[call] = shards
         self._overdue_counts[name] += 1
         call.add_done_callback(returned)
         if self._methods[name].is_async:

@@ -17,7 +17,8 @@ _PARAMETERS = {
     "abandon": ("shard",),
     "start": ("shard", "token"),
     "stop": ("shard", "token", "why"),
-    "follow": ("shard", "owner"),
+    "resize": ("old", "new"),
+    "follow": ("shard", "owner", "is_reader"),
     "unfollow": ("shard",),
     "failed": ("error",),
 }
@@ -37,9 +38,13 @@ def find_methods(listener: object, *, allow_async: bool) -> dict[str, Method]:
     if inspect.isclass(listener) or inspect.isroutine(listener) or isinstance(listener, (str, bytes, dict)):
         raise TypeError(f"cannot use {listener!r} as a listener: pass an instance with methods such as start and stop")
     methods = {}
-    for name in _PARAMETERS:
+    for name, parameters in _PARAMETERS.items():
         function = getattr(listener, name, None)
         if function is None or getattr(function, "__func__", None) is getattr(Listener, name):
+            continue
+        if name == "resize" and not _accepts(function, len(parameters)):
+            # A listener for release 0.2 may use this name for something else.
+            _log.warning("listener.resize is never called: define it as resize(self, old, new)")
             continue
         is_async = inspect.iscoroutinefunction(function)
         if is_async and name == "attach":
@@ -57,15 +62,20 @@ def find_methods(listener: object, *, allow_async: bool) -> dict[str, Method]:
 def _arity(name: str, function: object) -> int:
     """Returns the number of arguments to pass. A method may omit the parameters after its first."""
     parameters = _PARAMETERS[name]
-    if callable(function):
-        try:
-            signature = inspect.signature(function)
-        except ValueError:  # Some built-in functions have no signature.
-            return len(parameters)
-        for count in range(len(parameters), 0, -1):
-            try:
-                signature.bind(*parameters[:count])
-            except TypeError:
-                continue
+    for count in range(len(parameters), 0, -1):
+        if _accepts(function, count):
             return count
     raise TypeError(f"cannot call listener.{name}: define it as {name}(self, {', '.join(parameters)})")
+
+
+def _accepts(function: object, count: int) -> bool:
+    """Returns true if `function` can be called with `count` positional arguments."""
+    if not callable(function):
+        return False
+    try:
+        inspect.signature(function).bind(*range(count))
+    except ValueError:  # Some built-in functions have no signature.
+        pass
+    except TypeError:
+        return False
+    return True

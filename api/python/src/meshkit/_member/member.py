@@ -19,7 +19,7 @@ from meshkit._errors import MeshError
 from meshkit._member.claims import ClaimTable, Hold
 from meshkit._member.invoker import Invoker
 from meshkit._member.listener import find_methods
-from meshkit._member.model import Claim, Report, Shard
+from meshkit._member.model import Claim, ReadClaim, Report, Shard
 from meshkit._member.options import Options
 from meshkit._member.runner import STOP_OVERRUN_MAX_S, Runner
 from meshkit._member.wire import ClientWire
@@ -109,24 +109,43 @@ class _BaseMember:
         """A copy of the shards that may be served at this moment, with their fencing tokens."""
         return self._claims().tokens()
 
-    def hold(self, key: bytes | str, *, namespace: str | None = None, peer: str | None = None) -> Hold:
+    def hold(self, key: bytes | str, *, namespace: str | None = None, peer: str | None = None) -> Hold[Claim]:
         """Serve each request inside `with member.hold(key) as claim`, and refuse it if `claim` is None.
 
         The shard's stop waits for the end of the block. The lease does not: send `claim.token` with every write.
         `namespace` defaults to the service's name. `peer` is the `Owner.peer` that the client meant to reach.
         It keeps this process from serving the requests of another one that had its port.
         """
-        # No namespace has an empty name.
-        return Hold(self._claims(), (namespace or self._options.service) if peer in (None, self.id) else "", key)
+        return Hold(self._claims().find, self._caller, self._namespace(namespace, peer), key)
+
+    def hold_read(self, key: bytes | str, *, namespace: str | None = None, peer: str | None = None) -> Hold[ReadClaim]:
+        """Works like `hold` for a request that changes nothing. It also succeeds on a reader, and gives no token."""
+        return Hold(self._claims().find_read, self._caller, self._namespace(namespace, peer), key)
 
     def claim(self, key: bytes | str, *, namespace: str | None = None) -> Claim | None:
         """Returns the right to serve `key` at this instant, or None. Unlike `hold`, it does not delay a hand-over."""
-        return self._claims().find(namespace or self._options.service, key)[1]
+        found = self._claims().find(namespace or self._options.service, key)
+        return found[1] if found else None
 
-    def record(self, shard: int, cost: float = 1) -> None:
-        """Adds a request's cost to a shard's load, for the rebalancer. All peers must use the same unit."""
+    def claim_read(self, key: bytes | str, *, namespace: str | None = None) -> ReadClaim | None:
+        """Returns the right to serve a read of `key` at this instant, as its owner or as a reader, or None."""
+        found = self._claims().find_read(namespace or self._options.service, key)
+        return found[1] if found else None
+
+    def record(self, shard: int | Claim | ReadClaim, cost: float = 1, *, read: bool = False) -> None:
+        """Adds a request's cost to a shard's load, for the rebalancer. All peers must use the same unit.
+
+        In an elastic namespace, pass the claim: the mesh needs its key's hash to split the shard.
+        A `ReadClaim` or `read=True` marks load that readers could take over.
+        """
+        hash = None
+        if isinstance(shard, Claim):
+            hash, shard = shard._hash, shard.shard
+        elif isinstance(shard, ReadClaim):
+            hash, read = shard.hash if shard.shard.is_elastic else None, True
+            shard = shard.shard
         namespace = shard.namespace if isinstance(shard, Shard) else self._options.service
-        self._claims().record((namespace, int(shard)), cost)
+        self._claims().record((namespace, int(shard)), cost, hash, read)
 
     def report(
         self, *, busy: bool = False, capacity: int = 0, load: int = 0, telemetry: Mapping[str, int] | None = None
@@ -139,6 +158,10 @@ class _BaseMember:
 
     def __repr__(self) -> str:
         return f"<Member {self.id!r} of service {self._options.service!r}>"
+
+    def _namespace(self, namespace: str | None, peer: str | None) -> str:
+        # No namespace has an empty name.
+        return (namespace or self._options.service) if peer in (None, self.id) else ""
 
     def _claims(self) -> ClaimTable:
         self._check_usable()

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshkit._errors import MeshError
+from meshkit._keys import HashRange
 from meshkit._token import Token
 
 if TYPE_CHECKING:
@@ -24,17 +25,27 @@ _TELEMETRY_NAME_BYTES_MAX = 64
 
 
 class Shard(int):
-    """A shard number that knows its namespace.
+    """A shard number that knows its namespace and its keys.
 
     It equals the plain number, such as `Owner.shard`. Two shards of different namespaces are never equal.
+    An elastic namespace reuses a number after its shard has stopped, so do not store anything under it for longer.
     """
 
     namespace: str
+    range: HashRange
+    """The hashes of its keys."""
+    is_elastic: bool
+    """True if it may be split or merged."""
 
-    def __new__(cls, namespace: str, number: int) -> Self:
+    def __new__(cls, namespace: str, number: int, range: HashRange | None = None, is_elastic: bool = False) -> Self:
+        """Without a range, the shard gets a single hash."""
         shard = super().__new__(cls, number)
-        shard.namespace = namespace
+        shard.namespace, shard.range, shard.is_elastic = namespace, range or HashRange(number, number), is_elastic
         return shard
+
+    def contains(self, key: bytes | str) -> bool:
+        """Returns true if `key` belongs to this shard."""
+        return self.range.contains(key)
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, Shard) and other.namespace != self.namespace:
@@ -46,18 +57,34 @@ class Shard(int):
 
     __hash__ = int.__hash__
 
-    def __reduce__(self) -> tuple[type[Shard], ShardKey]:
-        return Shard, (self.namespace, int(self))
+    def __reduce__(self) -> tuple[type[Shard], tuple[str, int, HashRange, bool]]:
+        return Shard, (self.namespace, int(self), self.range, self.is_elastic)
 
 
-class Claim(NamedTuple):
-    """The right to serve one request."""
-
+class _ClaimFields(NamedTuple):
     shard: Shard
     token: Token
     """Send this with every write, so that the store can refuse an outdated owner."""
     believed: bool
     """True if an affinity shard is served without confirmation. Another process may own it too."""
+
+
+class Claim(_ClaimFields):
+    """The right to serve one request: `shard`, `token` and `believed`."""
+
+    # The key's hash, in an elastic namespace. It is no field, because programs unpack the three.
+    _hash: int | None = None
+
+
+class ReadClaim(NamedTuple):
+    """The right to serve one read. It has no token."""
+
+    shard: Shard
+    is_reader: bool
+    """True if another peer owns the shard. This peer's copy of the data may then be stale."""
+    believed: bool
+    hash: int
+    """The key's hash."""
 
 
 class Source(NamedTuple):
@@ -82,6 +109,8 @@ class StopReason(str, enum.Enum):
     """The mesh began a new epoch, after an emergency failover or a restore."""
     LEAVING = "leaving"
     """The peer is stopping."""
+    RESIZED = "resized"
+    """The shard was split or merged. Its keys start again on this peer, in other shards."""
 
     def __str__(self) -> str:
         return str(self.value)
@@ -111,7 +140,7 @@ class Report:
 class Listener:
     """Callbacks for changes of ownership. Every method is optional, and so is this base class.
 
-    Calls for one shard run in order and never overlap. Calls for different shards run concurrently, in worker threads.
+    Calls for shards that share a number or a key run in order. Other calls run concurrently, in worker threads.
     `meshkit.aio.Member` also accepts `async def` methods, and runs them on its event loop.
     """
 
@@ -136,15 +165,24 @@ class Listener:
         """
         return None
 
-    def follow(self, shard: Shard, owner: Source, /) -> Awaitable[None] | None:
-        """Makes this peer a standby: it is a replica of the shard, and the first choice if `owner` dies.
+    def resize(self, old: dict[Shard, Token], new: dict[Shard, Token], /) -> Awaitable[None] | None:
+        """Divides or joins the state of served shards after a split or merge, once no claim is held.
 
+        Both sides have the same keys, in order of their ranges. Claims are refused until it returns.
+        An exception ends the peer. Without this method, the old shards stop and the new ones start.
+        """
+        return None
+
+    def follow(self, shard: Shard, owner: Source, /) -> Awaitable[None] | None:
+        """Makes this peer a standby or a reader. A standby is a replica, and the first choice if `owner` dies.
+
+        A reader's `claim_read` succeeds once this has returned. To tell the two apart, add a parameter `is_reader`.
         It is called again for each new owner. If this peer becomes the owner, `start` ends the following.
         """
         return None
 
     def unfollow(self, shard: Shard, /) -> Awaitable[None] | None:
-        """Ends the following of a shard that this peer does not start."""
+        """Ends the following of a shard that this peer does not start, once no read is held."""
         return None
 
     def stop(self, shard: Shard, token: Token, why: StopReason, /) -> Awaitable[None] | None:

@@ -65,6 +65,7 @@ class Options:
             weight=self.weight,
             nonce=os.urandom(32),
             lease=None if self.lease is None else duration(self.lease),
+            accepts_ranges=True,
         )
 
 

@@ -1,13 +1,16 @@
-"""Decides which shards to prepare, start, stop and acknowledge. It has no IO and no clock."""
+"""Decides which shards to prepare, start, resize, stop, follow and acknowledge. It has no IO and no clock."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
+from itertools import pairwise
 from typing import NamedTuple
 
-from meshkit._member.actions import Abandon, Acknowledge, Action, Prepare, Start, Stop
-from meshkit._member.model import ShardKey, Source, StopReason
+from meshkit._member.actions import Abandon, Acknowledge, Action, Prepare, Resize, Standby, Start, Stop
+from meshkit._member.model import ShardKey, StopReason
+from meshkit._member.ranges import RangeMap, Span, SpanSet
 from meshkit._member.view import PREPARING, STOPPING, ShardView
 
 RETRY_MS = 500
@@ -33,6 +36,7 @@ class Gate(NamedTuple):
 
 @dataclass
 class _Preparation:
+    shard: Span
     move: int
     ready: bool | None = None
 
@@ -48,24 +52,26 @@ class _Delivery:
 
 
 class Reconciler:
-    """Looks only at the shards that changed, unless the gate changed."""
+    """Looks only at the shards that changed, unless the gate changed. It compares work on shards by range."""
 
     def __init__(self) -> None:
         self.gate = Gate()
         self.serving: dict[ShardKey, Start] = {}
         self._view: dict[ShardKey, ShardView] = {}
+        self._view_spans = RangeMap[Span]()
         self._changed: set[ShardKey] = set()
-        # The shards whose stop or prepare callback has not finished.
-        self._stopping: set[ShardKey] = set()
-        self._preparing: set[ShardKey] = set()
-        self._stop_failed: set[ShardKey] = set()
+        # The shards that are served, or whose stop callback has not finished.
+        self._working = SpanSet()
+        # The shards whose prepare callback has not finished.
+        self._preparing = SpanSet()
+        # The hashes whose stop has failed, until they start again.
+        self._stop_failed = RangeMap[None]()
         self._preparations: dict[ShardKey, _Preparation] = {}
         self._deliveries: dict[ShardKey, _Delivery] = {}
-        self._following: dict[ShardKey, Source] = {}
-        self._standby_changes: dict[ShardKey, Source | None] = {}
+        self._following: dict[ShardKey, Standby] = {}
 
     def is_idle(self) -> bool:
-        return not self.serving and not self._stopping
+        return not self._working
 
     def has_shards(self) -> bool:
         return any(view.owned or view.incoming for view in self._view.values())
@@ -76,71 +82,124 @@ class Reconciler:
     def retry_times(self) -> list[float | None]:
         return [delivery.retry_at for delivery in self._deliveries.values()]
 
-    def take_standby_changes(self) -> dict[ShardKey, Source | None]:
-        """Returns the shards with a new owner to follow, or with none, since the last call."""
-        changes, self._standby_changes = self._standby_changes, {}
-        return changes
+    def successors(self, shard: Span) -> list[Span]:
+        """Returns the shards of the view that have keys of this one, in order of their ranges."""
+        return self._view_spans.overlapping(shard.extent)
 
-    def put(self, shard: ShardKey, view: ShardView) -> None:
-        self._changed.add(shard)
-        self._view[shard] = view
+    def shard_epoch(self, key: ShardKey) -> int:
+        return self._view[key].token.shard_epoch if key in self._view else 0
 
-    def remove(self, shard: ShardKey) -> None:
-        self._changed.add(shard)
-        self._view.pop(shard, None)
+    def add(self, view: ShardView) -> None:
+        self._changed.add(view.shard.key)
+        self._view[view.shard.key] = view
+        self._view_spans.put(view.shard.extent, view.shard)
+
+    def remove(self, key: ShardKey) -> None:
+        self._changed.add(key)
+        if view := self._view.pop(key, None):
+            self._view_spans.discard(view.shard.extent, view.shard)
 
     def clear(self) -> None:
         self._changed.update(self._view)
         self._view.clear()
+        self._view_spans = RangeMap()
 
-    def on_prepared(self, shard: ShardKey, move: int, ready: bool) -> None:
-        self._changed.add(shard)
-        self._preparing.discard(shard)
-        preparation = self._preparations.get(shard)
+    def on_prepared(self, key: ShardKey, move: int, ready: bool) -> None:
+        self._changed.add(key)
+        if shard := self._preparing.pop(key):
+            self._wake_waiters_of(shard)
+        preparation = self._preparations.get(key)
         if preparation and preparation.move == move:
             preparation.ready = ready
 
-    def on_stopped(self, shard: ShardKey, completed: bool) -> None:
-        self._changed.add(shard)
-        if shard in self._stopping and not completed:
-            self._stop_failed.add(shard)
-        self._stopping.discard(shard)
+    def on_stopped(self, key: ShardKey, completed: bool) -> None:
+        self._changed.add(key)
+        if key not in self.serving and (shard := self._working.pop(key)):
+            if not completed:
+                self._stop_failed.put(shard.extent, None)
+            self._wake_waiters_of(shard)
 
-    def on_ack_result(self, now: float, shard: ShardKey, move: int, step: int, done: bool) -> None:
-        self._changed.add(shard)
-        delivery = self._deliveries.get(shard)
+    def on_ack_result(self, now: float, key: ShardKey, move: int, step: int, done: bool) -> None:
+        self._changed.add(key)
+        delivery = self._deliveries.get(key)
         if delivery and (delivery.ack.move, delivery.ack.step) == (move, step):
             delivery.done = done
             delivery.retry_at = None if done else now + RETRY_MS
 
-    def reconcile(self, now: float, gate: Gate) -> list[Action]:
+    def reconcile(self, now: float, gate: Gate, may_resize: bool) -> list[Action]:
         changed, self._changed = self._changed, set()
-        changed.update(shard for shard, delivery in self._deliveries.items() if delivery.is_due(now))
+        changed.update(key for key, delivery in self._deliveries.items() if delivery.is_due(now))
         if gate != self.gate:
             changed.update(self._view)
         self.gate = gate
-        shards = sorted(changed)
-        actions = [
-            action for phase in (self._stop, self._start, self._prepare) for shard in shards for action in phase(shard)
-        ]
-        for shard in shards:
-            self._follow(shard)
-        return actions + [action for shard in shards for action in self._acknowledge(now, shard)]
+        keys = sorted(changed)
+        actions = [action for key in keys for action in self._release_replaced(key)]
+        if may_resize:
+            actions += self._resize(keys)
+        for phase in (self._stop, self._start, self._prepare, partial(self._acknowledge, now), self._follow):
+            actions += [action for key in keys for action in phase(key)]
+        return actions
 
-    def _is_busy(self, shard: ShardKey) -> bool:
-        return shard in self._stopping or shard in self._preparing
+    def _wake_waiters_of(self, shard: Span) -> None:
+        self._changed.update(waiter.key for waiter in self.successors(shard))
 
-    def _stop(self, shard: ShardKey) -> Iterator[Action]:
-        start = self.serving.get(shard)
+    def _is_free(self, shard: Span) -> bool:
+        """Returns true if no stop or preparation uses the shard's number or keys, and no other shard serves its keys."""
+        is_stopping = shard.key in self._working and shard.key not in self.serving
+        if is_stopping or shard.key in self._preparing:
+            return False
+        return not self._preparing.has_other_in(shard) and not self._working.has_other_in(shard)
+
+    def _has_stopped(self, shard: Span) -> bool:
+        """Returns true if all work on the shard's keys has definitely ended."""
+        return not self._working.overlapping(shard) and not self._stop_failed.overlapping(shard.extent)
+
+    def _is_replaced(self, shard: Span) -> bool:
+        """Returns true if the view has another shard under this one's number, or if an elastic shard has left it."""
+        view = self._view.get(shard.key)
+        return view.shard != shard if view else shard.is_elastic
+
+    def _release_replaced(self, key: ShardKey) -> Iterator[Action]:
+        """Ends the following and the preparation of a replaced shard, before any call for its number or keys."""
+        if key in self._following and self._is_replaced(self._following[key].shard):
+            yield Standby(self._following.pop(key).shard)
+        if key in self._preparations and self._is_replaced(self._preparations[key].shard):
+            yield Abandon(self._preparations.pop(key).shard)
+
+    def _resize(self, keys: list[ShardKey]) -> Iterator[Action]:
+        """Replaces each run of adjacent served shards whose keys the last unit gave to new shards on this peer."""
+        served = (self.serving[key] for key in keys if key in self.serving)
+        replaced = (start for start in served if start.shard.is_elastic and self._is_replaced(start.shard))
+        runs: list[list[Start]] = []
+        for start in sorted(replaced, key=lambda start: start.shard.extent):
+            if not runs or not runs[-1][-1].shard.precedes(start.shard):
+                runs.append([])
+            runs[-1].append(start)
+        for old in runs:
+            namespace, first, last = *old[0].shard.extent[:2], old[-1].shard.extent[2]
+            new = self._view_spans.overlapping((namespace, first, last))
+            has_same_ends = new and (new[0].extent[1], new[-1].extent[2]) == (first, last)
+            has_no_gap = all(one.precedes(other) for one, other in pairwise(new))
+            if has_same_ends and has_no_gap and all(map(self._may_succeed, new)):
+                for start in old:
+                    del self.serving[start.shard.key]
+                    self._working.pop(start.shard.key)
+                yield Resize(tuple(old), tuple(self._serve(self._view[shard.key]) for shard in new))
+
+    def _may_succeed(self, shard: Span) -> bool:
+        is_used = shard.key in self._working or shard.key in self._preparations or shard.key in self._preparing
+        return shard.is_elastic and not is_used and self.gate.is_open and self._view[shard.key].servable
+
+    def _stop(self, key: ShardKey) -> Iterator[Action]:
+        start = self.serving.get(key)
         if start and not self._keeps_serving(start):
-            del self.serving[shard]
-            self._stopping.add(shard)
-            yield Stop(shard, start.token, self._stop_reason(start))
+            del self.serving[key]
+            yield Stop(start.shard, start.token, self._stop_reason(start))
 
     def _keeps_serving(self, start: Start) -> bool:
-        gate, view = self.gate, self._view.get(start.shard)
+        gate, view = self.gate, self._view.get(start.shard.key)
         # The policy differs only if the namespace was deleted and created again.
-        if not view or not view.servable or view.affinity != start.affinity:
+        if not view or view.shard != start.shard or not view.servable or view.affinity != start.affinity:
             return False
         if gate.is_open:
             return view.token_in(gate.epoch) == start.token
@@ -149,7 +208,7 @@ class Reconciler:
         return view.affinity and same_owner and not gate.leaving and not gate.refused
 
     def _stop_reason(self, start: Start) -> StopReason:
-        gate, view = self.gate, self._view.get(start.shard)
+        gate, view = self.gate, self._view.get(start.shard.key)
         if gate.leaving:
             return StopReason.LEAVING
         if not start.affinity or gate.refused:
@@ -157,71 +216,79 @@ class Reconciler:
                 return StopReason.EPOCH
             if not gate.lease_valid:
                 return StopReason.LEASE
+        if self._is_replaced(start.shard):
+            is_kept = any(self._view[shard.key].owned for shard in self.successors(start.shard))
+            return StopReason.RESIZED if start.shard.is_elastic and is_kept else StopReason.LOST
         if view and view.owned and view.move is not None:
             return StopReason.MOVING
         return StopReason.TOKEN if view and view.servable else StopReason.LOST
 
-    def _start(self, shard: ShardKey) -> Iterator[Action]:
-        view = self._view.get(shard)
-        if self.gate.is_open and view and view.servable and shard not in self.serving and not self._is_busy(shard):
-            self._preparations.pop(shard, None)
-            self._stop_failed.discard(shard)
-            self.serving[shard] = Start(shard, view.token_in(self.gate.epoch), view.affinity, view.shard_count)
-            yield self.serving[shard]
+    def _start(self, key: ShardKey) -> Iterator[Action]:
+        view = self._view.get(key)
+        if self.gate.is_open and view and view.servable and key not in self.serving and self._is_free(view.shard):
+            yield self._serve(view)
 
-    def _prepare(self, shard: ShardKey) -> Iterator[Action]:
-        view = self._view.get(shard)
-        if preparation := self._preparations.get(shard):
+    def _serve(self, view: ShardView) -> Start:
+        shard = view.shard
+        self._preparations.pop(shard.key, None)
+        self._stop_failed.remove(shard.extent)
+        self._working.add(shard)
+        self.serving[shard.key] = Start(shard, view.token_in(self.gate.epoch), view.affinity)
+        return self.serving[shard.key]
+
+    def _prepare(self, key: ShardKey) -> Iterator[Action]:
+        view = self._view.get(key)
+        if preparation := self._preparations.get(key):
             # An owned shard keeps its preparation: it starts as soon as there is a lease.
             if view and (view.owned or (view.incoming and view.move == preparation.move)):
                 return
-            del self._preparations[shard]
-            yield Abandon(shard)
-        if self.gate.leaving or self._is_busy(shard):
+            del self._preparations[key]
+            yield Abandon(preparation.shard)
+        if self.gate.leaving or not view or not view.incoming or view.move is None or view.step != PREPARING:
             return
-        if view and view.incoming and view.move is not None and view.step == PREPARING:
-            self._preparations[shard] = _Preparation(view.move)
-            self._preparing.add(shard)
-            yield Prepare(shard, view.move, view.source)
+        if self._is_free(view.shard):
+            self._preparations[key] = _Preparation(view.shard, view.move)
+            self._preparing.add(view.shard)
+            yield Prepare(view.shard, view.move, view.source)
 
-    def _follow(self, shard: ShardKey) -> None:
-        view = None if self.gate.leaving else self._view.get(shard)
-        wanted = view.followed if view else None
-        if shard in self.serving or shard in self._stopping:
-            self._following.pop(shard, None)
+    def _follow(self, key: ShardKey) -> Iterator[Action]:
+        view, current = None if self.gate.leaving else self._view.get(key), self._following.get(key)
+        if key in self._working:
+            self._following.pop(key, None)
         # A promoted standby keeps its data until it starts.
-        elif wanted != self._following.get(shard) and not (view and view.owned):
-            self._standby_changes[shard] = wanted
-            if wanted:
-                self._following[shard] = wanted
-            else:
-                del self._following[shard]
+        elif view and (view.owned or self._working.has_other_in(view.shard)):
+            return
+        elif view and view.followed:
+            if not current or (current.owner, current.is_reader) != (view.followed, view.is_reader):
+                self._following[key] = Standby(view.shard, view.followed, view.is_reader, view.affinity)
+                yield self._following[key]
+        elif current:
+            yield Standby(self._following.pop(key).shard)
 
-    def _owed_ack(self, shard: ShardKey, view: ShardView) -> Acknowledge | None:
+    def _owed_ack(self, view: ShardView) -> Acknowledge | None:
         # The mesh refuses a token of an earlier epoch.
         if view.move is None or not self.gate.view_in_epoch:
             return None
-        token = view.token_in(self.gate.epoch)
+        shard, token = view.shard, view.token_in(self.gate.epoch)
         if view.step == PREPARING and view.incoming:
-            preparation = self._preparations.get(shard)
+            preparation = self._preparations.get(shard.key)
             if preparation and preparation.move == view.move and preparation.ready is not None:
                 return Acknowledge(shard, view.move, PREPARING, token, failed=not preparation.ready)
-        may_be_working = shard in self.serving or shard in self._stopping or shard in self._stop_failed
-        if view.step == STOPPING and view.owned and not may_be_working:
+        if view.step == STOPPING and view.owned and self._has_stopped(shard):
             return Acknowledge(shard, view.move, STOPPING, token, failed=False)
         return None
 
-    def _acknowledge(self, now: float, shard: ShardKey) -> Iterator[Action]:
-        view = self._view.get(shard)
-        ack = self._owed_ack(shard, view) if view else None
+    def _acknowledge(self, now: float, key: ShardKey) -> Iterator[Action]:
+        view = self._view.get(key)
+        ack = self._owed_ack(view) if view else None
         if ack is None:
-            self._deliveries.pop(shard, None)
+            self._deliveries.pop(key, None)
             return
-        last = self._deliveries.get(shard)
+        last = self._deliveries.get(key)
         if last and (last.ack.move, last.ack.step) == (ack.move, ack.step):
             # A takeover of the owner's name raises the token in mid-move, and the mesh refuses the older one.
             outdated = last.done and last.ack.token != ack.token
             if not outdated and not last.is_due(now):
                 return
-        self._deliveries[shard] = _Delivery(ack)
+        self._deliveries[key] = _Delivery(ack)
         yield ack

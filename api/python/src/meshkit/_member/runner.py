@@ -221,4 +221,4 @@ class Runner:
         if self.error and self._has_joined:
             _log.error("peer %s has ended and serves no shards: %s", self.peer, self.error)
             with contextlib.suppress(TimeoutError):
-                await within(_FAREWELL_S, self._invoker.call("failed", None, self.error))
+                await within(_FAREWELL_S, self._invoker.call("failed", (), self.error))

@@ -14,7 +14,18 @@ from google.protobuf.duration_pb2 import Duration
 from meshkit import v1
 from meshkit._errors import MeshError
 from meshkit._feed import Begun, Broken, Update
-from meshkit._member.actions import Abandon, Acknowledge, Action, Heartbeat, Prepare, RestartWatch, Start, Stop
+from meshkit._member.actions import (
+    Abandon,
+    Acknowledge,
+    Action,
+    Heartbeat,
+    Prepare,
+    Resize,
+    RestartWatch,
+    Standby,
+    Start,
+    Stop,
+)
 from meshkit._member.callbacks import Callbacks
 from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Core, Phase
@@ -45,7 +56,7 @@ class SharedState:
 
 class Session:
     def __init__(self, peer: str, shared: SharedState) -> None:
-        self.core = Core(peer)
+        self.core = Core(peer, shared.callbacks.resizes)
         self._peer = peer
         self._shared = shared
         self._began = shared.claims.clock()
@@ -90,8 +101,6 @@ class Session:
         core, before = self.core, self.core.shards.gate
         for action in core.settle(self._now()):
             self._execute(action)
-        for shard, owner in core.shards.take_standby_changes().items():
-            self._shared.callbacks.follow(shard, owner)
         gate = core.shards.gate
         until = core.lease_until() if gate.is_open else None
         self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
@@ -120,15 +129,19 @@ class Session:
                 callbacks.start(action)
             case Stop():
                 callbacks.stop(action.shard, action.reason, lambda completed: self._stopped(action, completed))
+            case Resize():
+                callbacks.resize(action)
+            case Standby():
+                callbacks.follow(action)
             case Acknowledge():
                 self._tasks.spawn(self._acknowledge(action))
 
     def _prepared(self, action: Prepare, ready: bool) -> None:
-        self.core.shards.on_prepared(action.shard, action.move, ready)
+        self.core.shards.on_prepared(action.shard.key, action.move, ready)
         self._settle()
 
     def _stopped(self, action: Stop, completed: bool) -> None:
-        self.core.shards.on_stopped(action.shard, completed)
+        self.core.shards.on_stopped(action.shard.key, completed)
         self._settle()
 
     async def _watch(self, action: RestartWatch) -> None:
@@ -166,9 +179,9 @@ class Session:
             load=report.load,
             telemetry=report.telemetry,
             seen_revision=action.seen_revision,
-            failures=self._shared.callbacks.failures.report(),
+            failures=self._shared.callbacks.failures.report(core.shards.successors),
         )
-        self._shared.claims.fill_load(request)
+        self._shared.claims.fill_load(request, core.shards.shard_epoch)
         handing_over = request.condition == v1.Presence.HANDING_OVER
         sent = self._now()
         try:
@@ -205,23 +218,23 @@ class Session:
 
     async def _acknowledge(self, ack: Acknowledge) -> None:
         request = v1.AcknowledgeMoveRequest(
-            namespace=ack.shard[0],
-            shard=ack.shard[1],
+            namespace=ack.shard.key[0],
+            shard=ack.shard.key[1],
             begun=ack.move,
             step=ack.step,
             token=v1.FencingToken(mesh_epoch=ack.token.mesh_epoch, shard_epoch=ack.token.shard_epoch),
             failed=ack.failed,
         )
         # After a rejoin, the new core does not know of a stop callback that still runs or has failed.
-        done = not (ack.step == STOPPING and ack.shard in self._shared.callbacks.unstopped)
+        done = not (ack.step == STOPPING and self._shared.callbacks.unstopped.overlapping(ack.shard.extent))
         if done:
             try:
                 async with self._ack_permits:
                     await self._shared.wire.acknowledge(request)
             except MeshError as error:
-                _log.info("cannot acknowledge the move of shard %s/%d: %s", *ack.shard, error)
+                _log.info("cannot acknowledge the move of shard %s: %s", ack.shard, error)
                 done = not is_transient(error)
-        self.core.shards.on_ack_result(self._now(), ack.shard, ack.move, ack.step, done)
+        self.core.shards.on_ack_result(self._now(), ack.shard.key, ack.move, ack.step, done)
         self._settle()
 
     def _log_failure(self, call: str, error: MeshError) -> None:

@@ -79,7 +79,8 @@ class ClientWire:
         return response
 
     def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:
-        return shard_feed(self._as_peer, v1.WatchShardsRequest(peer=peer, sparse_progress=True), Feed(mesh, epoch))
+        request = v1.WatchShardsRequest(peer=peer, sparse_progress=True, accepts_ranges=True)
+        return shard_feed(self._as_peer, request, Feed(mesh, epoch))
 
     async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None:
         await self._as_peer.acknowledge_move(request, timeout=_ACK_TIMEOUT_S)

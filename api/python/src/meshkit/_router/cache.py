@@ -9,14 +9,16 @@ from meshkit import _checked_file
 from meshkit._generated.private_pb2 import SavedMap
 from meshkit._router.shard_map import ShardMap
 
-_SALT = f"meshkit python map 1 {sys.byteorder}".encode()
+# Version 2 adds ranges and readers. Release 0.2 reads only version 1, which the map of a fixed namespace keeps.
+_SALT_FIXED, _SALT_ELASTIC = (f"meshkit python map {version} {sys.byteorder}".encode() for version in (1, 2))
 _BYTES_MAX = 64 * 1024 * 1024
 _log = logging.getLogger("meshkit")
 
 
 def load(path: Path, namespace: str) -> ShardMap:
     """Returns the saved map, or an empty one if the file is missing or unusable."""
-    payload = _checked_file.load(path, _SALT, _BYTES_MAX)
+    fixed = _checked_file.load(path, _SALT_FIXED, _BYTES_MAX)
+    payload = fixed or _checked_file.load(path, _SALT_ELASTIC, _BYTES_MAX)
     saved = SavedMap.FromString(payload or b"")
     if saved.namespace != namespace:
         if os.path.exists(path):
@@ -24,14 +26,16 @@ def load(path: Path, namespace: str) -> ShardMap:
             _log.warning("ignoring the cache file %s: %s", path, reason)
         return ShardMap()
     peers = {number: (peer.id, tuple(peer.endpoints)) for number, peer in sorted(saved.peers.items())}
-    shards = ShardMap(saved.mesh, saved.epoch, saved.revision, saved.resume_token, saved.count, peers)
-    for column, data in zip(shards.columns(), saved.columns, strict=True):
+    readers = {first: tuple(found.peers) for first, found in saved.readers.items()}
+    shards = ShardMap(saved.mesh, saved.epoch, saved.revision, saved.resume_token, saved.count, peers, readers)
+    for column, data in zip(shards.columns(is_elastic=not fixed), saved.columns, strict=True):
         column.frombytes(data)
     return shards
 
 
 def store(path: Path, namespace: str, shards: ShardMap) -> None:
     """Replaces the file. Raises OSError if that fails."""
+    is_elastic = bool(shards.firsts)
     saved = SavedMap(
         mesh=shards.mesh,
         namespace=namespace,
@@ -40,7 +44,8 @@ def store(path: Path, namespace: str, shards: ShardMap) -> None:
         revision=shards.revision,
         count=shards.count,
         peers={number: SavedMap.Peer(id=id, endpoints=endpoints) for number, (id, endpoints) in shards.peers.items()},
-        columns=[column.tobytes() for column in shards.columns()],
+        columns=[column.tobytes() for column in shards.columns(is_elastic)],
+        readers={first: SavedMap.Readers(peers=peers) for first, peers in shards.readers.items()},
     )
     path.parent.mkdir(parents=True, exist_ok=True)
-    _checked_file.store(path, _SALT, saved.SerializeToString(), sync=True)
+    _checked_file.store(path, _SALT_ELASTIC if is_elastic else _SALT_FIXED, saved.SerializeToString(), sync=True)

@@ -86,7 +86,9 @@ class Follower:
             await cancel(self._writer)
 
     async def _follow(self) -> None:
-        request = v1.WatchShardsRequest(namespace=self.namespace, follow_endpoints=True, allow_missing=False)
+        request = v1.WatchShardsRequest(
+            namespace=self.namespace, follow_endpoints=True, allow_missing=False, accepts_ranges=True
+        )
         while not self.is_closed:
             feed = Feed(self.map.mesh, self.map.epoch, self.map.revision, self.map.resume_token)
             try:

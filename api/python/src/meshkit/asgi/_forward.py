@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterable
 import aiohttp
 from yarl import URL
 
-from meshkit._router import Owner
+from meshkit._router import Owner, Reader
 from meshkit.asgi._request import NOT_OWNER, Header, HttpError, Request, Send
 
 _BUFFER_BYTES_MAX = 64 << 10
@@ -61,8 +61,8 @@ class Forwarder:
         self._upload_began = self._response_began = False
         self._body_read = asyncio.Event()
 
-    async def forward(self, owner: Owner, send: Send) -> bool:
-        """Returns false if the request provably never reached the application, and can be sent again."""
+    async def forward(self, owner: Owner | Reader, send: Send) -> bool:
+        """Returns false if the request can be sent again: it provably never reached the application, or a reader failed."""
         try:
             headers = [(name.decode(), value.decode()) for name, value in _end_to_end(self._request.headers)]
         except UnicodeDecodeError:
@@ -82,6 +82,8 @@ class Forwarder:
             if self._response_began:
                 # The server closes the connection, which tells the client that the response is incomplete.
                 return True
+            if isinstance(owner, Reader) and not self._upload_began:
+                return False
             raise HttpError(502, "cannot get a response from the key's owner: the outcome is unknown") from None
         finally:
             self._timer = None

@@ -9,6 +9,7 @@ import signal
 import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -18,13 +19,14 @@ from meshkit._backoff import Backoff
 from meshkit._context import ContextLike
 from meshkit._errors import MeshError, NoOwner, check_timeout, invalid
 from meshkit._member.member import AsyncMember, JoinOptions
-from meshkit._member.model import Claim
+from meshkit._member.model import Claim, ReadClaim
 from meshkit._router import AsyncRouter
 from meshkit.asgi._drain import DrainLimit
 from meshkit.asgi._forward import Forwarder, open_session
 from meshkit.asgi._keys import KeySources
 from meshkit.asgi._lifespan import run_lifespan
 from meshkit.asgi._listener import PeerListener, stop_accepting
+from meshkit.asgi._reads import ReadRules
 from meshkit.asgi._request import NOT_OWNER, App, HttpError, Message, Receive, Request, Scope, Send, respond
 
 if TYPE_CHECKING:
@@ -34,6 +36,7 @@ _HELD_MAX = 10_000
 # The time that other peers get to see the new map, if the server has closed its socket already.
 _LATE_LINGER_S = 1
 _RETRY_AFTER = (b"retry-after", b"1")
+_READER = (b"mesh-reader", b"1")
 _log = logging.getLogger("meshkit")
 
 
@@ -50,6 +53,7 @@ class Middleware:
         key: `header:NAME`, `path:N`, `query:NAME` or `cookie:NAME`, or a list in which the first match wins.
         advertise: `HOST`, `HOST:PORT` or `HOST:FIRST-LAST`. Each worker listens there for other peers, on its own port.
         namespace: The namespace of the keys; by default the service's name.
+        reads: `METHOD` or `METHOD:/PATH`, or a list: the requests that a shard's readers may serve. None by default.
         no_key: A request without a key gets 400, or with "local" goes to this worker's application.
         ready_path: The path of the readiness check, or None.
         hold: Seconds for which a request waits for an owner.
@@ -67,6 +71,7 @@ class Middleware:
         key: str | Sequence[str],
         advertise: str,
         namespace: str | None = None,
+        reads: str | Sequence[str] = (),
         no_key: Literal["refuse", "local"] = "refuse",
         ready_path: str | None = "/readyz",
         hold: float = 10,
@@ -82,6 +87,7 @@ class Middleware:
         self.app = app
         self._service, self._namespace = service, namespace or service
         self._keys, self._no_key, self._ready_path = KeySources(key), no_key, ready_path and ready_path.encode()
+        self._reads = ReadRules(reads)
         self._peer_listener = PeerListener(advertise)
         self._hold, self._drain = check_timeout(hold, "hold"), check_timeout(drain, "drain")
         self._linger = 0 if linger == 0 else check_timeout(linger, "linger")
@@ -143,6 +149,8 @@ class Middleware:
         """Does not use `Router.call`, which repeats a running request if its key gets another owner."""
         forwarder = Forwarder(peer.session, self._namespace, request, self._idle_timeout)
         follower, backoff, deadline = peer.router._follower, Backoff(0.02, 0.5), None
+        if self._reads.match(request) and await self._try_reader(peer, key, request, forwarder, send):
+            return
         while True:
             with peer.member.hold(key, namespace=self._namespace) as claim:
                 if claim:
@@ -167,10 +175,35 @@ class Middleware:
             finally:
                 self._held -= 1
 
-    async def _serve(self, member: AsyncMember, key: bytes, claim: Claim, request: Request, send: Send) -> None:
-        member.record(claim.shard)
-        headers = [*request.headers, (b"mesh-shard", b"%d" % claim.shard), (b"mesh-token", str(claim.token).encode())]
-        with closing(DrainLimit(lambda: member.claim(key, namespace=self._namespace), self._drain)) as limit:
+    async def _try_reader(self, peer: _Peer, key: bytes, request: Request, forwarder: Forwarder, send: Send) -> bool:
+        """Returns false if the read is left to the owner. A reader forwards too, so that one entry point still spreads."""
+        if not request.is_forwarded:
+            try:
+                reader = peer.router.reader(key)
+            except NoOwner:
+                return False
+            if reader.is_owner:
+                return False
+            if reader.peer != peer.member.id:
+                return await forwarder.forward(reader, send)
+        if peer.member.claim(key, namespace=self._namespace):
+            return False
+        with peer.member.hold_read(key, namespace=self._namespace) as claim:
+            if claim:
+                await self._serve(peer.member, key, claim, request, send)
+            return claim is not None
+
+    async def _serve(
+        self, member: AsyncMember, key: bytes, claim: Claim | ReadClaim, request: Request, send: Send
+    ) -> None:
+        member.record(claim, read=self._reads.match(request))
+        headers = [*request.headers, (b"mesh-shard", b"%d" % claim.shard)]
+        if claim.shard.is_elastic:
+            headers.append((b"mesh-range", str(claim.shard.range).encode()))
+        is_owner = isinstance(claim, Claim)
+        headers.append((b"mesh-token", str(claim.token).encode()) if isinstance(claim, Claim) else _READER)
+        is_served = partial(member.claim if is_owner else member.claim_read, key, namespace=self._namespace)
+        with closing(DrainLimit(is_served, self._drain)) as limit:
             if request.is_forwarded and request.values(b"expect"):
                 # The first read sends `100 Continue`. The server would omit that if the response began first.
                 request.read_ahead = await limit.run(request.receive)
