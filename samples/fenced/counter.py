@@ -12,11 +12,12 @@ from contextlib import closing
 from meshkit import Claim, Member, MeshError, NotOwner, Token
 
 SCHEMA = """
-CREATE TABLE IF NOT EXISTS fences (shard INTEGER PRIMARY KEY, mesh_epoch INTEGER, shard_epoch INTEGER);
+CREATE TABLE IF NOT EXISTS key_fences (key TEXT PRIMARY KEY, mesh_epoch INTEGER, shard_epoch INTEGER);
 CREATE TABLE IF NOT EXISTS counts (key TEXT PRIMARY KEY, count INTEGER);
 """
+# A fence belongs to a key. An elastic namespace moves keys to other shard numbers, and reuses the numbers.
 RAISE_FENCE = """
-INSERT INTO fences VALUES (?, ?, ?) ON CONFLICT (shard) DO UPDATE
+INSERT INTO key_fences VALUES (?, ?, ?) ON CONFLICT (key) DO UPDATE
 SET mesh_epoch = excluded.mesh_epoch, shard_epoch = excluded.shard_epoch
 WHERE (mesh_epoch, shard_epoch) <= (excluded.mesh_epoch, excluded.shard_epoch)
 """
@@ -31,7 +32,7 @@ class Counters:
 
     def increment(self, claim: Claim, key: str) -> int:
         with self.store:  # one transaction
-            if not self.store.execute(RAISE_FENCE, (int(claim.shard), *claim.token)).rowcount:
+            if not self.store.execute(RAISE_FENCE, (key, *claim.token)).rowcount:
                 raise NotOwner  # the store has seen a later owner
             token, count = self.memory.get(key, (None, 0))
             if token != claim.token:
