@@ -14,9 +14,10 @@ use crate::{Error, core::Core};
 /// A passive cluster serves watches until its data is this old.
 const STALENESS_MAX: Duration = Duration::from_secs(10);
 /// Watches continue for this time without a confirmation from a leader, so that they outlast an election.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(4);
+/// With a longer time, their clients would miss the repair of a peer that has a lease of 3 s and is cut off with this node.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(3);
 /// The interval between checks while there are watches.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The deadline for getting a read index from the leader, and for applying the log up to it.
 const CHECK_WITHIN: Duration = Duration::from_secs(2);
 
