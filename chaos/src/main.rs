@@ -86,6 +86,9 @@ struct ServicesArguments {
     /// The number of seeds that run at once.
     #[arg(long, default_value_t = 2, requires = "count")]
     jobs: usize,
+    /// Makes some namespaces elastic, with splits, merges and a hot key that has readers.
+    #[arg(long)]
+    elastic: bool,
     /// Shows every commit, fault and change of owner.
     #[arg(long)]
     trace: bool,
@@ -229,10 +232,15 @@ fn run_regions(arguments: &RegionsArguments) -> Outcome {
 
 fn run_services(arguments: &ServicesArguments) -> Outcome {
     if let Some(count) = arguments.count {
-        return run_seeds(arguments.seed, count, arguments.jobs, "services");
+        return run_seeds(
+            arguments.seed,
+            count,
+            arguments.jobs,
+            services::command(arguments.elastic),
+        );
     }
     start_log(arguments.log.as_deref())?;
-    let outcome = services::run(arguments.seed)?;
+    let outcome = services::run(arguments.seed, arguments.elastic)?;
     outcome.write(&mut io::stdout().lock(), arguments.trace)?;
     Ok(exit_code(outcome.passed(), &outcome.gaps()))
 }

@@ -7,7 +7,7 @@ pub mod hunt;
 /// A planted bug.
 #[derive(Debug, Clone, Copy)]
 pub struct Plant {
-    /// The subcommand whose seeds have to catch it. In [`TESTED`], the test that has to fail.
+    /// The command line whose seeds have to catch it. In [`TESTED`], the test that has to fail.
     pub scenario: &'static str,
     /// Its name in the shipped code, and for `--plant`.
     pub name: &'static str,
@@ -41,6 +41,9 @@ pub const TESTED: &[Plant] = &[
     Plant::new("presence::tests::heartbeats_postpone_the_deadline_of_a_live_peer", "unpostponed-deadline", "A heartbeat does not postpone its queued deadline."),
     Plant::new("watch_refusals::learner_serves_watches_until_it_is_cut_off", "confident-learner", "A learner that is cut off keeps sending progress."),
     Plant::new("join::requests::peer_can_watch_on_a_node_that_routers_have_filled", "shared-permits", "Routers take the watch permits that peers need."),
+    Plant::new("load::ranges::reused_number_inherits_no_estimate_or_report", "reused-estimate", "A shard inherits the load of an earlier shard with its number."),
+    Plant::new("control::elastic::rules::load_that_swings_around_split_threshold_splits_once", "merge-at-split-threshold", "Shards merge below the load at which they split."),
+    Plant::new("elastic::joining::old_process_gets_a_name_only_after_its_elastic_shards_have_moved", "old-peer-takes-range", "A process that does not accept ranges gets an elastic shard by taking a name over."),
 ];
 
 /// The bugs that a scenario has to catch.
@@ -97,4 +100,11 @@ pub const ALL: &[Plant] = &[
     Plant::new("services", "unmapped-proof", "A proof file is not mapped, so closing its descriptor frees the lock."),
     Plant::new("services", "death-by-reset", "A peer whose watch has broken is declared dead."),
     Plant::new("services", "unbraked-crash", "The crash brake is off."),
+    Plant::new("services --elastic", "stop-by-number", "A peer acknowledges the stop of a new shard while it still works on the old one."),
+    Plant::new("services --elastic", "child-epoch-one", "The new shards of a split begin at epoch 1."),
+    Plant::new("services --elastic", "merge-keeps-epoch", "A merged shard keeps the epoch of its left part."),
+    Plant::new("services --elastic", "merge-two-owners", "Shards of two owners can be merged."),
+    Plant::new("services --elastic", "half-a-unit", "A router applies half of a split or a merge."),
+    Plant::new("services --elastic", "cut-off-by-one", "A split leaves the highest hash without a shard."),
+    Plant::new("services --elastic", "claim-on-reader", "A reader grants claims as an owner does."),
 ];

@@ -95,8 +95,9 @@ impl<F: Fn(&[&str], u64) -> io::Result<Verdict>> Hunt<F> {
     }
 
     fn catch(&self, plant: &Plant) -> io::Result<Option<Catch>> {
+        let arguments = Vec::from_iter(plant.scenario.split(' ').chain(["--plant", plant.name]));
         for seed in 0..self.seeds_max {
-            if let Verdict::Violated(invariants) = (self.simulate)(&[plant.scenario, "--plant", plant.name], seed)? {
+            if let Verdict::Violated(invariants) = (self.simulate)(&arguments, seed)? {
                 self.check_sound(plant.scenario, seed)?;
                 return Ok(Some(Catch { seed, invariants }));
             }
@@ -109,7 +110,7 @@ impl<F: Fn(&[&str], u64) -> io::Result<Verdict>> Hunt<F> {
         if self.sound.lock().contains(&(scenario, seed)) {
             return Ok(());
         }
-        if (self.simulate)(&[scenario], seed)? != Verdict::Held {
+        if (self.simulate)(&Vec::from_iter(scenario.split(' ')), seed)? != Verdict::Held {
             return Err(io::Error::other(format!(
                 "cannot judge the planted bugs: `{scenario} --seed {seed}` fails without one"
             )));

@@ -18,7 +18,7 @@ use clap::ValueEnum;
 use parking_lot::Mutex;
 
 use self::ledger::{Entry, Ledger};
-use crate::{regions, report::flag, seeds};
+use crate::{regions, report::flag, seeds, services};
 
 /// A scenario of the long run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -27,6 +27,8 @@ pub enum Scenario {
     Run,
     /// `services`.
     Services,
+    /// `services --elastic`.
+    Elastic,
     /// `rebalance`.
     Rebalance,
     /// `regions` with all faults.
@@ -40,6 +42,7 @@ impl Scenario {
         match self {
             Self::Run => "run",
             Self::Services => "services",
+            Self::Elastic => "elastic",
             Self::Rebalance => "rebalance",
             Self::Regions => "regions",
             Self::Scripts => "scripts",
@@ -51,6 +54,7 @@ impl Scenario {
         let script = |script: &regions::Scenario| format!("regions{}", flag("scenario", Some(*script)));
         match self {
             Self::Scripts => regions::Scenario::value_variants().iter().map(script).collect(),
+            Self::Elastic => vec![services::command(true).to_owned()],
             _ => vec![self.name().to_owned()],
         }
     }
@@ -81,7 +85,7 @@ pub struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "run,services,rebalance,regions,scripts"
+        default_value = "run,services,elastic,rebalance,regions,scripts"
     )]
     scenarios: Vec<Scenario>,
 }

@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-use api_client::{peer::ShardKey, shards::Token};
+use api_client::shards::Token;
+use statemachine_rules::range::HashRange;
 
+use super::keys::Key;
 use crate::{clock, history::History};
 
 /// The end of a fact that still holds.
@@ -17,36 +19,57 @@ pub(super) struct Span<T> {
     pub until: Duration,
 }
 
-/// The reason why a process counts as a shard's owner.
+/// The reason why a process counts as a key's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Activity {
     /// The SDK grants claims that are not `believed`.
     Claim,
     /// The claim has ended under a valid lease, and a request still holds it.
     Request,
-    /// The claim has ended under a valid lease, and the listener has not finished its stop.
+    /// The claim has ended under a valid lease, and the listener has not finished its stop or its resize.
     Listener,
 }
 
-/// A process that acts as a shard's owner.
+/// A process that acts as a key's owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ownership {
-    pub shard: ShardKey,
+    pub key: Key,
     pub token: Token,
     /// The peer's name and the number of its process, such as `orders-1#2`.
     pub process: Arc<str>,
     pub activity: Activity,
 }
 
-/// A shard's owner, in the mesh's state or in a router's map.
+/// A key's owner, in the mesh's state or in a router's map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Assignment {
-    pub shard: ShardKey,
+    pub key: Key,
     pub peer: String,
     pub shard_epoch: u64,
 }
 
-/// The wait for all shards after the faults.
+/// The ranges of all shards of a namespace, in order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Partition {
+    /// The mesh or a router.
+    pub source: &'static str,
+    pub namespace: String,
+    pub ranges: Vec<HashRange>,
+}
+
+impl Partition {
+    pub fn new(source: &'static str, namespace: &str, ranges: impl Iterator<Item = HashRange>) -> Self {
+        let (namespace, mut ranges) = (namespace.to_owned(), Vec::from_iter(ranges));
+        ranges.sort_unstable();
+        Self {
+            source,
+            namespace,
+            ranges,
+        }
+    }
+}
+
+/// The wait for all keys after the faults.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Recovery {
     /// The time from which the bound counts.
@@ -60,11 +83,15 @@ pub(super) struct Recovery {
 /// The input of the invariants. Each list is in the order of `from`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Evidence {
-    /// All shards of all namespaces.
-    pub shards: Vec<ShardKey>,
+    /// The keys of all namespaces.
+    pub keys: Vec<Key>,
     pub ownership: Vec<Span<Ownership>>,
-    /// The committed owners of the shards that are not disabled.
+    /// The committed owners of the keys whose shards are not disabled.
     pub assignments: Vec<Span<Assignment>>,
+    /// The epochs with which elastic shards began. An assignment with such an epoch may follow a split or a merge.
+    pub first_epochs: BTreeSet<u64>,
+    /// The partitions of active namespaces, and those of routers' maps.
+    pub partitions: Vec<Span<Partition>>,
     /// The routes that were not `believed`. Each namespace has one router.
     pub routes: Vec<Span<Assignment>>,
     /// The times at which a node began to serve as a leader.
@@ -84,14 +111,20 @@ impl Evidence {
     }
 
     /// Returns the longest time by which an assignment was out of date while it was in use; `None` if the mesh had never
-    /// made it.
-    pub fn lag(&self, used: &Assignment, from: Duration, until: Duration) -> Option<Duration> {
+    /// made it. `end_of` returns the time at which a committed assignment went out of date.
+    pub fn lag(
+        &self,
+        used: &Assignment,
+        from: Duration,
+        until: Duration,
+        end_of: impl Fn(&Span<Assignment>) -> Duration,
+    ) -> Option<Duration> {
         let end = self.recovery.map_or(from, |recovery| recovery.until);
         let mut until = if until == OPEN { end } else { until };
         let mut longest = None;
         for commit in self.assignments.iter().rev() {
             if commit.fact == *used && commit.from <= until {
-                longest = longest.max(Some(until.saturating_sub(commit.until)));
+                longest = longest.max(Some(until.saturating_sub(end_of(commit))));
                 if commit.from <= from {
                     break;
                 }
@@ -101,10 +134,10 @@ impl Evidence {
         longest
     }
 
-    /// Returns the number of claimed tokens, without each shard's first.
+    /// Returns the number of claimed tokens, without each key's first.
     pub fn new_tokens(&self) -> usize {
-        let tokens: BTreeSet<_> = self.claims().map(|span| (&span.fact.shard, span.fact.token)).collect();
-        tokens.len().saturating_sub(self.shards.len())
+        let tokens: BTreeSet<_> = self.claims().map(|span| (&span.fact.key, span.fact.token)).collect();
+        tokens.len().saturating_sub(self.keys.len())
     }
 }
 
@@ -162,15 +195,27 @@ impl fmt::Display for Ownership {
         let activity = match self.activity {
             Activity::Claim => "claims",
             Activity::Request => "runs a request on",
-            Activity::Listener => "is stopping",
+            Activity::Listener => "is stopping or resizing",
         };
-        write!(f, "{} {activity} {} under {}", self.process, self.shard, self.token)
+        write!(f, "{} {activity} {} under {}", self.process, self.key, self.token)
     }
 }
 
 impl fmt::Display for Assignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {} in epoch {}", self.shard, self.peer, self.shard_epoch)
+        write!(f, "{} at {} in epoch {}", self.key, self.peer, self.shard_epoch)
+    }
+}
+
+impl fmt::Display for Partition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} had {} shards of {}",
+            self.source,
+            self.ranges.len(),
+            self.namespace
+        )
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf, time::Duration};
 use api_client::exit_proof::report_exits;
 use rand::seq::IndexedRandom;
 
-use super::World;
+use super::{World, keys::Key};
 use crate::{
     clock,
     stepped::{Result, layout::Host},
@@ -58,16 +58,16 @@ impl World {
 
     /// Sends requests for a key that crashes its owner. Each process is replaced under a new name, as a pod is.
     pub(super) fn poison_key(&mut self) -> Result {
-        let keys = self.workload.keys.iter();
+        let keys = self.workload.evidence.keys.iter();
         let keys: Vec<_> = keys
-            .filter(|key| key.service == self.workload.members[0].service)
+            .filter(|key| *key.service == self.workload.members[0].service)
             .collect();
-        let shard = keys.choose(&mut self.rng).ok_or("no key exists")?.shard.clone();
-        self.log_line(format!("a key of {shard} crashes its owners"));
+        let key = Key::clone(keys.choose(&mut self.rng).ok_or("no key exists")?);
+        self.log_line(format!("{key} crashes its owners"));
         let end = clock::now() + POISON_LASTS;
         while clock::now() < end {
             let members = &self.workload.members;
-            if let Some(slot) = members.iter().position(|slot| slot.shards().contains_key(&shard)) {
+            if let Some(slot) = members.iter().position(|slot| slot.serves(&key)) {
                 // The brake counts only proven crashes, so every machine has a sentinel here.
                 let host = members[slot].instances[0].client.host;
                 self.end_instance(slot, 0, "crashes")?;

@@ -13,6 +13,7 @@ use super::{
     World,
     fault_effects::Effect,
     plan::{Plan, Strength},
+    resizes,
 };
 use crate::{
     clock,
@@ -150,11 +151,13 @@ pub(super) struct Running {
     pub effects: Vec<Effect>,
 }
 
-/// An operator who keeps moving shards.
+/// An operator who keeps moving, splitting and merging shards.
 struct Mover {
     client: Client,
     pause_max: Duration,
     next: Duration,
+    /// The time of the next split or merge; `None` without an elastic namespace.
+    next_resize: Option<Duration>,
     /// The slot that the next moves involve.
     target: Option<usize>,
 }
@@ -183,6 +186,7 @@ impl World {
             client,
             pause_max: plan.move_pause_max,
             next: now,
+            next_resize: self.workload.hot_key.is_some().then_some(now),
             target: None,
         });
         Ok(())
@@ -253,6 +257,7 @@ impl World {
             }
         }
         self.step_mover();
+        self.step_resizer();
         Ok(())
     }
 
@@ -297,6 +302,15 @@ impl World {
             }
         }
         self.workload.schedule.mover = Some(mover);
+    }
+
+    fn step_resizer(&mut self) {
+        let is_due = |mover: &mut Mover| mover.next_resize.is_some_and(|next| clock::now() >= next);
+        if let Some(mut mover) = self.workload.schedule.mover.take_if(is_due) {
+            mover.next_resize = Some(clock::now() + self.up_to(resizes::PAUSE_MAX));
+            self.request_resize(&mover.client, self.workload.schedule.victim);
+            self.workload.schedule.mover = Some(mover);
+        }
     }
 
     /// Returns another slot of the same service.

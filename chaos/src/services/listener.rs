@@ -10,7 +10,7 @@ use std::{
 
 use api_client::{
     exit_proof::SimulatedProof,
-    peer::{Duty, Member, ShardKey, Simulator, Why, Wire},
+    peer::{Listener, Member, Owner, Resizing, Shard, Simulator, StopReason, Wire},
     shards::{Heard, Known, Token},
 };
 use futures::{FutureExt, future::BoxFuture};
@@ -19,7 +19,7 @@ use proto::v1;
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
 use tokio::{sync::mpsc, time::sleep};
 
-use super::{faults::Fault, workload::Key};
+use super::{faults::Fault, keys::Key};
 use crate::clock;
 
 /// The longest time that a healthy listener takes to prepare or to stop a shard.
@@ -32,13 +32,18 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The interval at which a stuck watch checks if it may continue.
 const WATCH_POLL: Duration = Duration::from_millis(100);
+/// The cost of each request in an elastic namespace.
+const COST: u64 = 1_000;
 
-/// A shard with the token under which it is served.
-pub(super) type Grant = (ShardKey, Token);
+/// A key with the token under which it is served.
+pub(super) type Grant = (Key, Token);
 
 /// The state that a peer's process shares with the world.
 pub(super) struct State {
     rng: StdRng,
+    resizing: Resizing,
+    /// The keys of the process's service.
+    pub keys: Arc<[Key]>,
     pub member: Option<Member>,
     pub proof: Option<SimulatedProof>,
     /// The reason why the process has exited.
@@ -53,8 +58,12 @@ pub(super) struct State {
     pub granted: Vec<Grant>,
     /// One entry for each running request.
     pub held: Vec<Grant>,
-    /// The shards that the listener has started, and not finished stopping.
-    pub started: BTreeSet<Grant>,
+    /// The number of reads that the process has served as a reader since the last sample.
+    pub reads: usize,
+    /// The keys that the listener has started, and not finished stopping.
+    pub started: BTreeSet<Key>,
+    /// The keys whose shards the listener is resizing.
+    pub resized: BTreeSet<Key>,
 }
 
 /// The program of one process. Clones share its state.
@@ -72,6 +81,11 @@ impl State {
         is_hit
     }
 
+    fn keys_of(&self, shard: &Shard) -> Vec<Key> {
+        let is_in_shard = |key: &&Key| key.namespace == shard.key.namespace && shard.range.contains(key.hash);
+        self.keys.iter().filter(is_in_shard).cloned().collect()
+    }
+
     fn up_to(&mut self, max: Duration) -> Duration {
         self.rng.random_range(Duration::ZERO..=max)
     }
@@ -87,9 +101,11 @@ impl State {
 }
 
 impl Program {
-    pub fn new(rng: StdRng) -> Self {
+    pub fn new(rng: StdRng, keys: Arc<[Key]>, resizing: Resizing) -> Self {
         Self(Arc::new(Mutex::new(State {
             rng,
+            resizing,
+            keys,
             member: None,
             proof: None,
             exit: None,
@@ -98,21 +114,34 @@ impl Program {
             impaired_until: Duration::ZERO,
             granted: Vec::new(),
             held: Vec::new(),
+            reads: 0,
             started: BTreeSet::new(),
+            resized: BTreeSet::new(),
         })))
     }
 
-    /// Sends requests for random keys. Each holds its claim for up to `request_max`.
-    pub async fn serve_requests(self, member: Member, keys: Vec<Key>, request_max: Duration) {
+    /// Sends requests for random keys. Each holds its claim for up to `request_max`, and comes with a read of the hot key.
+    pub async fn serve_requests(self, member: Member, hot_key: Option<Key>, request_max: Duration) {
+        let keys = Arc::clone(&self.0.lock().keys);
         loop {
             let pause = self.0.lock().up_to(REQUEST_PAUSE_MAX);
             sleep(pause).await;
             let mut state = self.0.lock();
+            if let Some(read) = hot_key
+                .as_ref()
+                .and_then(|key| member.claim_read_in(&key.namespace, key))
+            {
+                member.record_read(&read, COST);
+                state.reads += usize::from(read.is_reader);
+            }
             let key = keys.choose(&mut state.rng);
-            let Some(hold) = key.and_then(|key| member.hold_in(&key.shard.namespace, &key.text)) else {
+            let Some((key, hold)) = key.and_then(|key| Some((key, member.hold_in(&key.namespace, key)?))) else {
                 continue;
             };
-            let grant = (hold.shard.clone(), hold.token);
+            if key.is_elastic {
+                member.record(&hold, COST);
+            }
+            let grant = (key.clone(), hold.token);
             if !hold.believed {
                 state.granted.push(grant.clone());
             }
@@ -154,8 +183,8 @@ fn raise() -> ! {
     resume_unwind(Box::new("the listener raises"))
 }
 
-impl Duty for Program {
-    fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, Result<(), String>> {
+impl Listener for Program {
+    fn prepare(&self, _: &Shard, _: Option<&Owner>) -> BoxFuture<'static, Result<(), String>> {
         if !self.raises(Duration::ZERO) {
             return self.work().map(Ok).boxed();
         }
@@ -165,27 +194,50 @@ impl Duty for Program {
         ready(Err("the listener refuses".to_owned())).boxed()
     }
 
-    fn abandon(&self, _: &ShardKey) {
+    fn abandon(&self, _: &Shard) {
         if self.raises(Duration::ZERO) {
             raise();
         }
     }
 
-    fn start(&self, shard: &ShardKey, token: Token) {
+    fn start(&self, shard: &Shard, _: Token) -> Result<(), String> {
         if self.raises(Duration::ZERO) {
             raise();
         }
-        self.0.lock().started.insert((shard.clone(), token));
+        let mut state = self.0.lock();
+        let keys = state.keys_of(shard);
+        state.started.extend(keys);
+        Ok(())
     }
 
-    fn stop(&self, shard: &ShardKey, token: Token, _: Why) -> BoxFuture<'static, ()> {
-        let (program, grant, work) = (self.clone(), (shard.clone(), token), self.work());
+    fn stop(&self, shard: &Shard, _: Token, _: StopReason) -> BoxFuture<'static, ()> {
+        let keys = self.0.lock().keys_of(shard);
+        let (program, work) = (self.clone(), self.work());
         Box::pin(async move {
             work.await;
-            program.0.lock().started.remove(&grant);
+            program.0.lock().started.retain(|key| !keys.contains(key));
             if program.raises(STEP_TIMEOUT) {
                 raise();
             }
+        })
+    }
+
+    fn resizing(&self) -> Resizing {
+        self.0.lock().resizing
+    }
+
+    fn resize(&self, old: &[(Shard, Token)], _: &[(Shard, Token)]) -> BoxFuture<'static, Result<(), String>> {
+        let (program, work) = (self.clone(), self.work());
+        let mut state = self.0.lock();
+        let keys = Vec::from_iter(old.iter().flat_map(|(shard, _)| state.keys_of(shard)));
+        state.resized.extend(keys.iter().cloned());
+        Box::pin(async move {
+            work.await;
+            program.0.lock().resized.retain(|key| !keys.contains(key));
+            if program.raises(STEP_TIMEOUT) {
+                raise();
+            }
+            Ok(())
         })
     }
 }

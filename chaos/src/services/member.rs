@@ -6,13 +6,18 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Peer, peer::ShardKey, shards::Token};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use api_client::{
+    Peer,
+    peer::{Resizing, ShardKey},
+    shards::Token,
+};
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::Instant;
 
 use super::{
     World,
     evidence::{Activity, Ownership, Recorder},
+    keys::Key,
     listener::{Grant, Program},
     workload::ClientProcess,
 };
@@ -32,6 +37,9 @@ const JOIN_MARGIN: Duration = Duration::from_secs(20);
 
 /// The lease that every fourth peer asks for.
 const SHORT_LEASE: Duration = Duration::from_secs(3);
+
+/// The listeners of a run with an elastic namespace. Each process draws one.
+const RESIZINGS: [Resizing; 3] = [Resizing::Call, Resizing::Restart, Resizing::Swap];
 
 /// The place of one peer, which a supervisor keeps filled.
 pub(super) struct Slot {
@@ -55,7 +63,7 @@ pub(super) struct Instance {
     pub program: Program,
     /// The end of the lease in simulated time.
     lease_until: Duration,
-    /// The shards that were claimed under the present lease. Only these are safe from a second owner.
+    /// The keys that were claimed under the present lease. Only these are safe from a second owner.
     leased: BTreeSet<Grant>,
     recorder: Recorder,
 }
@@ -84,6 +92,14 @@ impl Slot {
         shards.flatten().collect()
     }
 
+    /// Returns true if one of the slot's processes grants claims to the key now.
+    pub fn serves(&self, key: &Key) -> bool {
+        self.instances.iter().any(|instance| {
+            let member = instance.program.0.lock().member.clone();
+            member.is_some_and(|member| instance.client.enter(|| member.claim_in(&key.namespace, key).is_some()))
+        })
+    }
+
     /// Gives the next process a new name, as a replaced pod has.
     pub fn rename(&mut self) {
         let stem = self.name.split('.').next().unwrap_or_default();
@@ -98,13 +114,11 @@ impl Instance {
         let state = self.program.0.lock();
         if let Some(member) = state.member.as_ref().filter(|_| self.client.is_running()) {
             self.client.enter(|| {
+                for key in state.keys.iter() {
+                    let claim = member.claim_in(&key.namespace, key).filter(|claim| !claim.believed);
+                    claims.extend(claim.map(|claim| (key.clone(), claim.token)));
+                }
                 let serving = member.serving();
-                let granted = serving.tokens().into_keys().filter_map(|shard| serving.claim(&shard));
-                claims.extend(
-                    granted
-                        .filter(|claim| !claim.believed)
-                        .map(|claim| (claim.shard, claim.token)),
-                );
                 self.lease_until = now + serving.until().map_or(Duration::ZERO, |until| until - Instant::now());
             });
         }
@@ -115,7 +129,7 @@ impl Instance {
     }
 
     /// Returns the reasons why a process with these claims counts as an owner.
-    fn ownership(&mut self, claims: &[Grant], existing: &BTreeSet<ShardKey>) -> Vec<Ownership> {
+    fn ownership(&mut self, claims: &[Grant], existing: &BTreeSet<Key>) -> Vec<Ownership> {
         let state = self.program.0.lock();
         self.leased.extend(claims.iter().cloned());
         let mut facts = Vec::with_capacity(self.leased.len());
@@ -127,13 +141,16 @@ impl Instance {
                 return false;
             } else if state.held.contains(grant) {
                 Activity::Request
-            } else if state.started.contains(grant) {
+            } else if claims.iter().any(|(key, _)| *key == grant.0) {
+                // The newer claim takes its place.
+                return false;
+            } else if state.started.contains(&grant.0) || state.resized.contains(&grant.0) {
                 Activity::Listener
             } else {
                 return false;
             };
             facts.push(Ownership {
-                shard: grant.0.clone(),
+                key: grant.0.clone(),
                 token: grant.1,
                 process: Arc::clone(&self.label),
                 activity,
@@ -177,6 +194,7 @@ impl World {
         let instance = &mut services.members[slot].instances[index];
         let mut granted = std::mem::take(&mut instance.program.0.lock().granted);
         services.requests += granted.len();
+        services.reads += std::mem::take(&mut instance.program.0.lock().reads);
         let claims = instance.claims();
         // A claim that a request got, and that has ended since, counts for this instant.
         granted.retain(|grant| !claims.contains(grant));
@@ -199,21 +217,24 @@ impl World {
         self.log_line(format!("{label} starts"));
 
         let (process, client) = self.start_client_process(host, &service)?;
-        let program = Program::new(StdRng::seed_from_u64(self.rng.random()));
-        let keys = self.workload.keys.iter().filter(|key| key.service == service);
-        let (keys, request_max) = (keys.cloned().collect(), self.workload.request_max);
+        let (hot_key, request_max) = (self.workload.hot_key.clone(), self.workload.request_max);
+        let resizing = hot_key.as_ref().and_then(|_| RESIZINGS.choose(&mut self.rng).copied());
+        resizing.inspect(|resizing| self.log_line(format!("{label} resizes by {resizing:?}")));
+        let keys = self.workload.evidence.keys.iter().filter(|key| *key.service == service);
+        let rng = StdRng::seed_from_u64(self.rng.random());
+        let program = Program::new(rng, keys.cloned().collect(), resizing.unwrap_or(Resizing::Restart));
         let join = Peer::join(service, format!("{host}:443"))
             .name(name)
             .timeout(self.workload.lease_max + JOIN_MARGIN)
             .restart_wait(RESTART_DELAY * u32::from(index % 3 == 1))
-            .duty(Arc::new(program.clone()));
+            .listener(Arc::new(program.clone()));
         let join = if index % 4 == 1 { join.lease(SHORT_LEASE) } else { join };
         let (own, run_dir) = (program.clone(), self.run_dir(host));
         process.spawn(async move {
             let run = async {
                 let member = join.simulate(client, &run_dir, Arc::new(own.clone())).await?;
                 own.0.lock().member = Some(member.clone());
-                tokio::spawn(own.clone().serve_requests(member.clone(), keys, request_max));
+                tokio::spawn(own.clone().serve_requests(member.clone(), hot_key, request_max));
                 member.wait().await
             };
             let exit = match run.await {

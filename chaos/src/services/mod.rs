@@ -1,7 +1,7 @@
 //! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
 //!
 //! A seed draws the services and their faults (`plan`). A run starts them (`script`), tests their exit proofs (`exits`),
-//! injects the faults (`faults`) while the `operator` acts, and waits for the recovery.
+//! injects the faults (`faults`) and `resizes` while the `operator` acts, and waits for the recovery.
 //! The `invariants` then judge what peers and routers did (`evidence`).
 
 mod evidence;
@@ -9,11 +9,13 @@ mod exits;
 mod fault_effects;
 mod faults;
 mod invariants;
+mod keys;
 mod link_faults;
 mod listener;
 mod member;
 mod operator;
 mod plan;
+mod resizes;
 mod router;
 mod script;
 mod verdicts;
@@ -30,15 +32,21 @@ type World = world::World<Services>;
 
 /// A run with fewer served requests covers too little.
 const REQUESTS_MIN: usize = 300;
-/// A run in which fewer shards got a new token covers too little.
+/// A run in which fewer keys got a new token covers too little.
 const NEW_TOKENS_MIN: usize = 3;
 
-/// Runs one seed.
+/// Returns the command line of a run, without the seed.
+#[must_use]
+pub fn command(is_elastic: bool) -> &'static str {
+    if is_elastic { "services --elastic" } else { "services" }
+}
+
+/// Runs one seed. If `is_elastic`, some of its namespaces are elastic.
 ///
 /// # Errors
 /// The simulation itself failed. Violations are in the outcome.
-pub fn run(seed: u64) -> Result<Outcome> {
-    let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")));
+pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
+    let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")), is_elastic);
     let script = Script::draw(&mut rng(seed, u64::from_be_bytes(*b"operator")));
     let layout = script.layout;
     let disks = tempfile::tempdir()?;
@@ -46,6 +54,7 @@ pub fn run(seed: u64) -> Result<Outcome> {
     let played = world.set_up().and_then(|()| {
         world.tempt_sentinel()?;
         world.poison_key()?;
+        world.wait_for_reader()?;
         world.wait_until_all_served()?;
         world.begin_faults(&plan)?;
         script.play(&mut world)?;
@@ -55,7 +64,12 @@ pub fn run(seed: u64) -> Result<Outcome> {
     let progress = world.verdict(&played);
     world.workload.evidence.elections = world.observer.elections.clone();
 
-    let Services { evidence, requests, .. } = &world.workload;
+    let Services {
+        evidence,
+        requests,
+        reads,
+        ..
+    } = &world.workload;
     let mut findings = invariants::check(evidence);
     let model = verdicts::check(&mut rng(seed, u64::from_be_bytes(*b"verdicts")))?;
     findings.push(("dead-without-lease", model));
@@ -78,15 +92,16 @@ pub fn run(seed: u64) -> Result<Outcome> {
         format!("operator: {script}"),
         format!("{requests} requests served, {new_tokens} new tokens, {waits} stops that waited for a request"),
     ];
+    let reads = is_elastic.then(|| format!("{reads} reads served by a reader"));
     Ok(Outcome {
         seed,
-        command: "services".to_owned(),
+        command: command(is_elastic).to_owned(),
         findings,
         fired: world.fired.clone(),
         shortfalls: shortfalls
             .map(|(count, min, subject)| format!("only {count} {subject}, fewer than {min}"))
             .collect(),
-        summary: summary.into_iter().chain(recovery).collect(),
+        summary: summary.into_iter().chain(reads).chain(recovery).collect(),
         simulated: clock::now(),
         record: world.log.take(),
     })

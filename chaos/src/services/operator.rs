@@ -7,9 +7,8 @@ mod calls;
 mod disasters;
 mod routine;
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
-use api_client::peer::ShardKey;
 use rand::{
     Rng,
     rngs::StdRng,
@@ -20,7 +19,7 @@ use self::{
     Action::{Disable, Drain, EmergencyFailover, PlannedFailover, Recover, Recreate, Restore},
     disasters::Backups,
 };
-use super::{World, faults::Fault};
+use super::{World, faults::Fault, keys::Key};
 use crate::stepped::{Result, layout::Layout};
 
 /// The number of attempts at an action among faults, which can spoil it.
@@ -155,10 +154,10 @@ impl Step {
         Ok(has_fired)
     }
 
-    /// Picks a served shard, moves it, changes the lease, and starts the fault. The owner meets it with the longer lease.
+    /// Picks a served key, moves its shard, changes the lease, and starts the fault. The owner meets it with the longer lease.
     ///
     /// After the move, neither a backup nor a new placement gives the shard to the victim, so a rival owner can appear.
-    fn prepare(self, world: &mut World) -> Result<ShardKey> {
+    fn prepare(self, world: &mut World) -> Result<Key> {
         let before = calls::lease(world)?;
         if let Some(lease) = self.lease.filter(|lease| *lease > before) {
             routine::set_lease(world, "longer-lease", lease)?;
@@ -167,12 +166,12 @@ impl Step {
         calls::expect(world, before, "a shard to be served", |world| {
             !self.targets(world).is_empty()
         })?;
-        let (member, shard) = self
+        let (member, key) = self
             .targets(world)
             .choose(&mut world.rng)
             .cloned()
             .ok_or("no shard is served")?;
-        let member = routine::move_away(world, member, &shard)?;
+        let member = routine::move_away(world, member, &key)?;
         if let Some(fault) = self.fault {
             let lease = calls::lease(world)?;
             let duration = world.rng.random_range(lease..=lease + Duration::from_secs(20));
@@ -181,17 +180,21 @@ impl Step {
         if let Some(lease) = self.lease.filter(|lease| *lease < before) {
             routine::set_lease(world, "shorter-lease", lease)?;
         }
-        Ok(shard)
+        Ok(key)
     }
 
-    /// Returns the served shards that the action can take, each with the index of its member.
-    fn targets(self, world: &World) -> Vec<(usize, ShardKey)> {
+    /// Returns the served keys that the action can take, each with the index of its member.
+    fn targets(self, world: &World) -> Vec<(usize, Key)> {
         let members = &world.workload.members;
         let has_sibling = |service: &str| members.iter().filter(|other| other.service == service).count() > 1;
+        let keys = &BTreeSet::from_iter(&world.workload.evidence.keys);
         let owners = members.iter().enumerate();
         owners
             .filter(|(_, member)| self.action != Drain || has_sibling(&member.service))
-            .flat_map(|(index, member)| member.shards().into_keys().map(move |shard| (index, shard)))
+            .flat_map(|(index, member)| {
+                let served = keys.iter().copied().filter(|key| member.serves(key));
+                served.map(move |key| (index, key.clone()))
+            })
             .collect()
     }
 }

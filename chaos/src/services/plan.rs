@@ -2,7 +2,10 @@
 
 use std::{fmt, time::Duration};
 
-use proto::v1::{CreateNamespaceRequest, namespace::Ownership};
+use proto::v1::{
+    CreateNamespaceRequest,
+    namespace::{Elastic, Ownership},
+};
 use rand::{
     Rng,
     rngs::StdRng,
@@ -38,7 +41,7 @@ pub(super) struct Strength {
 }
 
 impl Plan {
-    pub fn draw(rng: &mut StdRng) -> Self {
+    pub fn draw(rng: &mut StdRng, is_elastic: bool) -> Self {
         let count = rng.random_range(2..=SERVICES.len());
         // Only the first service surely has a peer to move shards to. The only peer of a service must take its name over.
         let peers =
@@ -57,7 +60,16 @@ impl Plan {
             ownership: ownership.into(),
             ..Default::default()
         };
-        let namespaces = exclusive.chain(affinity).map(namespace).collect();
+        let mut namespaces: Vec<_> = exclusive.chain(affinity).map(namespace).collect();
+        for (index, namespace) in namespaces.iter_mut().enumerate() {
+            if is_elastic && (index == 0 || rng.random_ratio(1, 3)) {
+                namespace.shards = 0;
+                namespace.elastic = Some(Elastic {
+                    cut_bits: pick(rng, &[64, 64, 12]),
+                    readers_max: pick(rng, &[1, 2]),
+                });
+            }
+        }
 
         let mut kinds = Fault::ALL.to_vec();
         kinds.shuffle(rng);
@@ -92,11 +104,12 @@ impl fmt::Display for Plan {
         for (service, peers) in &self.services {
             write!(f, "{service} {peers}, ")?;
         }
-        let shards: u32 = self.namespaces.iter().map(|namespace| namespace.shards).sum();
-        let (namespaces, request_max) = (self.namespaces.len(), self.request_max);
-        write!(
-            f,
-            "{shards} shards in {namespaces} namespaces, requests of up to {request_max:?}"
-        )
+        for namespace in &self.namespaces {
+            match namespace.elastic {
+                Some(elastic) => write!(f, "{} is elastic within {} bits, ", namespace.id, elastic.cut_bits)?,
+                None => write!(f, "{} has {} shards, ", namespace.id, namespace.shards)?,
+            }
+        }
+        write!(f, "requests of up to {:?}", self.request_max)
     }
 }

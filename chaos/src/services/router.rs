@@ -5,13 +5,14 @@ use std::{
     time::Duration,
 };
 
-use api_client::Router;
+use api_client::{Router, shards::Located};
 
 use super::{
     World,
-    evidence::{Assignment, Recorder},
+    evidence::{Assignment, Partition, Recorder},
+    keys::Key,
     member::RESTART_DELAY,
-    workload::{ClientProcess, Key},
+    workload::ClientProcess,
 };
 use crate::{
     clock,
@@ -33,7 +34,8 @@ pub(super) struct RouterProcess {
     keys: Vec<Key>,
     next_lookup: Duration,
     was_believed: bool,
-    recorder: Recorder,
+    routes: Recorder,
+    partitions: Recorder,
 }
 
 impl World {
@@ -51,11 +53,8 @@ impl World {
                     }
                 }
             });
-            let keys = self.workload.keys.iter();
-            let keys = keys
-                .filter(|key| *key.shard.namespace == namespace.id)
-                .cloned()
-                .collect();
+            let keys = self.workload.evidence.keys.iter();
+            let keys = keys.filter(|key| *key.namespace == namespace.id).cloned().collect();
             self.workload.routers.push(RouterProcess {
                 namespace: namespace.id,
                 client: process,
@@ -63,7 +62,8 @@ impl World {
                 keys,
                 next_lookup: Duration::ZERO,
                 was_believed: true,
-                recorder: Recorder::default(),
+                routes: Recorder::default(),
+                partitions: Recorder::default(),
             });
         }
         Ok(())
@@ -77,15 +77,15 @@ impl World {
         }
     }
 
-    /// Looks every key up, and records the routes that are not `believed`.
+    /// Looks every key up, and records the routes that are not `believed`. Also records the ranges of an elastic map.
     pub(super) fn sample_router(&mut self, index: usize) {
         let process = &mut self.workload.routers[index];
         process.next_lookup = clock::now() + LOOKUP_INTERVAL;
         let router = process.router.get().filter(|_| process.client.is_running());
         let confirmed = |key: &Key| {
-            let route = router?.owner(&key.text).ok().filter(|route| !route.believed())?;
+            let route = router?.owner(key).ok().filter(|route| !route.believed())?;
             Some(Assignment {
-                shard: key.shard.clone(),
+                key: key.clone(),
                 peer: route.peer().to_owned(),
                 shard_epoch: route.token().shard_epoch,
             })
@@ -99,8 +99,15 @@ impl World {
             let line = format!("the router of {} is {state}", process.namespace);
             self.log.add_line(clock::now(), line);
         }
+        let shards = router
+            .map(|router| router.map().ranges(&process.namespace))
+            .unwrap_or_default();
+        let ranges = shards.iter().filter_map(Located::range);
+        let partition = (!shards.is_empty()).then(|| Partition::new("a router", &process.namespace, ranges));
+        let evidence = &mut self.workload.evidence;
         process
-            .recorder
-            .record(&mut self.workload.evidence.routes, routes, None);
+            .partitions
+            .record(&mut evidence.partitions, Vec::from_iter(partition), None);
+        process.routes.record(&mut evidence.routes, routes, None);
     }
 }

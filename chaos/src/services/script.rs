@@ -47,7 +47,7 @@ impl World {
 
     fn is_all_served(&self) -> bool {
         let evidence = &self.workload.evidence;
-        evidence.shards.iter().all(|shard| evidence.is_served(shard))
+        evidence.keys.iter().all(|key| evidence.is_served(key))
     }
 
     /// Waits until every shard is served, or the bound has passed. The operator does not help.

@@ -1,17 +1,22 @@
 //! The services of a run, and their part of each step.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use api_client::{Client, peer::ShardKey, shards::shard_of};
+use api_client::Client;
+use parking_lot::Mutex;
 use proto::v1::CreateNamespaceRequest;
 use rand::{Rng, seq::SliceRandom};
-use statemachine::{Position, record::ShardStatus};
+use statemachine::{
+    Position,
+    record::{NamespacePhase, ShardStatus},
+};
 use tempfile::TempDir;
 
 use super::{
     World,
-    evidence::{Assignment, Evidence, Recorder},
+    evidence::{Assignment, Evidence, Partition, Recorder},
     faults::Schedule,
+    keys::Key,
     member::Slot,
     plan::Plan,
     router::RouterProcess,
@@ -34,24 +39,20 @@ const LEASE: Duration = Duration::from_secs(10);
 /// A peer or a router without input runs only this often, which saves most of its processor time.
 const IDLE_STEP: Duration = Duration::from_millis(40);
 
-/// A key of one shard.
-#[derive(Debug, Clone)]
-pub(super) struct Key {
-    pub text: String,
-    pub shard: ShardKey,
-    pub service: String,
-}
-
 pub(super) struct Services {
     pub namespaces: Vec<CreateNamespaceRequest>,
-    /// One key for each shard.
-    pub keys: Vec<Key>,
+    /// The key that is read far more than all others. Only a run with an elastic namespace has one.
+    pub hot_key: Option<Key>,
     pub members: Vec<Slot>,
     pub routers: Vec<RouterProcess>,
     pub schedule: Schedule,
     pub evidence: Evidence,
     /// The number of requests that got a claim that was not `believed`.
     pub requests: usize,
+    /// The number of reads of the hot key that a reader served.
+    pub reads: usize,
+    /// The names of the acknowledged resizes that are not counted yet.
+    pub resizes: Arc<Mutex<Vec<&'static str>>>,
     pub request_max: Duration,
     /// The longest `presence.lease` so far.
     pub lease_max: Duration,
@@ -61,34 +62,20 @@ pub(super) struct Services {
     pub impaired_until: Duration,
     /// Keeps new faults away from the nodes.
     pub spares_nodes: bool,
-    /// The shards that the mesh has now.
-    pub existing: BTreeSet<ShardKey>,
+    /// The keys that have a shard now.
+    pub existing: BTreeSet<Key>,
     /// False until the namespaces exist.
     pub has_started: bool,
     /// One folder for each machine of a peer.
     pub disks: TempDir,
     assigned_at: Position,
     assignments: Recorder,
+    partitions: Recorder,
 }
 
 impl Services {
     pub fn new(plan: &Plan, disks: TempDir) -> Self {
-        let key = |namespace: &CreateNamespaceRequest, shard| {
-            let mut texts = (0_u32..).map(|number| format!("key-{number}"));
-            let text = texts.find(|text| shard_of(text.as_bytes(), namespace.shards) == shard);
-            Key {
-                text: text.unwrap_or_default(),
-                shard: ShardKey {
-                    namespace: namespace.id.as_str().into(),
-                    shard,
-                },
-                service: namespace.service.clone(),
-            }
-        };
-        let namespaces = plan.namespaces.iter();
-        let keys: Vec<_> = namespaces
-            .flat_map(|namespace| (0..namespace.shards).map(move |shard| key(namespace, shard)))
-            .collect();
+        let keys: Vec<_> = plan.namespaces.iter().flat_map(Key::spread_over).collect();
         let services = plan.services.iter();
         let services = services.flat_map(|(service, peers)| std::iter::repeat_n(service, *peers));
         Self {
@@ -99,12 +86,14 @@ impl Services {
                 .collect(),
             routers: Vec::new(),
             schedule: Schedule::default(),
+            hot_key: keys.iter().find(|key| key.is_elastic).cloned(),
             evidence: Evidence {
-                shards: keys.iter().map(|key| key.shard.clone()).collect(),
+                keys,
                 ..Evidence::default()
             },
-            keys,
             requests: 0,
+            reads: 0,
+            resizes: Arc::default(),
             request_max: plan.request_max,
             lease_max: LEASE,
             paused_until: Duration::ZERO,
@@ -115,6 +104,7 @@ impl Services {
             disks,
             assigned_at: Position::default(),
             assignments: Recorder::default(),
+            partitions: Recorder::default(),
         }
     }
 }
@@ -131,6 +121,8 @@ impl Workload for Services {
         for router in 0..world.workload.routers.len() {
             world.step_router(router);
         }
+        let resizes = std::mem::take(&mut *world.workload.resizes.lock());
+        resizes.into_iter().for_each(|name| world.count_fault(name, true));
         world.step_faults()
     }
 }
@@ -144,23 +136,31 @@ impl World {
         if std::mem::replace(&mut services.assigned_at, state.mesh.position()) == state.mesh.position() {
             return;
         }
+        let (mesh, evidence) = (&state.mesh, &mut services.evidence);
         services.existing.clear();
         let mut facts = Vec::new();
-        for shard in state.mesh.shards_after(None) {
-            let key = ShardKey {
-                namespace: shard.id.namespace.as_str().into(),
-                shard: shard.id.index,
-            };
+        for key in &evidence.keys {
+            let Some(shard) = key.shard_in(mesh) else { continue };
             services.existing.insert(key.clone());
+            if key.is_elastic && shard.epoch == shard.meta.created.revision.0 {
+                evidence.first_epochs.insert(shard.epoch);
+            }
             let owner = shard.owner.as_ref().filter(|_| shard.status != ShardStatus::Disabled);
             facts.extend(owner.map(|owner| Assignment {
-                shard: key,
+                key: key.clone(),
                 peer: owner.to_string(),
                 shard_epoch: shard.epoch,
             }));
         }
-        let spans = &mut services.evidence.assignments;
-        services.assignments.record(spans, facts, None);
+        services.assignments.record(&mut evidence.assignments, facts, None);
+
+        let partition = |request: &CreateNamespaceRequest| {
+            let namespace = mesh.namespace(&request.id.parse().ok()?)?;
+            let ranges = mesh.shards_of(&namespace.id).filter_map(|shard| mesh.range_of(shard));
+            (namespace.phase == NamespacePhase::Active).then(|| Partition::new("the mesh", &request.id, ranges))
+        };
+        let partitions = services.namespaces.iter().filter_map(partition).collect();
+        services.partitions.record(&mut evidence.partitions, partitions, None);
     }
 
     /// Returns a new process, and its client with the service's credential, east's endpoints and the SDK's defaults.

@@ -2,15 +2,16 @@
 
 use crate::{chaos, text};
 
-fn trace(seed: u64) -> String {
-    let output = chaos(&["services", "--seed", &seed.to_string(), "--trace"]);
+fn trace(command: &str, seed: u64) -> String {
+    let command = format!("{command} --seed {seed} --trace");
+    let output = chaos(&Vec::from_iter(command.split(' ')));
     assert!(output.status.success(), "{}", text(&output));
     text(&output)
 }
 
 #[test]
 fn seed_that_is_run_twice_holds_and_gives_the_same_log() {
-    let (first, second) = (trace(0), trace(0));
+    let (first, second) = (trace("services", 0), trace("services", 0));
     assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
     assert!(first.lines().count() > 200, "{first}");
 }
@@ -18,6 +19,12 @@ fn seed_that_is_run_twice_holds_and_gives_the_same_log() {
 #[test]
 fn further_seeds_hold_with_enough_coverage() {
     for seed in 1..=3 {
-        trace(seed);
+        trace("services", seed);
     }
+}
+
+#[test]
+fn elastic_seed_that_is_run_twice_holds_and_gives_the_same_log() {
+    let [first, second] = [0, 0].map(|seed| trace("services --elastic", seed));
+    assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
 }

@@ -1,12 +1,13 @@
-//! A claim that is not `believed` was committed, and ends within one lease after the peer has lost the shard.
+//! A claim that is not `believed` was committed, and ends within one lease after the peer has lost the key.
 //!
+//! A reader has no token, so a claim on it was never committed. An owner that misses a split or a merge loses no key.
 //! A new leader continues from the last committed mesh time, so an election can begin that lease again.
 
 use std::time::Duration;
 
 use crate::{
     invariants::Findings,
-    services::evidence::{Assignment, Evidence},
+    services::evidence::{Assignment, Evidence, Span},
 };
 
 /// The default of `presence.drift`, and the time by which the wall clocks of two leaders may differ.
@@ -19,23 +20,35 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     };
     for claim in evidence.claims() {
         let used = Assignment {
-            shard: claim.fact.shard.clone(),
+            key: claim.fact.key.clone(),
             peer: claim.fact.process.split('#').next().unwrap_or_default().to_owned(),
             shard_epoch: claim.fact.token.shard_epoch,
         };
-        let lag = evidence.lag(&used, claim.from, claim.until);
+        let lag = evidence.lag(&used, claim.from, claim.until, |commit| loss(evidence, commit));
         let until = claim.until.min(recovery.until);
         let election = evidence.elections.iter().rfind(|election| **election <= until);
         let under_one_leader = until - election.copied().unwrap_or_default();
         findings.check(
             lag.is_some_and(|lag| lag.min(under_one_leader) <= recovery.lease + CLOCK_ERROR),
             || match lag {
-                Some(lag) => format!("{claim}, for {lag:?} after it had lost the shard"),
+                Some(lag) => format!("{claim}, for {lag:?} after it had lost the key"),
                 None => format!("{claim}, which the mesh never gave it"),
             },
         );
     }
     findings
+}
+
+/// Returns the end of an assignment, or of the last one that follows it through splits and merges.
+fn loss(evidence: &Evidence, commit: &Span<Assignment>) -> Duration {
+    let Assignment { key, peer, .. } = &commit.fact;
+    let resizes = evidence.assignments.iter().filter(|Span { fact, .. }| {
+        key.is_elastic && (&fact.key, &fact.peer) == (key, peer) && evidence.first_epochs.contains(&fact.shard_epoch)
+    });
+    resizes.fold(
+        commit.until,
+        |end, next| if next.from == end { next.until } else { end },
+    )
 }
 
 #[cfg(test)]
@@ -49,6 +62,18 @@ mod tests {
             evidence.elections.push(Duration::from_secs(election));
             evidence.ownership[0].until = Duration::from_secs(until);
             assert_eq!(check(&evidence).violations.is_empty(), holds, "{until}");
+        }
+    }
+
+    #[test]
+    fn claim_may_outlast_a_split_but_no_other_new_token_of_its_peer() {
+        for (first_epoch, holds) in [(2, true), (3, false)] {
+            let mut evidence = hand_over();
+            evidence.ownership.truncate(1);
+            evidence.ownership[0].until = Duration::from_secs(35);
+            evidence.assignments[1].fact.peer = "a".to_owned();
+            evidence.first_epochs.insert(first_epoch);
+            assert_eq!(check(&evidence).violations.is_empty(), holds, "{first_epoch}");
         }
     }
 

@@ -13,7 +13,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     let lag_max = LAG_MAX + PASSIVE_LAG_MAX * u32::from(evidence.has_passives);
     for route in &evidence.routes {
-        let lag = evidence.lag(&route.fact, route.from, route.until);
+        let lag = evidence.lag(&route.fact, route.from, route.until, |commit| commit.until);
         findings.check(lag.is_some_and(|lag| lag <= lag_max), || match lag {
             Some(lag) => format!("a router confirmed {route}, which was {lag:?} out of date"),
             None => format!("a router confirmed {route}, which the mesh never had"),

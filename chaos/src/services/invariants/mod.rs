@@ -4,6 +4,7 @@ mod crash_brake;
 mod fresh_claims;
 mod fresh_routes;
 mod one_owner;
+mod ranges;
 mod served_again;
 mod tokens;
 
@@ -12,6 +13,7 @@ use crate::invariants::Findings;
 
 pub(super) fn check(evidence: &Evidence) -> Vec<(&'static str, Findings)> {
     vec![
+        ("ranges", ranges::check(evidence)),
         ("one-owner", one_owner::check(evidence)),
         ("tokens", tokens::check(evidence)),
         ("fresh-claims", fresh_claims::check(evidence)),
@@ -21,26 +23,33 @@ pub(super) fn check(evidence: &Evidence) -> Vec<(&'static str, Findings)> {
     ]
 }
 
-/// Returns evidence that passes: `a` hands the only shard over to `b`, whose claim begins at 11 s.
+/// Returns evidence that passes: `a` hands the only key over to `b`, whose claim begins at 11 s.
 #[cfg(test)]
 fn hand_over() -> Evidence {
     use std::time::Duration;
 
-    use api_client::{peer::ShardKey, shards::Token};
+    use api_client::shards::Token;
+    use statemachine_rules::range::HashRange;
 
-    use super::evidence::{Activity, Assignment, OPEN, Ownership, Recovery, Span};
+    use super::{
+        evidence::{Activity, Assignment, OPEN, Ownership, Partition, Recovery, Span},
+        keys::Key,
+    };
 
     fn span<T>(fact: T, from: u64, until: Option<u64>) -> Span<T> {
         let (from, until) = (Duration::from_secs(from), until.map_or(OPEN, Duration::from_secs));
         Span { fact, from, until }
     }
 
-    let shard = ShardKey {
+    let key = Key {
         namespace: "orders".into(),
-        shard: 0,
+        hash: 0,
+        text: "k".into(),
+        service: "orders".into(),
+        is_elastic: true,
     };
     let owner = |process: &str, shard_epoch, activity| Ownership {
-        shard: shard.clone(),
+        key: key.clone(),
         token: Token {
             mesh_epoch: 1,
             shard_epoch,
@@ -49,18 +58,24 @@ fn hand_over() -> Evidence {
         activity,
     };
     let at = |peer: &str, shard_epoch| Assignment {
-        shard: shard.clone(),
+        key: key.clone(),
         peer: peer.to_owned(),
         shard_epoch,
     };
     let evidence = Evidence {
-        shards: vec![shard.clone()],
+        keys: vec![key.clone()],
         ownership: vec![
             span(owner("a#1", 1, Activity::Claim), 1, Some(9)),
             span(owner("a#1", 1, Activity::Request), 9, Some(10)),
             span(owner("b#1", 2, Activity::Claim), 11, None),
         ],
         assignments: vec![span(at("a", 1), 0, Some(10)), span(at("b", 2), 10, None)],
+        first_epochs: [1].into(),
+        partitions: vec![span(
+            Partition::new("the mesh", "orders", [HashRange::ALL].into_iter()),
+            0,
+            None,
+        )],
         routes: vec![span(at("a", 1), 1, Some(11)), span(at("b", 2), 30, None)],
         elections: Vec::new(),
         poisonings: vec![Duration::from_secs(9)],

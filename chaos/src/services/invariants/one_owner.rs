@@ -1,6 +1,6 @@
-//! At any instant, at most one process owns a shard.
+//! At any instant, at most one process owns a key.
 //!
-//! A process owns a shard while it grants claims that are not `believed`. It stays the owner until its requests and its
+//! A process owns a key while it grants claims that are not `believed`. It stays the owner until its requests and its
 //! listener's stop have ended, unless its lease ends first.
 
 use crate::{invariants::Findings, services::evidence::Evidence};
@@ -13,7 +13,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
         open.retain(|earlier| earlier.until > span.from);
         let rival = open
             .iter()
-            .find(|other| other.fact.shard == span.fact.shard && other.fact.process != span.fact.process);
+            .find(|other| other.fact.key == span.fact.key && other.fact.process != span.fact.process);
         findings.check(rival.is_none(), || format!("{}, but {span}", rival.unwrap_or(&span)));
     }
     findings
@@ -42,7 +42,7 @@ mod tests {
         evidence.ownership[0].until = Duration::from_secs(12);
         evidence.ownership[2].fact.process = "a#2".into();
         assert_eq!(check(&evidence).violations.len(), 1);
-        evidence.ownership[2].fact.shard.shard = 1;
+        evidence.ownership[2].fact.key.hash = 1;
         assert!(check(&evidence).violations.is_empty());
     }
 }

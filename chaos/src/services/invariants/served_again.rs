@@ -1,12 +1,13 @@
-//! Within a bound after the faults, every shard is claimed, and its router confirms the route to that owner.
+//! Within a bound after the faults, every key is claimed, and its router confirms the route to that owner.
 
 use std::time::Duration;
 
-use api_client::peer::ShardKey;
-
 use crate::{
     invariants::Findings,
-    services::evidence::{Evidence, OPEN, Recovery},
+    services::{
+        evidence::{Evidence, OPEN, Recovery},
+        keys::Key,
+    },
 };
 
 /// The sum of the defaults of `presence.suspect_after` and `presence.drift`.
@@ -26,23 +27,23 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     };
     let is_in_time = recovery.until <= recovery.from + recovery.bound();
     findings.check(is_in_time, || format!("the recovery took {recovery}"));
-    for shard in &evidence.shards {
-        findings.check(evidence.is_served(shard), || {
-            let last = evidence.claims().rfind(|claim| claim.fact.shard == *shard);
+    for key in &evidence.keys {
+        findings.check(evidence.is_served(key), || {
+            let last = evidence.claims().rfind(|claim| claim.fact.key == *key);
             let last = last.map_or("none".to_owned(), ToString::to_string);
-            format!("{shard} has no owner that its router confirms; last claim: {last}")
+            format!("{key} has no owner that its router confirms; last claim: {last}")
         });
     }
     findings
 }
 
 impl Evidence {
-    /// Returns true if a process claims the shard now, and the router confirms a route with the claim's epoch.
-    pub fn is_served(&self, shard: &ShardKey) -> bool {
+    /// Returns true if a process claims the key now, and the router confirms a route with the claim's epoch.
+    pub fn is_served(&self, key: &Key) -> bool {
         let mut claims = self.claims().rev();
-        let claim = claims.find(|claim| claim.until == OPEN && claim.fact.shard == *shard);
+        let claim = claims.find(|claim| claim.until == OPEN && claim.fact.key == *key);
         let mut routes = self.routes.iter().rev();
-        let route = routes.find(|route| route.until == OPEN && route.fact.shard == *shard);
+        let route = routes.find(|route| route.until == OPEN && route.fact.key == *key);
         claim
             .zip(route)
             .is_some_and(|(claim, route)| claim.fact.token.shard_epoch == route.fact.shard_epoch)
@@ -54,7 +55,7 @@ mod tests {
     use super::{super::hand_over, *};
 
     #[test]
-    fn shard_without_a_claim_or_a_matching_route_is_unserved() {
+    fn key_without_a_claim_or_a_matching_route_is_unserved() {
         let tamperings: [fn(&mut Evidence); 3] = [
             |evidence| evidence.ownership[2].until = Duration::from_secs(39),
             |evidence| evidence.routes[1].until = Duration::from_secs(39),
@@ -63,7 +64,7 @@ mod tests {
         for tamper in tamperings {
             let mut evidence = hand_over();
             tamper(&mut evidence);
-            assert!(check(&evidence).violations[0].starts_with("orders/0 has no owner"));
+            assert!(check(&evidence).violations[0].starts_with("orders/k has no owner"));
         }
     }
 

@@ -1,4 +1,4 @@
-//! A shard's fencing token never falls, and it rises with each process that claims the shard.
+//! A key's fencing token never falls, and it rises with each process that claims the key.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     let mut latest = BTreeMap::new();
     for claim in evidence.claims() {
-        if let Some(previous) = latest.insert(&claim.fact.shard, claim) {
+        if let Some(previous) = latest.insert(&claim.fact.key, claim) {
             let (before, after) = (&previous.fact, &claim.fact);
             let holds = after.token > before.token || (after.token, &after.process) == (before.token, &before.process);
             findings.check(holds, || format!("{previous}, and then {claim}"));

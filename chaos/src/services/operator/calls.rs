@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_client::{CallOptions, Method, peer::ShardKey};
+use api_client::{CallOptions, Method};
 use rand::Rng;
 use statemachine::{
     MeshState,
@@ -12,7 +12,7 @@ use statemachine::{
 use super::EFFECT_TIMEOUT;
 use crate::{
     clock,
-    services::World,
+    services::{World, keys::Key},
     stepped::{Result, layout::Host},
 };
 
@@ -50,10 +50,19 @@ pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Resu
 
 /// Sends a request until the mesh accepts it. A refusal has to be temporary, such as that for a moving shard.
 pub(super) fn insist<M: Method>(world: &mut World, request: &M::Request) -> Result<M::Response> {
+    insist_on::<M>(world, |_| Ok(request.clone()))
+}
+
+/// Sends requests until the mesh accepts one. Each is built anew, because a split or a merge changes the shards' numbers.
+pub(super) fn insist_on<M: Method>(
+    world: &mut World,
+    build: impl Fn(&World) -> Result<M::Request>,
+) -> Result<M::Response> {
     let (began, spares_nodes) = (clock::now(), world.workload.spares_nodes);
     let end = began + world.workload.lease_max + PATIENCE + EFFECT_TIMEOUT;
     loop {
-        match submit::<M>(world, request)? {
+        let request = build(world)?;
+        match submit::<M>(world, &request)? {
             Err(_) if clock::now() < end => world.advance(RETRY_PAUSE)?,
             response => {
                 world.workload.spares_nodes = spares_nodes;
@@ -106,9 +115,7 @@ pub(super) fn lease(world: &World) -> Result<Duration> {
     Ok(Duration::from_millis(mesh(world)?.settings().presence_lease_ms))
 }
 
-pub(super) fn shard_id(key: &ShardKey) -> Result<ShardId> {
-    Ok(ShardId {
-        namespace: key.namespace.parse()?,
-        index: key.shard,
-    })
+/// Returns the shard that has a key now.
+pub(super) fn shard_id(world: &World, key: &Key) -> Result<ShardId> {
+    Ok(key.shard_in(mesh(world)?).ok_or("a key has no shard")?.id.clone())
 }

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use api_client::{methods, peer::ShardKey};
+use api_client::methods;
 use proto::v1;
 use rand::{Rng, seq::IteratorRandom};
 use statemachine::{
-    MeshState,
+    MeshState, NamespaceId,
     record::{NamespacePhase, PeerStatus, ShardId, ShardStatus},
 };
 
 use super::{
     Step,
-    calls::{self, expect, insist, mesh, shard_id, submit, wait_for},
+    calls::{self, expect, insist, insist_on, mesh, shard_id, submit, wait_for},
 };
 use crate::{
-    services::World,
+    services::{World, keys::Key},
     stepped::{Result, ensure},
 };
 
@@ -23,21 +23,21 @@ use crate::{
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Tries to move a shard to another member of its service. Returns the index of the member that serves it then.
-pub(super) fn move_away(world: &mut World, from: usize, shard: &ShardKey) -> Result<usize> {
+/// Tries to move a key's shard to another member of its service. Returns the index of the member that serves it then.
+pub(super) fn move_away(world: &mut World, from: usize, key: &Key) -> Result<usize> {
     let members = &world.workload.members;
     let siblings =
         (0..members.len()).filter(|other| *other != from && members[*other].service == members[from].service);
-    let Some(to) = siblings.choose(&mut world.rng) else {
+    let Some((to, shard)) = siblings.choose(&mut world.rng).zip(shard_id(world, key).ok()) else {
         return Ok(from);
     };
     let request = v1::MoveShardRequest {
         namespace: shard.namespace.to_string(),
-        shard: shard.shard,
+        shard: shard.index,
         to: members[to].name.clone(),
         ..Default::default()
     };
-    let is_served = |world: &World| world.workload.members[to].shards().contains_key(shard);
+    let is_served = |world: &World| world.workload.members[to].serves(key);
     let has_moved = submit::<methods::MoveShard>(world, &request)?.is_ok() && wait_for(world, MOVE_TIMEOUT, is_served)?;
     Ok(if has_moved { to } else { from })
 }
@@ -57,8 +57,8 @@ pub(super) fn set_lease(world: &mut World, label: &str, lease: Duration) -> Resu
 
 /// Drains a shard's owner, and undrains it. Returns true if the drain took that shard from it.
 pub(super) fn drain(world: &mut World, step: Step) -> Result<bool> {
-    let shard = shard_id(&step.prepare(world)?)?;
-    let owner_in = |mesh: &MeshState| mesh.shard(&shard).and_then(|shard| shard.owner.clone());
+    let key = step.prepare(world)?;
+    let owner_in = |mesh: &MeshState| key.shard_in(mesh).and_then(|shard| shard.owner.clone());
     let Some(peer) = owner_in(mesh(world)?) else {
         return Ok(false);
     };
@@ -95,14 +95,14 @@ pub(super) fn drain(world: &mut World, step: Step) -> Result<bool> {
 
 /// Disables a served shard for up to two leases, and enables it. Returns true if its status followed.
 pub(super) fn disable(world: &mut World, step: Step) -> Result<bool> {
-    let shard = shard_id(&step.prepare(world)?)?;
+    let key = step.prepare(world)?;
+    let shard = disable_shard(world, |world| shard_id(world, &key))?;
     let is_disabled = |world: &World| {
         mesh(world).map(|mesh| {
             mesh.shard(&shard)
                 .is_some_and(|shard| shard.status == ShardStatus::Disabled)
         })
     };
-    disable_shard(world, &shard)?;
     let was_disabled = is_disabled(world)?;
     world.advance_up_to(2 * calls::lease(world)?.as_secs().min(10))?;
     let request = v1::EnableShardRequest {
@@ -116,23 +116,34 @@ pub(super) fn disable(world: &mut World, step: Step) -> Result<bool> {
     Ok(was_disabled)
 }
 
-fn disable_shard(world: &mut World, shard: &ShardId) -> Result {
-    let request = v1::DisableShardRequest {
-        namespace: shard.namespace.to_string(),
-        shard: shard.index,
-        confirm: shard.to_string(),
-        ..Default::default()
-    };
-    insist::<methods::DisableShard>(world, &request).map(drop)
+/// Disables the shard that `choose` returns at the time of the accepted request.
+fn disable_shard(world: &mut World, choose: impl Fn(&World) -> Result<ShardId>) -> Result<ShardId> {
+    let disabled = insist_on::<methods::DisableShard>(world, |world| {
+        let shard = choose(world)?;
+        Ok(v1::DisableShardRequest {
+            namespace: shard.namespace.to_string(),
+            shard: shard.index,
+            confirm: shard.to_string(),
+            ..Default::default()
+        })
+    })?;
+    Ok(ShardId {
+        namespace: disabled.namespace.parse()?,
+        index: disabled.shard,
+    })
 }
 
 /// Deletes a served namespace, by force or after disabling its shards, and creates it again as soon as its name is free.
 pub(super) fn recreate(world: &mut World, step: Step) -> Result<bool> {
-    let id = shard_id(&step.prepare(world)?)?.namespace;
+    let id: NamespaceId = step.prepare(world)?.namespace.parse()?;
     let force: bool = world.rng.random();
-    if !force {
-        let shards: Vec<_> = mesh(world)?.shards_of(&id).map(|shard| shard.id.clone()).collect();
-        shards.iter().try_for_each(|shard| disable_shard(world, shard))?;
+    let first_enabled = |world: &World| -> Result<ShardId> {
+        let mut shards = mesh(world)?.shards_of(&id);
+        let shard = shards.find(|shard| shard.status != ShardStatus::Disabled);
+        Ok(shard.ok_or("all shards are disabled")?.id.clone())
+    };
+    while !force && first_enabled(world).is_ok() {
+        disable_shard(world, first_enabled)?;
     }
     let request = v1::DeleteNamespaceRequest {
         id: id.to_string(),
