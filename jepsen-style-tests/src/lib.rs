@@ -8,7 +8,7 @@
 //! - [`trail`] compares the history with the audit trail.
 //! - [`gates`] checks that the run did enough to count.
 //!
-//! The workloads [`watches`] and [`ownership`] have their own checkers. The latter also runs through agents.
+//! The workloads [`watches`] and [`ownership`] have their own checkers. The latter also runs through agents, and on an elastic namespace.
 //!
 //! ```text
 //! meshkit-jepsen-style-tests run --seconds 600              run and check

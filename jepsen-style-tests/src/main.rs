@@ -74,6 +74,9 @@ struct Run {
     /// Workloads that must run, separated by commas. By default, all that this machine can run.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<run::Kind>,
+    /// Splits and merges that the elastic workload has to make. The faults go on until then.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(0..=86_400))]
+    resizes: u32,
     /// Clients of the registers, spread over the nodes.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(3..=60))]
     clients: u32,
@@ -111,6 +114,7 @@ impl Run {
                 clients: self.clients,
                 pause: Duration::from_millis(self.pause_ms),
             },
+            resizes: self.resizes,
             nodes: self.nodes,
             seed: self.seed.unwrap_or_else(rand::random),
             out: self.out,

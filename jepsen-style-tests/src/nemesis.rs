@@ -146,7 +146,7 @@ pub struct Nemesis<'a> {
     /// The processes.
     pub testbed: &'a mut Testbed,
     /// The running workloads.
-    pub workloads: &'a mut [Box<dyn Workload>],
+    pub workloads: &'a mut Vec<Box<dyn Workload>>,
     /// The run's cluster, clock and runtime.
     pub setup: &'a Setup,
     /// The nemesis's own client.

@@ -5,17 +5,22 @@
 //!
 //! In the agents workload, the peers are `mesh agent` processes. Clients increment counters in their services, and no
 //! update may be lost.
+//!
+//! In the elastic workload, the operator also splits and merges shards. The SDKs' peers then serve such counters too, and
+//! routers call them.
 
 pub mod check;
 mod counters;
 mod fleet;
 mod mover;
 mod peer;
+mod resizer;
 pub mod store;
 
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     path::PathBuf,
     sync::{
         Arc,
@@ -27,12 +32,14 @@ use std::{
 use api_client::{Client, shards::shard_of};
 use harness::{Mesh, Running};
 use proto::v1::CreateNamespaceRequest;
-use tokio::{sync::watch, task::JoinHandle};
+use tokio::{sync::watch, task::JoinSet};
 
 use self::{
     check::Expectations,
     counters::Counters,
     fleet::{Fleet, Launcher, Peer},
+    mover::Operator,
+    resizer::Resizes,
     store::{Store, Write},
 };
 use crate::{
@@ -46,6 +53,12 @@ pub use peer::{PeerArguments, run_peer};
 
 /// Number of shards of each service.
 const SHARDS: u32 = 6;
+
+/// The service whose namespace is elastic.
+const ELASTIC: &str = "ranges";
+
+/// Number of keys of that service: one for each of its first shards.
+const ELASTIC_KEYS: u32 = 16;
 
 /// Every shard must be served this soon after each fault. A dead owner is replaced after about 12 s.
 const SERVED_WITHIN: Duration = Duration::from_secs(60);
@@ -71,7 +84,7 @@ pub fn missing() -> Option<String> {
 /// # Errors
 /// A namespace cannot be created, or a peer does not start.
 pub fn start_peers(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
-    start("ownership", setup, mesh, fleet::sdk_peers(), None)
+    start("ownership", setup, mesh, fleet::sdk_peers(), None, None)
 }
 
 /// Starts the agents workload.
@@ -80,8 +93,25 @@ pub fn start_peers(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
 /// A namespace cannot be created, or the store or an agent does not start.
 pub fn start_agents(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
     let agents = fleet::agents(setup, mesh)?;
-    let counters = Counters::start(setup, &agents)?;
-    start("agents", setup, mesh, agents, Some(counters))
+    let counters = Counters::through_agents(setup, &agents)?;
+    start("agents", setup, mesh, agents, Some(counters), None)
+}
+
+/// Starts the elastic workload, which has to make this many splits and merges.
+///
+/// # Errors
+/// The namespace cannot be created, or the store or a peer does not start.
+pub fn start_elastic(setup: &Setup, mesh: &Mesh, resizes: u32) -> Result<Box<dyn Workload>> {
+    let peers = fleet::elastic_peers(setup, mesh)?;
+    let counters = Counters::for_routers(setup, &peers)?;
+    start(
+        "elastic",
+        setup,
+        mesh,
+        peers,
+        Some(counters),
+        Some(Arc::new(Resizes::new(resizes))),
+    )
 }
 
 /// Creates the services, starts their peers, and waits until each of them has served a key.
@@ -91,6 +121,7 @@ fn start(
     mesh: &Mesh,
     peers: Vec<Peer>,
     counters: Option<Counters>,
+    resizes: Option<Arc<Resizes>>,
 ) -> Result<Box<dyn Workload>> {
     let client = setup.runtime.block_on(async { setup.cluster.client_at(0) })?;
     let services: BTreeSet<_> = peers.iter().map(|peer| peer.service).collect();
@@ -104,6 +135,7 @@ fn start(
     let launcher = Launcher {
         setup: setup.clone(),
         tokens,
+        socket: fleet::socket(setup, name),
         rust: std::env::current_exe()
             .map_err(|error| harness::Error::new(format!("cannot find this program: {error}")))?,
         python: fleet::python().map_err(harness::Error::new)?,
@@ -111,21 +143,34 @@ fn start(
     };
     let fleet = Fleet::start(launcher, peers.clone())?;
     let (client, clients) = watch::channel(client);
-    let is_quiet = Arc::default();
+    let operator = Operator {
+        clients,
+        is_quiet: Arc::default(),
+    };
+    let mut tasks = JoinSet::new();
+    tasks.spawn_on(operator.clone().move_shards(peers, setup.seed), &setup.runtime);
+    if let Some(resizes) = &resizes {
+        tasks.spawn_on(
+            operator.clone().resize_shards(Arc::clone(resizes), setup.seed),
+            &setup.runtime,
+        );
+    }
     let mut workload = Ownership {
         name,
         counters,
+        resizes,
         keys: services.into_iter().flat_map(keys).collect(),
         store: RefCell::new(store),
         fleet,
-        mover: setup
-            .runtime
-            .spawn(mover::move_shards(peers, clients, Arc::clone(&is_quiet), setup.seed)),
-        is_quiet,
+        operator: tasks,
+        is_quiet: operator.is_quiet,
         client,
         faults: 0,
     };
     workload.wait_owners(workload.fleet.names(|_| true))?;
+    if let Some(counters) = workload.counters.as_mut().filter(|_| workload.resizes.is_some()) {
+        counters.start_router(setup)?;
+    }
     Ok(Box::new(workload))
 }
 
@@ -134,7 +179,7 @@ fn create_service(setup: &Setup, mesh: &Mesh, client: &Client, service: &str, re
     let creating = client.create_namespace(CreateNamespaceRequest {
         id: service.to_owned(),
         service: service.to_owned(),
-        shards: SHARDS,
+        shards: if service == ELASTIC { 0 } else { SHARDS },
         replicas,
         reason: "the ownership workload".to_owned(),
         ..CreateNamespaceRequest::default()
@@ -147,25 +192,28 @@ fn create_service(setup: &Setup, mesh: &Mesh, client: &Client, service: &str, re
     }
 }
 
-/// Returns one key of each shard of a service.
+/// Returns one key of each shard that a service begins with.
 fn keys(service: &str) -> impl Iterator<Item = String> {
-    (0..SHARDS).filter_map(move |shard| {
+    let count = if service == ELASTIC { ELASTIC_KEYS } else { SHARDS };
+    (0..count).filter_map(move |shard| {
         let mut keys = (0..u32::MAX).map(|number| format!("{service}/{shard}/{number}"));
-        keys.find(|key| shard_of(key.as_bytes(), SHARDS) == shard)
+        keys.find(|key| shard_of(key.as_bytes(), count) == shard)
     })
 }
 
 struct Ownership {
     name: &'static str,
-    /// The clients and the store of the agents workload.
+    /// The clients and the store of the agents and the elastic workload.
     counters: Option<Counters>,
+    /// The splits and merges of the elastic workload.
+    resizes: Option<Arc<Resizes>>,
     keys: Vec<String>,
     store: RefCell<Store>,
     fleet: Fleet,
-    mover: JoinHandle<()>,
-    /// Suspends the mover.
+    operator: JoinSet<Infallible>,
+    /// Suspends the operator.
     is_quiet: Arc<AtomicBool>,
-    /// The mover's client.
+    /// The operator's client.
     client: watch::Sender<Client>,
     /// Number of faults so far.
     faults: usize,
@@ -229,12 +277,6 @@ fn in_time(has_happened: bool, what: &str, within: Duration) -> Result<()> {
     has_happened.then_some(()).ok_or_else(|| Error::timeout(what, within))
 }
 
-impl Drop for Ownership {
-    fn drop(&mut self) {
-        self.mover.abort();
-    }
-}
-
 impl Workload for Ownership {
     fn wait_progress(&mut self, within: Duration) -> Result<()> {
         let within = within.min(SERVED_WITHIN);
@@ -251,6 +293,10 @@ impl Workload for Ownership {
 
     fn members(&mut self) -> Option<&mut dyn Members> {
         Some(self)
+    }
+
+    fn needs_more_faults(&self) -> bool {
+        self.resizes.as_ref().is_some_and(|resizes| resizes.is_pending())
     }
 
     fn set_quiet(&mut self, is_quiet: bool) {
@@ -271,7 +317,7 @@ impl Workload for Ownership {
         let covered = self.wait(None, SERVED_WITHIN, |_| {
             counters.as_ref().is_none_or(Counters::is_covered)
         });
-        self.mover.abort();
+        self.operator.abort_all();
         let healed_us = self.now_us();
         // The check reports the keys that stay unserved.
         let waited = self.wait_served(None, SERVED_WITHIN);
@@ -290,6 +336,7 @@ impl Workload for Ownership {
                 "{name}: {exits} peers exited by themselves, and were restarted"
             ));
         }
+        self.resizes.iter().for_each(|resizes| resizes.report(record));
         match counters {
             Some(counters) => counters.finish(record)?,
             None => record.requests.extend(writes.iter().map(|write| Request {

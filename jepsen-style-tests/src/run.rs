@@ -45,6 +45,8 @@ pub struct Plan {
     pub no_namespaces: Option<String>,
     /// The load of the register workload.
     pub load: Load,
+    /// The number of splits and merges that the elastic workload has to make. The faults go on until then.
+    pub resizes: u32,
     /// Nodes.
     pub nodes: u16,
     /// Seed for the order of faults and the clients' choices. Runs are not repeatable, because they depend on timing.
@@ -142,7 +144,7 @@ fn missing_workload(fault: Fault, workloads: &[Kind]) -> Option<&'static str> {
         return Some("needs the agents workload");
     }
     let has_members = workloads.iter().any(|kind| kind.has_members());
-    (fault.needs_members() && !has_members).then_some("needs the ownership or the agents workload")
+    (fault.needs_members() && !has_members).then_some("needs the ownership, the agents or the elastic workload")
 }
 
 fn layout(plan: &Plan) -> Layout {
@@ -175,8 +177,8 @@ fn run_on(plan: &Plan, testbed: &mut Testbed, record: &mut Record, progress: &mu
     };
     let client = runtime.block_on(async { setup.cluster.client_at(1) })?;
     let leaders = leaders::observe(&setup, &client);
-    let kinds = plan.workloads.iter();
-    let workloads = kinds.map(|kind| kind.start(&setup, testbed.mesh(), plan.load));
+    let kinds = plan.workloads.iter().filter(|kind| !kind.awaits_upgrade(plan));
+    let workloads = kinds.map(|kind| kind.start(&setup, testbed.mesh(), plan));
     let mut workloads = workloads.collect::<Result<Vec<_>>>()?;
     let nemesis = Nemesis {
         testbed,
@@ -209,10 +211,13 @@ fn inject_faults(plan: &Plan, mut nemesis: Nemesis<'_>, progress: &mut impl FnMu
     nemesis.wait_recovered()?;
     let (end, mut order) = (Instant::now() + plan.length, StdRng::seed_from_u64(plan.seed));
     let mut is_first = true;
-    while is_first || Instant::now() < end {
+    let goes_on = |nemesis: &Nemesis<'_>| {
+        Instant::now() < end || nemesis.workloads.iter().any(|workload| workload.needs_more_faults())
+    };
+    while is_first || goes_on(&nemesis) {
         sleep(QUIET_TIME);
         for fault in nemesis::round(&plan.nemeses, is_first, &mut order) {
-            if !is_first && Instant::now() >= end {
+            if !is_first && !goes_on(&nemesis) {
                 break;
             }
             let injected = nemesis.inject(fault);
@@ -222,6 +227,11 @@ fn inject_faults(plan: &Plan, mut nemesis: Nemesis<'_>, progress: &mut impl FnMu
             }
             if let Err(error) = nemesis.wait_recovered() {
                 return Ok(Some(Violation::new("recovery", format!("after {fault}: {error}"))));
+            }
+            let kinds = plan.workloads.iter();
+            for kind in kinds.filter(|kind| fault == Fault::Upgrade && kind.awaits_upgrade(plan)) {
+                let workload = kind.start(nemesis.setup, nemesis.testbed.mesh(), plan)?;
+                nemesis.workloads.push(workload);
             }
             sleep(QUIET_TIME);
         }
@@ -294,6 +304,7 @@ mod tests {
                     clients: 3,
                     pause: Duration::ZERO,
                 },
+                resizes: 0,
                 nodes: 3,
                 seed: 0,
                 out: PathBuf::new(),

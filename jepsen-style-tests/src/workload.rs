@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use crate::{Result, cluster::Cluster, history::Recorder, record::Record};
 
 /// Number of hosts for the member processes of all workloads. Each can have a network namespace.
-pub const MEMBER_HOSTS: usize = 9;
+pub const MEMBER_HOSTS: usize = 13;
 
 /// Everything that a workload starts with.
 #[derive(Debug, Clone)]
@@ -77,6 +77,11 @@ pub trait Workload {
     /// Returns the workload's member processes, if it has any.
     fn members(&mut self) -> Option<&mut dyn Members> {
         None
+    }
+
+    /// Returns true if the faults should go on beyond the run's length, because the workload has not done enough yet.
+    fn needs_more_faults(&self) -> bool {
+        false
     }
 
     /// Suspends or resumes the workload's requests. A busy leader hides some bugs, because later requests queue behind

@@ -99,6 +99,12 @@ step_live() {
     conclude "$code" $((code == 0)) $((code != 0))
 }
 
+# Makes 1,000 splits and merges under kills and elections, on built programs.
+step_elastic() {
+    choose_seed
+    resize_under_faults $((size * 100)) "$seed"
+}
+
 # Sends generated requests to the REST API.
 step_contract() {
     choose_seed

@@ -80,6 +80,19 @@ step_sdks() {
     cargo_test --lib "$SDK_COMPARISON"
 }
 
+# Splits and merges shards under traffic, kills and elections. `./check long` makes more of them.
+step_resizes() { resize_under_faults 150 1; }
+
+# resize_under_faults COUNT SEED
+resize_under_faults() {
+    local code=0
+    needs sdk
+    rm -rf "${TARGET_DIR:?}/live-$step"
+    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads elastic --nemeses kill-leader,kill-member \
+        --seconds 0 --resizes "$1" --seed "$2" --out "$TARGET_DIR/live-$step" || code=$?
+    conclude "$code" $((code == 0)) $((code != 0))
+}
+
 # The tests of the web console, in Chromium.
 step_browser() {
     local code=0 output=$log/browser.output passed failed skipped

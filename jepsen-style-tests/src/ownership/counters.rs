@@ -1,8 +1,10 @@
-//! The counters of the agents workload: clients that increment them through any agent, and a store that checks tokens.
+//! The counters of two workloads: clients that increment them through agents or a router, and a store that fences per key.
 //!
 //! The store listens on a Unix socket. So no fault of the network delays it, and a frozen service holds no lock in it.
 
 mod check;
+mod routed;
+pub(super) mod server;
 
 use std::{collections::BTreeMap, convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -40,7 +42,7 @@ const IMPATIENCE_MS_MAX: u64 = 200;
 #[derive(Debug, Clone, Serialize)]
 struct Update {
     key: String,
-    /// The agent that the client called.
+    /// The agent or the peer that the client called.
     entry: String,
     began_us: u64,
     ended_us: u64,
@@ -81,7 +83,7 @@ impl Reply {
 }
 
 /// A service's call to the store. Without a change, it is a read.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Call {
     key: String,
     token: (u64, u64),
@@ -96,6 +98,19 @@ struct Change {
     /// The agent's name and process id.
     peer: String,
     process: u32,
+    #[serde(default)]
+    source: Source,
+}
+
+/// The place from which an SDK's peer took the value that it incremented.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Source {
+    #[default]
+    Store,
+    Memory,
+    /// The store, because a stop with the reason `resized` had dropped the entry.
+    StoreAfterResize,
 }
 
 /// A change that the store has accepted.
@@ -121,6 +136,8 @@ struct Counter {
 struct History {
     updates: Vec<Update>,
     counters: BTreeMap<String, Counter>,
+    /// The finished calls of a router. Each of their attempts is an update.
+    calls: Vec<routed::RoutedCall>,
 }
 
 impl History {
@@ -151,48 +168,66 @@ struct Journal {
 pub(super) struct Counters {
     journal: Journal,
     path: PathBuf,
-    _tasks: JoinSet<Infallible>,
+    tasks: JoinSet<Infallible>,
+    check: Box<Check>,
+    /// The name of an update in the report.
+    kind: &'static str,
 }
 
+type Check = dyn Fn(&History, &mut Record);
+
 impl Counters {
-    /// Starts the store, and one client for each agent and each key of its service.
-    pub(super) fn start(setup: &Setup, peers: &[Peer]) -> Result<Self> {
+    /// Starts the store.
+    fn start(setup: &Setup, workload: &str, kind: &'static str, check: Box<Check>) -> Result<Self> {
         let _runtime = setup.runtime.enter();
         let journal = Journal {
             history: Arc::default(),
             clock: Arc::clone(&setup.recorder),
         };
-        let socket = fleet::socket(setup);
+        let socket = fleet::socket(setup, workload);
         let listener = UnixListener::bind(&socket).map_err(Error::file(&socket))?;
         let mut tasks = JoinSet::new();
         tasks.spawn(journal.clone().serve_store(listener));
+        Ok(Self {
+            journal,
+            path: setup.out.join(format!("{workload}-counters.json")),
+            tasks,
+            check,
+            kind,
+        })
+    }
+
+    /// Starts the store, and one client for each agent and each key of its service.
+    pub(super) fn through_agents(setup: &Setup, peers: &[Peer]) -> Result<Self> {
+        let check = |history: &History, record: &mut Record| check::check(history, &MODES, record);
+        let mut counters = Self::start(setup, "agents", "update through an agent", Box::new(check))?;
         for peer in peers {
             if let Program::Agent { listen, .. } = &peer.program {
                 for key in super::keys(peer.service) {
-                    tasks.spawn(journal.clone().run_client(key, peer.name.clone(), listen.clone()));
+                    let client = counters
+                        .journal
+                        .clone()
+                        .run_client(key, peer.name.clone(), listen.clone());
+                    counters.tasks.spawn_on(client, &setup.runtime);
                 }
             }
         }
-        Ok(Self {
-            journal,
-            path: setup.out.join("counters.json"),
-            _tasks: tasks,
-        })
+        Ok(counters)
     }
 
     /// Returns true if the run has done enough to count.
     pub(super) fn is_covered(&self) -> bool {
         let mut record = Record::default();
-        check::check(&self.journal.history.lock(), &MODES, &mut record);
+        (self.check)(&self.journal.history.lock(), &mut record);
         record.missing.is_empty()
     }
 
     /// Checks the history, and saves it.
     pub(super) fn finish(&self, record: &mut Record) -> Result<()> {
         let history = self.journal.history.lock();
-        check::check(&history, &MODES, record);
+        (self.check)(&history, record);
         record.requests.extend(history.updates.iter().map(|update| Request {
-            kind: "update through an agent",
+            kind: self.kind,
             began_us: update.began_us,
             ended_us: update.ended_us,
             outcome: update.reply.outcome().unwrap_or(Outcome::Unknown),
@@ -225,27 +260,33 @@ impl Journal {
     async fn run_client(self, key: String, entry: String, address: String) -> Infallible {
         loop {
             sleep(Duration::from_millis(rand::random_range(0..PAUSE_MS_MAX))).await;
-            let began_us = self.clock.now_us();
-            let index = {
-                let updates = &mut self.history.lock().updates;
-                updates.push(Update {
-                    key: key.clone(),
-                    entry: entry.clone(),
-                    began_us,
-                    ended_us: began_us,
-                    reply: Reply::Unknown,
-                });
-                updates.len() - 1
-            };
             let patience = match rand::random_ratio(1, LEAVES_ONE_IN) {
                 true => Duration::from_millis(rand::random_range(0..IMPATIENCE_MS_MAX)),
                 false => PATIENCE,
             };
-            let reply = timeout(patience, send_update(&address, &key, index)).await;
-            let update = &mut self.history.lock().updates[index];
-            update.ended_us = self.clock.now_us();
-            update.reply = reply.ok().flatten().unwrap_or(Reply::Unknown);
+            self.update(&key, &entry, &address, patience).await;
         }
+    }
+
+    /// Sends one update, and records it. If the future is dropped, its reply stays unknown.
+    async fn update(&self, key: &str, entry: &str, address: &str, patience: Duration) -> Reply {
+        let began_us = self.clock.now_us();
+        let index = {
+            let updates = &mut self.history.lock().updates;
+            updates.push(Update {
+                key: key.to_owned(),
+                entry: entry.to_owned(),
+                began_us,
+                ended_us: began_us,
+                reply: Reply::Unknown,
+            });
+            updates.len() - 1
+        };
+        let reply = timeout(patience, send_update(address, key, index)).await;
+        let update = &mut self.history.lock().updates[index];
+        update.ended_us = self.clock.now_us();
+        update.reply = reply.ok().flatten().unwrap_or(Reply::Unknown);
+        update.reply
     }
 }
 

@@ -10,12 +10,13 @@ use std::{
 
 use harness::{Mesh, Running, Signal};
 
+use super::ELASTIC;
 use crate::{
     Error, Result,
     workload::{MEMBER_HOSTS, Setup},
 };
 
-/// The service and the SDK of the peer on each of the first hosts. Each other host has one agent of every mode.
+/// The service and the SDK of the peer on each of the first hosts. Each of the next three has one agent of every mode.
 const SDK_PEERS: [(&str, Program); 6] = [
     ("orders", Program::Rust),
     ("orders", Program::Python),
@@ -24,7 +25,16 @@ const SDK_PEERS: [(&str, Program); 6] = [
     ("carts", Program::Rust),
     ("carts", Program::Python),
 ];
-const _: () = assert!(SDK_PEERS.len() + TERMS.len() == MEMBER_HOSTS);
+
+/// The SDK of the elastic service's peer on each of the last hosts, and true if its listener has `resize`.
+const ELASTIC_PEERS: [(Program, bool); 4] = [
+    (Program::Rust, true),
+    (Program::Python, true),
+    (Program::Rust, false),
+    (Program::Python, false),
+];
+const FIRST_ELASTIC_HOST: usize = SDK_PEERS.len() + TERMS.len();
+const _: () = assert!(FIRST_ELASTIC_HOST + ELASTIC_PEERS.len() == MEMBER_HOSTS);
 
 /// The lease and the `restart_wait` of each service's peers, in seconds. The first has the defaults.
 const TERMS: [[u64; 2]; 3] = [[10, 0], [3, 0], [10, 2]];
@@ -78,6 +88,16 @@ pub(super) struct Peer {
     pub(super) name: String,
     pub(super) host: usize,
     pub(super) program: Program,
+    /// Set if an SDK's peer serves counters.
+    pub(super) server: Option<Server>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Server {
+    /// The address for routers.
+    listen: String,
+    /// True if the listener has `resize`.
+    pub(super) resizes: bool,
 }
 
 impl Peer {
@@ -92,6 +112,7 @@ impl Peer {
             name: format!("{service}-{kind}-{host}"),
             host,
             program,
+            server: None,
         }
     }
 }
@@ -106,21 +127,39 @@ pub(super) fn sdk_peers() -> Vec<Peer> {
 /// Returns the agents. They share their hosts, so that each fault strikes every mode.
 pub(super) fn agents(setup: &Setup, mesh: &Mesh) -> Result<Vec<Peer>> {
     let mut agents = Vec::new();
-    for host in SDK_PEERS.len()..MEMBER_HOSTS {
+    for host in SDK_PEERS.len()..FIRST_ELASTIC_HOST {
         for mode in MODES {
-            let [mut listen, upstream] = harness::free_addresses()?;
-            if let Some(slot) = setup.member_slot(host) {
-                listen = format!("{}:{}", split(&mesh.network()?.api(slot)).0, split(&listen).1);
-            }
+            let [port, upstream] = harness::free_addresses()?;
+            let listen = address_on(host, port, setup, mesh)?;
             agents.push(Peer::new(mode.service, host, Program::Agent { mode, listen, upstream }));
         }
     }
     Ok(agents)
 }
 
-/// Returns the socket of the counters' store.
-pub(super) fn socket(setup: &Setup) -> PathBuf {
-    setup.scratch.join("counters.sock")
+pub(super) fn elastic_peers(setup: &Setup, mesh: &Mesh) -> Result<Vec<Peer>> {
+    let peer = |(host, (sdk, resizes))| {
+        let [port, _] = harness::free_addresses()?;
+        let listen = address_on(host, port, setup, mesh)?;
+        Ok(Peer {
+            server: Some(Server { listen, resizes }),
+            ..Peer::new(ELASTIC, host, sdk)
+        })
+    };
+    (FIRST_ELASTIC_HOST..).zip(ELASTIC_PEERS).map(peer).collect()
+}
+
+/// Returns the address at which clients reach a host on the port of a loopback address.
+fn address_on(host: usize, loopback: String, setup: &Setup, mesh: &Mesh) -> Result<String> {
+    Ok(match setup.member_slot(host) {
+        Some(slot) => format!("{}:{}", split(&mesh.network()?.api(slot)).0, split(&loopback).1),
+        None => loopback,
+    })
+}
+
+/// Returns the socket of a workload's store of counters.
+pub(super) fn socket(setup: &Setup, workload: &str) -> PathBuf {
+    setup.scratch.join(format!("{workload}.sock"))
 }
 
 /// Returns the host and the port of an address.
@@ -155,6 +194,8 @@ pub(super) struct Launcher {
     pub(super) rust: PathBuf,
     pub(super) python: PathBuf,
     pub(super) store: PathBuf,
+    /// The store of the counters.
+    pub(super) socket: PathBuf,
 }
 
 /// A peer's current process.
@@ -193,11 +234,13 @@ impl Launcher {
                 command.arg("--").arg(&self.python).args(["-I", "-S"]);
                 command.arg(scripts.join("counter_service.py"));
                 command.args([split(upstream).1, mode.keeps]);
-                command
-                    .args([&socket(&self.setup), &self.store])
-                    .args([&peer.name, &lease]);
+                command.args([&self.socket, &self.store]).args([&peer.name, &lease]);
                 return command;
             }
+        }
+        if let Some(Server { listen, resizes }) = &peer.server {
+            command.args(["--listen", listen]).arg("--counters").arg(&self.socket);
+            command.args(resizes.then_some("--resize"));
         }
         command.arg(peer.service).arg(&self.store).args([lease, restart_wait]);
         command.args(super::keys(peer.service));

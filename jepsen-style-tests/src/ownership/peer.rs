@@ -4,12 +4,15 @@ use std::{convert::Infallible, fs::File, io::Write as _, path::PathBuf, sync::Ar
 
 use api_client::{
     Peer,
-    peer::{Duty, Member, ShardKey, Why},
+    peer::{Listener, Member, Owner, Resizing, Shard, StopReason},
     shards::Token,
 };
-use futures::future::{BoxFuture, ready, try_join_all};
+use futures::future::{BoxFuture, pending, ready, try_join_all};
 
-use super::store::{Write, machine_time_us};
+use super::{
+    counters::server::{Cache, Server},
+    store::{Write, machine_time_us},
+};
 use crate::{Error, Result, error::Doing as _};
 
 /// The pause after a refused claim.
@@ -22,7 +25,10 @@ const REQUEST_MS_MAX: u64 = 400;
 const FAILS_ONE_IN: u32 = 40;
 
 /// A listener whose calls fail now and then.
-struct Unreliable;
+struct Unreliable {
+    cache: Arc<Cache>,
+    resizing: Resizing,
+}
 
 fn fail_sometimes() -> std::result::Result<(), String> {
     match rand::random_ratio(1, FAILS_ONE_IN) {
@@ -31,27 +37,50 @@ fn fail_sometimes() -> std::result::Result<(), String> {
     }
 }
 
-impl Duty for Unreliable {
-    fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
+impl Listener for Unreliable {
+    fn prepare(&self, _: &Shard, _: Option<&Owner>) -> BoxFuture<'static, std::result::Result<(), String>> {
         Box::pin(ready(fail_sometimes()))
     }
 
-    fn abandon(&self, _: &ShardKey) {}
-
-    fn start(&self, _: &ShardKey, _: Token) {}
-
-    fn try_start(&self, _: &ShardKey, _: Token) -> std::result::Result<(), String> {
-        fail_sometimes()
+    fn start(&self, _: &Shard, _: Token) -> std::result::Result<(), String> {
+        // A shard whose start has failed cannot be resized.
+        if self.resizing == Resizing::Call {
+            Ok(())
+        } else {
+            fail_sometimes()
+        }
     }
 
-    fn stop(&self, _: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, ()> {
+    fn stop(&self, shard: &Shard, _: Token, reason: StopReason) -> BoxFuture<'static, ()> {
+        self.cache.drop_entries(shard, reason);
         Box::pin(ready(()))
+    }
+
+    fn resizing(&self) -> Resizing {
+        self.resizing
+    }
+
+    fn resize(
+        &self,
+        _: &[(Shard, Token)],
+        _: &[(Shard, Token)],
+    ) -> BoxFuture<'static, std::result::Result<(), String>> {
+        Box::pin(ready(Ok(())))
     }
 }
 
 /// Arguments of the peer. It reads its context and its name from the environment.
 #[derive(Debug, clap::Args)]
 pub struct PeerArguments {
+    /// The peer's endpoint. Without counters, no router calls it.
+    #[arg(long, default_value = "127.0.0.1:1")]
+    listen: String,
+    /// Serve the counters of the store at this socket.
+    #[arg(long)]
+    counters: Option<PathBuf>,
+    /// Keep the counters in memory across splits and merges.
+    #[arg(long)]
+    resize: bool,
     /// The service to join.
     service: String,
     /// The store's file.
@@ -83,9 +112,17 @@ pub fn run_peer(arguments: &PeerArguments) -> Result<()> {
     let store = File::options().append(true).open(&arguments.store).map_err(failed)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Error::Runtime)?.block_on(async {
-        // No router calls this endpoint.
-        let join = Peer::join(&arguments.service, "127.0.0.1:1")
-            .duty(Arc::new(Unreliable))
+        let cache = Arc::<Cache>::default();
+        let listener = Unreliable {
+            cache: Arc::clone(&cache),
+            resizing: if arguments.resize {
+                Resizing::Call
+            } else {
+                Resizing::Restart
+            },
+        };
+        let join = Peer::join(&arguments.service, &arguments.listen)
+            .listener(Arc::new(listener))
             .lease(Duration::from_secs(arguments.lease))
             .restart_wait(Duration::from_secs(arguments.restart_wait));
         let member = join.await.doing("joining")?;
@@ -95,12 +132,20 @@ pub fn run_peer(arguments: &PeerArguments) -> Result<()> {
                 .iter()
                 .map(|key| serve(&member, arguments.lease, key, &store)),
         );
+        let counters = async {
+            let Some(store) = arguments.counters.clone() else {
+                return pending().await;
+            };
+            let member = member.clone();
+            Server { member, cache, store }.serve(&arguments.listen).await
+        };
         let stop = async {
             drop(input_ended.await);
             member.stop().await
         };
         tokio::select! {
             served = requests => served.map(drop).map_err(failed),
+            Err(error) = counters => Err(harness::Error::new(format!("cannot serve counters: {error}")).into()),
             ended = member.wait() => ended.doing("serving"),
             stopped = stop => stopped.doing("handing over"),
         }

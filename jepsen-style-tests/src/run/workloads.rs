@@ -5,10 +5,11 @@ use std::fmt;
 use clap::ValueEnum;
 use harness::Mesh;
 
+use super::Plan;
 use crate::{
-    Result, ownership,
-    register_clients::{self, Load},
-    watches,
+    Result,
+    nemesis::Fault,
+    ownership, register_clients, watches,
     workload::{Setup, Workload},
 };
 
@@ -23,6 +24,8 @@ pub enum Kind {
     Ownership,
     /// Agents run counter services in every `--cache` mode. No update may be lost, and every key must have one owner.
     Agents,
+    /// Routers call Rust and Python peers while shards split and merge. Every key must have one owner, and keep its entry.
+    Elastic,
 }
 
 impl fmt::Display for Kind {
@@ -36,7 +39,7 @@ impl Kind {
     pub(super) fn missing(self) -> Option<String> {
         match self {
             Self::Registers | Self::Watches => None,
-            Self::Ownership | Self::Agents => ownership::missing(),
+            Self::Ownership | Self::Agents | Self::Elastic => ownership::missing(),
         }
     }
 
@@ -44,16 +47,22 @@ impl Kind {
     pub(super) fn has_members(self) -> bool {
         match self {
             Self::Registers | Self::Watches => false,
-            Self::Ownership | Self::Agents => true,
+            Self::Ownership | Self::Agents | Self::Elastic => true,
         }
     }
 
-    pub(super) fn start(self, setup: &Setup, mesh: &Mesh, load: Load) -> Result<Box<dyn Workload>> {
+    /// Returns true if it starts only after the upgrade, because the latest release lacks its feature.
+    pub(super) fn awaits_upgrade(self, plan: &Plan) -> bool {
+        self == Self::Elastic && plan.nemeses.contains(&Fault::Upgrade)
+    }
+
+    pub(super) fn start(self, setup: &Setup, mesh: &Mesh, plan: &Plan) -> Result<Box<dyn Workload>> {
         match self {
-            Self::Registers => register_clients::start(setup, load),
+            Self::Registers => register_clients::start(setup, plan.load),
             Self::Watches => watches::start(setup, mesh),
             Self::Ownership => ownership::start_peers(setup, mesh),
             Self::Agents => ownership::start_agents(setup, mesh),
+            Self::Elastic => ownership::start_elastic(setup, mesh, plan.resizes),
         }
     }
 }

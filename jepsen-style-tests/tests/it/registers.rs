@@ -37,6 +37,7 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
             clients: 12,
             pause: Duration::from_millis(10),
         },
+        resizes: 0,
         nodes: 3,
         seed: 1,
         out: Path::new(env!("CARGO_TARGET_TMPDIR")).join("registers"),

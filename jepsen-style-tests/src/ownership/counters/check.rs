@@ -16,17 +16,17 @@ const NO_LOST_UPDATE: &str = "no lost update";
 
 /// The figures of one service.
 #[derive(Default)]
-struct Tally {
-    acknowledged: usize,
+pub(super) struct Tally {
+    pub(super) acknowledged: usize,
     /// Acknowledged updates that entered at another agent than the owner's.
     forwarded: usize,
     failed: usize,
     unknown: usize,
     /// Commits that the final values do not include.
-    lost: u64,
+    pub(super) lost: u64,
     /// Number of times that a key came back to an agent after another had changed it.
     returns: usize,
-    refusals: usize,
+    pub(super) refusals: usize,
 }
 
 /// Adds each service's figures, violations and unmet coverage to the record.
@@ -52,7 +52,7 @@ pub(super) fn check(history: &History, modes: &[Mode], record: &mut Record) {
     }
 }
 
-fn check_service(history: &History, service: &str) -> (Tally, Vec<Violation>) {
+pub(super) fn check_service(history: &History, service: &str) -> (Tally, Vec<Violation>) {
     let is_own = |key: &str| key.split('/').next() == Some(service);
     let (mut tally, mut violations) = (Tally::default(), Vec::new());
     let mut applied = BTreeMap::<(usize, &str), Vec<&Commit>>::new();
@@ -129,7 +129,7 @@ fn returns(commits: &[Commit]) -> usize {
         .count()
 }
 
-fn step(Commit { at_us, token, change }: &Commit) -> Span {
+pub(super) fn step(Commit { at_us, token, change }: &Commit) -> Span {
     Span {
         lane: format!("{}, process {}", change.peer, change.process),
         from_us: *at_us,

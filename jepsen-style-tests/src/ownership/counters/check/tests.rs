@@ -1,5 +1,5 @@
 use super::{
-    super::{Call, Change, MODES},
+    super::{Call, Change, MODES, Source},
     *,
 };
 
@@ -15,6 +15,7 @@ fn call(history: &mut History, agent: u32, epoch: u64, change: Option<(usize, u6
             value,
             peer: format!("agent-{agent}"),
             process: agent,
+            source: Source::Store,
         }),
     };
     history.apply(call, 0)
