@@ -162,10 +162,11 @@ impl Controller for Shards {
 fn commands(mesh: &MeshState, round: Round) -> Vec<Command> {
     let mut commands = Vec::new();
     let moves = round.move_commands(mesh, MOVES_MAX);
+    // These go first, because a move would change the version that they name.
+    commands.extend(round.readers.into_iter().take(ENDS_MAX).map(Command::from));
     let ends = round.end.into_iter().take(ENDS_MAX);
     commands.extend(ends.map(Command::from));
     commands.extend(moves.into_iter().map(Command::from));
-    commands.extend(round.readers.into_iter().take(ENDS_MAX).map(Command::from));
     if !round.copies.is_empty() {
         let copies = round.copies.into_iter().take(COPIES_MAX).collect();
         commands.push(PlaceCopies { copies }.into());

@@ -131,14 +131,14 @@ pub fn repair(world: &mut World) {
         &MoveBackoff::default(),
         &Loads::default(),
     );
+    for removal in &round.readers {
+        run(world, removal.clone());
+    }
     for moves in round.move_commands(&world.state.mesh, usize::MAX) {
         run(world, moves);
     }
     for end in round.end {
         run(world, end);
-    }
-    for removal in round.readers {
-        run(world, removal);
     }
     run(world, PlaceCopies { copies: round.copies });
 }
