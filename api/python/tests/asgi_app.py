@@ -92,4 +92,7 @@ api.add_route("/echo/{key}", Echo(), ["POST"])  # type: ignore[arg-type]
 api.add_route("/endless/{key}", Endless(), ["GET"])  # type: ignore[arg-type]
 
 advertise = os.environ.get("ADVERTISE", "127.0.0.1")
-app = Middleware(api, os.environ["SERVICE"], key=["query:id", "path:2"], advertise=advertise, listener=Listener())
+reads = os.environ.get("READS", "").split()
+app = Middleware(
+    api, os.environ["SERVICE"], key=["query:id", "path:2"], advertise=advertise, reads=reads, listener=Listener()
+)

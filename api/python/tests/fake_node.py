@@ -2,7 +2,7 @@
 
 import queue
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -106,11 +106,23 @@ def shard(owner: str, shard_epoch: int = 1, number: int = 0, count: int = 1) -> 
     )
 
 
+def ranged(number: int, first: int, last: int, owner: str = "a", shard_epoch: int = 1, *readers: str) -> v1.Shard:
+    """Returns a shard of an elastic namespace."""
+    record = shard(owner, shard_epoch, number, count=0)
+    record.range.first, record.range.last = f"{first:016x}", f"{last:016x}"
+    for reader in readers:
+        record.readers.append(reader)
+        record.reader_endpoints.add(peer=reader, endpoints=[f"{reader}:80"])
+    return record
+
+
 def snapshot(revision: int, *shards: v1.Shard, last: bool = True) -> v1.WatchMessage:
     piece = v1.WatchMessage.Snapshot(items=[v1.AuditRecord.Record(shard=one) for one in shards], last=last)
     return v1.WatchMessage(snapshot=piece, revision=revision, token=f"t{revision}" if last else "")
 
 
-def change(revision: int, after: v1.Shard) -> v1.WatchMessage:
-    unit = v1.WatchMessage.Unit(changes=[v1.WatchMessage.Change(after=v1.AuditRecord.Record(shard=after))])
+def change(revision: int, *after: v1.Shard, removed: Sequence[v1.Shard] = ()) -> v1.WatchMessage:
+    unit = v1.WatchMessage.Unit(changes=[{"after": {"shard": one}} for one in after])
+    for one in removed:
+        unit.changes.add(type=v1.WatchMessage.Change.REMOVED, before={"shard": one})
     return v1.WatchMessage(unit=unit, revision=revision, token=f"t{revision}")

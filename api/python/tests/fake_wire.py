@@ -2,7 +2,7 @@
 
 import asyncio
 import selectors
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 from meshkit import MeshError, v1
@@ -17,6 +17,14 @@ KEY = "customer-17"
 def owned(number: int, **fields: Any) -> v1.Shard:
     defaults = {"namespace": "orders", "owner": "a", "status": "ACTIVE", "token": {"mesh_epoch": 1, "shard_epoch": 1}}
     return v1.Shard(shard=number, shard_count=12, **{**defaults, **fields})
+
+
+def ranged(number: int, first: int, last: int, epoch: int = 1, **fields: Any) -> v1.Shard:
+    """Returns a shard of an elastic namespace."""
+    hashes, token = {"first": f"{first:016x}", "last": f"{last:016x}"}, {"mesh_epoch": 1, "shard_epoch": epoch}
+    shard = owned(number, range=hashes, token=token, **fields)
+    shard.shard_count = 0
+    return shard
 
 
 def incoming(number: int) -> v1.Shard:
@@ -40,11 +48,11 @@ class FakeWire:
         self.heartbeats: list[v1.HeartbeatRequest] = []
         self.acks: list[tuple[int, int, bool]] = []
         self.has_left = self.is_closed = False
-        self._history: list[list[v1.Shard]] = []
+        self._history: list[Update] = []
 
-    def put(self, *shards: v1.Shard) -> None:
+    def put(self, *shards: v1.Shard, removed: Sequence[int] = ()) -> None:
         """Changes the shards in one revision. Any thread may call it."""
-        self._history.append(list(shards))
+        self._history.append(Update(len(self._history) + 1, shards=list(shards), removed=list(map(owned, removed))))
 
     def _check(self, call: str) -> None:
         if code := self.errors.get(call):
@@ -67,12 +75,17 @@ class FakeWire:
             await asyncio.sleep(0.5)
         yield Begun("m", self.response.epoch)
         revision = len(self._history)
-        yield Update(revision, True, [shard for shards in self._history[:revision] for shard in shards])
+        current: dict[tuple[str, int], v1.Shard] = {}
+        for update in self._history[:revision]:
+            for shard in update.removed:
+                del current[shard.namespace, shard.shard]
+            current |= {(shard.namespace, shard.shard): shard for shard in update.shards}
+        yield Update(revision, True, list(current.values()))
         while True:
             await asyncio.sleep(0.05)
-            for shards in self._history[revision:]:
+            for update in self._history[revision:]:
                 revision += 1
-                yield Update(revision, shards=shards)
+                yield update
 
     async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None:
         self._check("acknowledge")

@@ -14,6 +14,7 @@ from fastapi import FastAPI
 from meshkit import Client, MeshError, v1
 from meshkit.asgi import Middleware, _middleware
 from meshkit.asgi._keys import KeySources
+from meshkit.asgi._reads import ReadRules
 from meshkit.asgi._request import App, HttpError, Message, Receive, Request, Scope, Send, respond
 
 
@@ -61,6 +62,24 @@ def test_key_is_decoded_once_or_refused(sources: str, scope: Scope, expected: by
         assert keys.find(request) == expected
 
 
+@pytest.mark.parametrize(
+    ("rules", "target", "expected"),
+    [
+        ("", "/pages", False),
+        ("GET", "/pages", False),
+        ("GET POST", "/pages/../x", True),
+        ("POST:/", "/x", True),
+        ("POST:/pages", "/pages?x=1", True),
+        ("POST:/pages/", "/pages/x", True),
+        ("POST:/pages", "/pagesx", False),
+        ("POST:/pages", "/pages/%2e%2e/orders", False),
+        ("POST:/pages", "/pages/..%2forders", False),
+    ],
+)
+def test_read_rule_matches_the_method_and_whole_path_segments(rules: str, target: str, expected: bool) -> None:
+    assert ReadRules(rules.split()).match(Request(scope_of(target), stall)) == expected
+
+
 async def read_body(scope: Scope, receive: Receive, send: Send) -> None:
     """An application without lifespan support."""
     assert scope["type"] == "http"
@@ -78,6 +97,7 @@ def wrap(service: str, app: App = read_body, **options: Any) -> Middleware:
     [
         *({"key": key} for key in ["path:0", "id", "header:", "header:Mesh-Key", list[str]()]),
         *({"advertise": address} for address in ["", "http://a", "a:65536", "a:9-8"]),
+        *({"reads": rule} for rule in ["", "get", "GET:pages", "GET:/pages?all"]),
         {"no_key": "any"},
         {"hold": float("inf")},
         {"linger": -1},

@@ -1,4 +1,4 @@
-"""Plays api/vectors/lease.json against the member's core."""
+"""Plays the cases of api/vectors/lease.json and ranges.json against the member's core."""
 
 import pytest
 from devmesh import vectors
@@ -7,9 +7,9 @@ from differential.core import Json, play
 from meshkit._member.core import Core
 
 
-@pytest.mark.parametrize("case", vectors("lease")["cases"], ids=lambda case: case["name"])
-def test_core_follows_the_lease_vectors(case: Json) -> None:
-    core = Core("a")
+@pytest.mark.parametrize("case", vectors("lease")["cases"] + vectors("ranges")["cases"], ids=lambda case: case["name"])
+def test_core_follows_the_shared_vectors(case: Json) -> None:
+    core = Core("a", case.get("resizes", False))
     for step in case["steps"]:
         decision = play(core, step)
         assert decision["actions"] == step["actions"], step

@@ -7,8 +7,10 @@ import pytest
 from devmesh import vectors
 from google.protobuf.json_format import ParseDict
 
-from meshkit import MeshError, Token, shard_of, v1
+from meshkit import MeshError, Token, key_hash, shard_of, v1
 from meshkit._feed import Broken, Feed, Update
+from meshkit._keys import range_of
+from meshkit._member.meter import Sample, octiles
 from meshkit._router.shard_map import ABSENT, ShardMap
 
 
@@ -18,6 +20,30 @@ def test_keys_map_to_the_shared_shards() -> None:
         key = bytes.fromhex(case["hex"])
         assert shard_of(key, 1 << 64) == shard_of(case.get("text", key), 1 << 64) == int(case["hash"], 16)
         assert [shard_of(key, count) for count in keys["counts"]] == case["shards"]
+
+
+@pytest.mark.parametrize("case", vectors("ranges")["lookups"], ids=lambda case: case["name"])
+def test_hashes_map_to_the_shared_ranges(case: dict[str, Any]) -> None:
+    records = [
+        v1.Shard(shard=one["shard"], range={"first": one["first"], "last": one["last"]}) for one in case["shards"]
+    ]
+    shards = ShardMap().updated(Update(1, True, records), "dev", 1, "")
+    for lookup in case["hashes"]:
+        row, number = shards.locate(hash := int(lookup["hash"], 16))
+        assert (None if shards.owners[row] == ABSENT else number) == lookup["shard"]
+        assert "key" not in lookup or key_hash(lookup["key"]) == hash
+
+
+def test_fixed_shards_have_the_shared_ranges() -> None:
+    for case in vectors("ranges")["fixed"]:
+        shard = v1.Shard(shard=case["shard"], shard_count=case["count"])
+        assert str(range_of(shard)) == f"{case['first']}-{case['last']}"
+
+
+def test_samples_have_the_shared_octiles() -> None:
+    for case in vectors("ranges")["octiles"]:
+        samples = sorted(Sample("orders", int(hash, 16), 1, 0) for hash in case["samples"])
+        assert [f"{hash:016x}" for hash in octiles(samples)] == case["octiles"], case["name"]
 
 
 def test_tokens_parse_print_and_ascend() -> None:

@@ -18,14 +18,16 @@ from differential.core import Json
 from meshkit import StopReason
 from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Core
+from meshkit._member.ranges import SpanSet
 
-TRACES = {"core": 300, "member": 150}
+TRACES = {"core": 600, "member": 300}
+"""Odd seeds give an elastic namespace."""
 
 _CALLS = ["prepare", "abandon", "start", "acknowledge"]
 _REASONS = [reason.value for reason in StopReason]
 REQUIRED = {
-    "core": [*_CALLS, "follow", *(f'"why": "{reason}"' for reason in _REASONS)],
-    "member": [*_CALLS, *_REASONS, '"leave"', "HANDING_OVER"],
+    "core": [*_CALLS, "follow", '"resize"', '"reader": true', *(f'"why": "{reason}"' for reason in _REASONS)],
+    "member": [*_CALLS, *_REASONS, '"leave"', "HANDING_OVER", " -> ", "b true", "unfollow"],
 }
 """Words that must occur in the decisions. Otherwise the traces are too tame to prove anything."""
 
@@ -35,7 +37,7 @@ def play_python(settings: Json, steps_of: Callable[[Any], Iterable[Json]]) -> li
     if settings["level"] == "member":
         script = member.Script()
         return member.play(settings, steps_of(script.waiting), script)
-    peer = Core("a")
+    peer = Core("a", settings.get("resizes", False))
     decisions: list[Json] = []
     for step in steps_of(decisions):
         decisions.append(core.play(peer, step))
@@ -51,10 +53,11 @@ def play_rust(trace: Json) -> list[Json]:
 def generate(level: str, seed: int) -> tuple[Json, list[Json]]:
     """Returns a seed's trace, and the Python SDK's decisions."""
     random = Random(seed)
-    trace: Json = {"level": level, **(traces.member_settings(random) if level == "member" else {}), "steps": []}
+    settings = (traces.member_settings if level == "member" else traces.core_settings)(random, seed % 2 == 1)
+    trace: Json = {"level": level, **settings, "steps": []}
 
     def steps_of(progress: Any) -> Iterator[Json]:
-        for step in traces.member_steps(random, progress) if level == "member" else traces.core_steps(random, progress):
+        for step in (traces.member_steps if level == "member" else traces.core_steps)(random, settings, progress):
             trace["steps"].append(step)
             yield step
 
@@ -66,7 +69,7 @@ def normalised(decision: Json) -> Json:
 
     def subject(call: str) -> str:
         method, _, shard = call.partition(":")[0].partition(" ")
-        return shard if method in ("prepare", "abandon", "start", "stop") else call
+        return shard if method in ("prepare", "abandon", "start", "stop", "follow", "unfollow") else call
 
     return {**decision, "calls": sorted(decision["calls"], key=subject)} if "calls" in decision else decision
 
@@ -136,12 +139,14 @@ def find_planted() -> None:
     def lease_counts_from_the_response(self: Core, now: float, sent: float, lease: float, *rest: Any) -> None:
         respond(self, now, sent, lease and lease + now - sent, *rest)
 
-    def stop_ignores_held_claims(self: ClaimTable, key: Any) -> None:
+    def stop_ignores_held_claims(self: ClaimTable, key: Any) -> set[Any]:
         remove(self, key)
+        return set()
 
     lease_ignores_suspends = property(lambda _: 0.0, lambda *_: None)
     plants: list[tuple[str, type, str, object]] = [
         ("core", Core, "on_heartbeat_response", lease_counts_from_the_response),
+        ("core", SpanSet, "has_other_in", lambda *_: False),
         ("member", ClaimTable, "remove", stop_ignores_held_claims),
         ("member", member.Script, "suspended", lease_ignores_suspends),
     ]

@@ -5,7 +5,18 @@ from typing import Any
 from google.protobuf.json_format import ParseDict
 
 from meshkit import v1
-from meshkit._member.actions import Abandon, Acknowledge, Action, Heartbeat, Prepare, RestartWatch, Start, Stop
+from meshkit._member.actions import (
+    Abandon,
+    Acknowledge,
+    Action,
+    Heartbeat,
+    Prepare,
+    Resize,
+    RestartWatch,
+    Standby,
+    Start,
+    Stop,
+)
 from meshkit._member.core import Core, Phase
 from meshkit._member.view import Position
 
@@ -58,16 +69,21 @@ def describe(core: Core, action: Action) -> Json:
         case RestartWatch(mesh, epoch):
             return {"type": "follow", "mesh": mesh, "epoch": epoch}
         case Prepare(shard, move):
-            return {"type": "prepare", "shard": shard[1], "begun": move}
+            return {"type": "prepare", "shard": shard.key[1], "begun": move}
         case Abandon(shard):
-            return {"type": "abandon", "shard": shard[1]}
+            return {"type": "abandon", "shard": shard.key[1]}
         case Start(shard, token):
-            return {"type": "start", "shard": shard[1], "token": str(token)}
+            return {"type": "start", "shard": shard.key[1], "token": str(token)}
         case Stop(shard, token, reason):
-            return {"type": "stop", "shard": shard[1], "token": str(token), "why": reason}
+            return {"type": "stop", "shard": shard.key[1], "token": str(token), "why": reason}
+        case Resize(old, new):
+            sides = ([{"shard": one.shard.key[1], "token": str(one.token)} for one in side] for side in (old, new))
+            return {"type": "resize", "old": next(sides), "new": next(sides)}
+        case Standby(shard, owner, is_reader):
+            return {"type": "standby", "shard": shard.key[1], "owner": owner and owner.peer, "reader": is_reader}
         case Acknowledge(shard, move, step, token, failed):
             fields = {"begun": move, "step": v1.Shard.Move.Step.Name(step), "token": str(token), "failed": failed}
-            return {"type": "acknowledge", "shard": shard[1], **fields}
+            return {"type": "acknowledge", "shard": shard.key[1], **fields}
 
 
 def state(core: Core) -> Json:

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import AsyncGenerator, Iterable
+from typing import Any
 from unittest.mock import patch
 
 from fake_wire import VirtualLoop
@@ -53,8 +54,8 @@ class Script:
         self.calls.append(f"{name}: {' '.join(map(str, arguments))}")
         ended: asyncio.Future[Json] = asyncio.Future()
         self._waiting.append((name, ended))
-        if name.startswith("start"):
-            # Like a thread, and like the Rust SDK's start, it cannot be cancelled.
+        if name.startswith(("start", "resize")):
+            # Like a thread, and like the Rust SDK's start and resize, it cannot be cancelled.
             while not ended.done():
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.shield(ended)
@@ -102,6 +103,16 @@ class Script:
     async def stop(self, shard: Shard, token: Token, why: StopReason) -> None:
         await self._call(f"stop {shard}", token, why)
 
+    async def resize(self, old: dict[Shard, Token], new: dict[Shard, Token]) -> None:
+        sides = (" ".join(f"{shard}@{token}" for shard, token in side.items()) for side in (old, new))
+        await self._call(f"resize {next(iter(old))}", " -> ".join(sides))
+
+    async def follow(self, shard: Shard, owner: Source, is_reader: bool) -> None:
+        self.calls.append(f"follow {shard}: {owner.peer} {str(is_reader).lower()}")
+
+    async def unfollow(self, shard: Shard) -> None:
+        self.calls.append(f"unfollow {shard}")
+
 
 def play(settings: Json, steps: Iterable[Json], script: Script) -> list[Json]:
     """Returns the member's calls and claims at each step. It takes a step only after it has played the one before."""
@@ -123,11 +134,17 @@ def play(settings: Json, steps: Iterable[Json], script: Script) -> list[Json]:
 
 async def _play(settings: Json, steps: Iterable[Json], script: Script) -> list[Json]:
     listener_timeout, stop_within = settings["listenerTimeout"] / 1000, settings["stopWithin"] / 1000
+    resizing = settings.get("resizing", "restart")
+    if resizing != "call":
+        script.resize = None  # type: ignore[assignment, method-assign]
     member = aio.Member(
         "orders", script, endpoint="a:1", timeout=86_400, listener_timeout=listener_timeout, stop_within=stop_within
     )
+    if resizing == "swap":
+        # A program gets this only without `start` and `stop`, which the trace needs.
+        member._runner.shared.callbacks.swaps = member._runner.shared.callbacks.resizes = True
     joining = asyncio.create_task(member.__aenter__())
-    holds: list[tuple[str, Hold]] = []
+    holds: list[tuple[str, Hold[Any]]] = []
     decisions = []
     stop_deadline, is_ending = math.inf, False
     for step in steps:
@@ -139,8 +156,9 @@ async def _play(settings: Json, steps: Iterable[Json], script: Script) -> list[J
                 script.end_call(event)
             case "suspend":
                 script.suspended += event["length"] / 1000
-            case "hold" if has_joined:
-                if (hold := member.hold(event["key"])).__enter__():
+            case "hold" | "holdRead" if has_joined:
+                hold: Hold[Any] = (member.hold if event["type"] == "hold" else member.hold_read)(event["key"])
+                if hold.__enter__():
                     holds.append((event["key"], hold))
             case "release":
                 if event["key"] in (keys := [key for key, _ in holds]):
@@ -148,17 +166,26 @@ async def _play(settings: Json, steps: Iterable[Json], script: Script) -> list[J
             case "stop" if has_joined:
                 member.stop_nowait()
                 stop_deadline = min(stop_deadline, step["at"] + settings["stopWithin"])
-            case "tick" | "hold" | "stop":
+            case "tick" | "hold" | "holdRead" | "stop":
                 pass
             case _:
                 script.show(event)
         # Virtual time advances only once every task waits.
         await asyncio.sleep(0.0005)
-        claims = map(member.claim, settings["keys"] if joining.done() and not joining.exception() else [])
-        shown = [f"orders/{claim.shard} {claim.token} {str(claim.believed).lower()}" for claim in claims if claim]
+        shown = _claims(member, settings["keys"] if joining.done() and not joining.exception() else [])
+        if "resizing" not in settings:
+            del shown["reads"]
         # The SDKs give up on running calls at different times. From then on, only their claims must agree.
         is_ending |= script.is_refused or bool(member._runner.error) or step["at"] > stop_deadline
         is_ending |= script.is_leaving and is_preparing
-        decisions.append({"claims": shown} if is_ending else {"calls": script.calls, "claims": shown})
+        decisions.append(shown if is_ending else {"calls": script.calls, **shown})
         script.calls = []
     return decisions
+
+
+def _claims(member: aio.Member, keys: list[str]) -> Json:
+    claims, reads = filter(None, map(member.claim, keys)), filter(None, map(member.claim_read, keys))
+    return {
+        "claims": [f"orders/{claim.shard} {claim.token} {claim.believed}".lower() for claim in claims],
+        "reads": [f"orders/{claim.shard} {claim.is_reader} {claim.believed}".lower() for claim in reads],
+    }

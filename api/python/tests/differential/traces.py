@@ -2,15 +2,19 @@
 
 import copy
 from collections.abc import Callable, Iterator
+from itertools import count, pairwise
 from random import Random
 
 from differential.core import Json
-from meshkit._keys import shard_of
+from meshkit._keys import HASHES, shard_of
 
 SHARDS = 3
 STEPS = 100
 KEYS = [next(key for key in map(str, range(100)) if shard_of(key, SHARDS) == shard) for shard in range(SHARDS)]
 """One key of each shard."""
+CELLS = 4
+"""An elastic shard is a run of these equal parts of all hashes."""
+CELL_KEYS = [next(key for key in map(str, range(100)) if shard_of(key, CELLS) == cell) for cell in range(CELLS)]
 
 # The SDKs' own intervals are multiples of this, and so are the leases and pauses of a trace.
 _GRID_MS = 250
@@ -24,7 +28,7 @@ class Mesh:
         self._rates: dict[str, float] = {}
         self._name, self._epoch, self._revision = "m", 1, 5
         self._affinity = random.random() < 0.3
-        self._shards = [self._record(number, random.choice("aab"), 1) for number in range(SHARDS)]
+        self._shards = self._first_shards()
         self._shown: dict[int, Json] = {}
         self._queue = [self._begun(), self._snapshot()]
 
@@ -67,8 +71,9 @@ class Mesh:
         if self._random.random() < 0.15:
             return {"type": "progress", "revision": self._revision}
         self._revision += 1
-        for record in self._random.sample(self._shards, self._random.choice([1, 1, 2])):
-            self._change(record)
+        for record in self._random.sample(self._shards, min(self._random.choice([1, 1, 2]), len(self._shards))):
+            if record in self._shards:
+                self._change(record)
         if self.rarely("watch breaks", 0.1):
             self.restart_watch()
             return {"type": "tick"}
@@ -76,6 +81,9 @@ class Mesh:
         changed = [record for number, record in self._shown.items() if record != before.get(number)]
         gone = sorted(before.keys() - self._shown.keys())
         return {"type": "changes", "revision": self._revision, "shards": changed, "gone": gone}
+
+    def _first_shards(self) -> list[Json]:
+        return [self._record(number, self._random.choice("aab"), 1) for number in range(SHARDS)]
 
     def _record(self, number: int, owner: str, shard_epoch: int) -> Json:
         record = {"namespace": "orders", "shard": number, "shardCount": SHARDS, "owner": owner, "status": "ACTIVE"}
@@ -87,7 +95,8 @@ class Mesh:
         token["meshEpoch"] = self._epoch
         if self.rarely("created again", 0.03):
             self._affinity = random.random() < 0.5
-            self._shards[record["shard"]] = self._record(record["shard"], random.choice("ab"), token["shardEpoch"] + 1)
+            record.pop("ownership", None)
+            record.update(self._record(record["shard"], random.choice("ab"), token["shardEpoch"] + 1))
         elif self.rarely("name taken over", 0.08):
             token["shardEpoch"] += 1
             record.update({"moving": move} if move else {})
@@ -105,8 +114,15 @@ class Mesh:
             record.update(status="MOVING", moving={**move, "cause": "DIED"} if random.random() < 0.2 else move)
 
     def _visible(self) -> dict[int, Json]:
-        shards = [shard for shard in self._shards if "a" in (shard["owner"], shard.get("moving", {}).get("to"))]
-        return {shard["shard"]: copy.deepcopy(shard) for shard in shards}
+        def peers(shard: Json) -> list[str]:
+            return [
+                shard["owner"],
+                shard.get("moving", {}).get("to"),
+                *shard.get("readers", []),
+                *shard.get("replicas", []),
+            ]
+
+        return {shard["shard"]: copy.deepcopy(shard) for shard in self._shards if "a" in peers(shard)}
 
     def _begun(self) -> Json:
         return {"type": "begun", "mesh": self._name, "epoch": self._epoch}
@@ -116,12 +132,65 @@ class Mesh:
         return {"type": "snapshot", "revision": self._revision, "shards": list(self._shown.values())}
 
 
-def core_steps(random: Random, decisions: list[Json]) -> Iterator[Json]:
+class ElasticMesh(Mesh):
+    """Also splits and merges shards, reuses their numbers, and makes `a` a reader or a replica."""
+
+    def _first_shards(self) -> list[Json]:
+        halves = ((0, HASHES // 2), (HASHES // 2, HASHES))
+        return [
+            {**self._record(number, self._random.choice("aab"), 1), "range": _range(*bounds)}
+            for number, bounds in enumerate(halves)
+        ]
+
+    def _record(self, number: int, owner: str, shard_epoch: int) -> Json:
+        return {**super()._record(number, owner, shard_epoch), "shardCount": 0}
+
+    def _change(self, record: Json) -> None:
+        random, at = self._random, self._shards.index(record)
+        (first, end), pair = _bounds(record), self._shards[at : at + 2]
+        cuts = range(first + HASHES // CELLS, end, HASHES // CELLS)
+        is_mergeable = len(pair) == 2 and all(
+            (one["owner"], one["status"]) == (record["owner"], "ACTIVE") for one in pair
+        )
+        if record["status"] == "ACTIVE" and cuts and random.random() < 0.35:
+            self._replace(at, 1, [first, *sorted(random.sample(cuts, random.randint(1, len(cuts)))), end])
+        elif is_mergeable and random.random() < 0.5:
+            self._replace(at, 2, [first, _bounds(pair[1])[1]])
+        elif record["owner"] != "a" and random.random() < 0.4:
+            role = random.choice(["readers", "readers", "replicas"])
+            record[role] = [] if record.get(role) else ["a"]
+        else:
+            super()._change(record)
+            if record["owner"] == "a":
+                record.update(readers=[], replicas=[])
+
+    def _replace(self, at: int, parents: int, bounds: list[int]) -> None:
+        used = {shard["shard"] for shard in self._shards}
+        free = (number for number in count() if number not in used)
+        epoch = max(shard["token"]["shardEpoch"] for shard in self._shards) + 1
+        changes = ({"shard": next(free), "range": _range(*child)} for child in pairwise(bounds))
+        parent = {**self._shards[at], "token": {"meshEpoch": self._epoch, "shardEpoch": epoch}}
+        self._shards[at : at + parents] = [copy.deepcopy(parent) | change for change in changes]
+
+
+def _range(first: int, end: int) -> Json:
+    return {"first": f"{first:016x}", "last": f"{end - 1:016x}"}
+
+
+def _bounds(record: Json) -> tuple[int, int]:
+    return int(record["range"]["first"], 16), int(record["range"]["last"], 16) + 1
+
+
+def core_settings(random: Random, is_elastic: bool) -> Json:
+    return {"resizes": random.random() < 0.7} if is_elastic else {}
+
+
+def core_steps(random: Random, settings: Json, decisions: list[Json]) -> Iterator[Json]:
     """Yields steps in the format of api/vectors/lease.json. The caller adds each step's decision to `decisions`.
 
     For a core, a suspend is a pause without a tick, and a held claim is a late end of a stop.
     """
-    mesh, now = Mesh(random), 0
+    mesh, now = ElasticMesh(random) if "resizes" in settings else Mesh(random), 0
     waiting: list[Json] = []
     for _ in range(STEPS):
         now += mesh.pause()
@@ -141,7 +210,7 @@ def core_steps(random: Random, decisions: list[Json]) -> Iterator[Json]:
         for action in decisions[-1]["actions"]:
             if action["type"] == "follow":
                 mesh.restart_watch()
-            elif action["type"] not in ("start", "abandon"):
+            elif action["type"] not in ("start", "abandon", "resize", "standby"):
                 waiting.append({**action, "sent": now})
 
 
@@ -161,21 +230,23 @@ def _result(random: Random, mesh: Mesh, action: Json) -> Json:
             return {"type": "told", **move, "done": not fails}
 
 
-def member_settings(random: Random) -> Json:
+def member_settings(random: Random, is_elastic: bool) -> Json:
     # Nine tenths of `stopWithin` are on the grid too.
     return {
-        "keys": KEYS,
+        **({"resizing": random.choice(["restart", "call", "call", "swap"])} if is_elastic else {}),
+        "keys": CELL_KEYS if is_elastic else KEYS,
         "listenerTimeout": random.choice([8_000, 60_000]),
         "stopWithin": random.choice([5_000, 25_000]),
     }
 
 
-def member_steps(random: Random, waiting: Callable[[], list[str]]) -> Iterator[Json]:
+def member_steps(random: Random, settings: Json, waiting: Callable[[], list[str]]) -> Iterator[Json]:
     """Yields steps for a whole member. `waiting` returns the names of its calls that wait for a result.
 
     Each step is 2 ms further off the grid than the one before. So it never ties with a timer that an earlier step set.
     """
-    mesh, now = Mesh(random), 0
+    is_elastic = "resizing" in settings
+    mesh, now = ElasticMesh(random) if is_elastic else Mesh(random), 0
     held: list[str] = []
     is_stopping = False
     for _ in range(STEPS):
@@ -187,8 +258,8 @@ def member_steps(random: Random, waiting: Callable[[], list[str]]) -> Iterator[J
             # A suspend counts against `stopWithin` only in Python.
             event = {"type": "suspend", "length": random.randint(1, 48) * _GRID_MS}
         elif mesh.rarely("hold", 0.06):
-            held.append(random.choice(KEYS))
-            event = {"type": "hold", "key": held[-1]}
+            held.append(random.choice(settings["keys"]))
+            event = {"type": "holdRead" if is_elastic and random.random() < 0.5 else "hold", "key": held[-1]}
         elif held and random.random() < 0.15:
             event = {"type": "release", "key": held.pop(random.randrange(len(held)))}
         elif (calls := waiting()) and random.random() < 0.65:
@@ -203,7 +274,7 @@ def _return(random: Random, mesh: Mesh, call: str) -> Json:
     method = call.split()[0]
     if mesh.rarely(method + " is refused", 0.02):
         event["error"] = random.choice(["not_found", "invalid_argument"])
-    elif method != "start" and mesh.rarely(method + " fails", 0.12):
+    elif method not in ("start", "resize") and mesh.rarely(method + " fails", 0.12):
         event["error"] = "deadline_exceeded"
     elif method == "heartbeat":
         grant = mesh.grant()
