@@ -169,7 +169,8 @@ impl HeartbeatTracker {
         stopping.retain(|peer| {
             let state = table.as_ref().and_then(|table| table.state_of(peer));
             let is_stopping = state.is_some_and(|state| state.report.condition.is_stopping());
-            let is_owner = is_stopping && mesh.owned_count(peer) + mesh.incoming_count(peer) > 0;
+            let is_owner =
+                is_stopping && mesh.owned_count(peer) + mesh.incoming_count(peer) + mesh.read_count(peer) > 0;
             has_owner |= is_owner;
             // A dead peer gets no shards before its next heartbeat, which adds it again.
             is_owner || (is_stopping && mesh.peer(peer).is_none_or(|peer| peer.health != Health::Dead))

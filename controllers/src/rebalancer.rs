@@ -2,10 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use raft::{Error, Threads};
 use statemachine::{
     Command, Conditions, MeshState, NamespaceId, Outcome, PeerId, Rejection, Request, Stamp,
+    load::{Heat, HeatMap},
     rebalance::control::{self, Control, Explanation, Imbalance, Observation},
     record::{Findings, PlanBody, PlanPurpose, RebalancerState},
 };
@@ -34,6 +36,7 @@ struct TermState {
     /// Locked only inside [`Node::compute`], because a step may run the planner.
     control: Mutex<Option<Control>>,
     imbalance: Mutex<Imbalance>,
+    heat: Mutex<Heat>,
 }
 
 /// Admits one run of the planner at a time, for at most a quarter of the time.
@@ -100,6 +103,12 @@ impl RebalancerHandle {
     #[must_use]
     pub fn imbalance(&self) -> Imbalance {
         *self.term().imbalance.lock()
+    }
+
+    /// Returns a namespace's load during the last hour; an empty history on a follower.
+    #[must_use]
+    pub fn heat(&self, namespace: &NamespaceId) -> HeatMap {
+        self.term().heat.lock().map(namespace)
     }
 
     /// Returns the load estimates that the rebalancer uses.
@@ -251,12 +260,20 @@ impl Controller for Rebalancer {
             let control = control.get_or_insert_with(|| Control::resume(input));
             let commands = control.step(input);
             *term.imbalance.lock() = control.imbalance(input);
+            term.heat
+                .lock()
+                .observe(input.mesh, input.recent, input.reports, input.now);
             commands
         });
         let commands = step.await?;
         self.pace.record_pass(began.elapsed());
-        for command in commands {
+        let (resizes, others): (Vec<_>, Vec<_>) = commands.into_iter().partition(is_resize);
+        for command in others {
             propose(node, command).await?;
+        }
+        // They concern distinct shards, so their order does not matter.
+        for result in join_all(resizes.into_iter().map(|command| propose(node, command))).await {
+            result?;
         }
         Ok(PassOutcome::Idle)
     }
@@ -287,11 +304,19 @@ fn versions(mesh: &MeshState) -> [u64; 2] {
     [record, mesh.executing_plans().map(|plan| plan.meta.version).sum()]
 }
 
+fn is_resize(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::SplitShard(_) | Command::MergeShards(_) | Command::SetReaders(_)
+    )
+}
+
 async fn propose(node: &Node, command: Command) -> Result<(), Error> {
     let mut origin = node.origin(NAME);
     if let Command::CreatePlan(plan) = &command {
         let reason = match plan.purpose {
             PlanPurpose::Newcomers => "peers joined or returned",
+            PlanPurpose::Load if plan.body.gathers() => "cold neighbours are on different peers, and cannot merge",
             PlanPurpose::Load | PlanPurpose::Rollback => "peers stayed beyond the trigger",
         };
         tracing::info!(reason, moves = plan.body.moves.len(), "creating a rebalance plan");

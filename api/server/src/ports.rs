@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use raft::env::ConnInfo;
 use statemachine::{
     MeshState, NamespaceId, NodeId, PeerId, Refusal, Rejection,
-    load::{Loads, Snapshots},
+    load::{HeatMap, Loads, Snapshots},
     plan::shard_troubles::Trouble,
     presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report},
     rebalance::control::Explanation,
@@ -122,6 +122,9 @@ pub trait Rebalancer: Send + Sync + 'static {
 
     /// Returns the latest load estimates; empty ones on a follower.
     fn loads(&self) -> Snapshots;
+
+    /// Returns a namespace's load during the last hour; an empty history on a follower.
+    fn heat(&self, namespace: &NamespaceId) -> HeatMap;
 
     /// Returns the names of the scorers that this node has registered.
     fn scorer_names(&self) -> Vec<String>;

@@ -137,4 +137,17 @@ DASHBOARD = dashboard(
             empty="No hits reported",
         ),
     ],
+    "Elastic shards",
+    [
+        graph(
+            "Splits, merges and readers",
+            "Changes to elastic shards per minute.",
+            (per_minute("meshkit_rebalancer_resizes_total", "kind"), "{{kind}}"),
+        ),
+        graph(
+            "Hot keys",
+            "Isolated keys that are too hot for their servers, because of writes or for lack of readers.",
+            (from_leader("meshkit_rebalancer_hot_keys"), "keys"),
+        ),
+    ],
 )

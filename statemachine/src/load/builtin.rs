@@ -59,6 +59,10 @@ impl Scorer for ReportedLoad {
     fn hottest(&self, report: &Report) -> Vec<HotShard> {
         report.hottest.clone()
     }
+
+    fn uses_range_loads(&self) -> bool {
+        true
+    }
 }
 
 struct Backlog;

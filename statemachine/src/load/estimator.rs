@@ -72,10 +72,11 @@ impl Estimator {
             peers: &peers,
             ownership: &self.ownership,
             changes: &changes,
+            reports,
             terms: Terms::of(mesh.settings()),
         };
         let mut earlier = std::mem::take(&mut self.series);
-        let mut changed = false;
+        let mut changed = changes.records || changes.owners;
         for &WeightedScorer { name, scorer, .. } in &scorers {
             let mut figures = Figure::all(scorer, &peers, &self.pools);
             if figures.iter().any(|figure| figure.valid().is_some()) {
@@ -224,6 +225,7 @@ impl Estimator {
                 .get(index)
                 .copied()
                 .unwrap_or(input.shards * MEAN_SHARD_POINTS),
+            reader_load: points.reader_loads.get(index).copied().unwrap_or_default(),
             surge: 0,
             share: 0,
             full_share: 0,

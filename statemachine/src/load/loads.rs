@@ -9,8 +9,8 @@ use std::{
 
 use crate::{
     NamespaceId, PeerId,
-    presence::Condition,
-    record::{LoadUnit, ShardId},
+    presence::{Condition, Reports},
+    record::{LoadUnit, Shard, ShardId},
 };
 
 /// The load of a pool's average shard. A million shards add up to 10^14 points.
@@ -79,8 +79,10 @@ pub struct PeerLoad {
     pub id: PeerId,
     /// Its index in [`Loads::pools`]; `None` if it may own shards of no namespace.
     pub pool: Option<usize>,
-    /// The sum over the shards that it owns, in points. A moving shard counts for its source.
+    /// The sum over the shards that it owns or reads, in points. A moving shard counts for its source.
     pub load: u64,
+    /// The part of `load` from the shards that it only reads. No move relieves the peer of it.
+    pub reader_load: u64,
     /// The points that its latest report adds to `load`, if that is a large step which smoothing has not followed yet.
     pub surge: u64,
     /// Its fair share by capacity, fitness and ramp, in points. A pool's shares add up to the load of its sharing peers.
@@ -153,7 +155,7 @@ pub struct Loads {
     pub(super) peers: Vec<PeerLoad>,
     pub(super) pools: Vec<Pool>,
     pub(super) namespace_pools: Arc<BTreeMap<NamespaceId, usize>>,
-    /// Points by shard index. Empty if no peer reports load.
+    /// Points by shard number. Empty if no peer reports load and no namespace is elastic.
     pub(super) shards: Arc<BTreeMap<NamespaceId, Vec<u64>>>,
 }
 
@@ -199,6 +201,16 @@ impl Loads {
     #[must_use]
     pub fn shard(&self, id: &ShardId) -> u64 {
         self.shards_of(&id.namespace).get(id.index)
+    }
+
+    /// Returns the points of an elastic shard's reads on its owner or on one of its readers, by that peer's latest report.
+    pub(crate) fn reads_on(&self, reports: &Reports, peer: &PeerId, shard: &Shard) -> u64 {
+        let reads = || {
+            let ranges = reports.get(peer)?.ranges.as_ref()?;
+            let reads = ranges.entry(shard)?.read_load;
+            Some(scale(self.peer(peer)?.load, reads.into(), ranges.total.into()))
+        };
+        reads().unwrap_or_default()
     }
 
     /// Returns true if every live peer that may own shards has reported to this leader.

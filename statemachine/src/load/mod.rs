@@ -7,11 +7,14 @@
 mod builtin;
 mod estimator;
 mod figures;
+mod heat;
 mod in_order;
+mod inheritance;
 mod loads;
 mod ownership;
 mod points;
 mod pools;
+mod sample;
 mod scorer;
 mod series;
 mod shares;
@@ -22,6 +25,7 @@ pub use self::{
     builtin::{BACKLOG, ERRORS_PERMILLE, LATENCY_P99_US},
     estimator::{Estimator, Snapshots},
     figures::FIGURE_MAX,
+    heat::{HEAT_NAMESPACES_MAX, Heat, HeatMap, HeatMark, HeatMarkKind},
     loads::{Exclusion, Loads, MEAN_SHARD_POINTS, PeerLoad, Pool, ShardLoads},
     pools::eligible_owners,
     scorer::{FITNESS_FULL, FITNESS_MIN, Fleet, RegisterError, Scorer, Scorers},

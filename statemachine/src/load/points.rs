@@ -8,6 +8,7 @@ use super::{
     LoadUnit, MEAN_SHARD_POINTS, Pool,
     builtin::{COUNT, LOAD},
     figures::{Figure, PeerInput},
+    loads::scale,
     ownership::Ownership,
     pools::Pools,
     scorer::WeightedScorer,
@@ -20,7 +21,7 @@ use crate::NamespaceId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Term {
     pub weight: u64,
-    /// The number of the pool's shards that have an estimate, and the sum of their estimates.
+    /// The number of the pool's shards that have an estimate, and the sum of their estimates and their readers' load.
     shards: u64,
     total: u128,
 }
@@ -58,7 +59,11 @@ impl Mix {
                 && figures.all(|figure| figure != Figure::Missing);
             let sums = members.iter().map(|peer| series.sums[*peer]);
             let shards = sums.clone().map(|sum| sum.shards).sum();
-            let total = sums.map(|sum| u128::from(sum.load.get(horizon))).sum();
+            let total = sums.map(|sum| u128::from(sum.load.get(horizon)));
+            let on_readers = members
+                .iter()
+                .map(|peer| u128::from(series.reader_load(*peer, horizon)));
+            let total = total.chain(on_readers).sum();
             if is_reported && total > 0 {
                 mix.terms.insert(name.to_owned(), Term { weight, shards, total });
             }
@@ -105,8 +110,10 @@ pub(super) struct Points {
     /// One per pool.
     pub mixes: Vec<Mix>,
     pub shards: Arc<BTreeMap<NamespaceId, Vec<u64>>>,
-    /// The sum for each peer. Like `shards`, it is empty if all pools only count shards.
+    /// The sum for each peer. Like `shards`, it is empty if all pools only count shards, and all shards are fixed.
     pub peers: Vec<u64>,
+    /// The part of each sum that comes from shards that the peer only reads.
+    pub reader_loads: Vec<u64>,
 }
 
 impl Points {
@@ -117,35 +124,46 @@ impl Points {
         pools: &Pools,
         horizon: Horizon,
     ) -> Self {
-        if mixes.iter().all(|mix| mix.terms.is_empty()) {
+        if ownership.weights.is_empty() && mixes.iter().all(|mix| mix.terms.is_empty()) {
             return Self {
                 mixes,
                 ..Self::default()
             };
         }
-        // Every shard starts as an average one. Each scorer then replaces its part, if it has an estimate.
-        let average = ownership
-            .owners
-            .iter()
-            .map(|(id, owners)| (id.clone(), vec![MEAN_SHARD_POINTS; owners.len()]));
-        let mut shards: BTreeMap<NamespaceId, Vec<u64>> = average.collect();
+        // Every shard starts with its weight. Each scorer then replaces its part, if it has an estimate.
+        let weights = ownership.owners.iter().map(|(id, owners)| {
+            let weights = ownership.weights.get(id).cloned();
+            (
+                id.clone(),
+                weights.unwrap_or_else(|| vec![MEAN_SHARD_POINTS; owners.len()]),
+            )
+        });
+        let mut shards: BTreeMap<NamespaceId, Vec<u64>> = weights.collect();
+        let mut reader_loads = vec![0_u64; ownership.peer_count()];
         for (name, series) in series {
             let rates: Vec<_> = pools.of_peer.iter().map(|pool| mixes[(*pool)?].rate(name)).collect();
-            for ((points, owners), estimates) in shards
-                .values_mut()
+            for (((id, points), owners), estimates) in shards
+                .iter_mut()
                 .zip(ownership.owners.values())
                 .zip(series.shards.values())
             {
-                for ((points, owner), estimate) in points.iter_mut().zip(owners).zip(estimates) {
+                let weights = ownership.weights.get(id);
+                for (index, ((points, owner), estimate)) in points.iter_mut().zip(owners).zip(estimates).enumerate() {
                     if let Some(Some((mean, factor))) = rates.get(*owner as usize)
                         && *estimate != UNKNOWN
                     {
-                        *points = *points - mean + ((u128::from(estimate.get(horizon)) * factor) >> 64) as u64;
+                        let by_width =
+                            |weights: &Vec<u64>| scale(weights[index], (*mean).into(), MEAN_SHARD_POINTS.into());
+                        let unmeasured = weights.map_or(*mean, by_width);
+                        *points = points.saturating_sub(unmeasured) + to_points(estimate.get(horizon), *factor);
                     }
                 }
             }
+            for (peer, (sum, rate)) in reader_loads.iter_mut().zip(&rates).enumerate() {
+                *sum += rate.map_or(0, |(_, factor)| to_points(series.reader_load(peer, horizon), factor));
+            }
         }
-        let mut peers = vec![0_u64; ownership.peer_count()];
+        let mut peers = reader_loads.clone();
         for (points, owners) in shards.values().zip(ownership.owners.values()) {
             for (points, owner) in points.iter().zip(owners) {
                 if let Some(sum) = peers.get_mut(*owner as usize) {
@@ -157,6 +175,11 @@ impl Points {
             mixes,
             shards: Arc::new(shards),
             peers,
+            reader_loads,
         }
     }
+}
+
+fn to_points(estimate: u64, factor: u128) -> u64 {
+    ((u128::from(estimate) * factor) >> 64) as u64
 }

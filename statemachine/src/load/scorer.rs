@@ -35,6 +35,11 @@ pub trait Scorer: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns true if the heartbeats' `range_loads` are parts of [`Scorer::load`]. Otherwise elastic shards count by width.
+    fn uses_range_loads(&self) -> bool {
+        false
+    }
+
     /// Returns the thousandths of the peer's capacity that count, up to [`FITNESS_FULL`].
     fn fitness(&self, _report: &Report, _fleet: &Fleet<'_>) -> u64 {
         FITNESS_FULL

@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 use super::{
     Scorer,
     figures::{Figure, PeerInput},
-    loads::scale,
+    inheritance::inherit,
     ownership::{Changes, LastMove, Ownership},
+    sample::{Sample, Split, reader_load},
     smoothing::{Estimate, GAIN_FULL, Gauge, Horizon, Smoother, TIME_CONSTANT_MS},
     swings::Swings,
 };
 use crate::{
     NamespaceId, Revision,
-    presence::{HeartbeatState, HotShard, Terms},
-    record::{Health, ShardId},
+    presence::{HeartbeatState, Reports, Terms},
+    record::Health,
 };
 
 /// Estimates are fixed-point numbers: a peer's load may be smaller than its number of shards.
@@ -54,21 +55,18 @@ pub(super) struct Observation<'a> {
     pub peers: &'a [PeerInput<'a>],
     pub ownership: &'a Ownership,
     pub changes: &'a Changes,
+    pub reports: &'a Reports,
     pub terms: Terms,
-}
-
-/// A peer's reported load, for the shards that it had since a move.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-struct Sample {
-    load: u64,
-    hottest: Vec<HotShard>,
-    last_move: LastMove,
 }
 
 /// The smoothing state of one peer.
 #[derive(Debug, Default, Clone)]
 struct History {
     capacity: Gauge,
+    /// The load of the shards that the peer only reads.
+    reader_load: Gauge,
+    /// Mesh time of the latest load by range that was sampled.
+    ranges_ms: Option<u64>,
     smoother: Smoother,
     sample: Sample,
     constant_since_ms: u64,
@@ -76,77 +74,17 @@ struct History {
     converged: bool,
 }
 
-/// A sample, split over the peer's shards.
-struct Split {
-    hottest: BTreeMap<ShardId, u64>,
-    /// The load of each other shard.
-    other: u64,
-    gain: u64,
-}
-
-impl Split {
-    /// Removes the estimates of the peer's shards.
-    const FORGET: Self = Self {
-        hottest: BTreeMap::new(),
-        other: UNKNOWN.recent,
-        gain: GAIN_FULL,
-    };
-}
-
 impl Series {
     /// Samples the new reports. Returns true if an estimate or an owner may have changed.
     pub fn observe(&mut self, scorer: &dyn Scorer, figures: Vec<Figure>, observation: &Observation<'_>) -> bool {
-        let Observation {
-            peers,
-            ownership,
-            changes,
-            terms,
-        } = *observation;
+        let Observation { ownership, changes, .. } = *observation;
         let moved = changes.records || changes.owners || self.sums.is_empty();
         if moved {
             self.resize(observation);
             self.update_sums(ownership);
         }
-        let splits = peers.iter().zip(&figures).enumerate().map(|(index, (input, figure))| {
-            if *figure == Figure::Missing {
-                self.histories[index] = History::default();
-            }
-            if self.swings.is_erratic(index) {
-                return (self.sums[index].shards > 0).then_some(Split::FORGET);
-            }
-            let (heartbeat, (load, capacity)) = input.heartbeat.zip(figure.valid())?;
-            let history = &mut self.histories[index];
-            let is_new = input.is_new || history.capacity.get(Horizon::Recent).is_none();
-            if is_new {
-                history.capacity.sample(capacity, heartbeat.last_ms);
-            }
-            if input.shards == 0 {
-                history.smoother = Smoother::inheriting(heartbeat.last_ms);
-                return None;
-            }
-            let (sum, last_move) = (self.sums[index], ownership.last_moves[index]);
-            // If a peer fell silent before it measured its shards, their load is unknown, and not zero.
-            let is_unmeasured = load == 0 && (sum.shards == 0 || history.smoother.is_empty());
-            if is_unmeasured && matches!(input.peer.health, Health::Suspect | Health::Dead) {
-                return (sum.shards > 0).then_some(Split::FORGET);
-            }
-            // An outdated report is still better than no estimate at all.
-            if sum.shards > 0 && !(is_new && is_report_current(heartbeat, last_move, terms)) {
-                return None;
-            }
-            let sample = Sample {
-                load,
-                hottest: scorer.hottest(&heartbeat.report),
-                last_move,
-            };
-            let smoothed = (sum.shards == input.shards).then_some(sum.load.smoothed);
-            let gain = history.record(sample, smoothed, heartbeat.last_ms, terms)?;
-            Some(
-                history
-                    .sample
-                    .split(input.shards, gain, |shard| ownership.is_owner(index, shard)),
-            )
-        });
+        let inputs = observation.peers.iter().zip(&figures);
+        let splits = inputs.map(|(input, figure)| self.sample(scorer, input, *figure, observation));
         let splits: Vec<Option<Split>> = splits.collect();
         self.figures = figures;
         let sampled = splits.iter().any(Option::is_some);
@@ -155,6 +93,69 @@ impl Series {
             self.update_sums(ownership);
         }
         moved || sampled
+    }
+
+    /// Samples one peer's report. Returns `None` if it changes no estimate of a shard.
+    fn sample(
+        &mut self,
+        scorer: &dyn Scorer,
+        input: &PeerInput<'_>,
+        figure: Figure,
+        observation: &Observation<'_>,
+    ) -> Option<Split> {
+        let Observation { ownership, terms, .. } = *observation;
+        let index = input.index;
+        let (history, sum) = (&mut self.histories[index], self.sums[index]);
+        if figure == Figure::Missing {
+            *history = History::default();
+        }
+        if self.swings.is_erratic(index) {
+            history.reader_load = Gauge::default();
+            return (sum.shards > 0).then_some(Split::FORGET);
+        }
+        let (heartbeat, (mut load, capacity)) = input.heartbeat.zip(figure.valid())?;
+        let mut is_new = input.is_new || history.capacity.get(Horizon::Recent).is_none();
+        if is_new {
+            history.capacity.sample(capacity, heartbeat.last_ms);
+        }
+        let ranges = heartbeat.ranges.as_deref().filter(|_| scorer.uses_range_loads());
+        if let Some(ranges) = ranges {
+            // A later heartbeat does not show which shards caused a change of load.
+            is_new = history.ranges_ms.replace(ranges.at_ms) != Some(ranges.at_ms);
+        }
+        if is_new || sum.shards == 0 {
+            let on_readers = ranges.map_or(0, |ranges| reader_load(ranges, load, &input.peer.id, ownership));
+            load -= on_readers;
+            if on_readers == 0 {
+                history.reader_load = Gauge::default();
+            } else if is_new {
+                history
+                    .reader_load
+                    .sample(on_readers << FRACTION_BITS, heartbeat.last_ms);
+            }
+        }
+        if input.shards == 0 {
+            history.smoother = Smoother::inheriting(heartbeat.last_ms);
+            return None;
+        }
+        // If a peer fell silent before it measured its shards, their load is unknown, and not zero.
+        let is_unmeasured = load == 0 && (sum.shards == 0 || history.smoother.is_empty());
+        if is_unmeasured && matches!(input.peer.health, Health::Suspect | Health::Dead) {
+            return (sum.shards > 0).then_some(Split::FORGET);
+        }
+        // An outdated report is still better than no estimate at all.
+        if sum.shards > 0 && !(is_new && is_report_current(heartbeat, ownership.last_moves[index], terms)) {
+            return None;
+        }
+        let sample = Sample::new(scorer, (&heartbeat.report, ranges), load, index, ownership);
+        let smoothed = (sum.shards == input.shards).then_some(sum.load.smoothed);
+        let gain = history.record(sample, smoothed, heartbeat.last_ms, terms)?;
+        Some(history.sample.split(index, input.shards, gain, ownership))
+    }
+
+    /// Returns the estimate for the shards that a peer only reads.
+    pub fn reader_load(&self, peer: usize, horizon: Horizon) -> u64 {
+        self.histories[peer].reader_load.get(horizon).unwrap_or_default()
     }
 
     pub fn capacity(&self, peer: usize, horizon: Horizon) -> Option<u64> {
@@ -168,6 +169,11 @@ impl Series {
         }
         for (id, owners) in &observation.ownership.owners {
             self.shards.entry(id.clone()).or_default().resize(owners.len(), UNKNOWN);
+        }
+        for (id, resize) in &observation.changes.resizes {
+            if let Some(estimates) = self.shards.get_mut(id) {
+                inherit(estimates, resize, observation.reports);
+            }
         }
         observation.changes.renumber(&mut self.histories);
         self.histories.resize_with(observation.peers.len(), History::default);
@@ -197,12 +203,15 @@ impl Series {
     }
 
     fn apply(&mut self, splits: &[Option<Split>], ownership: &Ownership) {
-        self.for_each(ownership, |owner, estimate| {
-            if let Some(Some(split)) = splits.get(owner) {
-                estimate.recent = split.other;
+        for (estimates, (id, owners)) in self.shards.values_mut().zip(&ownership.owners) {
+            let weights = ownership.weights.get(id);
+            for (index, (estimate, owner)) in estimates.iter_mut().zip(owners).enumerate() {
+                if let Some(Some(split)) = splits.get(*owner as usize) {
+                    estimate.recent = split.unlisted(weights.map(|weights| weights[index]));
+                }
             }
-        });
-        for (id, load) in splits.iter().flatten().flat_map(|split| &split.hottest) {
+        }
+        for (id, load) in splits.iter().flatten().flat_map(|split| &split.listed) {
             if let Some(estimates) = self.shards.get_mut(&id.namespace) {
                 estimates[id.index as usize].recent = *load;
             }
@@ -257,28 +266,5 @@ impl History {
         }
         self.converged = gain == GAIN_FULL;
         Some(gain)
-    }
-}
-
-impl Sample {
-    /// Splits the load over the peer's shards. The parts add up to the reported total, whatever `hottest` claims.
-    fn split(&self, shards: u64, gain: u64, is_owner: impl Fn(&ShardId) -> bool) -> Split {
-        let owned = self.hottest.iter().filter(|shard| is_owner(&shard.id));
-        let mut hottest: BTreeMap<ShardId, u64> = owned.map(|shard| (shard.id.clone(), shard.load)).collect();
-        let claimed: u128 = hottest.values().map(|load| u128::from(*load)).sum();
-        let total = self.load << FRACTION_BITS;
-        for load in hottest.values_mut() {
-            *load = scale(*load, total.into(), claimed.max(self.load.into()));
-        }
-        let rest = total.saturating_sub(hottest.values().sum());
-        let others = shards.saturating_sub(hottest.len() as u64);
-        if others == 0 {
-            hottest.values_mut().for_each(|load| *load += rest / shards);
-        }
-        Split {
-            hottest,
-            other: scale(rest, 1, others.into()),
-            gain,
-        }
     }
 }

@@ -20,15 +20,17 @@
 
 mod census;
 mod feed;
+mod ranges;
 mod replaced;
 mod report;
 mod terms;
 mod verdicts;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
 pub use feed::{HealthChanges, HealthFeed};
+pub use ranges::{RANGE_LOADS_MAX, RANGE_OCTILES_MAX, RangeLoad, RangeReport};
 pub use report::{
     Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Report, ShardCall, ShardFailure, TELEMETRY_MAX,
     TELEMETRY_NAME_BYTES_MAX,
@@ -82,6 +84,8 @@ pub struct HeartbeatState {
     pub last_ms: u64,
     /// The latest report.
     pub report: Report,
+    /// The latest load by range, unless it is outdated.
+    pub ranges: Option<Arc<RangeReport>>,
     /// Mesh time of its first heartbeat to this leader, or of its first after it was about to stop.
     pub ready_since_ms: u64,
     /// True if `ready_since_ms` is a return after it was about to stop.
@@ -99,9 +103,10 @@ pub struct HeartbeatState {
 impl HeartbeatState {
     /// Returns a peer's first heartbeat.
     #[must_use]
-    pub fn new(last_ms: u64, report: Report) -> Self {
+    pub fn new(last_ms: u64, mut report: Report) -> Self {
         Self {
             last_ms,
+            ranges: RangeReport::next(None, mem::take(&mut report.range_loads), report.load, last_ms),
             report,
             ready_since_ms: last_ms,
             returned: false,
@@ -169,7 +174,7 @@ impl Table {
         peer: &PeerId,
         stored: ReplicatedHealth,
         received_ms: u64,
-        report: Report,
+        mut report: Report,
     ) -> u64 {
         let leaving = report.condition == Condition::Leaving;
         let before = self.reports.get(peer);
@@ -206,6 +211,13 @@ impl Table {
             }
             Some(_) | None => (1, received_ms),
         };
+        let earlier_ranges = before.and_then(|state| state.ranges.as_ref());
+        let ranges = RangeReport::next(
+            earlier_ranges,
+            mem::take(&mut report.range_loads),
+            report.load,
+            received_ms,
+        );
         // Heartbeats wait for the leadership check concurrently, so an older one may arrive here last.
         let newer = before.filter(|state| state.last_ms > received_ms);
         let report = newer.map_or(report, |state| state.report.clone());
@@ -219,6 +231,7 @@ impl Table {
         let state = HeartbeatState {
             last_ms: last_ms.max(received_ms),
             report,
+            ranges,
             ready_since_ms,
             returned,
             steady,
@@ -275,7 +288,7 @@ impl Table {
         for (peer, service, stored) in changed {
             self.verdicts.update(peer, service, stored);
         }
-        if now_ms < std::mem::replace(&mut self.evaluated_ms, now_ms) {
+        if now_ms < mem::replace(&mut self.evaluated_ms, now_ms) {
             self.verdicts.mark_all();
         }
         for peer in self.verdicts.take_changed() {

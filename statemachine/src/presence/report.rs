@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 pub use statemachine_rules::{FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX};
 
+use super::ranges::RangeLoad;
 use crate::{ClusterId, Revision, record::ShardId};
 
 /// Maximum number of telemetry values in a report.
@@ -88,4 +89,6 @@ pub struct Report {
     pub unreachable_clusters: Vec<ClusterId>,
     /// At most [`FAILURES_MAX`] shards that fail on it.
     pub failures: Vec<ShardFailure>,
+    /// The result of [`RangeLoad::keep_valid`]. The leader moves it to [`super::HeartbeatState::ranges`].
+    pub range_loads: Vec<RangeLoad>,
 }

@@ -1,4 +1,5 @@
-//! The rebalancer's pure logic: policies, the planner, the controller's decisions, and the execution of plans.
+//! The rebalancer's pure logic: policies, the planner, the resizing of elastic shards, the controller's decisions,
+//! and the execution of plans.
 //!
 //! The planner and the controller run on the leader and read load reports. Their results enter the log as data, so apply
 //! needs neither a report nor a scorer.
@@ -10,6 +11,7 @@ pub(crate) mod execute;
 pub(crate) mod lifecycle;
 pub mod planner;
 pub(crate) mod policy;
+mod resize;
 pub(crate) mod rollback;
 mod sentences;
 mod window;

@@ -27,6 +27,7 @@ impl PlanBody {
                 MoveReason::SwapOut => "swap for a lighter shard",
                 MoveReason::SwapBack => "swap for a heavier shard",
                 MoveReason::Undo => "rollback",
+                MoveReason::Gather => "joins a cold neighbour, to merge with it",
             };
             format!("{reason}: {from} {from_before}% -> {from_after}%, {to} {to_before}% -> {to_after}% of fair share")
         };
@@ -57,7 +58,7 @@ fn skip_detail(reason: SkipReason, planned: &PlannedMove) -> String {
     let namespace = &shard.namespace;
     match reason {
         SkipReason::PlanEnded => "the plan ended before this move began".to_owned(),
-        SkipReason::ShardDeleted => format!("namespace {namespace} was deleted"),
+        SkipReason::ShardDeleted => format!("the shard was split or merged, or namespace {namespace} was deleted"),
         SkipReason::ShardChanged(revision) => {
             format!("the shard moved or changed at revision {revision}; `mesh shards history {shard}` names the actor")
         }

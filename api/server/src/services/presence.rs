@@ -1,8 +1,11 @@
 //! `PresenceService`
 
 mod failures;
+mod heat;
 mod hottest;
+mod load_split;
 mod outdated;
+mod ranges;
 mod shard_loads;
 
 use std::collections::BTreeMap;
@@ -11,8 +14,8 @@ use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
     presence::{
-        Condition, HeartbeatState, MassSilence, ReplicatedHealth, Report, SUCCESSOR_INTERVAL_MS, TELEMETRY_MAX,
-        TELEMETRY_NAME_BYTES_MAX, Terms,
+        Condition, HeartbeatState, MassSilence, RangeLoad, ReplicatedHealth, Report, SUCCESSOR_INTERVAL_MS,
+        TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX, Terms,
     },
     record::{Health, Peer, Topology},
 };
@@ -52,6 +55,13 @@ impl PresenceService for Api {
     ) -> Result<Response<v1::ListShardLoadsResponse>, Status> {
         self.serve_rpc(request, |rpc| self.shard_loads_page(rpc)).await
     }
+
+    async fn get_shard_heat(
+        &self,
+        request: Request<v1::GetShardHeatRequest>,
+    ) -> Result<Response<v1::GetShardHeatResponse>, Status> {
+        self.serve_rpc(request, |rpc| self.shard_heat(rpc)).await
+    }
 }
 
 impl Api {
@@ -74,6 +84,7 @@ impl Api {
                 .hint("an operator must register the peer first: `mesh peers register`")
         })?;
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
+        report.range_loads = RangeLoad::keep_valid(report.range_loads.into_iter(), mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
         let peer_view = self.peer_view(&rpc.call, &view, peer, report.seen_revision).await?;
         let unchanged_until = self.watches.unchanged_until(&id, report.seen_revision, view.position());
@@ -222,6 +233,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         reachable_clusters,
         unreachable_clusters,
         failures,
+        range_loads,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
@@ -264,6 +276,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         seen_revision: Revision(seen_revision),
         hottest,
         failures: failures::parse(failures),
+        range_loads: ranges::parse(&range_loads),
     })
 }
 

@@ -34,6 +34,7 @@ struct Counters {
     moves: CounterFamily,
     plans: CounterFamily,
     hits: CounterFamily,
+    resizes: CounterFamily,
     durations: Histogram,
 }
 
@@ -65,6 +66,12 @@ impl Counters {
                 "Times that a rule began to keep shards from moving",
                 "rule",
                 &rules,
+            ),
+            resizes: family(
+                "meshkit_rebalancer_resizes",
+                "Splits, merges and changes of readers of elastic shards",
+                "kind",
+                &["split", "merge", "readers"],
             ),
             // From a quarter of a second to four and a half hours.
             durations: Histogram::new(exponential_buckets(0.25, 4.0, 9)),
@@ -111,6 +118,13 @@ impl Counters {
             {
                 self.count_hit(guardrail.rule);
             }
+            let kind = match event {
+                Event::ShardSplit { .. } => "split",
+                Event::ShardsMerged { .. } => "merge",
+                Event::ShardReadersChanged { .. } => "readers",
+                _ => continue,
+            };
+            self.resizes.get_or_create(&[("kind", kind)]).inc();
         }
     }
 
@@ -208,6 +222,11 @@ impl Collector for Gauges {
                 "meshkit_rebalancer_peers_waiting",
                 "Due peers for which no plan makes progress; 0 on followers",
                 imbalance.waiting,
+            ),
+            (
+                "meshkit_rebalancer_hot_keys",
+                "Isolated keys that are too hot for their servers; 0 on followers",
+                imbalance.hot_keys,
             ),
         ] {
             gauge(&mut encoder, name, help, count)?;

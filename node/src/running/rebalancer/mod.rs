@@ -5,7 +5,7 @@ pub mod metrics;
 use api_server::ports;
 use controllers::RebalancerHandle;
 use futures::future::BoxFuture;
-use statemachine::load::Snapshots;
+use statemachine::load::{HeatMap, Snapshots};
 use statemachine::rebalance::control::Explanation;
 use statemachine::record::PlanBody;
 use statemachine::{NamespaceId, PeerId, Rejection};
@@ -29,6 +29,10 @@ impl ports::Rebalancer for RebalancerPort {
 
     fn loads(&self) -> Snapshots {
         self.0.tracker().latest()
+    }
+
+    fn heat(&self, namespace: &NamespaceId) -> HeatMap {
+        self.0.heat(namespace)
     }
 
     fn scorer_names(&self) -> Vec<String> {

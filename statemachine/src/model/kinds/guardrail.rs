@@ -1,6 +1,7 @@
 //! Rules that keep shards from moving. Only numbers are stored, so any release may change the sentences.
 
 use serde::{Deserialize, Serialize};
+use statemachine_rules::range::format_hash;
 
 use crate::{NamespaceId, PeerId};
 
@@ -19,6 +20,9 @@ pub struct Guardrail {
     pub limit: u64,
     /// Wall clock at which the rule stops applying, ms since 1970; none if that is unknown.
     pub retry_wall_ms: Option<u64>,
+    /// The hash of the key that it applies to. Only explanations have one, so it is not stored.
+    #[serde(skip)]
+    pub key_hash: Option<u64>,
 }
 
 /// The unit of a rule's measured value and limit.
@@ -221,6 +225,25 @@ rules! {
     LoadNotReported: "load_not_reported", Count,
         "shards are balanced by count, because {peer} reports no load or capacity (owners that report none: {measured})",
         "make every owner report its load and a capacity above 0; check with `mesh presence list`";
+    // Elastic shards keep their ranges or their readers. These rules appear only in explanations.
+    HotKey: "hot_key", Percent,
+        "writes to the key with hash {hash} in {namespace} put {measured} of a share on {peer}, and readers cannot take them",
+        "spread the writes over several keys, or add a peer with more capacity";
+    ReadersMax: "readers_max", Count,
+        "the key with hash {hash} in {namespace} needs {measured} readers, and can have {limit}",
+        "raise the limit with `mesh namespaces policy --readers-max`, or add peers";
+    ShardsPerPeer: "shards_per_peer", Count,
+        "a split would give {namespace} {measured} shards per peer, and the limit is {limit}",
+        "wait for cold shards to merge; if they are on different peers, approve the plan that gathers them";
+    IsolatedKeys: "isolated_keys", Count,
+        "{namespace} has {measured} of at most {limit} isolated keys",
+        "wait for keys that have cooled down to merge, or merge them with `mesh shards merge`";
+    ShardsMax: "shards_max", Count,
+        "a split in {namespace} would make {measured} shards, and the limit is {limit}",
+        "raise `limits.shards`; one namespace has at most 65,536 shards";
+    SplitRate: "split_rate", Count,
+        "{namespace} needs {measured} splits, and makes at most {limit} in 5 seconds",
+        "wait for the next splits";
 }
 
 impl Guardrail {
@@ -234,6 +257,7 @@ impl Guardrail {
             measured,
             limit,
             retry_wall_ms: None,
+            key_hash: None,
         }
     }
 
@@ -299,6 +323,7 @@ impl Guardrail {
         template
             .replace("{peer}", self.peer.as_ref().map_or("a peer", PeerId::as_str))
             .replace("{namespace}", namespace.as_deref().unwrap_or("the namespace"))
+            .replace("{hash}", &format_hash(self.key_hash.unwrap_or_default()))
             .replace("{measured}", &measured)
             .replace("{limit}", &limit)
     }

@@ -80,6 +80,8 @@ pub enum MoveReason {
     SwapBack,
     /// It undoes a move of another plan.
     Undo,
+    /// The target owns a neighbouring range, and the two shards are cold enough to merge. Since feature level 4.
+    Gather,
 }
 
 /// One move of a plan.
@@ -167,6 +169,14 @@ impl PlanBody {
             .iter()
             .flat_map(|planned| [&planned.from, &planned.to])
             .collect()
+    }
+
+    /// Returns true if the moves bring cold neighbours together. Such a plan has no other moves.
+    #[must_use]
+    pub fn gathers(&self) -> bool {
+        self.moves
+            .first()
+            .is_some_and(|first| first.reason == MoveReason::Gather)
     }
 
     /// Returns the namespaces whose shards move.

@@ -76,7 +76,8 @@ impl Control {
         let outside = peers.partition_point(|peer| self.needs_moves(input, peer));
         peers.truncate(PEERS_MAX);
         let draft = draft(input, None).unwrap_or_default();
-        let guardrails = self.obstacles(input, &peers, &draft);
+        let (hot_keys, resize_limits) = self.resize_guardrails(input, requested);
+        let guardrails = dedup_guardrails([hot_keys, self.obstacles(input, &peers, &draft), resize_limits].concat());
         let subject = match (requested, peers.first()) {
             (Some(id), None) => format!("{id} is not registered"),
             (None, None) => "no peer may own shards".to_owned(),
@@ -215,7 +216,7 @@ impl Control {
             // With the mode off, no plan follows the hold time, so showing it would mislead.
             guardrails.retain(|guardrail| guardrail.rule != GuardrailRule::Hold);
         }
-        dedup_guardrails(guardrails)
+        guardrails
     }
 }
 

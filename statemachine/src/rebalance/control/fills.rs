@@ -9,7 +9,10 @@ use super::{
 use crate::{
     PeerId,
     load::MEAN_SHARD_POINTS,
-    rebalance::planner::{self, Goal, PlanRequest},
+    rebalance::{
+        planner::{self, Goal, PlanRequest},
+        resize::Resizer,
+    },
     record::{Guardrail, GuardrailRule, PlanBody, PlanPurpose},
 };
 
@@ -34,6 +37,7 @@ impl Fills {
         &mut self,
         input: &Observation<'_>,
         newcomers: &mut Newcomers,
+        resizer: &Resizer,
         ready: BTreeSet<PeerId>,
     ) -> Option<PlanBody> {
         let ramp_ms = input.mesh.settings().rebalance_ramp_ms;
@@ -74,7 +78,11 @@ impl Fills {
                     .not_moved
                     .iter()
                     .filter(|obstacle| obstacle.peer.as_ref() == Some(peer));
-                if is_ramped && obstacles.all(|obstacle| is_lasting(obstacle.rule)) {
+                let is_spreading = |pool| resizer.is_spreading(input.smoothed, pool, 0);
+                if is_ramped
+                    && !input.pool_of(peer).is_some_and(is_spreading)
+                    && obstacles.all(|obstacle| is_lasting(obstacle.rule))
+                {
                     newcomers.remove(peer);
                 }
             }

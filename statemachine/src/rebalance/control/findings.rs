@@ -22,6 +22,8 @@ pub struct Imbalance {
     pub waiting: u64,
     /// The longest time that a peer outside its band has been due, in ms.
     pub due_ms: u64,
+    /// The isolated keys that are too hot for their servers.
+    pub hot_keys: u64,
 }
 
 impl Control {
@@ -39,6 +41,7 @@ impl Control {
             outside_ms: age_ms(outliers.iter().map(|outlier| outlier.since.mesh_time_ms).min()),
             waiting: self.damping.due().filter(|(peer, _)| !helped.contains(peer)).count() as u64,
             due_ms: age_ms(self.damping.due().filter_map(|(_, timers)| timers.due_since_ms).min()),
+            hot_keys: self.hot_key_count(),
         }
     }
 

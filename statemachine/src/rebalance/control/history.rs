@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Observation;
 use crate::{
     MeshState, PeerId,
-    record::{Guardrail, GuardrailRule, MoveFailure, Plan, PlanPurpose, PlanState, PlannedMove, ShardId},
+    record::{Guardrail, GuardrailRule, MoveFailure, Plan, PlanBody, PlanPurpose, PlanState, PlannedMove, ShardId},
 };
 
 /// The shortest rest after a plan that failed or that an operator stopped, even if `rebalance.rest` is shorter.
@@ -24,6 +24,8 @@ pub(super) fn rest_after(input: &Observation<'_>, plan: &Plan) -> Option<Guardra
     let rest_ms = match plan.state {
         // All moves were skipped, so no load has to settle.
         PlanState::Completed if plan.total > 0 && plan.progress().done == 0 => rest_ms.min(REST_AFTER_STOP_MS),
+        // Only cold shards have moved, and relief must not wait for them.
+        PlanState::Completed if gathers(input.mesh, plan) => rest_ms.min(REST_AFTER_STOP_MS),
         PlanState::Completed => rest_ms,
         PlanState::Failed | PlanState::Cancelled | PlanState::Rejected => rest_ms.max(REST_AFTER_STOP_MS),
         PlanState::Pending | PlanState::Executing | PlanState::Stale => return None,
@@ -95,6 +97,7 @@ pub(super) fn unrelieved_peers(input: &Observation<'_>) -> Vec<Guardrail> {
     let mut found = BTreeMap::new();
     for plan in input.mesh.plans() {
         let is_relief = plan.purpose == PlanPurpose::Load
+            && !gathers(input.mesh, plan)
             && plan.state == PlanState::Completed
             && plan.progress().done == plan.total;
         let is_recent = input.elapsed_ms(plan.created_ms) < RELIEFS_KEPT_MS;
@@ -130,6 +133,11 @@ pub(super) fn touches(mesh: &MeshState, plan: &Plan, test: impl Fn(&PeerId) -> b
             .iter()
             .any(|planned| test(&planned.from) || test(&planned.to))
     })
+}
+
+/// Returns true if a plan moves cold shards so that they can merge, and not for load.
+pub(super) fn gathers(mesh: &MeshState, plan: &Plan) -> bool {
+    mesh.plan_body(&plan.id).is_some_and(PlanBody::gathers)
 }
 
 /// Returns the guardrail of a pending plan.

@@ -17,6 +17,7 @@ mod pool_plans;
 mod publish;
 mod relief;
 mod replay;
+mod resizes;
 mod step;
 
 pub use self::{

@@ -9,6 +9,7 @@ use super::{
 use crate::{
     PeerId,
     load::{PeerLoad, lookup_in_order},
+    rebalance::resize::Resizer,
     record::{
         Findings, Guardrail, GuardrailRule, Health, Newcomer, Peer, PeerStatus, Plan, PlanPurpose, PlanState,
         RebalanceMode,
@@ -89,7 +90,13 @@ impl Newcomers {
     }
 
     /// Adds the peers that arrived, and removes those that need no further fill.
-    pub fn observe(&mut self, input: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>, incidents: &Incidents) {
+    pub fn observe(
+        &mut self,
+        input: &Observation<'_>,
+        unsettled: &BTreeMap<usize, Guardrail>,
+        incidents: &Incidents,
+        resizer: &Resizer,
+    ) {
         self.follow_peers(input);
         let (mut counts, mut report_of) = (BTreeMap::new(), lookup_in_order(input.reports));
         let peers = input.mesh.peers_after(None).zip(input.smoothed.peers());
@@ -139,8 +146,12 @@ impl Newcomers {
                     at_ms,
                     ramp_since_ms: attendance.queued_ms.unwrap_or_else(|| ramp_start_ms(input)),
                 });
-            } else if has_arrived && joined_ms.is_some() && incidents.throttle(pool).is_some() {
-                // Repairs that began without this peer may still leave it short. It is judged again after them.
+            } else if has_arrived
+                && joined_ms.is_some()
+                && (incidents.throttle(pool).is_some()
+                    || resizer.is_spreading(input.smoothed, pool, peer.health_since_ms))
+            {
+                // Repairs and splits that began without this peer may still leave it short. It is judged again after them.
                 continue;
             }
             *attendance = Attendance {

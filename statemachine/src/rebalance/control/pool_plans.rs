@@ -36,9 +36,10 @@ impl PoolPlans {
             let pending = (plan.state == PlanState::Pending).then(|| history::awaiting_approval(plan));
             let is_own = |purpose| plan.by_controller && plan.purpose == purpose;
             // A second proposal for the same peers would only confuse. In mode `auto`, a forgotten plan must not delay relief.
-            let repeats = is_own(PlanPurpose::Load)
-                || (relief::mode(input) == RebalanceMode::Propose
-                    && history::touches(input.mesh, plan, |peer| damping.is_due(peer)));
+            let repeats = !history::gathers(input.mesh, plan)
+                && (is_own(PlanPurpose::Load)
+                    || (relief::mode(input) == RebalanceMode::Propose
+                        && history::touches(input.mesh, plan, |peer| damping.is_due(peer))));
             for pool in pools_of(input, plan) {
                 let waits = pools.entry(pool).or_default();
                 waits
@@ -57,6 +58,11 @@ impl PoolPlans {
     /// Returns the waits of a peer's pool.
     pub fn waits(&self, input: &Observation<'_>, peer: &PeerId) -> Option<&Waits> {
         self.0.get(&input.pool_of(peer)?)
+    }
+
+    /// Returns true if a pool has no open plan and no rest.
+    pub fn is_idle(&self, pool: usize) -> bool {
+        !self.0.contains_key(&pool)
     }
 
     /// Returns true if no plan executes in a peer's pool.

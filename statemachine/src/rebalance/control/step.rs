@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     ApprovePlan, CancelPlan, Command, CreatePlan, PeerId, SetRebalancer,
-    rebalance::starts_unattended,
+    rebalance::{resize::Resizer, starts_unattended},
     record::{
         Findings, Guardrail, GuardrailRule, Plan, PlanBody, PlanPurpose, RebalanceMode, Rebalancer, RebalancerState,
         Scope,
@@ -39,11 +39,12 @@ pub struct Control {
     /// The pools that cannot be judged now.
     unsettled: BTreeMap<usize, Guardrail>,
     pub(super) damping: Damping,
-    incidents: Incidents,
+    pub(super) incidents: Incidents,
     pub(super) newcomers: Newcomers,
     pub(super) plans: PoolPlans,
     pub(super) fills: Fills,
     pub(super) relief: Relief,
+    pub(super) resizer: Resizer,
     latencies: Latencies,
     publisher: Publisher,
 }
@@ -67,6 +68,7 @@ impl Control {
             plans: PoolPlans::default(),
             fills: Fills::default(),
             relief,
+            resizer: Resizer::default(),
             latencies: Latencies::resume(findings.guardrails.iter().chain(throttled)),
             publisher: Publisher::default(),
         }
@@ -95,11 +97,18 @@ impl Control {
         // They do not wait for the rest: during a scale-out, the list changes with every step.
         let is_recorded = stored.findings.newcomers == self.newcomers.records();
         let mut decisions = Vec::from_iter(self.decide_proposal(input).filter(|_| is_recorded));
+        // A plan that is made in the same step could name a shard that is being replaced.
+        if decisions.is_empty() {
+            decisions = self.plan_resizes(input);
+        }
         if decisions.is_empty() {
             decisions = self.plan_fills(input, &stored.findings);
         }
         if decisions.is_empty() && is_recorded {
             decisions = self.plan_relief(input);
+        }
+        if decisions.is_empty() {
+            decisions.extend(self.plan_gather(input));
         }
         actions.extend(decisions);
         let (state, findings) = (self.state(input, stored), self.findings(input));
@@ -120,7 +129,8 @@ impl Control {
         self.damping.observe(input, &self.unsettled);
         self.plans = PoolPlans::of(input, &self.damping);
         self.incidents.observe(input);
-        self.newcomers.observe(input, &self.unsettled, &self.incidents);
+        self.newcomers
+            .observe(input, &self.unsettled, &self.incidents, &self.resizer);
         self.latencies.observe(input, self.newcomers.peers());
     }
 
@@ -129,8 +139,9 @@ impl Control {
         let is_needed = |plan: &Plan| match plan.purpose {
             PlanPurpose::Newcomers => history::touches(input.mesh, plan, |peer| self.newcomers.contains(peer)),
             PlanPurpose::Load | PlanPurpose::Rollback => {
-                let helps = history::touches(input.mesh, plan, |peer| self.damping.is_due(peer))
-                    && replay::still_helps(input, plan);
+                let helps = history::gathers(input.mesh, plan)
+                    || (history::touches(input.mesh, plan, |peer| self.damping.is_due(peer))
+                        && replay::still_helps(input, plan));
                 relief::mode(input) != RebalanceMode::Off && (helps || self.warm_up(input).is_some())
             }
         };
@@ -162,7 +173,7 @@ impl Control {
             .map(|listed| &listed.peer)
             .filter(|peer| self.plans.is_free(input, peer) && self.fill_guardrail(input, peer).is_none());
         let ready = ready.cloned().collect();
-        let body = self.fills.next_plan(input, &mut self.newcomers, ready);
+        let body = self.fills.next_plan(input, &mut self.newcomers, &self.resizer, ready);
         create_plans(input, PlanPurpose::Newcomers, body)
     }
 

@@ -11,7 +11,7 @@ use crate::{
     MeshState, PeerId,
     load::{Loads, PeerLoad, eligible_owners, preferred_region},
     plan::shards::{PlacementStatus, placement_status},
-    rebalance::{Policy, healthy_copies},
+    rebalance::{Policy, healthy_copies, resize::is_isolated},
     record::{Namespace, NamespacePhase, Peer, Shard, ShardStatus},
     state::PeerFilterKey,
 };
@@ -74,11 +74,14 @@ impl<'a> Input<'a> {
             shards: Vec::with_capacity(mesh.shard_count() as usize),
             ..Problem::default()
         };
-        let peers = mesh.peers_after(None).map(|record| PeerEntry {
-            record,
-            estimate: loads.peer(&record.id),
-            load: 0,
-            shards: 0,
+        let peers = mesh.peers_after(None).map(|record| {
+            let estimate = loads.peer(&record.id);
+            PeerEntry {
+                record,
+                estimate,
+                load: estimate.map_or(0, |estimate| estimate.reader_load),
+                shards: 0,
+            }
         });
         let shards = Vec::with_capacity(mesh.shard_count() as usize);
         let mut input = Self {
@@ -99,6 +102,12 @@ impl<'a> Input<'a> {
 
     fn read_peers(&mut self) {
         let count_max_percent = self.mesh.settings().rebalance_count_max_percent;
+        let elastic = self
+            .mesh
+            .namespaces_after(None)
+            .filter(|record| record.elastic.is_some());
+        // The number of elastic shards says nothing about a peer's load or memory.
+        let elastic_pools = BTreeSet::from_iter(elastic.map(|record| self.loads.namespace_pool(&record.id)));
         let mut zones = BTreeMap::new();
         for (index, entry) in self.peers.iter().enumerate() {
             let Peer { id, spec, .. } = entry.record;
@@ -113,7 +122,11 @@ impl<'a> Input<'a> {
                 pool: estimate.pool,
                 zone,
                 share: estimate.share,
-                count_max: (estimate.count_share * count_max_percent / 100).max(1),
+                reader_load: estimate.reader_load,
+                count_max: match elastic_pools.contains(&estimate.pool) {
+                    true => u64::MAX,
+                    false => (estimate.count_share * count_max_percent / 100).max(1),
+                },
                 accepts_shards: estimate.accepts_shards()
                     && placement_status(entry.record) == PlacementStatus::AcceptsShards
                     && !self.request.avoided.contains_key(id),
@@ -156,7 +169,11 @@ impl<'a> Input<'a> {
                 trigger_percent: stricter(policy.trigger_percent, self.problem.trigger_percent),
                 band_percent: stricter(policy.band_percent, self.problem.band_percent),
                 moves_max: policy.plan_moves,
-                extra_moves_max: ratio(spec.shards.into(), spec.policy.moved_permille_max.into(), 1_000),
+                extra_moves_max: ratio(
+                    self.mesh.shard_count_of(record).into(),
+                    spec.policy.moved_permille_max.into(),
+                    1_000,
+                ),
             });
             let pin = self.namespace_pin(record, &policy);
             self.namespaces.push(NamespaceEntry { record, policy, pin });
@@ -222,6 +239,7 @@ impl<'a> Input<'a> {
                     group,
                     copies,
                     mobility,
+                    is_isolated: is_isolated(namespace, shard),
                 });
                 self.shards.push(shard);
                 self.peers[owner].load += load;

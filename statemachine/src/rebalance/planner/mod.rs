@@ -3,14 +3,18 @@
 //! `input` turns the mesh and its policies into numbers, `search` finds the moves, and `output` names them.
 //! Limits on concurrent moves play no part here: they change the speed of a plan, not its content.
 
+mod gather;
 mod input;
 mod output;
 mod peer_index;
 mod request;
 mod search;
 
-pub(super) use self::output::{exclusion_guardrail, peer_share};
-pub use self::request::{Goal, PlanRequest};
+pub(super) use self::{gather::gather, output::exclusion_guardrail};
+pub use self::{
+    output::peer_share,
+    request::{Goal, PlanRequest},
+};
 use crate::{MeshState, load::Loads, record::PlanBody};
 
 /// Returns the moves that bring due peers into their band, or that fill newcomers.

@@ -45,7 +45,7 @@ fn scale(pool: &Pool) -> u32 {
     }
 }
 
-fn to_fixed_point(pool: &Pool, points: u64) -> u64 {
+pub fn to_fixed_point(pool: &Pool, points: u64) -> u64 {
     pool.display(points.saturating_mul(scale(pool).into()))
 }
 
@@ -112,9 +112,15 @@ fn guardrail(input: &Input, peer: usize, obstacle: Obstacle) -> Option<Guardrail
         }
         Obstacle::Pinned { shard } => pin_guardrail(input, shard)?,
         Obstacle::ExtraMoves { group } => {
-            let spec = &input.namespaces[group].record.spec;
-            let permille = ratio(problem.groups[group].extra_moves_max + 1, 1_000, spec.shards.into());
-            in_group(group, Rule::MovedShare, permille, spec.policy.moved_permille_max.into())
+            let namespace = input.namespaces[group].record;
+            let shards = input.mesh.shard_count_of(namespace);
+            let permille = ratio(problem.groups[group].extra_moves_max + 1, 1_000, shards.into());
+            in_group(
+                group,
+                Rule::MovedShare,
+                permille,
+                namespace.spec.policy.moved_permille_max.into(),
+            )
         }
         Obstacle::Zone => Guardrail::new(Rule::Zone, 2, 1),
         Obstacle::Gain { permille, limit } => Guardrail::new(Rule::Gain, permille, limit),

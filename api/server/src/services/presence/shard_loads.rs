@@ -1,20 +1,21 @@
-//! `ListShardLoads`: splits the load that each owner reports over its shards.
+//! `ListShardLoads`
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use proto::v1::{self, list_shard_loads_response::Item};
 use statemachine::{
-    MeshState, PeerId,
-    presence::{HotShard, Report},
+    MeshState, NamespaceId, PeerId,
+    load::Loads,
+    rebalance::planner::peer_share,
     record::{Shard, ShardId},
 };
 use tonic::Response;
 
-use super::hottest;
+use super::load_split::{ShardLoad, loads_of};
 use crate::{
     Error,
     auth::rights::Reach,
-    read::{cursor::Filter, paging::Page},
+    read::{cursor::Filter, history::ReadCancellation, paging::Page},
     services::{
         Api, ServiceRequest,
         namespaces::{namespace_id, require_namespace},
@@ -24,25 +25,42 @@ use crate::{
 
 /// Maximum number of shard numbers in one request.
 const NUMBERS_MAX: usize = 1_000;
+/// Maximum number of peers in one response.
+const PEERS_MAX: usize = 1_000;
 
-/// One owner's load by shard.
-struct LoadSplit {
-    hottest: Vec<HotShard>,
-    /// The load of each shard that is not in `hottest`.
-    other: u64,
+/// The shards that a request is about.
+struct Selection {
+    reach: Reach,
+    namespace: Option<NamespaceId>,
+    numbers: BTreeSet<u32>,
 }
 
-impl LoadSplit {
-    /// Returns `None` if the owner reports no load.
-    fn new(mesh: &MeshState, owner: &PeerId, report: Report) -> Option<Self> {
-        let mut hottest = report.hottest;
-        let remainder = hottest
-            .iter()
-            .fold(report.load, |remainder, hot| remainder.saturating_sub(hot.load));
-        hottest::remove_not_owned(&mut hottest, mesh, owner);
-        let others = mesh.owned_count(owner).saturating_sub(hottest.len() as u64).max(1);
-        let other = remainder.saturating_add(others / 2) / others;
-        (report.capacity > 0).then_some(Self { hottest, other })
+impl Selection {
+    /// Returns up to `max` selected shards in order of id, starting after `after`.
+    fn shards<'a>(&self, mesh: &'a MeshState, after: Option<&ShardId>, max: usize) -> Vec<&'a Shard> {
+        let Some(namespace) = &self.namespace else {
+            let shards = mesh.shards_after(after).map(|shard| &**shard);
+            return shards
+                .filter(|shard| self.reach.has_shard(mesh, shard))
+                .take(max)
+                .collect();
+        };
+        let id = |index| ShardId {
+            namespace: namespace.clone(),
+            index,
+        };
+        if !self.numbers.is_empty() {
+            let numbers = self.numbers.range(after.map_or(0, |id| id.index.saturating_add(1))..);
+            return numbers.filter_map(|index| mesh.shard(&id(*index))).take(max).collect();
+        }
+        let first = after.is_none().then(|| mesh.shard(&id(0))).flatten();
+        let start = id(after.map_or(0, |id| id.index));
+        let rest = mesh.shards_after(Some(&start)).map(|shard| &**shard);
+        let shards = first.into_iter().chain(rest);
+        shards
+            .take_while(|shard| shard.id.namespace == *namespace)
+            .take(max)
+            .collect()
     }
 }
 
@@ -52,83 +70,112 @@ impl Api {
         rpc: ServiceRequest<v1::ListShardLoadsRequest>,
     ) -> Result<Response<v1::ListShardLoadsResponse>, Error> {
         let request = &rpc.message;
-        if request.shards.len() > NUMBERS_MAX {
-            let why = format!("{} numbers are over the limit of {NUMBERS_MAX}", request.shards.len());
-            return Err(Error::invalid("shards", why));
-        }
-        if request.namespace.is_empty() && !request.shards.is_empty() {
-            return Err(Error::invalid("shards", "shard numbers need a namespace"));
-        }
+        check(request)?;
         let numbers: Vec<String> = request.shards.iter().map(u32::to_string).collect();
         let reach = rpc.call.reach();
         let filter = Filter::new("ListShardLoads", &[&request.namespace, &numbers.join(",")]).within(&reach);
         let view = self.core.handle.confirm_active(rpc.call.deadline).await??;
         let page = Page::begin(&self.core.pager, view, request.limit, &request.cursor, filter)?;
         let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
-        let shards = select(&mesh, &reach, request, &page)?;
-        let splits = self.load_splits(&mesh, &shards);
-        let items = shards.iter().map(|shard| item(shard, &splits));
-        let name = |last: &Item| format!("{}/{}", last.namespace, last.shard);
-        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), items, name);
-        let response = v1::ListShardLoadsResponse {
-            items,
-            next_cursor,
+        let after = page.after.as_deref().map(str::parse::<ShardId>).transpose();
+        let after = after.map_err(|_| Error::invalid("cursor", "does not name a shard"))?;
+        let namespace = match request.namespace.as_str() {
+            "" => None,
+            name => Some(require_namespace(&mesh, &namespace_id("namespace", name)?)?.id.clone()),
+        };
+        let selection = Selection {
+            reach,
+            namespace,
+            numbers: request.shards.iter().copied().collect(),
+        };
+        let mut response = v1::ListShardLoadsResponse {
             revision: page.revision().0,
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
+            ..Default::default()
         };
+        let name = |last: &Item| format!("{}/{}", last.namespace, last.shard);
+        if request.heaviest_first {
+            let (presence, loads) = (Arc::clone(&self.core.presence), self.core.rebalancer.loads().recent);
+            let limit = page.limit;
+            let rank = move |_: &ReadCancellation| {
+                let shards = selection.shards(&mesh, None, usize::MAX);
+                let items = heaviest(&shards, loads_of(&mesh, &*presence, &shards), limit);
+                Ok((items, fullest_peers(&mesh, &loads, &selection, &shards)))
+            };
+            let (items, peers) = self
+                .core
+                .history
+                .read(&rpc.call.request_id, rpc.call.deadline, rank)
+                .await?;
+            (response.items, response.peers) = (page.take_items(items.into_iter(), name).0, peers);
+        } else {
+            let shards = selection.shards(&mesh, after.as_ref(), page.limit.saturating_add(1));
+            let loads = loads_of(&mesh, &*self.core.presence, &shards);
+            let items = shards.iter().zip(loads).map(|(shard, load)| item(shard, load));
+            (response.items, response.next_cursor) = page.fill(&self.core.pager, Some(&mesh), items, name);
+        }
         Ok(self.respond_at(page.revision(), response))
     }
-
-    fn load_splits(&self, mesh: &MeshState, shards: &[&Shard]) -> BTreeMap<PeerId, LoadSplit> {
-        let owners: BTreeSet<&PeerId> = shards.iter().filter_map(|shard| shard.owner.as_ref()).collect();
-        let owners: Vec<PeerId> = owners.into_iter().cloned().collect();
-        let heartbeats = self.core.presence.heard(&owners);
-        let splits = owners.into_iter().zip(heartbeats).filter_map(|(owner, heartbeat)| {
-            let split = LoadSplit::new(mesh, &owner, heartbeat?.report)?;
-            Some((owner, split))
-        });
-        splits.collect()
-    }
 }
 
-/// Returns the shards of a page, and one more if another page follows.
-fn select<'a>(
-    mesh: &'a MeshState,
-    reach: &Reach,
-    request: &v1::ListShardLoadsRequest,
-    page: &Page,
-) -> Result<Vec<&'a Shard>, Error> {
-    let after = page.after.as_deref().map(str::parse::<ShardId>).transpose();
-    let after = after.map_err(|_| Error::invalid("cursor", "does not name a shard"))?;
-    let max = page.limit.saturating_add(1);
-    if request.namespace.is_empty() {
-        let shards = mesh
-            .shards_after(after.as_ref())
-            .filter(|shard| reach.has_shard(mesh, shard));
-        return Ok(shards.map(|shard| &**shard).take(max).collect());
+fn check(request: &v1::ListShardLoadsRequest) -> Result<(), Error> {
+    if request.shards.len() > NUMBERS_MAX {
+        let why = format!("{} numbers are over the limit of {NUMBERS_MAX}", request.shards.len());
+        return Err(Error::invalid("shards", why));
     }
-    let namespace = require_namespace(mesh, &namespace_id("namespace", &request.namespace)?)?;
-    let first = after.map_or(0, |id| id.index.saturating_add(1));
-    let numbers: BTreeSet<u32> = match request.shards.as_slice() {
-        [] => (first..namespace.spec.shards).take(max).collect(),
-        numbers => numbers.iter().copied().collect(),
+    if request.namespace.is_empty() && !request.shards.is_empty() {
+        return Err(Error::invalid("shards", "shard numbers need a namespace"));
+    }
+    if request.heaviest_first && !request.cursor.is_empty() {
+        return Err(Error::invalid(
+            "cursor",
+            "a list with `heaviestFirst` has only one page",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the `limit` heaviest shards. Shards without a load come last, and equal ones are in order of id.
+fn heaviest(shards: &[&Shard], loads: Vec<Option<ShardLoad>>, limit: usize) -> Vec<Item> {
+    let mut ranks = Vec::from_iter(loads.into_iter().map(Reverse).zip(0_usize..));
+    if limit < ranks.len() {
+        ranks.select_nth_unstable(limit);
+        ranks.truncate(limit);
+    }
+    ranks.sort_unstable();
+    let ranks = ranks.into_iter();
+    ranks.map(|(Reverse(load), index)| item(shards[index], load)).collect()
+}
+
+/// Returns the peers that have a share, the fullest first. For one namespace, they must own or read one of the shards.
+fn fullest_peers(mesh: &MeshState, loads: &Loads, selection: &Selection, shards: &[&Shard]) -> Vec<v1::PeerLoad> {
+    let servers = shards.iter().flat_map(|shard| shard.owner.iter().chain(&shard.readers));
+    let servers: Option<BTreeSet<&PeerId>> = selection.namespace.is_some().then(|| servers.collect());
+    let is_shown = |id: &PeerId| {
+        servers.as_ref().is_none_or(|servers| servers.contains(id)) && selection.reach.has_peer_id(mesh, id)
     };
-    let shards = numbers.range(first..).filter_map(|&index| {
-        let namespace = namespace.id.clone();
-        mesh.shard(&ShardId { namespace, index })
-    });
-    Ok(shards.take(max).collect())
+    let mut peers = Vec::from_iter(
+        loads
+            .peers()
+            .iter()
+            .filter(|peer| peer.has_share() && is_shown(&peer.id)),
+    );
+    peers.sort_by_cached_key(|peer| Reverse(peer.percent()));
+    let shares = peers
+        .into_iter()
+        .filter_map(|peer| Some(peer_share(loads.pool(peer)?, peer)));
+    shares.take(PEERS_MAX).map(|share| convert::peer_load(&share)).collect()
 }
 
-fn item(shard: &Shard, splits: &BTreeMap<PeerId, LoadSplit>) -> Item {
-    let split = shard.owner.as_ref().and_then(|owner| splits.get(owner));
-    let hot = split.and_then(|split| split.hottest.iter().find(|hot| hot.id == shard.id));
+fn item(shard: &Shard, load: Option<ShardLoad>) -> Item {
     Item {
         namespace: shard.id.namespace.to_string(),
         shard: shard.id.index,
         owner: shard.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
-        load: split.map(|split| hot.map_or(split.other, |hot| hot.load)),
-        measured: hot.is_some(),
+        load: load.map(|load| load.load),
+        measured: load.is_some_and(|load| load.measured),
+        range: shard.range.map(convert::hash_range),
+        readers: shard.readers.iter().map(ToString::to_string).collect(),
     }
 }

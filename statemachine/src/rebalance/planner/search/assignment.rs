@@ -139,6 +139,9 @@ impl<'a> Assignment<'a> {
     /// The second cap is the distance of `route.due` from its band, so a gain that closes this distance is enough.
     pub fn gain_min(&self, route: Route) -> u64 {
         let from = &self.bins[route.from];
+        if from.has_hot_key() {
+            return 1;
+        }
         let by_policy = ratio(from.share.max(from.load), self.problem.gain_permille, 1_000);
         let half_mean = from.load / from.count.max(1) / 2;
         by_policy.min(half_mean).min(self.bins[route.due].outside()).max(1)

@@ -31,10 +31,12 @@ pub struct Bin {
     /// The shards that may still leave, lightest first. Shards that arrive are not added, so none moves twice.
     pub movable: Vec<Item>,
     pub pinned: Vec<Item>,
-    /// The load of the shards that are pinned or have arrived.
+    /// The load of the shards that are pinned or have arrived, and of those that the peer only reads.
     pub fixed_load: u64,
     /// The load of the heaviest of these.
     heaviest_fixed: u64,
+    /// The heaviest isolated key that it started with, until that leaves.
+    isolated: Option<Item>,
     /// The number of its shards per group, in order of group.
     group_counts: Vec<(usize, u64)>,
 }
@@ -47,6 +49,9 @@ impl Bin {
             share: peer.share,
             low: peer.share.saturating_sub(width),
             high: peer.share.saturating_add(width),
+            load: peer.reader_load,
+            start_load: peer.reader_load,
+            fixed_load: peer.reader_load,
             ..Self::default()
         }
     }
@@ -64,6 +69,7 @@ impl Bin {
         } else {
             self.movable.push(item);
         }
+        self.isolated = self.isolated.max(shard.is_isolated.then_some(item));
         self.load += item.load;
         self.start_load = self.load;
         self.count += 1;
@@ -77,6 +83,7 @@ impl Bin {
         if let Ok(position) = self.movable.binary_search(&item) {
             self.movable.remove(position);
         }
+        self.isolated.take_if(|isolated| *isolated == item);
         self.load -= item.load;
         self.count -= 1;
         if let Ok(position) = self.find_group(group) {
@@ -159,10 +166,16 @@ impl Bin {
         heaviest > self.high && heaviest > ratio(self.load, HOT_SHARD_PERCENT, 100)
     }
 
+    /// Returns true if an isolated key exceeds the band by itself. The other shards should leave, for their keys' sake.
+    pub fn has_hot_key(&self) -> bool {
+        self.isolated.is_some_and(|item| item.load > self.high)
+    }
+
     /// Returns the shards that may leave and whose load is within `min..=max`, lightest first.
     /// Shards without load, and light shards beside a dominating one, are left out: moving them relieves nothing.
     pub fn movable_in(&self, min: u64, max: u64) -> &[Item] {
-        let min = min.max(if self.is_dominated() { self.heaviest() } else { 1 });
+        let keeps_light_shards = self.is_dominated() && !self.has_hot_key();
+        let min = min.max(if keeps_light_shards { self.heaviest() } else { 1 });
         let rest = &self.movable[self.movable.partition_point(|item| item.load < min)..];
         &rest[..rest.partition_point(|item| item.load <= max)]
     }

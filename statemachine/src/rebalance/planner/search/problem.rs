@@ -11,6 +11,8 @@ pub struct Peer {
     pub zone: Option<usize>,
     /// Its fair share of the pool's load.
     pub share: u64,
+    /// Its load from shards that it does not own.
+    pub reader_load: u64,
     /// The number of shards at which it takes no more.
     pub count_max: u64,
     /// True if it may receive shards.
@@ -58,6 +60,8 @@ pub struct Shard {
     pub copies: Range<usize>,
     /// Its freedom to move.
     pub mobility: Mobility,
+    /// True if it holds one isolated key, so that no split can divide its load.
+    pub is_isolated: bool,
 }
 
 /// An assignment of shards to peers, and the rules for changing it.
