@@ -70,21 +70,21 @@ impl Admin {
         let Some(relay) = self.relay.get() else {
             return text(StatusCode::SERVICE_UNAVAILABLE, "no shard map is loaded");
         };
-        let named = ["x-original-uri", "x-forwarded-uri"].into_iter();
-        let named = named
-            .filter_map(|name| request.headers().get(name)?.to_str().ok())
-            .next();
+        let header = |names: [&str; 2]| {
+            let mut values = names.into_iter().filter_map(|name| request.headers().get(name));
+            values.find_map(|value| value.to_str().ok())
+        };
         let own = request.uri().path_and_query().map(|target| target.as_str());
-        let target = named
+        let target = header(["x-original-uri", "x-forwarded-uri"])
             .or(own.and_then(|own| own.strip_prefix("/locate")))
             .unwrap_or_default();
         let target = format!("/{}", target.strip_prefix('/').unwrap_or(target));
-        let key = match target.parse::<Uri>() {
-            Ok(target) => relay.key_of(&target, request.headers()),
-            Err(_) => Err("the original request's target is invalid".to_owned()),
+        let Ok(target) = target.parse::<Uri>() else {
+            return text(StatusCode::BAD_REQUEST, "the original request's target is invalid");
         };
-        let route = match key {
-            Ok(Some(key)) => relay.router.owner(key),
+        let method = header(["x-original-method", "x-forwarded-method"]).and_then(|method| method.parse().ok());
+        let route = match relay.key_of(&target, request.headers()) {
+            Ok(Some(key)) => relay.locate(&key, method.as_ref(), target.path(), request.headers()),
             Ok(None) => return text(StatusCode::BAD_REQUEST, &relay.missing_key()),
             Err(why) => return text(StatusCode::BAD_REQUEST, &why),
         };
@@ -95,6 +95,9 @@ impl Admin {
                 headers::set(response.headers_mut(), headers::OWNER, owner);
                 headers::set(response.headers_mut(), headers::PEER, route.peer());
                 headers::set(response.headers_mut(), headers::SHARD, route.shard());
+                if let Some(range) = route.range() {
+                    headers::set(response.headers_mut(), headers::RANGE, range);
+                }
                 response
             }
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.detail()),

@@ -43,6 +43,8 @@ use crate::{
 pub struct Options {
     /// The places of a request's key: `header:NAME`, `path:N`, `query:NAME` or `cookie:NAME`. The first match wins.
     pub keys: Vec<String>,
+    /// The requests that a hot key's readers may serve: `METHOD` or `METHOD:/PATH`. By default, there are none.
+    pub reads: Vec<String>,
     /// The namespace of the keys. By default, it has the service's name.
     pub namespace: Option<String>,
     /// True if a request without a key is served here. By default, it gets 400.
@@ -66,6 +68,7 @@ impl Options {
     pub fn key(place: impl Into<String>) -> Self {
         Self {
             keys: vec![place.into()],
+            reads: Vec::new(),
             namespace: None,
             serves_keyless: false,
             ready_path: Some("/readyz".to_owned()),
@@ -82,8 +85,13 @@ impl Options {
             let invalid = |hint| Error::invalid(format!("`{place}` is not a key's place"), hint);
             place.parse().map_err(invalid)
         };
+        let parse_read = |rule: &String| {
+            let invalid = |hint| Error::invalid(format!("`{rule}` is not a rule for reads"), hint);
+            rule.parse().map_err(invalid)
+        };
         Ok(Rules {
             keys: self.keys.iter().map(parse).collect::<Result<_>>()?,
+            reads: self.reads.iter().map(parse_read).collect::<Result<_>>()?,
             takes_keyless: self.serves_keyless,
             hold: self.hold,
             drain: self.drain,
@@ -95,6 +103,7 @@ impl Options {
 /// A peer, and the layer for its server. Apply it outside all layers that change a request's path.
 ///
 /// A request with a key reaches the service with its [`Claim`](api_client::peer::Claim) as an extension.
+/// A read has a [`ReadClaim`](api_client::peer::ReadClaim) too, and on a reader it has only that.
 #[derive(Clone)]
 pub struct ShardLayer(Arc<Shared>);
 
@@ -224,9 +233,8 @@ where
     async fn serve(&mut self, mut running: Running, call: &mut Call) -> Outcome {
         let (mut head, body) = call.attempt()?;
         (head.version, head.extensions) = (call.head.version, std::mem::take(&mut call.extensions));
-        if let Some(claim) = running.announce(&mut head.headers) {
-            head.extensions.insert(claim.clone());
-        }
+        running.announce(&mut head.headers);
+        running.attach(&mut head.extensions);
         let response = async {
             poll_fn(|cx| self.inner.poll_ready(cx)).await?;
             self.inner.call(Request::from_parts(head, body)).await

@@ -13,6 +13,7 @@ mod lifecycle;
 mod metrics;
 mod options;
 mod process;
+mod reads;
 mod routing;
 mod signals;
 

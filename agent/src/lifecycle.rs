@@ -11,7 +11,7 @@ use std::{
 
 use api_client::{
     Client, Error, Peer, Result, Router,
-    peer::{Duty, Member},
+    peer::{self, Member},
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
@@ -276,14 +276,14 @@ async fn run_per_shard(client: &Client, options: &AgentOptions, signals: &mut Si
     result.map(|()| 0)
 }
 
-async fn join(client: &Client, options: &AgentOptions, own: String, duty: Arc<dyn Duty>) -> Result<Member> {
+async fn join(client: &Client, options: &AgentOptions, own: String, duty: Arc<dyn peer::Listener>) -> Result<Member> {
     let drain = options.routing.drain;
     let mut join = Peer::join(&options.service, options.advertise.clone().unwrap_or(own))
         .client(client.clone())
-        .duty(duty)
+        .listener(duty)
         .zone(options.zone.clone().unwrap_or_default())
         .restart_wait(options.restart_wait)
-        .stop_within(api_client::peer::STOP_WITHIN.max(drain + MARGIN))
+        .stop_within(peer::STOP_WITHIN.max(drain + MARGIN))
         .callback_timeout(2 * drain + options.start_timeout + options.hook_timeout + MARGIN);
     if let Some(lease) = options.lease {
         join = join.lease(lease);

@@ -6,7 +6,7 @@ use api_client::{Error, Result};
 use clap::{Args, ValueEnum};
 use http::Uri;
 
-use crate::{health::Check, http::tls::TlsOptions, key::KeySource};
+use crate::{health::Check, http::tls::TlsOptions, key::KeySource, reads::ReadRule};
 
 /// The longest value of any duration.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
@@ -21,7 +21,7 @@ pub struct AgentOptions {
     #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
     /// Run one process for each owned shard, and route no requests; {shard} in the command becomes its number
-    #[arg(long, conflicts_with_all = ["listen", "upstream", "key", "cache", "hooks", "namespace"])]
+    #[arg(long, conflicts_with_all = ["listen", "upstream", "key", "reads", "cache", "hooks", "namespace"])]
     pub(crate) per_shard: bool,
     /// The address for clients and other agents, such as 0.0.0.0:8080
     #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard")]
@@ -38,6 +38,9 @@ pub struct AgentOptions {
     /// Post to URL/prepare, /start, /stop and /abandon when a shard comes or goes
     #[arg(long, value_name = "URL", value_parser = hooks_url, required_if_eq("cache", "hooks"))]
     pub(crate) hooks: Option<Uri>,
+    /// At a split or merge, post once to URL/resize instead of /stop and /start
+    #[arg(long, requires = "hooks")]
+    pub(crate) resize_hook: bool,
     /// The longest wait for a hook's response
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
     pub(crate) hook_timeout: Duration,
@@ -94,6 +97,9 @@ pub(crate) struct RoutingOptions {
     // It replaces the global flag `--key`, and the parser needs both to have one type.
     #[arg(long, value_name = "PLACE", value_parser = |text: &str| text.parse::<KeySource>().map(|_| PathBuf::from(text)))]
     key: Vec<PathBuf>,
+    /// Requests that a hot key's readers may serve: METHOD or METHOD:/PATH; repeatable [default: none]
+    #[arg(long, value_name = "RULE")]
+    reads: Vec<ReadRule>,
     /// The address for /readyz, /livez, /metrics and /locate
     #[arg(long, value_name = "ADDRESS")]
     pub admin: Option<SocketAddr>,
@@ -113,9 +119,10 @@ pub(crate) struct RoutingOptions {
     pub tls: TlsOptions,
 }
 
-/// The keys' places, and the time limits.
+/// The keys' places, the reads, and the time limits.
 pub(crate) struct Rules {
     pub keys: Vec<KeySource>,
+    pub reads: Vec<ReadRule>,
     /// True if a request without a key is served here.
     pub takes_keyless: bool,
     pub hold: Duration,
@@ -132,6 +139,7 @@ impl RoutingOptions {
         }
         Ok(Rules {
             keys,
+            reads: self.reads.clone(),
             takes_keyless: no_key == NoKey::Local,
             hold: self.hold,
             drain: self.drain,

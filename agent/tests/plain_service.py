@@ -58,8 +58,9 @@ class Handler(BaseHTTPRequestHandler):
         note("hooks", json.dumps({"hook": name, **body}))
         while (FOLDER / f"hang-{name}").exists():
             time.sleep(0.02)
+        dropped = {str(one["shard"]) for one in body.get("old", [body])}
         with lock:
-            for key in [key for key, (shard, _, _) in cached.items() if shard == str(body["shard"])]:
+            for key in [key for key, (shard, _, _) in cached.items() if shard in dropped]:
                 del cached[key]
         self.reply()
 

@@ -5,7 +5,8 @@ const visits = new Map();
 
 http
   .createServer((request, response) => {
-    const page = request.url.split(/[/?]/)[2];
+    const [, kind, page] = request.url.split(/[/?]/);
+    if (kind === "previews") return response.end(`preview of ${page}, rendered by process ${process.pid}\n`);
     visits.set(page, (visits.get(page) ?? 0) + 1);
     response.end(`visit ${visits.get(page)} of ${page}, counted by process ${process.pid}\n`);
   })

@@ -12,10 +12,13 @@ lock = Lock()
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        page = f"{self.path.partition('?')[0]}//".split("/")[2]  # "home" in /pages/home
-        with lock:
-            visits[page] += 1
-            body = f"visit {visits[page]} of {page}, counted by process {os.getpid()}\n".encode()
+        kind, page = f"{self.path.partition('?')[0]}//".split("/")[1:3]  # "pages" and "home" in /pages/home
+        if kind == "previews":  # It counts nothing, so it is a read.
+            body = f"preview of {page}, rendered by process {os.getpid()}\n".encode()
+        else:
+            with lock:
+                visits[page] += 1
+                body = f"visit {visits[page]} of {page}, counted by process {os.getpid()}\n".encode()
         self.send_response_only(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()

@@ -25,17 +25,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Serves one request such as `GET /pages/home`.
+/// Serves one request such as `GET /pages/home`. `GET /previews/home` counts nothing, so it is a read.
 fn respond(mut stream: &TcpStream, visits: &Visits) -> io::Result<()> {
     let lines = BufReader::new(stream.take(HEAD_BYTES_MAX)).split(b'\n');
     let head = Vec::from_iter(lines.map_while(Result::ok).take_while(|line| line != b"\r"));
     let request = String::from_utf8_lossy(head.first().ok_or(io::ErrorKind::UnexpectedEof)?);
     let page = request.split(['/', '?', ' ']).nth(3).unwrap_or_default();
-    let count = {
+    let body = if request.starts_with("GET /previews/") {
+        format!("preview of {page}, rendered by process {}\n", process::id())
+    } else {
         let mut visits = visits.lock().unwrap_or_else(PoisonError::into_inner);
-        *visits.entry(page.to_owned()).and_modify(|n| *n += 1).or_insert(1)
+        let count = visits.entry(page.to_owned()).and_modify(|n| *n += 1).or_insert(1);
+        format!("visit {count} of {page}, counted by process {}\n", process::id())
     };
-    let body = format!("visit {count} of {page}, counted by process {}\n", process::id());
     let length = body.len();
     let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
     stream.write_all(response.as_bytes())

@@ -10,6 +10,8 @@ use http::{
 
 pub(crate) const SHARD: HeaderName = HeaderName::from_static("mesh-shard");
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("mesh-token");
+pub(crate) const RANGE: HeaderName = HeaderName::from_static("mesh-range");
+pub(crate) const READER: HeaderName = HeaderName::from_static("mesh-reader");
 pub(crate) const HOP: HeaderName = HeaderName::from_static("mesh-hop");
 pub(crate) const NAMESPACE: HeaderName = HeaderName::from_static("mesh-namespace");
 pub(crate) const PEER: HeaderName = HeaderName::from_static("mesh-peer");

@@ -3,5 +3,6 @@
 mod child;
 pub(crate) mod duty;
 pub(crate) mod keeper;
+mod memory;
 pub(crate) mod per_shard;
 pub(crate) mod service;

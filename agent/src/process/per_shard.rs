@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use api_client::{
-    peer::{Duty, Member, ShardKey, Why},
+    peer::{Listener, Member, Shard, StopReason},
     shards::Token,
 };
 use futures::{FutureExt as _, future::BoxFuture};
@@ -34,7 +34,7 @@ pub(crate) struct PerShard {
     drain: Duration,
     /// Shards may start before the join has returned.
     pub joined: watch::Sender<Option<Joined>>,
-    running: Mutex<BTreeMap<ShardKey, Supervisor>>,
+    running: Mutex<BTreeMap<Shard, Supervisor>>,
 }
 
 /// The peer, and the namespaces whose shards go on without a lease.
@@ -47,7 +47,7 @@ pub(crate) struct Joined {
 /// The command of one shard.
 struct Launcher {
     joined: Joined,
-    shard: ShardKey,
+    shard: Shard,
     command: Vec<String>,
     token: Token,
 }
@@ -68,7 +68,7 @@ impl PerShard {
         futures::future::join_all(running.into_values().map(|(_, task)| task)).await;
     }
 
-    async fn launch(&self, shard: &ShardKey, token: Token) -> Result<Supervisor, String> {
+    async fn launch(&self, shard: &Shard, token: Token) -> Result<Supervisor, String> {
         let joined = self
             .joined
             .subscribe()
@@ -76,7 +76,7 @@ impl PerShard {
             .await
             .ok()
             .and_then(|joined| joined.clone());
-        let number = shard.shard.to_string();
+        let number = shard.key.shard.to_string();
         let launcher = Launcher {
             joined: joined.ok_or("the agent is stopping")?,
             shard: shard.clone(),
@@ -96,16 +96,19 @@ impl Launcher {
     fn deadline(&self) -> Option<Instant> {
         let Joined { member, is_exclusive } = &self.joined;
         // Only the ownership of the service's own namespace is known.
-        let needs_lease = *is_exclusive || *self.shard.namespace != *member.service();
+        let needs_lease = *is_exclusive || *self.shard.key.namespace != *member.service();
         needs_lease.then(|| member.serving().until().unwrap_or_else(Instant::now))
     }
 
     fn start(&self) -> io::Result<Child> {
-        let variables = [
-            ("MESH_NAMESPACE", self.shard.namespace.to_string()),
-            ("MESH_SHARD", self.shard.shard.to_string()),
+        let mut variables = vec![
+            ("MESH_NAMESPACE", self.shard.key.namespace.to_string()),
+            ("MESH_SHARD", self.shard.key.shard.to_string()),
             ("MESH_FENCING_TOKEN", self.token.to_string()),
         ];
+        if self.shard.is_elastic() {
+            variables.push(("MESH_RANGE", self.shard.range.to_string()));
+        }
         let child = Child::new(&self.command, &variables)?;
         child.run_until(self.deadline(), self.joined.member.exit_proof().as_ref())?;
         Ok(child)
@@ -134,7 +137,7 @@ impl Launcher {
             let until_exit = async {
                 if timeout(STABLE_AFTER, self.renew_until_exit(&child)).await.is_err() {
                     delay = RESTART_DELAY_MIN;
-                    serving.report_failure(&self.shard, None);
+                    serving.report_failure(&self.shard.key, None);
                 }
                 self.renew_until_exit(&child).await
             };
@@ -148,7 +151,7 @@ impl Launcher {
             };
             if delay > RESTART_DELAY_MIN {
                 let why = format!("the command exited again, with code {code}");
-                serving.report_failure(&self.shard, Some(&why));
+                serving.report_failure(&self.shard.key, Some(&why));
             }
             tracing::warn!(shard = %self.shard, code, ?delay, "the shard's process has exited: starting it again");
             tokio::select! {
@@ -157,7 +160,7 @@ impl Launcher {
                 () = sleep(delay) => delay = RESTART_DELAY_MAX.min(2 * delay),
             }
             // The shard's stop may be on its way.
-            if serving.token(&self.shard) == Some(self.token) {
+            if serving.token(&self.shard.key) == Some(self.token) {
                 match self.start() {
                     Ok(next) => child = next,
                     Err(error) => tracing::error!(shard = %self.shard, %error, "cannot start the command"),
@@ -167,28 +170,20 @@ impl Launcher {
     }
 }
 
-impl Duty for PerShard {
-    fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, Result<(), String>> {
-        async { Ok(()) }.boxed()
-    }
-
-    fn abandon(&self, _: &ShardKey) {}
-
-    fn start(&self, _: &ShardKey, _: Token) {}
-
-    fn try_start(&self, shard: &ShardKey, token: Token) -> Result<(), String> {
+impl Listener for PerShard {
+    fn start(&self, shard: &Shard, token: Token) -> Result<(), String> {
         let supervisor = Handle::current().block_on(self.launch(shard, token))?;
         self.running.lock().insert(shard.clone(), supervisor);
         Ok(())
     }
 
-    fn stop(&self, shard: &ShardKey, _: Token, why: Why) -> BoxFuture<'static, ()> {
+    fn stop(&self, shard: &Shard, _: Token, reason: StopReason) -> BoxFuture<'static, ()> {
         let Some((stop, task)) = self.running.lock().remove(shard) else {
             return async {}.boxed();
         };
-        let grace = match why {
-            Why::Moving | Why::Leaving => self.drain,
-            Why::Lost | Why::Lease | Why::Token | Why::Epoch => Duration::ZERO,
+        let grace = match reason {
+            StopReason::Moving | StopReason::Leaving | StopReason::Resized => self.drain,
+            _ => Duration::ZERO,
         };
         stop.send(grace).ok();
         task.map(drop).boxed()

@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Error, Result, peer::ShardKey};
+use api_client::{
+    Error, Result,
+    peer::{Claim, Shard, ShardKey},
+    shards::HashRange,
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
@@ -24,6 +28,9 @@ const CHECK_AT_START_EVERY: Duration = Duration::from_millis(25);
 /// The service is unhealthy after this many failed checks in a row.
 const FAILURES_MAX: u32 = 3;
 
+/// The shard of a request's claim, with its range if it is elastic.
+type ClaimedShard = (ShardKey, Option<HashRange>);
+
 pub(crate) struct Service {
     pub address: String,
     /// The client for health checks and hooks.
@@ -37,7 +44,7 @@ pub(crate) struct Service {
     child: Mutex<Option<Child>>,
     state: watch::Sender<State>,
     running: Arc<Semaphore>,
-    overdue: Mutex<BTreeMap<ShardKey, Weak<()>>>,
+    overdue: Mutex<BTreeMap<ClaimedShard, Weak<()>>>,
     /// The exit proof for later processes. It cannot be reported while this is open.
     proof: Mutex<Option<File>>,
 }
@@ -139,15 +146,25 @@ impl Service {
         is_ready.then(|| Arc::clone(&self.running).try_acquire_owned().ok())?
     }
 
-    pub fn mark_overdue(&self, shard: &ShardKey) -> Overdue {
-        let mut overdue = self.overdue.lock();
-        let count = overdue.get(shard).and_then(Weak::upgrade).unwrap_or_default();
-        overdue.insert(shard.clone(), Arc::downgrade(&count));
+    pub fn mark_overdue(&self, claim: &Claim) -> Overdue {
+        let (mut overdue, shard) = (self.overdue.lock(), (claim.shard.clone(), claim.range));
+        let count = overdue.get(&shard).and_then(Weak::upgrade).unwrap_or_else(|| {
+            overdue.retain(|_, count| count.strong_count() > 0);
+            Arc::default()
+        });
+        overdue.insert(shard, Arc::downgrade(&count));
         Overdue { _count: count }
     }
 
-    pub fn count_overdue(&self, shard: &ShardKey) -> usize {
-        self.overdue.lock().get(shard).map_or(0, Weak::strong_count)
+    /// Counts the overdue requests of a shard, and those of the shards that it has replaced.
+    pub fn count_overdue(&self, shard: &Shard) -> usize {
+        let concerns = |(key, range): &ClaimedShard| match range {
+            Some(range) => key.namespace == shard.key.namespace && range.overlaps(shard.range),
+            None => *key == shard.key,
+        };
+        let overdue = self.overdue.lock();
+        let counts = overdue.iter().filter(|(claimed, _)| concerns(claimed));
+        counts.map(|(_, count)| count.strong_count()).sum()
     }
 
     /// Replaces the process. New requests are held meanwhile, and running ones get the time of `--drain`.

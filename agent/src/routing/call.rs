@@ -9,11 +9,14 @@ use http::{
 };
 use hyper::upgrade::OnUpgrade;
 
-use crate::http::{
-    client::SendError,
-    headers,
-    replay::{Attempt, Upload},
-    reply::Body,
+use crate::{
+    http::{
+        client::SendError,
+        headers,
+        replay::{Attempt, Upload},
+        reply::Body,
+    },
+    reads::ReadRule,
 };
 
 /// The time for which a stream goes on after its shard began to stop. A short response without a length ends in it.
@@ -26,6 +29,8 @@ pub(crate) struct Call {
     pub extensions: Extensions,
     pub upload: Upload,
     pub is_grpc: bool,
+    /// True if a reader may serve it, and if it is safe to repeat.
+    pub is_read: bool,
 }
 
 /// The reason why a request gets no response from a service.
@@ -52,7 +57,7 @@ impl From<SendError> for Failure {
 pub(crate) type Outcome = Result<Response<Body>, Failure>;
 
 impl Call {
-    pub fn of(request: Request<Upload>) -> Result<Self, Failure> {
+    pub fn of(request: Request<Upload>, reads: &[ReadRule]) -> Result<Self, Failure> {
         let (mut head, upload) = request.into_parts();
         if head.method == Method::CONNECT {
             return Err(Failure::Invalid("the agent opens no tunnels".to_owned()));
@@ -66,6 +71,9 @@ impl Call {
         let is_grpc = headers::is_grpc(&head.headers);
         Ok(Self {
             extensions: std::mem::take(&mut head.extensions),
+            is_read: reads
+                .iter()
+                .any(|rule| rule.matches(&head.method, head.uri.path(), &head.headers)),
             upload,
             head,
             is_grpc,

@@ -1,6 +1,6 @@
 //! The way of a request: to the local service if this agent owns its key, and otherwise to the owner's agent.
 //!
-//! A request is repeated only if it has provably not reached a service.
+//! A request is repeated only if it has provably not reached a service, or if it is a read that has failed on a reader.
 
 mod call;
 mod held;
@@ -13,10 +13,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use api_client::{Error, Result, Route, Router, peer::Member};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header::CONNECTION};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::CONNECTION};
 use proto::v1::{GetNamespaceRequest, namespace::Ownership};
 use tokio::{
     sync::Semaphore,
@@ -27,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::call::{Call, Failure, Outcome};
 use self::{
     held::HeldRequest,
-    running::{Owner, Running},
+    running::{Access, Owner, Running},
 };
 use crate::{
     http::{
@@ -41,6 +42,9 @@ use crate::{
     metrics::Metrics,
     options::Rules,
 };
+
+/// The time for which a read waits for a peer that is no longer a reader of its key.
+const READER_GRACE: Duration = Duration::from_secs(1);
 
 /// The service that gets the requests whose key this peer serves.
 pub(crate) trait Serve {
@@ -74,7 +78,7 @@ impl Namespace {
 }
 
 pub(crate) struct Relay {
-    pub router: Router,
+    router: Router,
     namespace: String,
     rules: Rules,
     /// `None` in a proxy.
@@ -129,6 +133,15 @@ impl Relay {
             .iter()
             .map(|source| source.find(target, headers).transpose());
         found.find_map(|key| key).transpose()
+    }
+
+    /// Returns the peer to which a gateway should send a request: the key's owner, or for a read also a reader.
+    pub fn locate(&self, key: &[u8], method: Option<&Method>, path: &str, headers: &HeaderMap) -> Result<Route> {
+        let is_read = |method| self.rules.reads.iter().any(|rule| rule.matches(method, path, headers));
+        match method.is_some_and(is_read) {
+            true => self.router.reader(key),
+            false => self.router.owner(key),
+        }
     }
 
     pub fn missing_key(&self) -> String {
@@ -186,7 +199,7 @@ impl Relay {
         if is_forwarded && !self.is_receiver(request.headers()) {
             return Err(Failure::NotOwner);
         }
-        let mut call = Call::of(request)?;
+        let mut call = Call::of(request, &self.rules.reads)?;
         if let Some(client) = client.filter(|_| !is_forwarded) {
             headers::add_client(&mut call.head.headers, client);
         }
@@ -197,6 +210,13 @@ impl Relay {
             return Err(Failure::Invalid(self.missing_key()));
         }
         let (key, mut held, mut turn) = (key.as_deref(), None, None);
+        // The choice ignores whether this peer could serve the read, so that reads spread from a single entry point too.
+        if let Some(key) = key.filter(|_| call.is_read && !is_forwarded)
+            && let Some(reader) = self.router.reader(key).ok().filter(Route::is_reader)
+            && let Some(outcome) = Box::pin(self.attempt_reader(&mut call, key, &reader, local)).await
+        {
+            return outcome;
+        }
         loop {
             let attempt = self.attempt(&mut call, key, is_forwarded, local);
             let (why, tried) = match held::in_turn(turn.take(), pin!(attempt)).await {
@@ -232,10 +252,14 @@ impl Relay {
         is_forwarded: bool,
         local: &mut impl Serve,
     ) -> (Outcome, Option<Route>) {
-        let (owner, upload) = (self.owner.as_ref(), call.upload.clone());
-        if let Some(running) = owner.and_then(|owner| owner.admit(&self.namespace, key)) {
-            let outcome = self.within_timeout(&upload, pin!(local.serve(running, call))).await;
-            self.metrics.local.inc_by(u64::from(outcome.is_ok()));
+        let owner = self.owner.as_ref();
+        let access = match (call.is_read, is_forwarded) {
+            (false, _) => Access::Write,
+            (true, false) => Access::ReadOnOwner,
+            (true, true) => Access::Read,
+        };
+        if let Some(running) = owner.and_then(|owner| owner.admit(&self.namespace, key, access)) {
+            let outcome = self.serve_here(running, call, local).await;
             let route = outcome.is_err().then(|| self.router.owner(key.unwrap_or_default()));
             return (outcome, route.and_then(Result::ok));
         }
@@ -243,17 +267,43 @@ impl Relay {
         let is_own = |route: &Route| owner.is_some_and(|owner| owner.member.id() == route.peer());
         let why = match (&route, key) {
             (Ok(to), Some(key)) if !is_forwarded && !is_own(to) => {
-                // Boxed, so that a request that is served here needs less memory.
-                let outcome = self
-                    .within_timeout(&upload, Box::pin(self.forward(call, key, to)))
-                    .await;
-                self.metrics.forwarded.inc_by(u64::from(outcome.is_ok()));
-                return (outcome, route.ok());
+                return (self.serve_at(call, key, to).await, route.ok());
             }
             (Err(error), Some(_)) => error.detail(),
             _ => "this peer is starting or stopping the key's shard, or has no lease",
         };
         (Err(Failure::Refused(why.to_owned())), route.ok())
+    }
+
+    /// Sends a read to a reader. Returns `None` if the owner must serve it instead.
+    async fn attempt_reader(&self, call: &mut Call, key: &[u8], to: &Route, local: &mut impl Serve) -> Option<Outcome> {
+        let outcome = match self.owner.as_ref().filter(|own| own.member.id() == to.peer()) {
+            Some(own) => {
+                let running = own.admit(&self.namespace, Some(key), Access::Read)?;
+                self.serve_here(running, call, local).await
+            }
+            None => self.serve_at(call, key, to).await,
+        };
+        (!matches!(outcome, Err(Failure::Refused(_) | Failure::Broken(_)))).then_some(outcome)
+    }
+
+    async fn serve_here(&self, running: Running, call: &mut Call, local: &mut impl Serve) -> Outcome {
+        let (upload, is_reader) = (call.upload.clone(), running.is_reader());
+        let outcome = self.within_timeout(&upload, pin!(local.serve(running, call))).await;
+        self.metrics.local.inc_by(u64::from(outcome.is_ok()));
+        match outcome {
+            Err(Failure::Broken(why)) if is_reader => Err(Failure::Refused(why)),
+            outcome => outcome,
+        }
+    }
+
+    async fn serve_at(&self, call: &mut Call, key: &[u8], to: &Route) -> Outcome {
+        let upload = call.upload.clone();
+        // Boxed, so that a request that is served here needs less memory.
+        let forwarded = Box::pin(self.forward(call, key, to));
+        let outcome = self.within_timeout(&upload, forwarded).await;
+        self.metrics.forwarded.inc_by(u64::from(outcome.is_ok()));
+        outcome
     }
 
     /// Limits the wait for a response's start. An upload or a gRPC stream may go on for any time before it.
@@ -273,13 +323,23 @@ impl Relay {
         headers::set(&mut head.headers, headers::NAMESPACE, &self.namespace);
         headers::set(&mut head.headers, headers::PEER, route.peer());
         let endpoint = route.endpoints().first().map_or("", String::as_str);
-        // A frozen owner never responds. A live one has finished its requests before its shard moves.
+        // A frozen peer never responds. A live one has finished its requests before its shard moves.
         let abandoned = async {
-            while !self.router.owner(key).is_ok_and(|now| now.peer() != route.peer()) {
-                let current = self.router.owner(key).ok();
+            let is_replaced = |now: &Route| {
+                let still_reads = route.is_reader() && now.readers().iter().any(|reader| reader.id() == route.peer());
+                now.peer() != route.peer() && !still_reads
+            };
+            let mut current = self.router.owner(key).ok();
+            while !current.as_ref().is_some_and(is_replaced) {
                 self.router.route_changed(key, current.as_ref()).await;
+                current = self.router.owner(key).ok();
             }
-            sleep(self.rules.drain).await;
+            sleep(if route.is_reader() {
+                READER_GRACE
+            } else {
+                self.rules.drain
+            })
+            .await;
         };
         let mut response = tokio::select! {
             biased;

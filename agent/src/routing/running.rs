@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api_client::peer::{Claim, Hold, Member};
-use http::{HeaderMap, Response};
+use api_client::peer::{Claim, Hold, Member, ReadClaim};
+use http::{Extensions, HeaderMap, Response};
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep},
@@ -27,17 +27,43 @@ pub(super) struct Owner {
     pub is_exclusive: bool,
 }
 
+/// The claim that a request needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Write,
+    ReadOnOwner,
+    /// The owner's or a reader's.
+    Read,
+}
+
+enum Right {
+    Owner(Hold),
+    Reader(Hold<ReadClaim>),
+}
+
 impl Owner {
     /// Returns the right to serve one request, if this peer serves the key.
-    pub fn admit(self: &Arc<Self>, namespace: &str, key: Option<&[u8]>) -> Option<Running> {
-        let hold = match key {
-            Some(key) => Some(self.member.hold_in(namespace, key)?),
+    pub fn admit(self: &Arc<Self>, namespace: &str, key: Option<&[u8]>, access: Access) -> Option<Running> {
+        let member = &self.member;
+        let right = match key.map(|key| (key, member.hold_in(namespace, key))) {
+            Some((_, Some(hold))) => Some(Right::Owner(hold)),
+            Some((key, None)) if access == Access::Read => {
+                let hold = member.hold_read_in(namespace, key);
+                Some(Right::Reader(hold.filter(|hold| hold.is_reader)?))
+            }
+            Some((_, None)) => return None,
             None => None,
         };
+        let read = match (&right, key) {
+            (Some(Right::Reader(hold)), _) => Some(ReadClaim::clone(hold)),
+            (_, Some(key)) if access != Access::Write => Some(member.claim_read_in(namespace, key)?),
+            _ => None,
+        };
         Some(Running {
-            leased_until: self.member.serving().until(),
+            leased_until: member.serving().until(),
             owner: Arc::clone(self),
-            hold,
+            right,
+            read,
             revoked: None,
             service: None,
             overdue: None,
@@ -48,7 +74,9 @@ impl Owner {
 pub(crate) struct Running {
     owner: Arc<Owner>,
     /// `None` for a request without a key, and for an overdue one.
-    hold: Option<Hold>,
+    right: Option<Right>,
+    /// Present for a read, also on the owner.
+    read: Option<ReadClaim>,
     /// The time at which the shard began to stop.
     revoked: Option<Instant>,
     /// The end of the last lease that the request has seen. A peer that leaves forgets its lease early.
@@ -59,12 +87,37 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Writes the claim into a request's headers, and returns it.
-    pub fn announce(&self, headers: &mut HeaderMap) -> Option<&Claim> {
-        let claim = self.hold.as_deref()?;
-        headers::set(headers, headers::SHARD, claim.shard.shard);
-        headers::set(headers, headers::TOKEN, claim.token);
-        Some(claim)
+    pub fn is_reader(&self) -> bool {
+        matches!(self.right, Some(Right::Reader(_)))
+    }
+
+    /// Writes the claim into a request's headers.
+    pub fn announce(&self, headers: &mut HeaderMap) {
+        let (shard, range) = match &self.right {
+            Some(Right::Owner(claim)) => {
+                headers::set(headers, headers::TOKEN, claim.token);
+                (&claim.shard, claim.range)
+            }
+            Some(Right::Reader(claim)) => {
+                headers::set(headers, headers::READER, 1);
+                (&claim.shard, claim.range)
+            }
+            None => return,
+        };
+        headers::set(headers, headers::SHARD, shard.shard);
+        if let Some(range) = range {
+            headers::set(headers, headers::RANGE, range);
+        }
+    }
+
+    /// Gives the claims to a handler in this process.
+    pub fn attach(&self, extensions: &mut Extensions) {
+        if let Some(Right::Owner(hold)) = &self.right {
+            extensions.insert(Claim::clone(hold));
+        }
+        if let Some(read) = &self.read {
+            extensions.insert(read.clone());
+        }
     }
 
     /// Waits for the start of the response, unless the request must end first. Records the request's load.
@@ -78,8 +131,10 @@ impl Running {
             response = response => response,
             () = self.until_cut(grace) => return Err(Failure::Broken("the key's shard stopped during the request".to_owned())),
         };
-        if let Some(hold) = &self.hold {
-            self.owner.member.serving().record(&hold.shard, 1);
+        match (&self.read, &self.right) {
+            (Some(read), _) => self.owner.member.record_read(read, 1),
+            (None, Some(Right::Owner(hold))) => self.owner.member.record(hold, 1),
+            (None, Some(Right::Reader(_)) | None) => {}
         }
         Ok(response)
     }
@@ -104,13 +159,16 @@ impl Running {
 
     /// Resolves once the request must end: its shard has stopped, and its `grace` or the lease is over.
     ///
-    /// After the time of `drain`, a request in another process makes its shard's stop fail, so that the shard stays.
+    /// After the time of `drain`, an owner's request in another process makes its shard's stop fail, so that the shard stays.
     pub async fn until_cut(&mut self, grace: impl Fn() -> Option<Duration>) {
         let began = Instant::now();
-        let revoked = match (self.revoked, &mut self.hold) {
+        let revoked = match (self.revoked, &mut self.right) {
             (Some(revoked), _) => revoked,
-            (None, Some(hold)) => {
-                hold.revoked().await;
+            (None, Some(right)) => {
+                match right {
+                    Right::Owner(hold) => hold.revoked().await,
+                    Right::Reader(hold) => hold.revoked().await,
+                }
                 *self.revoked.insert(Instant::now())
             }
             (None, None) => std::future::pending().await,
@@ -122,9 +180,11 @@ impl Running {
                 return;
             }
             if revoked.elapsed() >= self.owner.drain {
-                let Some((service, _)) = &self.service else { return };
-                if let Some(hold) = self.hold.take() {
-                    self.overdue = Some(service.mark_overdue(&hold.shard));
+                let Some((service, _)) = self.service.as_ref().filter(|_| !self.is_reader()) else {
+                    return;
+                };
+                if let Some(Right::Owner(hold)) = self.right.take() {
+                    self.overdue = Some(service.mark_overdue(&hold));
                 }
             }
             sleep(CHECK_EVERY).await;
