@@ -224,6 +224,17 @@ fn service_context_can_join_and_locate_but_not_read_the_mesh() {
 }
 
 #[test]
+fn elastic_service_has_ranges_and_readers_and_moves_shards_automatically() {
+    let (programs, data) = (Programs::find().unwrap(), tempfile::tempdir().unwrap());
+    let flags = ["--service", "orders", "--elastic", "--readers-max", "3"];
+    let (_dev, file) = start_regions(&programs, data.path(), &flags);
+    let get = |line: &str| mesh_in(&programs, &file, &format!("{line} -o json")).json().unwrap();
+    assert_eq!(get("namespaces get orders")["elastic"]["readersMax"], 3);
+    assert!(get("shards locate orders customer-17")["range"]["first"].is_string());
+    assert_eq!(get("config get rebalance.mode")["value"], "auto");
+}
+
+#[test]
 fn invalid_service_flags_are_refused_before_any_file_is_written() {
     let (programs, parent) = (Programs::find().unwrap(), tempfile::tempdir().unwrap());
     let data = parent.path().join("mesh");
@@ -234,6 +245,10 @@ fn invalid_service_flags_are_refused_before_any_file_is_written() {
         ("--service orders --peers 3", "cannot be used with"),
         ("--ownership affinity", "--service"),
         ("--shards 4", "--service"),
+        ("--elastic", "--service"),
+        ("--service orders --elastic --shards 4", "cannot be used with"),
+        ("--service orders --readers-max 2", "--elastic"),
+        ("--service orders --elastic --readers-max 17", "0..=16"),
     ] {
         let dev = ["dev", "--base-port", "0", "--data-dir", data.to_str().unwrap()];
         let refused = programs

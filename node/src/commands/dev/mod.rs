@@ -91,6 +91,12 @@ pub struct Options {
     /// Number of shards in the service's namespace, or in the namespace `demo` of --peers.
     #[arg(long, requires = "namespace", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub shards: u32,
+    /// Make the service's namespace elastic: its shards split, merge and move with their load.
+    #[arg(long, requires = "service", conflicts_with_all = ["shards", "peers"])]
+    pub elastic: bool,
+    /// The most peers that serve a hot key's reads besides its owner [default: 0]
+    #[arg(long, requires = "elastic", value_name = "N", value_parser = clap::value_parser!(u32).range(0..=16))]
+    pub readers_max: Option<u32>,
     /// Make the peers report load in this pattern. Without it, a peer's load is its number of shards.
     #[arg(long, requires = "peers", value_name = "PATTERN", ignore_case = true)]
     pub load: Option<LoadPattern>,

@@ -72,7 +72,8 @@ impl Plan {
         let service = options.service.as_ref().map(|name| Service {
             name: name.clone(),
             context: layout.file(&format!("{name}.toml")),
-            shards: options.shards,
+            shards: if options.elastic { 0 } else { options.shards },
+            readers_max: options.readers_max.unwrap_or(0),
             ownership: options.ownership.unwrap_or(Ownership::Exclusive),
         });
         Ok(Self {

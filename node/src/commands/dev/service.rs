@@ -28,7 +28,10 @@ pub struct Service {
     pub name: String,
     /// A context with the credential that the service's processes share.
     pub context: PathBuf,
+    /// 0 if the namespace is elastic.
     pub shards: u32,
+    #[serde(skip)]
+    pub readers_max: u32,
     #[serde(skip)]
     pub ownership: Ownership,
 }
@@ -42,14 +45,21 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 }
 
 impl Service {
+    pub fn is_elastic(&self) -> bool {
+        self.shards == 0
+    }
+
     /// Adjusts the settings for experiments on one machine, creates the namespace, and waits until it is active.
     pub async fn create(&self, api: &Api, node: &Process, deadline: Instant) -> Result<(), String> {
-        let settings = json!({"rebalance.ramp": "0s"});
+        let mut settings = json!({"rebalance.ramp": "0s"});
+        if self.is_elastic() {
+            settings["rebalance.mode"] = json!("auto");
+        }
         let patch = json!({"settings": settings, "reason": REASON});
         let configure = || api.call(node.port, Method::PATCH, "/meshkit/config", Some(&patch));
         retry(node, deadline, configure).await?;
 
-        let request = json!({
+        let mut request = json!({
             "id": self.name,
             "service": self.name,
             "shards": self.shards,
@@ -61,6 +71,9 @@ impl Service {
             "idempotencyKey": "dev-service",
             "reason": REASON,
         });
+        if self.is_elastic() {
+            request["elastic"] = json!({"readersMax": self.readers_max});
+        }
         let create = || api.call(node.port, Method::POST, "/meshkit/namespaces", Some(&request));
         retry(node, deadline, create).await?;
 

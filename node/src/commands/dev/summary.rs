@@ -245,7 +245,12 @@ fn print_joining(service: &Service, heading: &str) {
     let Service {
         name, context, shards, ..
     } = service;
-    println!("  service {name} has {shards} shards, which get owners as processes join");
+    if service.is_elastic() {
+        println!("  service {name} has elastic shards, which split and merge with their load");
+        println!("  rebalance.mode is auto, so they also move by themselves; the default only proposes moves");
+    } else {
+        println!("  service {name} has {shards} shards, which get owners as processes join");
+    }
     println!("\n{heading}, start your processes or this minimal one:\n");
     println!("  export MESH_CONTEXT={}", shell_word(context));
     println!(r#"  python3 -c 'import meshkit; meshkit.Member.join("{name}", endpoint="127.0.0.1:9001").wait()' &"#);
