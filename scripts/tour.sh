@@ -88,6 +88,76 @@ tour_service() {
     tell "The tour continues with an empty mesh."
 }
 
+# Sends up to 200 requests a second through all agents. While the file "hot" exists, 6 of 10 ask for the page "home".
+# It writes its number of requests to the file "sent", and ends at the first that fails.
+send_previews() {
+    local n page status ports=("${!agent_pids[@]}")
+    # A read from this pipe is a pause that starts no process.
+    exec 4<> <(:)
+    for ((n = 1; ; n++)); do
+        page=page-$n
+        [[ ! -e $data_dir/hot || $((n % 10)) -ge 6 ]] || page=home
+        {
+            printf 'GET /previews/%s HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n' "$page" >&3
+            read -r -t 30 -d '' status <&3 || true
+        } 3<>"/dev/tcp/127.0.0.1/${ports[n % ${#ports[@]}]}"
+        [[ $status == 'HTTP/1.1 200 '* ]] || fail "a request failed: $status"
+        [[ $((n % 100)) -ne 0 ]] || echo "$n" >>"$data_dir/sent"
+        read -r -t 0.004 <&4 || true
+    done
+}
+
+# await DESCRIPTION COMMAND...: waits until a command succeeds, while the visitors' requests go on.
+await() {
+    local deadline=$((SECONDS + 180))
+    until "${@:2}"; do
+        kill -0 "$visitors_pid" 2>/dev/null || fail "the requests have stopped."
+        [[ $SECONDS -lt $deadline ]] || fail "$1 within 180 s."
+        sleep 0.5
+    done
+}
+
+home_has_readers() {
+    local shard
+    shard=$(mesh shards locate visits home -o json | tr -d ' \n') || fail "the key could not be located."
+    [[ $shard == *'"readers":["'* ]]
+}
+
+home_has_no_readers() { ! home_has_readers; }
+
+# Succeeds if the hottest shard has a single hash. Its range is then shown as 16 digits.
+hottest_is_one_key() { [[ $(mesh shards top visits --once --limit 1) =~ \ [0-9a-f]{16}\  ]]; }
+
+# Succeeds if no peer is above 130 % of its share.
+peers_are_level() { [[ $(mesh shards top visits --once --limit 1) =~ \ ([0-9]+)% && ${BASH_REMATCH[1]} -le 130 ]]; }
+
+tour_hot_key() {
+    local n began
+    chapter "A namespace needs no shard count. This one is elastic, and a hot key may get two readers"
+    for n in 1 2 3; do start_agent "$n" --reads GET:/previews; done
+    tell "Readers leave after half of rebalance.hold. The tour shortens that from 5 minutes to 15 s."
+    show mesh config set rebalance.hold=30s --yes
+    chapter "Visitors send up to 200 requests a second, and 6 of 10 are for one page. Its shard splits until the key is alone"
+    touch "$data_dir/hot"
+    send_previews &
+    visitors_pid=$! began=$SECONDS
+    await "the key did not get its own shard" hottest_is_one_key
+    show mesh shards top visits --once --limit 3
+    tell "After $((SECONDS - began)) s the key has its own shard. No split can divide one key, so its owner is still the fullest peer."
+    chapter "Previews are reads, so other peers become readers of the key. Writes and the fencing token stay with its owner"
+    await "the key got no readers" home_has_readers
+    tell "The key has readers after $((SECONDS - began)) s."
+    await "the readers did not level the load" peers_are_level
+    show mesh shards top visits --once --limit 3
+    chapter "The visitors lose interest. The key cools down, and its readers leave"
+    rm "$data_dir/hot"
+    began=$SECONDS
+    await "the readers did not leave" home_has_no_readers
+    show mesh shards locate visits home
+    tell "The readers left within $((SECONDS - began)) s. None of over $(tail -n 1 "$data_dir/sent") requests failed."
+    tell "The tour continues with an empty mesh."
+}
+
 # Prints the load of the fleet's hot peer in percent of its fair share, from its latest heartbeat.
 hot_percent() {
     mesh shards rebalance explain peer-0001 -o json | sed -nE 's/.*"percent": ([0-9]+).*/\1/p'
@@ -219,6 +289,10 @@ tour() {
     local leader
     start_mesh --service visits --nodes 1
     tour_service
+    stop_mesh
+
+    start_mesh --service visits --elastic --readers-max 2 --nodes 1
+    tour_hot_key
     stop_mesh
 
     start_mesh "${hot_fleet[@]}"
