@@ -47,3 +47,11 @@ pub(crate) fn up_to(entropy: &dyn Entropy, max: Duration) -> Duration {
 pub(crate) fn jitter(entropy: &dyn Entropy, full: Duration) -> Duration {
     full / 2 + up_to(entropy, full / 2)
 }
+
+/// Turns a counter into a number that looks random, without entropy. It is one step of SplitMix64 (Steele, Lea and Flood, 2014).
+pub(crate) fn scramble(counter: u64) -> u64 {
+    let bits = counter.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}

@@ -6,14 +6,21 @@
 mod call;
 mod connect;
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use tonic::Code;
 
 pub use self::connect::RouterBuilder;
 use crate::{
     Error, Result, ShardMap,
-    shards::{Located, Miss, Standing, Token},
+    rng::scramble,
+    shards::{HashRange, Located, Miss, Reader, Standing, Token},
 };
 
 /// Finds the owner of a key. Clones share one map, and dropping the last clone ends its watch.
@@ -21,13 +28,23 @@ use crate::{
 pub struct Router {
     map: ShardMap,
     namespace: Arc<str>,
+    /// The number of choices among readers so far.
+    choices: Arc<AtomicU64>,
 }
 
 impl Router {
     /// Creates a router on an existing map, such as a map of all namespaces or a [`ShardMap::fixed`] in a test.
     pub fn from_map(map: ShardMap, namespace: &str) -> Self {
-        let namespace = namespace.into();
-        Self { map, namespace }
+        Self {
+            map,
+            namespace: namespace.into(),
+            choices: Arc::default(),
+        }
+    }
+
+    /// Returns the router's map.
+    pub fn map(&self) -> &ShardMap {
+        &self.map
     }
 
     /// Returns the route to the owner of `key`. It never waits for the mesh, and a hit takes no lock.
@@ -39,7 +56,13 @@ impl Router {
         let believed = self.believed();
         let namespace = &self.namespace;
         let reason = match self.map.locate(namespace, key.as_ref()) {
-            Ok(located) if located.owner().is_some() => return Ok(Route { located, believed }),
+            Ok(located) if located.owner().is_some() => {
+                return Ok(Route {
+                    located,
+                    believed,
+                    reader: None,
+                });
+            }
             Ok(located) if located.cell().owner.is_some() => format!("shard {} is disabled", located.shard()),
             Ok(located) => format!("shard {} has no owner", located.shard()),
             // The map may have been dropped since `believed` was read.
@@ -50,6 +73,21 @@ impl Router {
         let detail = format!("cannot route a key of namespace {namespace:?}: {reason}");
         let hint = format!("check that a member runs, and see `mesh shards list --namespace {namespace}`");
         Err(Error::local("unavailable", Code::Unavailable, detail, hint).into_retryable())
+    }
+
+    /// Returns the route to a peer that serves reads of `key`: its owner or one of its readers, each with the same chance.
+    ///
+    /// # Errors
+    /// As [`Router::owner`].
+    pub fn reader(&self, key: impl AsRef<[u8]>) -> Result<Route> {
+        let mut route = self.owner(key)?;
+        let readers = route.readers().len() as u64;
+        if readers > 0 {
+            // The choice needs no entropy, so a simulation stays deterministic.
+            let choice = scramble(self.choices.fetch_add(1, Ordering::Relaxed)) % (readers + 1);
+            route.reader = (choice < readers).then_some(choice as usize);
+        }
+        Ok(route)
     }
 
     /// Returns true if the map may be out of date: its watch is broken, still catching up, or silent for 3 s.
@@ -76,22 +114,53 @@ impl fmt::Debug for Router {
     }
 }
 
-/// The owner of a key at the time of a lookup.
+/// The owner of a key, or one of its readers, at the time of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     located: Located,
     believed: bool,
+    /// The chosen reader's index; `None` for the owner.
+    reader: Option<usize>,
 }
 
 impl Route {
-    /// Returns the owner's id.
+    /// Returns the id of the peer to send the request to.
     pub fn peer(&self) -> &str {
-        self.located.owner().unwrap_or_default()
+        let owner = || self.located.owner().unwrap_or_default();
+        self.reader().map_or_else(owner, Reader::id)
     }
 
-    /// Returns the owner's endpoints as `host:port`, in order of preference. Nodes of release 0.1.0 send none.
+    /// Returns that peer's endpoints as `host:port`, in order of preference. Nodes of release 0.1.0 send none.
     pub fn endpoints(&self) -> &[String] {
-        self.located.endpoints()
+        self.reader().map_or(self.located.endpoints(), Reader::endpoints)
+    }
+
+    /// Returns true if the peer is a reader, whose data may be stale. False for the owner.
+    pub fn is_reader(&self) -> bool {
+        self.reader.is_some()
+    }
+
+    fn reader(&self) -> Option<&Reader> {
+        self.readers().get(self.reader?)
+    }
+
+    /// Returns all readers of the key's shard.
+    pub fn readers(&self) -> &[Reader] {
+        self.located.readers()
+    }
+
+    /// Returns the route to the shard's owner, from the same lookup.
+    #[must_use]
+    pub fn to_owner(&self) -> Self {
+        Self {
+            reader: None,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the key hashes of the key's shard, if its namespace is elastic.
+    pub fn range(&self) -> Option<HashRange> {
+        self.located.range()
     }
 
     /// Returns the number of the key's shard.
@@ -99,7 +168,7 @@ impl Route {
         self.located.shard()
     }
 
-    /// Returns the shard's fencing token.
+    /// Returns the shard's fencing token, which only its owner holds.
     pub fn token(&self) -> Token {
         self.located.token()
     }

@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api_client::Router;
+use api_client::{Router, ShardMap, shards::HashRange};
 use harness::Mesh;
-use proto::v1::RegisterPeerRequest;
+use proto::v1::{self, RegisterPeerRequest};
 
 use super::{SERVICE, WAIT_TIMEOUT, call_error, create_namespace, new_client};
 use crate::{Error, Result, report::Report};
@@ -42,14 +42,15 @@ pub(super) async fn measure(mesh: &mut Mesh, shards: u32, report: &mut Report) -
     let keys: Vec<_> = (0..KEYS_PER_SHARD * shards)
         .map(|number| format!("customer-{number}"))
         .collect();
-    let lookup = time_lookups(&keys, |key| router.owner(key).ok().map(|route| route.endpoints().len()))?;
-    let figure = format!("`Router::owner` at {shards} shards");
-    report.check(
-        &figure,
-        format!("{lookup:?}"),
-        "< 1 µs",
-        lookup < Duration::from_micros(1),
-    );
+    for (router, unit) in [(&router, "shards"), (&elastic_router(shards), "ranges")] {
+        let lookup = time_lookups(&keys, |key| router.owner(key).ok().map(|route| route.endpoints().len()))?;
+        report.check(
+            &format!("`Router::owner` at {shards} {unit}"),
+            format!("{lookup:?}"),
+            "< 1 µs",
+            lookup < Duration::from_micros(1),
+        );
+    }
     let keys = &keys[..shards as usize];
     let plain: HashMap<_, _> = keys.iter().cloned().zip(0..).collect();
     let lookup = time_lookups(keys, |key| plain.get(key).copied())?;
@@ -82,6 +83,26 @@ pub(super) async fn measure(mesh: &mut Mesh, shards: u32, report: &mut Report) -
         slowest < Duration::from_millis(100),
     );
     Ok(())
+}
+
+/// Returns a router on a static map of an elastic namespace. Its numbers are not in order of hash, as after many splits.
+fn elastic_router(shards: u32) -> Router {
+    let mut ranges: Vec<_> = (0..shards)
+        .filter_map(|place| HashRange::of_fixed(place, shards))
+        .collect();
+    ranges.sort_by_key(|range| api_client::shards::key_hash(&range.first.to_be_bytes()));
+    let record = |(shard, range): (u32, HashRange)| v1::Shard {
+        namespace: SERVICE.into(),
+        shard,
+        owner: format!("{SERVICE}-127.0.0.1-{}", 9_000 + shard % PEERS),
+        owner_endpoints: vec![format!("127.0.0.1:{}", 9_000 + shard % PEERS)],
+        range: Some(v1::HashRange {
+            first: format!("{:016x}", range.first),
+            last: format!("{:016x}", range.last),
+        }),
+        ..Default::default()
+    };
+    Router::from_map(ShardMap::fixed(1, (0..).zip(ranges).map(record).collect()), SERVICE)
 }
 
 /// Returns the mean time of a lookup in the median round.

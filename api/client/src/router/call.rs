@@ -1,4 +1,4 @@
-//! Requests to an owner, retried while its shard moves.
+//! Requests to an owner or a reader, retried while its shard moves, splits or merges.
 
 use std::{fmt::Display, time::Duration};
 
@@ -40,18 +40,68 @@ impl Router {
         &self,
         limit: Duration,
         key: impl AsRef<[u8]>,
+        request: impl FnMut(Route) -> F,
+    ) -> Result<T>
+    where
+        E: Display,
+        F: Future<Output = std::result::Result<T, E>>,
+    {
+        self.retry(limit, key.as_ref(), false, request).await
+    }
+
+    /// Runs a read as [`Router::call`] does, against a peer that [`Router::reader`] chooses.
+    ///
+    /// If a reader fails or stops being one, the owner is tried at once. The response may be stale, even after the caller's own write.
+    ///
+    /// # Errors
+    /// `deadline_exceeded`, with the last failure. `not_found` if the namespace was deleted.
+    pub async fn call_read<T, E, F>(&self, key: impl AsRef<[u8]>, request: impl FnMut(Route) -> F) -> Result<T>
+    where
+        E: Display,
+        F: Future<Output = std::result::Result<T, E>>,
+    {
+        self.call_read_within(CALL_TIMEOUT, key, request).await
+    }
+
+    /// Runs [`Router::call_read`] with another time limit.
+    ///
+    /// # Errors
+    /// `deadline_exceeded`, with the last failure. `not_found` if the namespace was deleted.
+    pub async fn call_read_within<T, E, F>(
+        &self,
+        limit: Duration,
+        key: impl AsRef<[u8]>,
+        request: impl FnMut(Route) -> F,
+    ) -> Result<T>
+    where
+        E: Display,
+        F: Future<Output = std::result::Result<T, E>>,
+    {
+        self.retry(limit, key.as_ref(), true, request).await
+    }
+
+    async fn retry<T, E, F>(
+        &self,
+        limit: Duration,
+        key: &[u8],
+        is_read: bool,
         mut request: impl FnMut(Route) -> F,
     ) -> Result<T>
     where
         E: Display,
         F: Future<Output = std::result::Result<T, E>>,
     {
-        let key = key.as_ref();
         let mut failure = None;
         let attempts = async {
             let mut backoff = BACKOFF_MIN;
+            let mut may_use_reader = is_read;
             loop {
-                let (tried, reason) = match self.owner(key) {
+                let route = if may_use_reader {
+                    self.reader(key)
+                } else {
+                    self.owner(key)
+                };
+                let (tried, reason) = match route {
                     Ok(route) => {
                         let reason = tokio::select! {
                             biased;
@@ -59,7 +109,7 @@ impl Router {
                                 Ok(response) => return Ok(response),
                                 Err(error) => error.to_string(),
                             },
-                            () = self.owner_replaced(key, &route) => "it lost the key before it responded".to_owned(),
+                            () = self.peer_replaced(key, &route) => "it lost the key before it responded".to_owned(),
                         };
                         let reason = format!("peer {}: {reason}", route.peer());
                         (Some(route), reason)
@@ -68,6 +118,12 @@ impl Router {
                     Err(error) => return Err(error),
                 };
                 failure = Some(reason);
+                if tried.as_ref().is_some_and(Route::is_reader) {
+                    may_use_reader = false;
+                    continue;
+                }
+                // The readers may still serve while the owner is down.
+                may_use_reader = is_read;
                 backoff = match timeout(backoff, self.route_changed(key, tried.as_ref())).await {
                     Ok(()) => BACKOFF_MIN,
                     Err(_) => BACKOFF_MAX.min(2 * backoff),
@@ -85,8 +141,14 @@ impl Router {
         })
     }
 
-    async fn owner_replaced(&self, key: &[u8], tried: &Route) {
-        let is_other = |route: &Route| (route.peer(), route.endpoints()) != (tried.peer(), tried.endpoints());
+    /// Resolves once the tried peer no longer serves the key. A split or merge keeps the peer.
+    async fn peer_replaced(&self, key: &[u8], tried: &Route) {
+        let peer = (tried.peer(), tried.endpoints());
+        let is_other = |route: &Route| {
+            let mut readers = route.readers().iter().filter(|_| tried.is_reader());
+            (route.peer(), route.endpoints()) != peer
+                && !readers.any(|reader| (reader.id(), reader.endpoints()) == peer)
+        };
         self.map.wait_for(|| self.owner(key).ok().filter(is_other)).await;
         tokio::time::sleep(REPLACED_GRACE).await;
     }

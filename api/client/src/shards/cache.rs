@@ -16,11 +16,16 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::v1;
 
-use super::table::{Cell, Located, ShardCount, View};
+use super::{
+    Cell, HashRange, Located, Reader,
+    table::{ShardCount, View},
+};
 
 const MAGIC: &[u8; 8] = b"MKSHARDS";
 /// The version of the file. A test compares it with the table of formats in the state machine.
 pub(super) const VERSION: u32 = 1;
+/// The version of a file that has elastic shards. An earlier release refuses it, because it would lose their ranges.
+const VERSION_ELASTIC: u32 = 2;
 const HEADER_BYTES: usize = 8 + 4 + 8 + 32;
 /// Maximum size of the file. It is more than 200,000 shards need, so a larger file is not a shard map.
 const BYTES_MAX: u64 = 256 << 20;
@@ -48,7 +53,7 @@ pub(super) struct Saved {
     pub(super) counts: Vec<SavedCount>,
     #[prost(message, repeated, tag = "8")]
     shards: Vec<SavedShard>,
-    /// Owners by id. Files of release 0.1.0 lack this field, and that release skips it.
+    /// Owners and readers by id. Files of release 0.1.0 lack this field, and that release skips it.
     #[prost(btree_map = "string, message", tag = "9")]
     owners: BTreeMap<String, SavedOwner>,
 }
@@ -72,9 +77,14 @@ struct SavedShard {
     created_revision: u64,
     #[prost(uint64, tag = "14")]
     changed_revision: u64,
+    /// The first and the last hash of an elastic shard. `v1::Shard` has them as text, under another tag.
+    #[prost(fixed64, repeated, tag = "100")]
+    range: Vec<u64>,
+    #[prost(bytes = "bytes", repeated, tag = "21")]
+    readers: Vec<Bytes>,
 }
 
-/// The data that all shards of one owner share.
+/// The data that all shards of one peer share.
 #[derive(Clone, PartialEq, prost::Message)]
 struct SavedOwner {
     #[prost(string, repeated, tag = "1")]
@@ -101,17 +111,19 @@ impl Saved {
             created: count.created,
         };
         let bytes = |name: &Arc<str>| Bytes::copy_from_slice(name.as_bytes());
-        let shards = view.cells().into_iter().map(|cell| SavedShard {
+        let shards = view.entries().map(|entry @ Located { cell, .. }| SavedShard {
             namespace: bytes(&cell.namespace),
             shard: cell.shard,
             owner: cell.owner.as_ref().map(bytes).unwrap_or_default(),
             replicas: cell.replicas.iter().map(bytes).collect(),
             status: cell.status.into(),
-            token: Some(view.token(&cell).into()),
+            token: Some(view.token(cell).into()),
             created_revision: cell.created_revision,
             changed_revision: cell.changed_revision,
+            range: entry.range.iter().flat_map(|range| [range.first, range.last]).collect(),
+            readers: entry.readers().iter().map(|reader| bytes(&reader.id)).collect(),
         });
-        let owners = view.owners().into_iter().map(|(id, endpoints)| {
+        let owners = view.endpoints().into_iter().map(|(id, endpoints)| {
             let endpoints = endpoints.to_vec();
             (id.to_owned(), SavedOwner { endpoints })
         });
@@ -147,7 +159,15 @@ impl Saved {
                     created_revision: shard.created_revision,
                     changed_revision: shard.changed_revision,
                 };
-                Located::new(cell, endpoints)
+                let range = match shard.range[..] {
+                    [first, last] if first <= last => Some(HashRange { first, last }),
+                    _ => None,
+                };
+                let readers = shard.readers.iter().map(|id| {
+                    let (id, endpoints) = peer(id);
+                    Reader { id, endpoints }
+                });
+                Located::new(cell, endpoints, range, readers.collect())
             });
             view.restore(Arc::clone(&namespace), entries);
         }
@@ -174,7 +194,8 @@ impl Saved {
         let payload = self.encode_to_vec();
         let mut bytes = Vec::with_capacity(HEADER_BYTES + payload.len());
         bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&VERSION.to_be_bytes());
+        let is_elastic = self.shards.iter().any(|shard| !shard.range.is_empty());
+        bytes.extend_from_slice(&if is_elastic { VERSION_ELASTIC } else { VERSION }.to_be_bytes());
         bytes.extend_from_slice(&(payload.len() as u64).to_be_bytes());
         bytes.extend_from_slice(digest(&SHA256, &payload).as_ref());
         bytes.extend_from_slice(&payload);
@@ -193,9 +214,9 @@ impl Saved {
         let version = head[8..12]
             .iter()
             .fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
-        if version != u64::from(VERSION) {
+        if ![VERSION, VERSION_ELASTIC].map(u64::from).contains(&version) {
             return Err(format!(
-                "the shard map has version {version}, and this program reads version {VERSION}: another release wrote it"
+                "the shard map has version {version}, and this program reads up to version {VERSION_ELASTIC}: another release wrote it"
             ));
         }
         let length = head[12..20]

@@ -15,9 +15,9 @@ pub enum Change {
         /// Its number.
         shard: u32,
     },
-    /// The endpoints of an owner changed.
+    /// The endpoints of an owner or reader changed.
     Endpoints {
-        /// The owner.
+        /// The peer.
         peer: String,
         /// Its new endpoints.
         endpoints: Vec<String>,

@@ -106,6 +106,7 @@ impl MapHandle {
             // The mesh rejects a resume token from a watch without this flag, so a cached map without endpoints gets a
             // new snapshot.
             follow_endpoints: true,
+            accepts_ranges: true,
             ..WatchShardsRequest::default()
         };
         let events = follow(client.clone(), request, start.clone());

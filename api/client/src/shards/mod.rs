@@ -5,6 +5,8 @@
 //! start from the cache file of an earlier process. It never takes an older [`Token`] or mesh epoch from a lagging
 //! node. If the mesh does not continue the map's history, as after a restore, the map and its file are dropped.
 //!
+//! In an elastic namespace, a split or merge is one revision, so every key always has a shard.
+//!
 //! This module must not contain a peer's handling of its own shards; see [`crate::peer`].
 
 mod cache;
@@ -13,6 +15,7 @@ mod follow;
 mod freshness;
 mod keep;
 mod keeper;
+mod located;
 mod resume;
 mod table;
 mod token;
@@ -26,10 +29,13 @@ use crate::{Client, Result, routing::Role};
 
 pub use feed::{Change, Known, Update};
 pub(crate) use follow::follow;
+pub use located::{Cell, Located, Miss, Reader};
 pub use resume::Heard;
 pub(crate) use resume::{Start, is_diverged};
-pub use statemachine_rules::hash::shard_of;
-pub use table::{Cell, Located, Miss};
+pub use statemachine_rules::{
+    hash::{key_hash, shard_of},
+    range::HashRange,
+};
 pub use token::Token;
 
 use keep::MapHandle;
@@ -127,6 +133,11 @@ impl ShardMap {
     pub fn shards(&self) -> (u64, Vec<Arc<Cell>>) {
         let view = self.handle.view();
         (view.revision(), view.cells())
+    }
+
+    /// Returns the shards of an elastic namespace at one revision, in order of hash. Empty for any other namespace.
+    pub fn ranges(&self, namespace: &str) -> Vec<Located> {
+        self.handle.view().ranges(namespace)
     }
 
     /// Returns the map's freshness and health.

@@ -1,99 +1,15 @@
 //! An immutable snapshot of the shard map at one revision.
 
-use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
+mod ranges;
+
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use imbl::{OrdMap, Vector};
-use proto::v1::{self, shard::Status};
-use statemachine_rules::hash::shard_of;
+use proto::v1;
+use statemachine_rules::hash::{key_hash, shard_of};
 
-use super::{Change, Token, Update};
-
-/// The routing data of one shard.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cell {
-    /// Its namespace.
-    pub namespace: Arc<str>,
-    /// Its number.
-    pub shard: u32,
-    /// Its owner, if it has one.
-    pub owner: Option<Arc<str>>,
-    /// The peers that hold its replicas.
-    pub replicas: Vec<Arc<str>>,
-    /// Its status. A disabled shard is not served.
-    pub status: Status,
-    /// Its fencing token.
-    pub token: Token,
-    /// The revision of its creation. It distinguishes shards of a namespace that was deleted and recreated.
-    pub created_revision: u64,
-    /// The revision of its last change.
-    pub changed_revision: u64,
-}
-
-/// The shard of a key, with its owner and token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Located {
-    cell: Arc<Cell>,
-    endpoints: Arc<[String]>,
-}
-
-impl Located {
-    pub(super) fn new(cell: Cell, endpoints: Arc<[String]>) -> Self {
-        let cell = Arc::new(cell);
-        Self { cell, endpoints }
-    }
-
-    /// Returns the shard's number.
-    pub fn shard(&self) -> u32 {
-        self.cell.shard
-    }
-
-    /// Returns the peer that serves the shard, or `None` if it has no owner or is disabled.
-    pub fn owner(&self) -> Option<&str> {
-        match self.cell.status {
-            Status::Disabled => None,
-            Status::Unspecified | Status::Active | Status::Moving | Status::Paused => self.cell.owner.as_deref(),
-        }
-    }
-
-    /// Returns the registered endpoints of [`Located::owner`].
-    /// Empty if there is no owner, or if the map comes from a node or a file of release 0.1.0.
-    pub fn endpoints(&self) -> &[String] {
-        self.owner().map_or(&[], |_| &self.endpoints)
-    }
-
-    /// Returns the token to send with every write.
-    pub fn token(&self) -> Token {
-        self.cell.token
-    }
-
-    /// Returns all routing data of the shard.
-    pub fn cell(&self) -> &Arc<Cell> {
-        &self.cell
-    }
-}
-
-/// The reason why a lookup failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Miss {
-    /// The namespace does not exist, or the map has not received it yet.
-    Namespace,
-    /// The namespace's shard count is not known yet.
-    Count,
-    /// The map has the namespace, but not yet or no longer this shard.
-    Shard(u32),
-}
-
-impl fmt::Display for Miss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Namespace => f.write_str("the map has no such namespace"),
-            Self::Count => f.write_str("the map does not know yet how many shards the namespace has"),
-            Self::Shard(shard) => write!(f, "the map has no shard {shard} of the namespace"),
-        }
-    }
-}
-
-impl std::error::Error for Miss {}
+use self::ranges::range_of;
+use super::{Cell, Change, Located, Miss, Reader, Token, Update};
 
 /// A namespace's shard count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,9 +25,35 @@ struct Table {
     /// The revision of the last shard removal. A namespace created before it is an earlier one with the same name.
     last_removal: u64,
     cells: Vector<Option<Located>>,
+    /// The number of each elastic shard, by its first hash. A fixed namespace computes the number instead.
+    numbers: OrdMap<u64, u32>,
 }
 
 impl Table {
+    fn entry(&self, shard: u32) -> Option<&Located> {
+        self.cells.get(shard as usize)?.as_ref()
+    }
+
+    /// Replaces the shard that has a number.
+    fn set(&mut self, shard: u32, entry: Option<Located>) {
+        let old = self.entry(shard).and_then(Located::range);
+        let new = entry.as_ref().and_then(Located::range);
+        if old != new {
+            // A child that came before its parent's removal may already have this first hash.
+            if let Some(old) = old.filter(|old| self.numbers.get(&old.first) == Some(&shard)) {
+                self.numbers.remove(&old.first);
+            }
+            self.numbers.extend(new.map(|new| (new.first, shard)));
+        }
+        while self.cells.len() < shard as usize {
+            self.cells.push_back(None);
+        }
+        match self.cells.get_mut(shard as usize) {
+            Some(cell) => *cell = entry,
+            None => self.cells.push_back(entry),
+        }
+    }
+
     fn created_revision(&self) -> Option<u64> {
         self.cells
             .iter()
@@ -149,19 +91,15 @@ impl View {
 
     /// Adds a namespace from a file in one pass. `entries` are in order of shard number.
     pub(super) fn restore(&mut self, namespace: Arc<str>, entries: impl Iterator<Item = Located>) {
-        let cells = &mut self.tables.entry(namespace).or_default().cells;
-        for entry in entries {
-            while cells.len() < entry.shard() as usize {
-                cells.push_back(None);
-            }
-            cells.push_back(Some(entry));
-        }
+        let table = self.tables.entry(namespace).or_default();
+        entries.for_each(|entry| table.set(entry.shard(), Some(entry)));
     }
 
     /// Returns true if every key of a namespace can be located.
     pub(super) fn is_complete(&self, namespace: &str) -> bool {
-        self.tables.get(namespace).is_some_and(|Table { count, cells, .. }| {
-            count.is_some_and(|count| count.shards as usize == cells.len()) && cells.iter().all(Option::is_some)
+        self.tables.get(namespace).is_some_and(|table| match table.count {
+            Some(count) => count.shards as usize == table.cells.len() && table.cells.iter().all(Option::is_some),
+            None => table.covers_all_hashes(),
         })
     }
 
@@ -179,11 +117,10 @@ impl View {
 
     pub(super) fn locate(&self, namespace: &str, key: &[u8]) -> Result<Located, Miss> {
         let table = self.tables.get(namespace).ok_or(Miss::Namespace)?;
-        let count = table.count.ok_or(Miss::Count)?;
-        if count.shards == 0 {
-            return Err(Miss::Count);
+        match table.count.filter(|count| count.shards > 0) {
+            Some(count) => self.lookup(table, shard_of(key, count.shards)),
+            None => Ok(self.with_current_token(table.entry_at(key_hash(key)).ok_or(Miss::Count)?)),
         }
-        self.lookup(table, shard_of(key, count.shards))
     }
 
     pub(super) fn shard(&self, namespace: &str, shard: u32) -> Result<Located, Miss> {
@@ -192,13 +129,16 @@ impl View {
     }
 
     fn lookup(&self, table: &Table, shard: u32) -> Result<Located, Miss> {
-        let entry = table.cells.get(shard as usize).and_then(Option::clone);
-        let mut entry = entry.ok_or(Miss::Shard(shard))?;
+        Ok(self.with_current_token(table.entry(shard).ok_or(Miss::Shard(shard))?))
+    }
+
+    fn with_current_token(&self, entry: &Located) -> Located {
+        let mut entry = entry.clone();
         let token = self.token(&entry.cell);
         if token != entry.cell.token {
             Arc::make_mut(&mut entry.cell).token = token;
         }
-        Ok(entry)
+        entry
     }
 
     /// Returns a shard's token with the current mesh epoch, even if the shard has not changed in that epoch.
@@ -213,21 +153,26 @@ impl View {
         self.entries().map(|entry| Arc::clone(&entry.cell)).collect()
     }
 
-    /// Returns the endpoints of every owner.
-    pub(super) fn owners(&self) -> BTreeMap<&str, &[String]> {
-        let owners = self
-            .entries()
-            .filter_map(|entry| Some((entry.cell.owner.as_deref()?, &*entry.endpoints)));
-        owners.collect()
+    /// Returns the endpoints of every owner and reader.
+    pub(super) fn endpoints(&self) -> BTreeMap<&str, &[String]> {
+        let peers = self.entries().flat_map(|entry| {
+            let owner = entry.cell.owner.as_deref().map(|owner| (owner, &*entry.endpoints));
+            let readers = entry.readers().iter().map(|reader| (reader.id(), reader.endpoints()));
+            owner.into_iter().chain(readers)
+        });
+        peers.collect()
     }
 
-    fn entries(&self) -> impl Iterator<Item = &Located> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Located> {
         self.tables.values().flat_map(|table| table.cells.iter().flatten())
     }
 
-    /// Returns the namespaces that have shards but no known shard count.
+    /// Returns the fixed namespaces that have shards but no known shard count.
     pub(super) fn uncounted(&self) -> Vec<Arc<str>> {
-        let uncounted = self.tables.iter().filter(|(_, table)| table.count.is_none());
+        let uncounted = self
+            .tables
+            .iter()
+            .filter(|(_, table)| table.count.is_none() && !table.is_elastic());
         uncounted.map(|(namespace, _)| Arc::clone(namespace)).collect()
     }
 
@@ -259,17 +204,16 @@ impl View {
                 .iter()
                 .flatten()
                 .all(|entry| entry.cell.created_revision >= count.created);
-            let fits = table.cells.len() <= count.shards as usize;
+            let fits = table.cells.len() <= count.shards as usize && !table.is_elastic();
             if is_same_namespace && fits && count.created > table.last_removal {
                 table.count = Some(count);
             }
         }
     }
 
-    /// Sets each namespace's shard count to the number of shards in the view.
+    /// Sets each fixed namespace's shard count to the number of shards in the view.
     pub(super) fn infer_counts(&mut self) {
-        let namespaces: Vec<_> = self.tables.keys().cloned().collect();
-        for namespace in namespaces {
+        for namespace in self.uncounted() {
             if let Some(table) = self.tables.get_mut(&namespace) {
                 let shards = u32::try_from(table.cells.len()).unwrap_or(u32::MAX);
                 table.count = Some(ShardCount { shards, created: 0 });
@@ -281,7 +225,8 @@ impl View {
     pub(super) fn apply_update(&mut self, update: Update) {
         match update {
             Update::Reached { revision } => self.revision = self.revision.max(revision),
-            Update::Revision { revision, changes } => {
+            Update::Revision { revision, mut changes } => {
+                self.refuse_older_ranges(&mut changes, revision);
                 for change in changes {
                     match change {
                         Change::Is(shard) => self.put(shard),
@@ -297,9 +242,10 @@ impl View {
                 self.endpoints.clear();
                 // The first shard may raise the epoch, but all existing shards belong to the epoch before the snapshot.
                 let previous_epoch = self.epoch;
-                for shard in shards {
-                    let current = before.get(shard.namespace.as_str());
-                    let current = current.and_then(|table| table.cells.get(shard.shard as usize)?.clone());
+                let kept = self.keep_newer_ranges(&before, &shards);
+                for shard in shards.into_iter().filter(|shard| !kept.contains(&shard.namespace)) {
+                    let current = before.get(shard.namespace.as_str()).filter(|_| shard.range.is_none());
+                    let current = current.and_then(|table| table.entry(shard.shard).cloned());
                     match current.filter(|current| is_older(&shard, &current.cell, previous_epoch)) {
                         Some(current) => {
                             self.refused_older += 1;
@@ -323,10 +269,15 @@ impl View {
 
     fn put(&mut self, shard: v1::Shard) {
         let table = self.tables.get(shard.namespace.as_str());
-        let current = table.and_then(|table| table.cells.get(shard.shard as usize)?.as_ref());
+        // An elastic shard was already compared with the shards that had its keys.
+        let current = table.and_then(|table| table.entry(shard.shard).filter(|_| shard.range.is_none()));
         let is_from_old_epoch = Token::from(shard.token).mesh_epoch < self.epoch;
         if is_from_old_epoch || current.is_some_and(|current| is_older(&shard, &current.cell, self.epoch)) {
             self.refused_older += 1;
+            return;
+        }
+        let range = range_of(&shard);
+        if range.is_none() && shard.range.is_some() {
             return;
         }
         let status = shard.status();
@@ -339,7 +290,12 @@ impl View {
             None => Arc::from(shard.namespace.as_str()),
         };
         let endpoints = self.intern_endpoints(&shard.owner, shard.owner_endpoints);
-        let cell = Arc::new(Cell {
+        let readers = shard.reader_endpoints.into_iter().map(|reader| Reader {
+            id: self.intern_name(&reader.peer),
+            endpoints: self.intern_endpoints(&reader.peer, reader.endpoints),
+        });
+        let readers = readers.collect();
+        let cell = Cell {
             namespace,
             shard: shard.shard,
             owner,
@@ -348,36 +304,36 @@ impl View {
             token,
             created_revision: shard.created_revision,
             changed_revision: shard.changed_revision,
-        });
-        self.put_cell(Located { cell, endpoints });
+        };
+        self.put_cell(Located::new(cell, endpoints, range, readers));
     }
 
     fn put_cell(&mut self, entry: Located) {
         let cell = &entry.cell;
-        let index = cell.shard as usize;
         let table = self.tables.entry(Arc::clone(&cell.namespace)).or_default();
-        while table.cells.len() <= index {
-            table.cells.push_back(None);
-        }
-        if table
-            .count
-            .is_some_and(|count| cell.created_revision < count.created || cell.shard >= count.shards)
-        {
+        let is_outside = |count: ShardCount| cell.created_revision < count.created || cell.shard >= count.shards;
+        if entry.range.is_some() || table.count.is_some_and(is_outside) {
             table.count = None;
         }
-        table.cells.set(index, Some(entry));
+        table.set(entry.shard(), Some(entry));
     }
 
-    /// Replaces the endpoints in all shards of an owner. This visits every shard, so that `locate` needs no second lookup.
-    fn set_endpoints(&mut self, owner: &str, endpoints: Vec<String>) {
-        let endpoints = self.intern_endpoints(owner, endpoints);
-        let owned = self
-            .entries()
-            .filter(|entry| entry.cell.owner.as_deref() == Some(owner));
-        let cells: Vec<_> = owned.map(|entry| Arc::clone(&entry.cell)).collect();
-        for cell in cells {
-            let endpoints = Arc::clone(&endpoints);
-            self.put_cell(Located { cell, endpoints });
+    /// Replaces the endpoints in all shards that a peer owns or reads.
+    /// This visits every shard, so that `locate` needs no second lookup.
+    fn set_endpoints(&mut self, peer: &str, endpoints: Vec<String>) {
+        let endpoints = self.intern_endpoints(peer, endpoints);
+        let owns = |entry: &Located| entry.cell.owner.as_deref() == Some(peer);
+        let reads = |entry: &Located| entry.readers().iter().any(|reader| reader.id() == peer);
+        let served = self.entries().filter(|entry| owns(entry) || reads(entry));
+        for mut entry in served.cloned().collect::<Vec<_>>() {
+            if owns(&entry) {
+                entry.endpoints = Arc::clone(&endpoints);
+            }
+            let readers = entry.readers.iter_mut().flat_map(Arc::make_mut);
+            for reader in readers.filter(|reader| reader.id() == peer) {
+                reader.endpoints = Arc::clone(&endpoints);
+            }
+            self.put_cell(entry);
         }
     }
 
@@ -394,12 +350,11 @@ impl View {
         let Some(table) = self.tables.get_mut(namespace) else {
             return;
         };
-        // Only a namespace that is being deleted loses shards, so its count is no longer valid.
+        // A fixed namespace loses shards only if it is being deleted, so its count is no longer valid.
         table.count = None;
         table.last_removal = table.last_removal.max(revision);
-        let index = shard as usize;
-        if index < table.cells.len() {
-            table.cells.set(index, None);
+        if table.entry(shard).is_some() {
+            table.set(shard, None);
         }
         while table.cells.last().is_some_and(Option::is_none) {
             table.cells.pop_back();

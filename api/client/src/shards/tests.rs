@@ -2,6 +2,7 @@
 
 mod endpoints;
 mod keeper;
+mod ranges;
 mod router;
 mod vectors;
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{keeper::RunningKeeper, *};
 use crate::{
     Error,
-    shards::{Start, resume::Cursor, shard_of},
+    shards::{HashRange, Start, key_hash, resume::Cursor, shard_of},
 };
 
 fn load(name: &str) -> Value {
@@ -33,6 +33,36 @@ fn keys_hash_to_their_shards() {
         assert_eq!(case["hash"], format!("{hash:016x}"));
         let shards: Value = counts.iter().map(|count| shard_of(&key, *count)).collect();
         assert_eq!(shards, case["shards"], "{case}");
+    }
+}
+
+fn hash(value: &Value) -> u64 {
+    u64::from_str_radix(text(value), 16).unwrap()
+}
+
+#[test]
+fn hashes_and_keys_are_found_in_their_ranges() {
+    let vectors = load("ranges");
+    for case in list(&vectors["lookups"]) {
+        let record = |shard: &Value| {
+            let number = shard["shard"].as_u64().unwrap().try_into().unwrap();
+            ranges::ranged(number, hash(&shard["first"]), hash(&shard["last"]), 1)
+        };
+        let mut view = View::default();
+        let shards = list(&case["shards"]).iter().map(record).collect();
+        view.apply_update(Update::Whole { revision: 1, shards });
+        for lookup in list(&case["hashes"]) {
+            let shard = view.shard_at("orders", hash(&lookup["hash"]));
+            assert_eq!(json!(shard), lookup["shard"], "{lookup}");
+            if let Some(key) = lookup["key"].as_str() {
+                assert_eq!(key_hash(key.as_bytes()), hash(&lookup["hash"]));
+            }
+        }
+    }
+    for case in list(&vectors["fixed"]) {
+        let [shard, count] = ["shard", "count"].map(|name| case[name].as_u64().unwrap().try_into().unwrap());
+        let range = HashRange::of_fixed(shard, count).unwrap();
+        assert_eq!((range.first, range.last), (hash(&case["first"]), hash(&case["last"])));
     }
 }
 
