@@ -7,44 +7,52 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 
-use super::{Duty, Owner, Serving, ShardKey, Why, failures::describe_panic};
+use super::{Duty, Owner, Resizing, Shard, StopReason, failures::describe_panic, serving::Readiness};
 use crate::shards::Token;
 
-/// Adapter through which the peer calls a [`Duty`].
+/// Resolves once the holds that a call must wait for are dropped.
+pub(super) type Released = BoxFuture<'static, ()>;
+
+/// Adapter through which the peer calls a [`Duty`] or a [`Listener`](super::Listener).
 pub(super) trait Callbacks: Send + Sync {
-    fn prepare(&self, shard: &ShardKey, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>>;
-    fn abandon(&self, shard: &ShardKey);
-    /// Starts the shard and marks it as started in `serving`.
-    fn start(&self, shard: &ShardKey, token: Token, serving: &Serving);
-    /// Follows the shard's owner, or stops following if there is none.
-    fn follow(&self, shard: &ShardKey, owner: Option<Owner>);
+    fn prepare(&self, shard: &Shard, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>>;
+    fn abandon(&self, shard: &Shard);
+    /// Starts the shard and marks it as ready.
+    fn start(&self, shard: &Shard, token: Token, readiness: Readiness);
+    /// Follows the shard's owner, or stops following if there is none. A reader passes its readiness.
+    fn follow(&self, shard: &Shard, owner: Option<Owner>, reader: Option<Readiness>, released: Released);
     /// Resolves to `Ok` if work on the shard has surely ended.
-    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, Result<(), String>>;
+    fn stop(&self, shard: &Shard, token: Token, reason: StopReason) -> BoxFuture<'static, Result<(), String>>;
+    fn resizing(&self) -> Resizing;
+    /// Replaces shards whose claims could not be swapped at once, and marks the new ones as ready.
+    fn resize(&self, _old: Vec<(Shard, Token)>, new: Vec<(Shard, Token, Readiness)>, _: Released) {
+        new.iter().for_each(|(.., readiness)| readiness.mark());
+    }
 }
 
 /// Calls the duty of a registered peer directly, without a deadline.
 pub(super) struct Inline(pub(super) Arc<dyn Duty>);
 
 impl Callbacks for Inline {
-    fn prepare(&self, shard: &ShardKey, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>> {
-        let (duty, shard) = (Arc::clone(&self.0), shard.clone());
+    fn prepare(&self, shard: &Shard, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>> {
+        let (duty, shard) = (Arc::clone(&self.0), shard.key.clone());
         AssertUnwindSafe(async move { duty.prepare_from(&shard, owner.as_ref()).await })
             .catch_unwind()
             .map(|result| result.unwrap_or_else(|_| Err("`Duty::prepare` panicked".to_owned())))
             .boxed()
     }
 
-    fn abandon(&self, shard: &ShardKey) {
-        self.0.abandon(shard);
+    fn abandon(&self, shard: &Shard) {
+        self.0.abandon(&shard.key);
     }
 
-    fn start(&self, shard: &ShardKey, token: Token, serving: &Serving) {
-        serving.mark_started(shard);
-        self.0.start(shard, token);
+    fn start(&self, shard: &Shard, token: Token, readiness: Readiness) {
+        readiness.mark();
+        self.0.start(&shard.key, token);
     }
 
-    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, Result<(), String>> {
-        let stopping = catch_unwind(AssertUnwindSafe(|| self.0.stop(shard, token, why)));
+    fn stop(&self, shard: &Shard, token: Token, reason: StopReason) -> BoxFuture<'static, Result<(), String>> {
+        let stopping = catch_unwind(AssertUnwindSafe(|| self.0.stop(&shard.key, token, reason.into())));
         Box::pin(async move {
             let stopped = async { AssertUnwindSafe(stopping?).catch_unwind().await };
             stopped
@@ -53,11 +61,16 @@ impl Callbacks for Inline {
         })
     }
 
-    fn follow(&self, shard: &ShardKey, owner: Option<Owner>) {
+    /// Only a joined peer can be a reader.
+    fn follow(&self, shard: &Shard, owner: Option<Owner>, _: Option<Readiness>, _: Released) {
         match owner {
-            Some(owner) => self.0.follow(shard, &owner),
-            None => self.0.unfollow(shard),
+            Some(owner) => self.0.follow(&shard.key, &owner),
+            None => self.0.unfollow(&shard.key),
         }
+    }
+
+    fn resizing(&self) -> Resizing {
+        Resizing::Restart
     }
 }
 
@@ -65,19 +78,25 @@ impl Callbacks for Inline {
 pub(super) struct NoDuty;
 
 impl Callbacks for NoDuty {
-    fn prepare(&self, _: &ShardKey, _: Option<Owner>) -> BoxFuture<'static, Result<(), String>> {
+    fn prepare(&self, _: &Shard, _: Option<Owner>) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn abandon(&self, _: &ShardKey) {}
+    fn abandon(&self, _: &Shard) {}
 
-    fn start(&self, shard: &ShardKey, _: Token, serving: &Serving) {
-        serving.mark_started(shard);
+    fn start(&self, _: &Shard, _: Token, readiness: Readiness) {
+        readiness.mark();
     }
 
-    fn stop(&self, _: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, Result<(), String>> {
+    fn stop(&self, _: &Shard, _: Token, _: StopReason) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn follow(&self, _: &ShardKey, _: Option<Owner>) {}
+    fn follow(&self, _: &Shard, _: Option<Owner>, reader: Option<Readiness>, _: Released) {
+        reader.iter().for_each(Readiness::mark);
+    }
+
+    fn resizing(&self) -> Resizing {
+        Resizing::Swap
+    }
 }

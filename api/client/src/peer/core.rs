@@ -4,6 +4,7 @@
 
 mod affinity;
 mod hand_over;
+mod ranges;
 mod settle;
 mod standby;
 mod view;
@@ -13,10 +14,14 @@ use std::{
     time::Duration,
 };
 
-use proto::v1::shard::{Status, r#move::Step};
+use proto::v1::shard::r#move::Step;
 
-use self::hand_over::HandOver;
-use super::event::{Action, Event, Owner, ShardKey, Why};
+use self::{hand_over::HandOver, ranges::ShardSet, standby::Following, view::ShardView};
+use super::{
+    Shard,
+    event::{Action, Event, Owner, ShardKey, StopReason},
+    range_map::RangeMap,
+};
 use crate::shards::{Known, Token, Update};
 
 /// The delay before an unanswered request is retried.
@@ -31,22 +36,6 @@ const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// A watch is replaced if the view still lacks a revision this long after the leader named it.
 const WATCH_LAG_MAX: Duration = Duration::from_secs(3);
-
-/// A shard's state in the peer's view.
-#[derive(Debug, Clone)]
-struct ShardView {
-    is_owner: bool,
-    affinity: bool,
-    /// The number of shards in its namespace; 0 if the node does not send it.
-    shard_count: u32,
-    status: Status,
-    token: Token,
-    moving: Option<Moving>,
-    /// The live owner, if the shard moves to this peer.
-    source: Option<Owner>,
-    /// The owner, if this peer is a replica.
-    followed: Option<Owner>,
-}
 
 #[derive(Debug, Clone, Copy)]
 struct Moving {
@@ -113,6 +102,7 @@ pub struct Core {
     /// The epoch of the current watch; `None` before it begins.
     watch_epoch: Option<u64>,
     view: BTreeMap<ShardKey, ShardView>,
+    view_extents: RangeMap<ShardKey>,
     /// The position up to which the view is complete; `None` before the first snapshot.
     view_position: Option<Position>,
     /// The position that the view must reach before the peer may serve.
@@ -128,20 +118,23 @@ pub struct Core {
     serving: BTreeMap<ShardKey, Token>,
     /// The shards in `serving` that were started under affinity ownership.
     affinity: BTreeSet<ShardKey>,
-    stopping: BTreeSet<ShardKey>,
-    /// Shards whose stop failed. Until they start again they are never acknowledged as stopped, even if they left the
+    stopping: BTreeMap<ShardKey, StopReason>,
+    /// The shards in `serving` and `stopping`. A new shard waits until its number and its keys have left this set.
+    working: ShardSet,
+    /// The extents whose stop failed. Until they start again they are never acknowledged as stopped, even if they left the
     /// view meanwhile.
-    stop_failed: BTreeSet<ShardKey>,
-    preparing: BTreeMap<ShardKey, (u64, Preparation)>,
+    stop_failed: RangeMap<()>,
+    preparing: BTreeMap<ShardKey, (Shard, u64, Preparation)>,
     /// Shards with a running preparation, even an abandoned one. No other call starts on them.
-    active_preparations: BTreeSet<ShardKey>,
+    active_preparations: ShardSet,
     acks: BTreeMap<ShardKey, Ack>,
-    standbys: standby::Standbys,
+    following: BTreeMap<ShardKey, (Shard, Following)>,
+    resizes: bool,
     hand_over: Option<HandOver>,
     leaving: Option<Leaving>,
     /// The gate at the last evaluation of all shards.
     gate: ServingGate,
-    /// Shards that changed since the last evaluation. A shard's actions depend only on its own state and the gate, so
+    /// Shards that changed since the last evaluation. A shard's actions depend only on the gate and on the shards that it overlaps, so
     /// an event's cost is independent of the number of shards.
     dirty: DirtyShards,
 }
@@ -189,6 +182,7 @@ impl Core {
             known_since: Duration::ZERO,
             watch_epoch: None,
             view: BTreeMap::new(),
+            view_extents: RangeMap::default(),
             view_position: None,
             required_position: Position::default(),
             awaited_position: None,
@@ -198,12 +192,14 @@ impl Core {
             heartbeat_due: Some(Duration::ZERO),
             serving: BTreeMap::new(),
             affinity: BTreeSet::new(),
-            stopping: BTreeSet::new(),
-            stop_failed: BTreeSet::new(),
+            stopping: BTreeMap::new(),
+            working: ShardSet::default(),
+            stop_failed: RangeMap::default(),
             preparing: BTreeMap::new(),
-            active_preparations: BTreeSet::new(),
+            active_preparations: ShardSet::default(),
             acks: BTreeMap::new(),
-            standbys: standby::Standbys::default(),
+            following: BTreeMap::new(),
+            resizes: false,
             hand_over: None,
             leaving: None,
             gate: ServingGate::default(),
@@ -268,6 +264,8 @@ impl Core {
 
     /// Handles an event and returns the resulting actions.
     pub fn on(&mut self, now: Duration, event: Event) -> Vec<Action> {
+        // Only a unit proves that no other peer owned the keys between the old shards and the new ones.
+        let may_resize = self.resizes && matches!(event, Event::View(Update::Revision { .. }));
         match event {
             Event::Tick => {}
             Event::Answered {
@@ -310,23 +308,9 @@ impl Core {
                 self.check_watch_lag(now);
                 self.observe_epoch(now, self.watch_epoch.unwrap_or_default());
             }
-            Event::Prepared { shard, begun, ready } => {
-                self.dirty.add(&shard);
-                self.active_preparations.remove(&shard);
-                if let Some(preparation) = self.preparing.get_mut(&shard).filter(|(move_, _)| *move_ == begun) {
-                    preparation.1 = if ready { Preparation::Ready } else { Preparation::Failed };
-                }
-            }
-            Event::Stopped { shard } => {
-                self.dirty.add(&shard);
-                self.stopping.remove(&shard);
-            }
-            Event::StopFailed { shard } => {
-                self.dirty.add(&shard);
-                if self.stopping.remove(&shard) {
-                    self.stop_failed.insert(shard);
-                }
-            }
+            Event::Prepared { shard, begun, ready } => self.on_prepared(&shard, begun, ready),
+            Event::Stopped { shard } => self.on_stop_ended(&shard, false),
+            Event::StopFailed { shard } => self.on_stop_ended(&shard, true),
             Event::Told {
                 shard,
                 begun,
@@ -351,7 +335,7 @@ impl Core {
             Event::HandOverUnsupported => self.on_hand_over_unsupported(now),
         }
         self.leave_if_handed_over(now);
-        self.reconcile(now)
+        self.reconcile(now, may_resize)
     }
 
     fn on_heartbeat_refused(&mut self, now: Duration) {
@@ -426,8 +410,7 @@ impl Core {
         if !self.known.mesh.is_empty() && self.known.mesh != mesh {
             // No state carries over to another mesh, not even the epoch.
             self.known.epoch = 0;
-            self.view.clear();
-            self.dirty = DirtyShards::All;
+            self.clear_view();
             self.forget_history(now);
         }
         self.known.mesh = mesh;
@@ -480,30 +463,5 @@ impl Core {
             .get(key)
             .filter(|shard| shard.is_served_by_owner())
             .map(|shard| self.token(shard))
-    }
-
-    fn stop_reason(&self, now: Duration, key: &ShardKey) -> Why {
-        let is_lease_stale = self.lease.is_some_and(|lease| lease.epoch < self.known.epoch);
-        let needs_lease = !self.has_affinity(key) || self.lease_revoked;
-        match self.view.get(key) {
-            _ if self.leaving.is_some() => Why::Leaving,
-            _ if needs_lease && (is_lease_stale || !self.has_current_view()) => Why::Epoch,
-            _ if needs_lease && !self.has_lease(now) => Why::Lease,
-            Some(shard) if shard.is_owner && shard.moving.is_some() => Why::Moving,
-            Some(shard) if shard.is_served_by_owner() => Why::Token,
-            Some(_) | None => Why::Lost,
-        }
-    }
-}
-
-impl ShardView {
-    /// Returns true if this peer owns the shard and its status allows serving.
-    fn is_served_by_owner(&self) -> bool {
-        let served = match self.status {
-            Status::Active | Status::Paused => true,
-            Status::Moving => self.moving.is_some_and(|moving| moving.step == Step::Preparing),
-            Status::Unspecified | Status::Disabled => false,
-        };
-        self.is_owner && served
     }
 }

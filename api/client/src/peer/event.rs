@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use proto::v1::shard::r#move::Step;
 
+use super::Shard;
 use crate::shards::{Known, Token, Update};
 
 /// Identifies a shard.
@@ -47,6 +48,24 @@ pub enum Condition {
 pub enum Why {
     /// It is moving to another peer, which waits for this one to stop.
     Moving,
+    /// It has another owner or none, or it was split or merged.
+    Lost,
+    /// The lease expired, because the mesh was unreachable for too long.
+    Lease,
+    /// The shard's fencing token changed. The shard restarts at once under the new token.
+    Token,
+    /// The mesh's epoch is later than that of the view or the lease. The peer requests both again.
+    Epoch,
+    /// The peer is stopping.
+    Leaving,
+}
+
+/// The reason why a shard is no longer served, as a [`Listener`](super::Listener) gets it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StopReason {
+    /// It is moving to another peer, which waits for this one to stop.
+    Moving,
     /// It has another owner, or none.
     Lost,
     /// The lease expired, because the mesh was unreachable for too long.
@@ -57,6 +76,36 @@ pub enum Why {
     Epoch,
     /// The peer is stopping.
     Leaving,
+    /// It was split or merged, and this peer owns some of its keys in a new shard. Another peer may have owned them in between.
+    Resized,
+}
+
+impl StopReason {
+    /// Returns the name in lower case, as all SDKs write it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Moving => "moving",
+            Self::Lost => "lost",
+            Self::Lease => "lease",
+            Self::Token => "token",
+            Self::Epoch => "epoch",
+            Self::Leaving => "leaving",
+            Self::Resized => "resized",
+        }
+    }
+}
+
+impl From<StopReason> for Why {
+    fn from(reason: StopReason) -> Self {
+        match reason {
+            StopReason::Moving => Self::Moving,
+            StopReason::Lost | StopReason::Resized => Self::Lost,
+            StopReason::Lease => Self::Lease,
+            StopReason::Token => Self::Token,
+            StopReason::Epoch => Self::Epoch,
+            StopReason::Leaving => Self::Leaving,
+        }
+    }
 }
 
 /// An input to the core.
@@ -175,8 +224,24 @@ pub enum Action {
         shard: ShardKey,
         /// The token that it was served under.
         token: Token,
-        /// The reason.
+        /// The reason. [`Core::stopping`](super::core::Core::stopping) also tells a resize apart.
         why: Why,
+    },
+    /// Replace served shards by new ones with the same hashes. Later calls for these numbers or hashes must wait until it has ended.
+    Resize {
+        /// The replaced shards and their tokens, in order of range. No [`Action::Stop`] follows for them.
+        old: Vec<(Shard, Token)>,
+        /// The new shards and their tokens, in order of range. No [`Action::Start`] follows for them.
+        new: Vec<(Shard, Token)>,
+    },
+    /// Follow a shard's owner, or end the following.
+    Standby {
+        /// The shard.
+        shard: Shard,
+        /// The owner to follow; `None` ends the following.
+        owner: Option<Owner>,
+        /// True if this peer serves reads of the shard.
+        is_reader: bool,
     },
     /// Replace the current watch, which lags or is from an earlier epoch, with one that starts from a snapshot.
     Follow(Known),

@@ -6,39 +6,40 @@ use proto::v1::{ShardFailure, shard_failure::Call};
 use statemachine_rules::{FAILURE_CHARS_MAX, FAILURES_MAX};
 use tokio::time::Instant;
 
-use super::ShardKey;
+use super::{Shard, ShardKey};
 
 /// The time for which a failed preparation or stop is reported. A failed start is reported for as long as it lasts.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct Failures(BTreeMap<ShardKey, (Call, String, Instant)>);
+pub(super) struct Failures(BTreeMap<ShardKey, (Shard, Call, String, Instant)>);
 
 impl Failures {
-    pub(super) fn add(&mut self, shard: &ShardKey, call: Call, error: &str) {
+    pub(super) fn add(&mut self, shard: &Shard, call: Call, error: &str) {
         let error = error.chars().take(FAILURE_CHARS_MAX).collect();
-        self.0.insert(shard.clone(), (call, error, Instant::now()));
+        let failure = (shard.clone(), call, error, Instant::now());
+        self.0.insert(shard.key.clone(), failure);
     }
 
     pub(super) fn remove(&mut self, shard: &ShardKey) {
         self.0.remove(shard);
     }
 
-    /// Returns the failures for a heartbeat, the latest first.
-    pub(super) fn report(&mut self) -> Vec<ShardFailure> {
+    /// Returns the failures for a heartbeat, the latest first. Each is reported under the numbers that its keys have now.
+    pub(super) fn report(&mut self, numbers_of: impl Fn(&Shard) -> Vec<u32>) -> Vec<ShardFailure> {
         self.0
-            .retain(|_, (call, _, at)| *call == Call::Start || at.elapsed() < REPORTED_FOR);
-        let mut all = Vec::from_iter(&self.0);
-        all.sort_by_key(|(_, (.., at))| std::cmp::Reverse(*at));
-        let latest = all.into_iter().take(FAILURES_MAX);
-        latest
-            .map(|(shard, (call, error, _))| ShardFailure {
-                namespace: shard.namespace.to_string(),
-                shard: shard.shard,
+            .retain(|_, (_, call, _, at)| *call == Call::Start || at.elapsed() < REPORTED_FOR);
+        let mut all = Vec::from_iter(self.0.values());
+        all.sort_by_key(|(.., at)| std::cmp::Reverse(*at));
+        let failures = all.into_iter().flat_map(|(shard, call, error, _)| {
+            numbers_of(shard).into_iter().map(move |number| ShardFailure {
+                namespace: shard.key.namespace.to_string(),
+                shard: number,
                 call: (*call).into(),
                 error: error.clone(),
             })
-            .collect()
+        });
+        failures.take(FAILURES_MAX).collect()
     }
 }
 

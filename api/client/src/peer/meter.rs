@@ -1,18 +1,22 @@
 //! Converts the costs that a program records into the load figures of a heartbeat.
 
+pub(super) mod lane;
+
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use proto::v1::{HeartbeatRequest, HotShard};
-use statemachine_rules::{CAPACITY_DEFAULT, HOTTEST_MAX};
+use prost::Message as _;
+use proto::v1::{HeartbeatRequest, HotShard, RangeLoad};
+use statemachine_rules::{CAPACITY_DEFAULT, HOTTEST_MAX, RANGE_LOADS_INTERVAL_MS, RANGE_LOADS_MAX, RANGE_OCTILES_MAX};
 use tokio::time::Instant;
 
-use super::ShardKey;
+use self::lane::Lane;
+use super::{Shard, ShardKey};
 
 /// The largest figure that the leader accepts. It rejects a heartbeat with a larger one, so the peer would lose its
 /// lease.
@@ -21,6 +25,11 @@ const FIGURE_MAX: u64 = (1 << 53) - 1;
 const PERIOD: Duration = Duration::from_secs(3);
 /// The shortest time that a cost is spread over, so that a shard's first request does not look like a spike.
 const SPAN_MIN: Duration = Duration::from_millis(250);
+/// The most bytes that `range_loads` adds to a heartbeat.
+const RANGE_LOADS_BYTES_MAX: usize = 4_096;
+/// The most bytes that the tag and the length of one entry take.
+const ENTRY_HEADER_BYTES: usize = 3;
+const NO_LANE: usize = usize::MAX;
 
 /// Cost counters for the shards that are being served.
 #[derive(Default)]
@@ -28,9 +37,28 @@ pub(super) struct Meters {
     shards: BTreeMap<ShardKey, Meter>,
     /// True once the program has recorded a cost.
     used: AtomicBool,
+    /// The samples of the heaviest elastic shards. Each has its own lane, so a hot shard cannot crowd out the others.
+    lanes: Vec<Lane>,
+    ranges_reported_at: Mutex<Option<Instant>>,
 }
 
 struct Meter {
+    load: Rate,
+    /// The part of `load` that comes from reads; `None` for a fixed shard.
+    reads: Option<Rate>,
+    is_reader: bool,
+    lane: AtomicUsize,
+}
+
+/// A shard's recent cost per second, in thousandths.
+struct Reading<'a> {
+    shard: &'a ShardKey,
+    meter: &'a Meter,
+    load: u128,
+    reads: Option<u128>,
+}
+
+struct Rate {
     /// The cost since the last heartbeat.
     pending: AtomicU64,
     /// The previous and the current period. Only heartbeats lock them.
@@ -43,7 +71,25 @@ struct Period {
     cost: u64,
 }
 
-impl Meter {
+impl Rate {
+    fn new(now: Instant) -> Self {
+        Self {
+            pending: AtomicU64::new(0),
+            periods: Mutex::new([Period { start: now, cost: 0 }; 2]),
+        }
+    }
+
+    fn add(&self, cost: u64) {
+        if self
+            .pending
+            .fetch_add(cost, Ordering::Relaxed)
+            .checked_add(cost)
+            .is_none()
+        {
+            self.pending.store(u64::MAX, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the recent cost per second in thousandths, so that many light shards still add up.
     fn sample(&self, now: Instant) -> u128 {
         let [previous, current] = &mut *self.periods.lock();
@@ -58,51 +104,127 @@ impl Meter {
 }
 
 impl Meters {
-    pub(super) fn start(&mut self, shard: &ShardKey, now: Instant) {
+    pub(super) fn start(&mut self, shard: &Shard, is_reader: bool, now: Instant) {
+        if shard.is_elastic() {
+            self.lanes.resize_with(RANGE_OCTILES_MAX, Lane::new);
+        }
         let meter = Meter {
-            pending: AtomicU64::new(0),
-            periods: Mutex::new([Period { start: now, cost: 0 }; 2]),
+            load: Rate::new(now),
+            reads: shard.is_elastic().then(|| Rate::new(now)),
+            is_reader,
+            lane: AtomicUsize::new(NO_LANE),
         };
-        self.shards.insert(shard.clone(), meter);
+        self.shards.insert(shard.key.clone(), meter);
     }
 
     pub(super) fn stop(&mut self, shard: &ShardKey) {
         self.shards.remove(shard);
     }
 
-    pub(super) fn record(&self, shard: &ShardKey, cost: u64) {
+    pub(super) fn record(&self, shard: &ShardKey, cost: u64, hash: Option<u64>, is_read: bool) {
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
-        if let Some(Meter { pending, .. }) = self.shards.get(shard)
-            && pending.fetch_add(cost, Ordering::Relaxed).checked_add(cost).is_none()
-        {
-            pending.store(u64::MAX, Ordering::Relaxed);
+        let Some(meter) = self.shards.get(shard) else {
+            return;
+        };
+        meter.load.add(cost);
+        if let Some(reads) = meter.reads.as_ref().filter(|_| is_read) {
+            reads.add(cost);
+        }
+        if let Some((lane, hash)) = self.lane_of(meter).zip(hash) {
+            lane.record(hash, cost);
         }
     }
 
-    /// Sets `hottest`, and also `load` and `capacity` if they are 0. Changes nothing until a cost has been recorded.
-    pub(super) fn fill(&self, request: &mut HeartbeatRequest, now: Instant) {
+    /// Sets `hottest` and `range_loads`, and also `load` and `capacity` if they are 0. Changes nothing until a cost has been recorded.
+    pub(super) fn fill(&self, request: &mut HeartbeatRequest, now: Instant, epoch_of: impl Fn(&ShardKey) -> u64) {
         // Idle shards are sampled too: their periods must advance.
-        let rates = self.shards.iter().map(|(shard, meter)| (shard, meter.sample(now)));
-        let mut rates: Vec<_> = rates.filter(|(_, rate)| *rate > 0).collect();
+        let readings = self.shards.iter().map(|(shard, meter)| Reading {
+            shard,
+            meter,
+            load: meter.load.sample(now),
+            reads: meter.reads.as_ref().map(|reads| reads.sample(now)),
+        });
+        // Idle elastic shards are listed, because the leader takes an unlisted one for as heavy as the lightest listed one.
+        let mut readings: Vec<_> = readings.filter(|one| one.load > 0 || one.reads.is_some()).collect();
         if !self.used.load(Ordering::Relaxed) {
             return;
         }
-        let total: u128 = rates.iter().map(|(_, rate)| rate).sum();
+        let total: u128 = readings.iter().map(|reading| reading.load).sum();
         if request.capacity == 0 {
             request.capacity = CAPACITY_DEFAULT;
         }
         if request.load == 0 {
             request.load = clamp_figure(total.div_ceil(1_000));
         }
-        rates.sort_by_key(|(_, rate)| Reverse(*rate));
-        let hottest = rates.into_iter().take(HOTTEST_MAX).map(|(shard, rate)| HotShard {
-            namespace: shard.namespace.to_string(),
-            shard: shard.shard,
-            load: clamp_figure(rate * u128::from(request.load) / total),
+        let load = u128::from(request.load);
+        let scale = |rate: u128| clamp_figure(rate * load / total.max(1));
+        readings.sort_by_key(|reading| Reverse(reading.load));
+        let owned = readings.iter().filter(|reading| !reading.meter.is_reader);
+        let hottest = owned.take(HOTTEST_MAX).map(|reading| HotShard {
+            namespace: reading.shard.namespace.to_string(),
+            shard: reading.shard.shard,
+            load: scale(reading.load),
         });
         request.hottest = hottest.filter(|hot| hot.load > 0).collect();
+        readings.retain(|reading| reading.reads.is_some());
+        self.assign_lanes(&readings);
+        if !readings.is_empty() && self.begin_range_report(now) {
+            request.range_loads = self.range_loads(&readings, scale, epoch_of);
+            self.lanes.iter().for_each(Lane::reset);
+        }
+    }
+
+    /// Returns true if a report of load by range is due, and counts it as sent.
+    fn begin_range_report(&self, now: Instant) -> bool {
+        let mut reported_at = self.ranges_reported_at.lock();
+        let is_due = reported_at.is_none_or(|at| now >= at + Duration::from_millis(RANGE_LOADS_INTERVAL_MS));
+        if is_due {
+            *reported_at = Some(now);
+        }
+        is_due
+    }
+
+    fn range_loads(
+        &self,
+        heaviest_first: &[Reading<'_>],
+        scale: impl Fn(u128) -> u64,
+        epoch_of: impl Fn(&ShardKey) -> u64,
+    ) -> Vec<RangeLoad> {
+        let entries = heaviest_first.iter().take(RANGE_LOADS_MAX).map(|reading| RangeLoad {
+            namespace: reading.shard.namespace.to_string(),
+            shard: reading.shard.shard,
+            epoch: epoch_of(reading.shard),
+            load: scale(reading.load),
+            read_load: scale(reading.reads.unwrap_or_default().min(reading.load)),
+            octiles: self.lane_of(reading.meter).map(Lane::octiles).unwrap_or_default(),
+        });
+        let mut bytes = 0;
+        let fits = |entry: &RangeLoad| {
+            bytes += ENTRY_HEADER_BYTES + entry.encoded_len();
+            bytes < RANGE_LOADS_BYTES_MAX
+        };
+        entries.take_while(fits).collect()
+    }
+
+    fn lane_of(&self, meter: &Meter) -> Option<&Lane> {
+        self.lanes.get(meter.lane.load(Ordering::Relaxed))
+    }
+
+    /// Gives the lanes to the heaviest shards. A shard that stays among them keeps its samples.
+    fn assign_lanes(&self, heaviest_first: &[Reading<'_>]) {
+        let (heavy, light) = heaviest_first.split_at(self.lanes.len().min(heaviest_first.len()));
+        for reading in light {
+            reading.meter.lane.store(NO_LANE, Ordering::Relaxed);
+        }
+        let is_taken = |lane: &usize| heavy.iter().any(|one| one.meter.lane.load(Ordering::Relaxed) == *lane);
+        let free = (0..self.lanes.len()).filter(|lane| !is_taken(lane));
+        let waiting = heavy.iter().filter(|reading| self.lane_of(reading.meter).is_none());
+        for (reading, lane) in waiting.zip(free) {
+            self.lanes[lane].reset();
+            reading.meter.lane.store(lane, Ordering::Relaxed);
+        }
     }
 }
 

@@ -14,6 +14,10 @@
 //! In a namespace with affinity ownership, two peers may serve one shard: the owner keeps serving without a lease, and
 //! [`Claim::believed`] is then true.
 //!
+//! Every [`Shard`] is a range of key hashes. In an elastic namespace, shards split and merge on their owner, and numbers are reused.
+//! A [`Listener`] learns the ranges, and can keep its state across such a change. A hot shard may also have readers: see
+//! [`Member::hold_read`].
+//!
 //! [`Peer::join`] registers the process itself and returns a [`Member`]. [`Peer::new`] is for peers that an operator registered.
 //!
 //! Setting the wall clock has no effect on a lease, and on Linux a suspend counts against it. A paused VM may not count
@@ -25,13 +29,17 @@
 //! This module must not contain the application's serving logic.
 
 mod callbacks;
+mod claim;
 pub mod core;
 pub mod event;
 mod failures;
+mod listener;
 mod member;
 mod meter;
+mod range_map;
 mod run;
 mod serving;
+mod shard;
 mod wire;
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
@@ -42,12 +50,15 @@ use tokio::sync::watch;
 use self::callbacks::{Callbacks, Inline};
 use crate::{Client, Error, shards::Token};
 
-pub use event::{Condition, Owner, ShardKey, Why};
+pub use claim::{Claim, Hold, ReadClaim};
+pub use event::{Condition, Owner, ShardKey, StopReason, Why};
 pub use failures::fail_stop;
+pub use listener::{Listener, Resizing};
 #[cfg(feature = "simulation")]
 pub use member::Simulator;
 pub use member::{Join, Member};
-pub use serving::{Claim, Hold, Serving};
+pub use serving::Serving;
+pub use shard::Shard;
 pub use wire::{ClientWire, Wire};
 
 /// The default of [`Peer::stop_within`].
@@ -57,6 +68,8 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The program's callbacks for its shards. Calls for one shard run in sequence, so a slow `prepare` delays the next
 /// call for that shard, even if it was abandoned. Calls for different shards may run concurrently.
+///
+/// A duty knows shards only by number. In an elastic namespace, implement [`Listener`] instead.
 ///
 /// A `prepare` that panics counts as one that failed. If `abandon` or `start` panics, a registered peer ends: it serves until its
 /// lease runs out. A [`Member`] isolates the calls and limits their time: see [`Join::duty`] and [`Join::callback_timeout`].

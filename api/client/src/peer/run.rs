@@ -1,17 +1,16 @@
 //! The task that executes the core's actions.
 
+mod actions;
+
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     future::Future,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
 use futures::FutureExt as _;
-use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, WatchShardsRequest, presence, shard_failure::Call};
+use proto::v1::{HeartbeatRequest, WatchShardsRequest, presence};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
@@ -19,15 +18,15 @@ use tokio::{
 };
 
 use super::{
-    Condition, Peer, Report,
+    Condition, Peer, Report, Resizing, Shard,
     core::Core,
-    event::{Acknowledgement, Action, Event, ShardKey, Why},
-    wire::{PERIOD_MAX, Wire, duration},
+    event::{Event, ShardKey},
+    wire::{PERIOD_MAX, duration},
 };
 use crate::{
     Error,
     clock::LeaseInstant,
-    shards::{Heard, Known, Token, is_diverged},
+    shards::{Heard, Known, is_diverged},
 };
 
 /// Maximum number of acknowledgements in flight.
@@ -118,7 +117,7 @@ pub(super) async fn run(
     if running.is_member {
         // The process may join again, and the next run does not know these preparations.
         running.tasks.shutdown().await;
-        for shard in running.preparing.keys() {
+        for (shard, _) in running.preparing.values() {
             running.peer.callbacks.abandon(shard);
         }
     }
@@ -148,7 +147,8 @@ struct PeerTask {
     acks: Arc<Semaphore>,
     preparations: Arc<Semaphore>,
     /// A flag per preparation, set if it is abandoned while it waits for a permit.
-    preparing: HashMap<ShardKey, Arc<AtomicBool>>,
+    preparing: HashMap<ShardKey, (Shard, Arc<AtomicBool>)>,
+    resizing: Resizing,
     is_member: bool,
     contact: watch::Sender<Contact>,
 }
@@ -163,10 +163,12 @@ impl Drop for PeerTask {
 
 impl PeerTask {
     fn new(peer: Peer, contact: Option<watch::Sender<Contact>>) -> Self {
+        let resizing = peer.callbacks.resizing();
         Self {
             watch_events: start_watch(&peer, Known::default()),
             watch_retry_at: None,
-            core: Core::new(&peer.id),
+            core: Core::new(&peer.id).resizing(resizing != Resizing::Restart),
+            resizing,
             started: LeaseInstant::now(),
             tasks: JoinSet::new(),
             acks: Arc::new(Semaphore::new(ACKS_MAX)),
@@ -235,98 +237,14 @@ impl PeerTask {
         self.contact
             .send_if_modified(|contact| std::mem::replace(&mut contact.has_view, has_view) != has_view);
         // Requests must be refused before the program is asked to stop a shard.
-        let mut held = self.peer.serving.update(&self.core, self.started, &actions);
-        actions.into_iter().for_each(|action| self.execute(action, &mut held));
-        for (shard, owner) in self.core.take_standby_changes() {
-            self.peer.callbacks.follow(&shard, owner);
+        let swaps = self.resizing == Resizing::Swap;
+        let holds = self.peer.serving.update(&self.core, self.started, &actions, swaps);
+        for (action, holds) in actions.into_iter().zip(holds) {
+            self.execute(action, holds);
         }
         if must_leave {
             self.handle_event(Event::Leave);
         }
-    }
-
-    fn execute(&mut self, action: Action, held: &mut BTreeMap<ShardKey, watch::Sender<()>>) {
-        let callbacks = Arc::clone(&self.peer.callbacks);
-        match action {
-            Action::Beat { seen_revision, .. } => self.send_heartbeat(seen_revision),
-            Action::Follow(known) => self.restart_watch(known),
-            Action::Prepare { shard, begun } => self.prepare(shard, begun),
-            Action::Abandon { shard } => {
-                if let Some(abandoned) = self.preparing.remove(&shard) {
-                    abandoned.store(true, Ordering::Release);
-                }
-                callbacks.abandon(&shard);
-            }
-            Action::Start { shard, token } => {
-                self.preparing.remove(&shard);
-                callbacks.start(&shard, token, &self.peer.serving);
-            }
-            Action::Stop { shard, token, why } => {
-                let holds = held
-                    .remove(&shard)
-                    .filter(|_| !statemachine_rules::is_planted("unheld-claim"));
-                self.stop(shard, token, why, holds);
-            }
-            Action::Acknowledge(acknowledgement) => self.acknowledge(acknowledgement),
-        }
-    }
-
-    /// Calls the program's stop once no claim is held. At the time limit the peer fails, but the shard does not count as stopped.
-    fn stop(&mut self, shard: ShardKey, token: Token, why: Why, holds: Option<watch::Sender<()>>) {
-        let callbacks = Arc::clone(&self.peer.callbacks);
-        let stopped = match holds {
-            None => callbacks.stop(&shard, token, why),
-            Some(holds) => {
-                let (shard, limit, failure) = (shard.clone(), self.peer.hold_timeout, self.peer.failure.clone());
-                Box::pin(async move {
-                    if tokio::time::timeout(limit, holds.closed()).await.is_err() {
-                        let waited = crate::duration::format(limit);
-                        let detail = format!("cannot stop shard {shard}: a claim is still held after {waited}");
-                        let error = Error::deadline(detail, "drop each `Hold` at the end of its request");
-                        tracing::error!(%error, "peer ends");
-                        failure.send_modify(|first| {
-                            first.get_or_insert(error);
-                        });
-                        holds.closed().await;
-                    }
-                    callbacks.stop(&shard, token, why).await
-                })
-            }
-        };
-        let serving = self.peer.serving.clone();
-        self.spawn(async move {
-            let Err(why) = stopped.await else {
-                return Event::Stopped { shard };
-            };
-            tracing::error!(%shard, why, "cannot stop the shard: work on it may still be running");
-            serving.record_failure(&shard, Call::Stop, &why);
-            Event::StopFailed { shard }
-        });
-    }
-
-    fn prepare(&mut self, shard: ShardKey, begun: u64) {
-        let (callbacks, permits) = (Arc::clone(&self.peer.callbacks), Arc::clone(&self.preparations));
-        let (owner, serving) = (self.core.source(&shard).cloned(), self.peer.serving.clone());
-        let abandoned = Arc::new(AtomicBool::new(false));
-        self.preparing.insert(shard.clone(), Arc::clone(&abandoned));
-        self.spawn(async move {
-            let _permit = permits.acquire_owned().await;
-            if abandoned.load(Ordering::Acquire) {
-                // Abandoned while it waited for a permit. The program's `abandon` was already called.
-                return Event::Prepared {
-                    shard,
-                    begun,
-                    ready: false,
-                };
-            }
-            let result = callbacks.prepare(&shard, owner).await;
-            if let Err(why) = &result {
-                tracing::warn!(%shard, why, "cannot prepare the shard; cancelling its move");
-                serving.record_failure(&shard, Call::Prepare, why);
-            }
-            let ready = result.is_ok();
-            Event::Prepared { shard, begun, ready }
-        });
     }
 
     fn send_heartbeat(&mut self, seen_revision: u64) {
@@ -354,7 +272,7 @@ impl PeerTask {
             seen_revision,
             ..HeartbeatRequest::default()
         };
-        self.peer.serving.fill_heartbeat(&mut request);
+        self.peer.serving.fill_heartbeat(&mut request, &self.core);
         // Read the clock before sending, so that retries count against the lease.
         let sent = self.started.elapsed();
         let response = self.peer.wire.heartbeat(request);
@@ -397,44 +315,6 @@ impl PeerTask {
             unchanged.into_iter().chain([outcome]).collect()
         });
     }
-
-    fn acknowledge(&mut self, acknowledgement: Acknowledgement) {
-        let Acknowledgement {
-            shard,
-            begun,
-            step,
-            token,
-            failed,
-        } = acknowledgement;
-        let request = AcknowledgeMoveRequest {
-            namespace: shard.namespace.to_string(),
-            shard: shard.shard,
-            begun,
-            step: step.into(),
-            token: Some(token.into()),
-            failed,
-            ..AcknowledgeMoveRequest::default()
-        };
-        let (wire, permits): (Arc<dyn Wire>, _) = (Arc::clone(&self.peer.wire), Arc::clone(&self.acks));
-        self.spawn(async move {
-            let _permit = permits.acquire_owned().await;
-            let done = match wire.acknowledge(request).await {
-                Ok(()) => true,
-                Err(error) => {
-                    tracing::info!(%shard, begun, %error, "move acknowledgement failed");
-                    // A final rejection means that the move has ended or waits for another step. The view will show
-                    // that.
-                    !error.retryable() && !error.outcome_unknown()
-                }
-            };
-            Event::Told {
-                shard,
-                begun,
-                step,
-                done,
-            }
-        });
-    }
 }
 
 /// Starts a watch on the peer's own shards.
@@ -442,6 +322,7 @@ fn start_watch(peer: &Peer, known: Known) -> mpsc::Receiver<Heard> {
     let request = WatchShardsRequest {
         peer: peer.id.clone(),
         sparse_progress: true,
+        accepts_ranges: true,
         ..WatchShardsRequest::default()
     };
     peer.wire.follow(request, known)

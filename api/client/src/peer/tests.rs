@@ -1,5 +1,6 @@
 //! Tests of the peer's rules, one by one. Random scenarios with delays and losses are in [`story`].
 
+mod elastic;
 mod epochs;
 mod fake_mesh;
 mod hand_over;
@@ -7,6 +8,9 @@ mod holds;
 mod member;
 mod meter;
 mod python;
+mod range_loads;
+mod range_story;
+mod ranges;
 mod run;
 mod story;
 mod traced_member;
@@ -29,9 +33,13 @@ const LEASE: Duration = Duration::from_secs(10);
 const NEXT: Duration = Duration::from_secs(1);
 
 fn key() -> ShardKey {
+    key_of(0)
+}
+
+fn key_of(shard: u32) -> ShardKey {
     ShardKey {
         namespace: "demo".into(),
-        shard: 0,
+        shard,
     }
 }
 

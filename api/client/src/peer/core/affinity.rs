@@ -24,6 +24,9 @@ impl Core {
         let Some(state) = self.view.get(shard) else {
             return false;
         };
+        if self.working.get(shard).is_some_and(|served| self.is_replaced(served)) {
+            return false;
+        }
         // The policy differs only if the namespace was deleted and created again.
         if !state.is_served_by_owner() || state.affinity != self.has_affinity(shard) {
             return false;

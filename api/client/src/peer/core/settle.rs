@@ -6,22 +6,39 @@ use proto::v1::shard::r#move::Step;
 
 use super::{
     super::event::{Acknowledgement, Action, ShardKey},
-    Ack, AckState, Core, DirtyShards, Moving, Preparation, ServingGate, Token,
+    Ack, AckState, Core, DirtyShards, Moving, Preparation, ServingGate, Shard, StopReason, Token,
 };
 
 impl Core {
-    /// Returns true if all work on a shard has definitely ended.
-    fn has_stopped(&self, shard: &ShardKey) -> bool {
-        !self.serving.contains_key(shard) && !self.stopping.contains(shard) && !self.stop_failed.contains(shard)
+    /// Returns a shard that is stopping, and the reason.
+    pub fn stopping(&self, key: &ShardKey) -> Option<(&Shard, StopReason)> {
+        Some((self.working.get(key)?, *self.stopping.get(key)?))
     }
 
-    /// Returns true if no stop or preparation of the shard is running.
-    fn is_free(&self, shard: &ShardKey) -> bool {
-        !self.stopping.contains(shard) && !self.active_preparations.contains(shard)
+    pub(super) fn on_prepared(&mut self, key: &ShardKey, begun: u64, ready: bool) {
+        self.dirty.add(key);
+        if let Some(shard) = self.active_preparations.remove(key) {
+            self.wake_waiters_of(&shard);
+        }
+        if let Some((_, _, preparation)) = self.preparing.get_mut(key).filter(|(_, move_, _)| *move_ == begun) {
+            *preparation = if ready { Preparation::Ready } else { Preparation::Failed };
+        }
+    }
+
+    pub(super) fn on_stop_ended(&mut self, key: &ShardKey, has_failed: bool) {
+        self.dirty.add(key);
+        if self.stopping.remove(key).is_some()
+            && let Some(shard) = self.working.remove(key)
+        {
+            if has_failed {
+                self.stop_failed.insert(shard.extent(), ());
+            }
+            self.wake_waiters_of(&shard);
+        }
     }
 
     /// Returns all actions that the current state requires.
-    pub(super) fn reconcile(&mut self, now: Duration) -> Vec<Action> {
+    pub(super) fn reconcile(&mut self, now: Duration, may_resize: bool) -> Vec<Action> {
         let mut actions = Vec::new();
         if self.heartbeat_due.is_some_and(|due| due <= now) {
             self.heartbeat_due = None;
@@ -46,10 +63,14 @@ impl Core {
             DirtyShards::Some(_) | DirtyShards::All => self.all_shards(),
         };
         self.gate = gate;
+        self.release_replaced(&shards, &mut actions);
+        if may_resize {
+            self.resize(gate, &shards, &mut actions);
+        }
         self.stop_and_start(now, gate, &shards, &mut actions);
         self.prepare(&shards, &mut actions);
         self.acknowledge(now, &shards, &mut actions);
-        self.follow(&shards);
+        self.follow(&shards, &mut actions);
         actions
     }
 
@@ -59,9 +80,30 @@ impl Core {
         known
             .chain(self.preparing.keys())
             .chain(self.acks.keys())
-            .chain(self.standbys.following.keys())
+            .chain(self.following.keys())
             .cloned()
             .collect()
+    }
+
+    /// Ends the following and the preparation of replaced shards, before any call for their numbers or keys.
+    fn release_replaced(&mut self, keys: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
+        for key in keys {
+            if self
+                .following
+                .get(key)
+                .is_some_and(|(shard, _)| self.is_replaced(shard))
+            {
+                self.unfollow(key, actions);
+            }
+            if self
+                .preparing
+                .get(key)
+                .is_some_and(|(shard, ..)| self.is_replaced(shard))
+            {
+                self.preparing.remove(key);
+                actions.push(Action::Abandon { shard: key.clone() });
+            }
+        }
     }
 
     fn stop_and_start(
@@ -78,36 +120,57 @@ impl Core {
             if self.keeps_serving(gate, shard, token) {
                 continue;
             }
-            let why = self.stop_reason(now, shard);
+            let reason = self.stop_reason(now, shard);
             self.serving.remove(shard);
             self.affinity.remove(shard);
-            self.stopping.insert(shard.clone());
-            let shard = shard.clone();
+            self.stopping.insert(shard.clone(), reason);
+            let (shard, why) = (shard.clone(), reason.into());
             actions.push(Action::Stop { shard, token, why });
         }
         for shard in shards {
             let Some(token) = self.serving_token(gate, shard) else {
                 continue;
             };
-            if self.serving.contains_key(shard) || !self.is_free(shard) {
+            let startable = |new: &&Shard| !self.serving.contains_key(shard) && self.is_free(new);
+            let Some(new) = self.shard(shard).filter(startable) else {
                 continue;
-            }
-            // The preparation is now in use.
-            self.preparing.remove(shard);
-            self.stop_failed.remove(shard);
-            self.serving.insert(shard.clone(), token);
-            if self.view.get(shard).is_some_and(|state| state.affinity) {
-                self.affinity.insert(shard.clone());
-            }
+            };
+            self.serve(new.clone(), token);
             let shard = shard.clone();
             actions.push(Action::Start { shard, token });
+        }
+    }
+
+    pub(super) fn serve(&mut self, shard: Shard, token: Token) {
+        // The preparation is now in use.
+        self.preparing.remove(&shard.key);
+        self.stop_failed.remove_if(shard.extent(), |()| true);
+        self.serving.insert(shard.key.clone(), token);
+        if self.is_affinity_shard(&shard.key) {
+            self.affinity.insert(shard.key.clone());
+        }
+        self.working.insert(shard);
+    }
+
+    fn stop_reason(&self, now: Duration, key: &ShardKey) -> StopReason {
+        let is_lease_stale = self.lease.is_some_and(|lease| lease.epoch < self.known.epoch);
+        let needs_lease = !self.has_affinity(key) || self.lease_revoked;
+        let replaced = self.working.get(key).filter(|shard| self.is_replaced(shard));
+        match self.view.get(key).filter(|_| replaced.is_none()) {
+            _ if self.leaving.is_some() => StopReason::Leaving,
+            _ if needs_lease && (is_lease_stale || !self.has_current_view()) => StopReason::Epoch,
+            _ if needs_lease && !self.has_lease(now) => StopReason::Lease,
+            Some(shard) if shard.is_owner && shard.moving.is_some() => StopReason::Moving,
+            Some(shard) if shard.is_served_by_owner() => StopReason::Token,
+            None if replaced.is_some_and(|shard| self.is_resized(shard)) => StopReason::Resized,
+            Some(_) | None => StopReason::Lost,
         }
     }
 
     fn prepare(&mut self, shards: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
         for shard in shards {
             let state = self.view.get(shard);
-            if let Some((move_begun, _)) = self.preparing.get(shard) {
+            if let Some((_, move_begun, _)) = self.preparing.get(shard) {
                 // Keep it if the peer already owns the shard, which starts as soon as there is a lease.
                 let keep = state.is_some_and(|state| {
                     state.is_owner
@@ -120,17 +183,19 @@ impl Core {
                     actions.push(Action::Abandon { shard: shard.clone() });
                 }
             }
+            let Some(state) = state else { continue };
             let Some(Moving {
                 begun,
                 step: Step::Preparing,
                 is_incoming: true,
-            }) = state.and_then(|state| state.moving)
+            }) = state.moving
             else {
                 continue;
             };
-            if self.leaving.is_none() && self.is_free(shard) && !self.preparing.contains_key(shard) {
-                self.preparing.insert(shard.clone(), (begun, Preparation::Running));
-                self.active_preparations.insert(shard.clone());
+            if self.leaving.is_none() && self.is_free(&state.shard) && !self.preparing.contains_key(shard) {
+                let preparation = (state.shard.clone(), begun, Preparation::Running);
+                self.preparing.insert(shard.clone(), preparation);
+                self.active_preparations.insert(state.shard.clone());
                 let shard = shard.clone();
                 actions.push(Action::Prepare { shard, begun });
             }
@@ -150,13 +215,13 @@ impl Core {
             Step::Preparing if is_target => match self
                 .preparing
                 .get(shard)
-                .filter(|(move_begun, _)| *move_begun == begun)?
+                .filter(|(_, move_begun, _)| *move_begun == begun)?
             {
-                (_, Preparation::Ready) => false,
-                (_, Preparation::Failed) => true,
-                (_, Preparation::Running) => return None,
+                (.., Preparation::Ready) => false,
+                (.., Preparation::Failed) => true,
+                (.., Preparation::Running) => return None,
             },
-            Step::Stopping if state.is_owner && self.has_stopped(shard) => false,
+            Step::Stopping if state.is_owner && self.has_stopped(&state.shard) => false,
             Step::Unspecified | Step::Preparing | Step::Stopping => return None,
         };
         Some((begun, step, self.token(state), failed))

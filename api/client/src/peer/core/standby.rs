@@ -1,40 +1,50 @@
-//! Decides which shards the program follows as a standby.
+//! Decides which shards the program follows as a standby or a reader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::{Core, Owner, ShardKey};
+use super::{Action, Core, Owner, ShardKey};
 
-#[derive(Debug, Default)]
-pub(super) struct Standbys {
-    /// The followed shards, with their owners.
-    pub(super) following: BTreeMap<ShardKey, Owner>,
-    changes: BTreeMap<ShardKey, Option<Owner>>,
+/// The terms on which a peer follows a shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Following {
+    pub(super) owner: Owner,
+    pub(super) is_reader: bool,
 }
 
 impl Core {
-    /// Returns the shards with a new owner to follow, or with none, since the last call.
-    pub fn take_standby_changes(&mut self) -> BTreeMap<ShardKey, Option<Owner>> {
-        std::mem::take(&mut self.standbys.changes)
+    pub(super) fn unfollow(&mut self, key: &ShardKey, actions: &mut Vec<Action>) {
+        if let Some((shard, _)) = self.following.remove(key) {
+            actions.push(Action::Standby {
+                shard,
+                owner: None,
+                is_reader: false,
+            });
+        }
     }
 
-    pub(super) fn follow(&mut self, shards: &BTreeSet<ShardKey>) {
-        let Standbys { following, changes } = &mut self.standbys;
-        for shard in shards {
-            if self.serving.contains_key(shard) || self.stopping.contains(shard) {
-                following.remove(shard);
+    pub(super) fn follow(&mut self, keys: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
+        for key in keys {
+            if self.working.get(key).is_some() {
+                self.following.remove(key);
                 continue;
             }
-            let state = self.view.get(shard).filter(|_| self.leaving.is_none());
-            let wanted = state.and_then(|state| state.followed.as_ref());
+            let state = self.view.get(key).filter(|_| self.leaving.is_none());
             // A promoted standby keeps its data until it starts.
-            if wanted == following.get(shard) || state.is_some_and(|state| state.is_owner) {
+            if state.is_some_and(|state| state.is_owner || self.working.has_other_in(&state.shard)) {
                 continue;
             }
-            match wanted {
-                Some(owner) => following.insert(shard.clone(), owner.clone()),
-                None => following.remove(shard),
+            let Some((shard, wanted)) = state.and_then(|state| Some((&state.shard, state.followed.as_ref()?))) else {
+                self.unfollow(key, actions);
+                continue;
             };
-            changes.insert(shard.clone(), wanted.cloned());
+            if self.following.get(key).is_none_or(|(_, current)| current != wanted) {
+                self.following.insert(key.clone(), (shard.clone(), wanted.clone()));
+                actions.push(Action::Standby {
+                    shard: shard.clone(),
+                    owner: Some(wanted.owner.clone()),
+                    is_reader: wanted.is_reader,
+                });
+            }
         }
     }
 }

@@ -2,10 +2,44 @@
 
 use std::sync::Arc;
 
-use proto::v1::{self, namespace::Ownership, shard::r#move::Cause};
+use proto::v1::{
+    self,
+    namespace::Ownership,
+    shard::{
+        Status,
+        r#move::{Cause, Step},
+    },
+};
 
-use super::{Core, DirtyShards, Moving, Owner, Position, ShardKey, ShardView};
+use super::{Core, DirtyShards, Following, Moving, Owner, Position, Shard, ShardKey};
 use crate::shards::{Change, Token, Update};
+
+/// A shard's state in the peer's view.
+#[derive(Debug, Clone)]
+pub(super) struct ShardView {
+    pub(super) shard: Shard,
+    pub(super) is_owner: bool,
+    pub(super) affinity: bool,
+    status: Status,
+    pub(super) token: Token,
+    pub(super) moving: Option<Moving>,
+    /// The live owner, if the shard moves to this peer.
+    source: Option<Owner>,
+    /// Set if this peer is a replica or a reader.
+    pub(super) followed: Option<Following>,
+}
+
+impl ShardView {
+    /// Returns true if this peer owns the shard and its status allows serving.
+    pub(super) fn is_served_by_owner(&self) -> bool {
+        let served = match self.status {
+            Status::Active | Status::Paused => true,
+            Status::Moving => self.moving.is_some_and(|moving| moving.step == Step::Preparing),
+            Status::Unspecified | Status::Disabled => false,
+        };
+        self.is_owner && served
+    }
+}
 
 impl Core {
     /// Returns the owner of a shard that moves to this peer; `None` if it has no owner or the owner is dead.
@@ -13,9 +47,19 @@ impl Core {
         self.view.get(shard)?.source.as_ref()
     }
 
-    /// Returns the number of shards in a shard's namespace, if the view has it.
-    pub(in crate::peer) fn shard_count(&self, shard: &ShardKey) -> Option<u32> {
-        Some(self.view.get(shard)?.shard_count).filter(|count| *count > 0)
+    /// Returns the shard that has a number in the view.
+    pub fn shard(&self, key: &ShardKey) -> Option<&Shard> {
+        self.view.get(key).map(|state| &state.shard)
+    }
+
+    /// Returns a shard's epoch; 0 if the view lacks it.
+    pub(in crate::peer) fn shard_epoch(&self, key: &ShardKey) -> u64 {
+        self.view.get(key).map_or(0, |state| state.token.shard_epoch)
+    }
+
+    /// Returns true if a shard of the view has affinity ownership.
+    pub(in crate::peer) fn is_affinity_shard(&self, key: &ShardKey) -> bool {
+        self.view.get(key).is_some_and(|state| state.affinity)
     }
 
     /// Returns the position of a revision in the current watch.
@@ -27,8 +71,7 @@ impl Core {
     pub(super) fn apply_update(&mut self, update: Update) {
         match update {
             Update::Whole { revision, shards } => {
-                self.view.clear();
-                self.dirty = DirtyShards::All;
+                self.clear_view();
                 shards.into_iter().for_each(|shard| self.put(shard));
                 self.view_position = Some(self.position_at(revision));
             }
@@ -40,9 +83,7 @@ impl Core {
                         Change::Endpoints { .. } => {}
                         Change::Gone { namespace, shard } => {
                             let namespace = Arc::from(namespace);
-                            let key = ShardKey { namespace, shard };
-                            self.dirty.add(&key);
-                            self.view.remove(&key);
+                            self.remove(&ShardKey { namespace, shard });
                         }
                     }
                 }
@@ -71,12 +112,30 @@ impl Core {
         self.view_position = self.view_position.map(|seen| seen.max(position));
     }
 
+    pub(super) fn clear_view(&mut self) {
+        self.view.clear();
+        self.view_extents = Default::default();
+        self.dirty = DirtyShards::All;
+    }
+
+    fn remove(&mut self, key: &ShardKey) {
+        self.dirty.add(key);
+        if let Some(state) = self.view.remove(key) {
+            // A unit may list the children before their parent.
+            self.view_extents.remove_if(state.shard.extent(), |other| other == key);
+        }
+    }
+
     fn put(&mut self, shard: v1::Shard) {
         let status = shard.status();
         let affinity = shard.ownership() == Ownership::Affinity;
         let key = ShardKey {
-            namespace: Arc::from(shard.namespace),
+            namespace: Arc::from(shard.namespace.as_str()),
             shard: shard.shard,
+        };
+        self.remove(&key);
+        let Some(identity) = Shard::of_record(key.clone(), &shard) else {
+            return;
         };
         let incoming = shard.moving.as_ref().filter(|moving| moving.to == self.id);
         let has_source = !shard.owner.is_empty() && incoming.is_some_and(|moving| moving.cause() != Cause::Died);
@@ -88,22 +147,26 @@ impl Core {
         let token = Token::from(shard.token);
         // The mesh may have reached a later epoch while the watch was running.
         self.watch_epoch = self.watch_epoch.max(Some(token.mesh_epoch));
-        let is_replica = !shard.owner.is_empty() && shard.replicas.contains(&self.id);
+        let is_reader = shard.readers.contains(&self.id);
+        let follows = !shard.owner.is_empty() && (is_reader || shard.replicas.contains(&self.id));
         let owner = Owner {
             id: shard.owner,
             endpoints: shard.owner_endpoints,
         };
+        self.view_extents.insert(identity.extent(), key.clone());
         let state = ShardView {
+            shard: identity,
             is_owner: owner.id == self.id,
             affinity,
-            shard_count: shard.shard_count,
             status,
             token,
             moving,
-            followed: is_replica.then(|| owner.clone()),
+            followed: follows.then(|| Following {
+                owner: owner.clone(),
+                is_reader,
+            }),
             source: has_source.then_some(owner),
         };
-        self.dirty.add(&key);
         self.view.insert(key, state);
     }
 }

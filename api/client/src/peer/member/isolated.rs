@@ -1,4 +1,4 @@
-//! Calls a peer's [`Duty`] so that a call that panics or hangs delays neither heartbeats nor other shards.
+//! Calls a peer's [`Listener`] so that a call that panics or hangs delays neither heartbeats nor other shards.
 
 use std::{
     collections::HashMap,
@@ -9,17 +9,25 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, join_all},
+};
 use parking_lot::Mutex;
-use proto::v1::shard_failure::Call;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, oneshot, watch},
 };
 
+use super::call_order::{Aftermath, CallOrder};
 use crate::{
     Error, duration,
-    peer::{Duty, Owner, Serving, ShardKey, Why, callbacks::Callbacks, failures::describe_panic},
+    peer::{
+        Listener, Owner, Resizing, Shard, ShardKey, StopReason,
+        callbacks::{Callbacks, Released},
+        failures::describe_panic,
+        serving::Readiness,
+    },
     shards::Token,
 };
 
@@ -52,16 +60,6 @@ enum Fault {
     NoThread(io::Error),
 }
 
-/// The state in which a call leaves its shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Aftermath {
-    Usual,
-    /// A `start` or `stop` still runs.
-    Hangs,
-    /// The `start` has failed, and was cleaned up.
-    Unstarted,
-}
-
 impl Aftermath {
     fn of<T>(result: &Result<T, Fault>) -> Self {
         match result {
@@ -71,7 +69,7 @@ impl Aftermath {
     }
 }
 
-/// Limits the threads of one group of [`Duty`] methods.
+/// Limits the threads of one group of [`Listener`] methods.
 #[derive(Clone)]
 struct ThreadBudget {
     /// The caller holds a permit until the method returns or times out.
@@ -91,15 +89,17 @@ impl ThreadBudget {
 
 #[derive(Clone)]
 pub(super) struct IsolatedDuty {
-    duty: Arc<dyn Duty>,
+    duty: Arc<dyn Listener>,
+    /// The trait that the program implements, for messages.
+    name: &'static str,
+    resizing: Resizing,
     timeout: Duration,
     spawn: Spawn,
     /// The budget of `prepare`, `abandon`, `follow` and `unfollow`. If they hang, the peer keeps running.
     preparation: ThreadBudget,
-    /// The budget of `start` and `stop`, which hung preparations must not starve.
+    /// The budget of `start`, `stop` and `resize`, which hung preparations must not starve.
     ownership: ThreadBudget,
-    /// Resolves at the end of each shard's latest call.
-    latest_calls: Arc<Mutex<HashMap<ShardKey, oneshot::Receiver<Aftermath>>>>,
+    order: CallOrder,
     /// The shards that are meant to be served. Removing one ends the repetition of its start.
     wanted: Arc<Mutex<HashMap<ShardKey, oneshot::Sender<()>>>>,
     ends_on_failed_start: bool,
@@ -109,18 +109,20 @@ pub(super) struct IsolatedDuty {
 
 impl IsolatedDuty {
     pub(super) fn new(
-        duty: Arc<dyn Duty>,
+        (name, duty): (&'static str, Arc<dyn Listener>),
         timeout: Duration,
         spawn: Spawn,
         failure: watch::Sender<Option<Error>>,
     ) -> Self {
         Self {
+            resizing: duty.resizing(),
             duty,
+            name,
             timeout,
             spawn,
             preparation: ThreadBudget::new(),
             ownership: ThreadBudget::new(),
-            latest_calls: Arc::default(),
+            order: CallOrder::default(),
             wanted: Arc::default(),
             ends_on_failed_start: false,
             failure,
@@ -134,33 +136,19 @@ impl IsolatedDuty {
         }
     }
 
-    /// Calls [`Duty::failed`]. It has its own budget, because hung calls may have exhausted the others.
+    /// Calls [`Listener::failed`]. It has its own budget, because hung calls may have exhausted the others.
     pub(super) async fn report_failure(&self, error: Error) {
         let budget = ThreadBudget::new();
         if let Err(fault) = self.call_blocking(&budget, move |duty| duty.failed(&error)).await {
-            tracing::error!(%fault, "`Duty::failed` did not complete");
+            tracing::error!(%fault, "`{}::failed` did not complete", self.name);
         }
-    }
-
-    /// Queues a call for a shard. Returns a future that resolves when the previous call ends, and a sender to drop when
-    /// this one ends.
-    fn enqueue(&self, shard: &ShardKey) -> (impl Future<Output = Aftermath> + use<>, oneshot::Sender<Aftermath>) {
-        let (end, ended) = oneshot::channel();
-        let previous = self.latest_calls.lock().insert(shard.clone(), ended);
-        let previous = async move {
-            match previous {
-                Some(previous) => previous.await.unwrap_or(Aftermath::Usual),
-                None => Aftermath::Usual,
-            }
-        };
-        (previous, end)
     }
 
     /// Runs `begin` on a thread, and then awaits the future that it returns. One deadline covers both.
     async fn call<F>(
         &self,
         budget: &ThreadBudget,
-        begin: impl FnOnce(&dyn Duty) -> F + Send + 'static,
+        begin: impl FnOnce(&dyn Listener) -> F + Send + 'static,
     ) -> Result<F::Output, Fault>
     where
         F: Future + Send + 'static,
@@ -192,7 +180,7 @@ impl IsolatedDuty {
     async fn call_blocking(
         &self,
         budget: &ThreadBudget,
-        call: impl FnOnce(&dyn Duty) + Send + 'static,
+        call: impl FnOnce(&dyn Listener) + Send + 'static,
     ) -> Result<(), Fault> {
         self.call(budget, |duty| {
             call(duty);
@@ -201,44 +189,65 @@ impl IsolatedDuty {
         .await
     }
 
-    /// Queues a call whose failure is only logged.
-    fn notify(&self, shard: &ShardKey, method: &'static str, call: impl FnOnce(&dyn Duty, &ShardKey) + Send + 'static) {
-        let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
+    /// Runs a call that may return an error.
+    async fn call_fallible<F>(&self, begin: impl FnOnce(&dyn Listener) -> F + Send + 'static) -> Result<(), Fault>
+    where
+        F: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        let result = self.call(&self.ownership, begin).await?;
+        result.map_err(|error| Fault::Failed(format!("failed: {error}")))
+    }
+
+    /// Queues a call whose failure is only logged. After a success it marks `readiness`.
+    fn notify(
+        &self,
+        (shard, method): (&Shard, &'static str),
+        (released, readiness): (Released, Option<Readiness>),
+        call: impl FnOnce(&dyn Listener, &Shard) + Send + 'static,
+    ) {
+        let (this, shard, (previous, turn)) = (self.clone(), shard.clone(), self.order.enqueue(shard));
         tokio::spawn(async move {
             previous.await;
+            released.await;
             let key = shard.clone();
-            if let Err(fault) = this
+            match this
                 .call_blocking(&this.preparation, move |duty| call(duty, &key))
                 .await
             {
-                tracing::error!(%shard, %fault, "`Duty::{method}` did not complete");
+                Ok(()) => readiness.iter().for_each(Readiness::mark),
+                Err(fault) => tracing::error!(%shard, %fault, "`{}::{method}` did not complete", this.name),
             }
-            drop(end);
+            drop(turn);
         });
+    }
+
+    /// Notes that a shard is meant to be served. The result resolves once it no longer is.
+    fn want(&self, shard: &Shard) -> oneshot::Receiver<()> {
+        let (wanted, unwanted) = oneshot::channel();
+        self.wanted.lock().insert(shard.key.clone(), wanted);
+        unwanted
     }
 
     /// Calls `start` until it succeeds, ends the peer, or `unwanted` resolves.
     async fn start_until(
         &self,
-        shard: &ShardKey,
+        shard: &Shard,
         token: Token,
-        serving: &Serving,
+        readiness: &Readiness,
         mut unwanted: oneshot::Receiver<()>,
     ) -> Aftermath {
         let mut delay = RESTART_DELAY_MIN;
         loop {
             let key = shard.clone();
-            let started = self
-                .call(&self.ownership, move |duty| ready(duty.try_start(&key, token)))
-                .await;
-            let started = started.and_then(|result| result.map_err(|error| Fault::Failed(format!("failed: {error}"))));
+            let started = self.call_fallible(move |duty| ready(duty.start(&key, token))).await;
             match &started {
-                Ok(()) => serving.mark_started(shard),
+                Ok(()) => readiness.mark(),
                 Err(Fault::Failed(why)) if !self.ends_on_failed_start => {
-                    tracing::error!(%shard, "cannot start the shard: `Duty::start` {why}; retrying");
-                    serving.record_failure(shard, Call::Start, &format!("`Duty::start` {why}"));
+                    let why = format!("`{}::start` {why}", self.name);
+                    tracing::error!(%shard, "cannot start the shard: {why}; retrying");
+                    readiness.fail(&why);
                     // The shard was never claimed, so a cleanup that fails leaves no owner behind.
-                    if Aftermath::of(&self.call_stop(shard, token, Why::Lost).await) == Aftermath::Hangs {
+                    if Aftermath::of(&self.call_stop(shard, token, StopReason::Lost).await) == Aftermath::Hangs {
                         return Aftermath::Hangs;
                     }
                     if tokio::time::timeout(delay, &mut unwanted).await.is_ok() {
@@ -253,10 +262,10 @@ impl IsolatedDuty {
         }
     }
 
-    async fn call_stop(&self, shard: &ShardKey, token: Token, why: Why) -> Result<(), Fault> {
+    async fn call_stop(&self, shard: &Shard, token: Token, reason: StopReason) -> Result<(), Fault> {
         let key = shard.clone();
         let result = self
-            .call(&self.ownership, move |duty| duty.stop(&key, token, why))
+            .call(&self.ownership, move |duty| duty.stop(&key, token, reason))
             .await;
         // While `stop` hangs, the shard can neither move nor restart, so the peer fails.
         if let Err(fault @ (Fault::Timeout(_) | Fault::NoThread(_))) = &result {
@@ -265,8 +274,42 @@ impl IsolatedDuty {
         result
     }
 
-    fn end_member(&self, method: &str, shard: &ShardKey, fault: &Fault) {
-        let detail = format!("cannot {method} shard {shard}: `Duty::{method}` {fault}");
+    /// Passes the state of `old` on to `new`, and returns the state in which that leaves the new shards.
+    /// `earlier` has the aftermath of the earlier calls on each old shard, and then on each new one.
+    async fn call_resize(
+        &self,
+        old: Vec<(Shard, Token)>,
+        new: Vec<(Shard, Token)>,
+        earlier: &[Aftermath],
+    ) -> Aftermath {
+        let Some((first, _)) = old.first().cloned().filter(|_| !earlier.contains(&Aftermath::Hangs)) else {
+            return Aftermath::Hangs;
+        };
+        // If an old shard has failed to start, there is no complete state to pass on.
+        if earlier[..old.len()].contains(&Aftermath::Unstarted) {
+            let started = old
+                .iter()
+                .zip(earlier)
+                .filter(|(_, earlier)| **earlier == Aftermath::Usual);
+            for ((shard, token), _) in started.collect::<Vec<_>>() {
+                if let Err(fault) = self.call_stop(shard, *token, StopReason::Resized).await {
+                    self.end_member("stop", shard, &fault);
+                    return Aftermath::Hangs;
+                }
+            }
+            return Aftermath::Unstarted;
+        }
+        if self.resizing == Resizing::Call
+            && let Err(fault) = self.call_fallible(move |duty| duty.resize(&old, &new)).await
+        {
+            self.end_member("resize", &first, &fault);
+            return Aftermath::Hangs;
+        }
+        Aftermath::Usual
+    }
+
+    fn end_member(&self, method: &str, shard: &Shard, fault: &Fault) {
+        let detail = format!("cannot {method} shard {shard}: `{}::{method}` {fault}", self.name);
         let error = match fault {
             Fault::Timeout(_) => Error::deadline(detail, "make the call faster, or raise `Join::callback_timeout`"),
             Fault::Failed(_) | Fault::NoThread(_) => Error::local("internal", tonic::Code::Internal, detail, ""),
@@ -278,153 +321,96 @@ impl IsolatedDuty {
 }
 
 impl Callbacks for IsolatedDuty {
-    fn prepare(&self, shard: &ShardKey, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>> {
-        let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
+    fn prepare(&self, shard: &Shard, owner: Option<Owner>) -> BoxFuture<'static, Result<(), String>> {
+        let (this, shard, (previous, turn)) = (self.clone(), shard.clone(), self.order.enqueue(shard));
         Box::pin(async move {
             previous.await;
             let result = this
-                .call(&this.preparation, move |duty| duty.prepare_from(&shard, owner.as_ref()))
+                .call(&this.preparation, move |duty| duty.prepare(&shard, owner.as_ref()))
                 .await;
-            drop(end);
-            result.unwrap_or_else(|fault| Err(format!("`Duty::prepare` {fault}")))
+            drop(turn);
+            result.unwrap_or_else(|fault| Err(format!("`{}::prepare` {fault}", this.name)))
         })
     }
 
-    fn abandon(&self, shard: &ShardKey) {
-        self.notify(shard, "abandon", |duty, shard| duty.abandon(shard));
-    }
-
-    fn follow(&self, shard: &ShardKey, owner: Option<Owner>) {
-        match owner {
-            Some(owner) => self.notify(shard, "follow", move |duty, shard| duty.follow(shard, &owner)),
-            None => self.notify(shard, "unfollow", |duty, shard| duty.unfollow(shard)),
-        }
-    }
-
-    fn start(&self, shard: &ShardKey, token: Token, serving: &Serving) {
-        let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
-        let (serving, (wanted, unwanted)) = (serving.clone(), oneshot::channel());
-        self.wanted.lock().insert(shard.clone(), wanted);
-        tokio::spawn(async move {
-            let aftermath = match previous.await {
-                Aftermath::Hangs => Aftermath::Hangs,
-                Aftermath::Usual | Aftermath::Unstarted => this.start_until(&shard, token, &serving, unwanted).await,
-            };
-            end.send(aftermath).ok();
+    fn abandon(&self, shard: &Shard) {
+        self.notify((shard, "abandon"), (ready(()).boxed(), None), |duty, shard| {
+            duty.abandon(shard)
         });
     }
 
-    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, Result<(), String>> {
-        let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
-        self.wanted.lock().remove(&shard);
+    fn follow(&self, shard: &Shard, owner: Option<Owner>, reader: Option<Readiness>, released: Released) {
+        let method = if owner.is_some() { "follow" } else { "unfollow" };
+        let is_reader = reader.is_some();
+        self.notify((shard, method), (released, reader), move |duty, shard| match owner {
+            Some(owner) => duty.follow(shard, &owner, is_reader),
+            None => duty.unfollow(shard),
+        });
+    }
+
+    fn start(&self, shard: &Shard, token: Token, readiness: Readiness) {
+        let (this, shard, (previous, turn)) = (self.clone(), shard.clone(), self.order.enqueue(shard));
+        let unwanted = self.want(&shard);
+        tokio::spawn(async move {
+            let aftermath = match previous.await {
+                Aftermath::Hangs => Aftermath::Hangs,
+                Aftermath::Usual | Aftermath::Unstarted => this.start_until(&shard, token, &readiness, unwanted).await,
+            };
+            turn.end(aftermath);
+        });
+    }
+
+    fn stop(&self, shard: &Shard, token: Token, reason: StopReason) -> BoxFuture<'static, Result<(), String>> {
+        let (this, shard, (previous, turn)) = (self.clone(), shard.clone(), self.order.enqueue(shard));
+        self.wanted.lock().remove(&shard.key);
         Box::pin(async move {
             let result = match previous.await {
-                Aftermath::Usual => this.call_stop(&shard, token, why).await,
+                Aftermath::Usual => this.call_stop(&shard, token, reason).await,
                 Aftermath::Hangs => Err(Fault::Timeout(this.timeout)),
                 Aftermath::Unstarted => Ok(()),
             };
-            end.send(Aftermath::of(&result)).ok();
-            result.map_err(|fault| format!("`Duty::stop` {fault}"))
+            turn.end(Aftermath::of(&result));
+            result.map_err(|fault| format!("`{}::stop` {fault}", this.name))
         })
+    }
+
+    fn resizing(&self) -> Resizing {
+        self.resizing
+    }
+
+    fn resize(&self, old: Vec<(Shard, Token)>, new: Vec<(Shard, Token, Readiness)>, released: Released) {
+        let successors: Vec<_> = new.iter().map(|(shard, token, _)| (shard.clone(), *token)).collect();
+        let all = old.iter().chain(&successors);
+        let earlier = join_all(all.map(|(shard, _)| self.order.earlier_calls(shard)));
+        for (shard, _) in &old {
+            self.wanted.lock().remove(&shard.key);
+        }
+        let old_turns: Vec<_> = old.iter().map(|(shard, _)| self.order.take_turn(shard)).collect();
+        let this = self.clone();
+        let resized = async move {
+            released.await;
+            let aftermath = this.call_resize(old, successors, &earlier.await).await;
+            drop(old_turns);
+            aftermath
+        };
+        let resized = resized.boxed().shared();
+        for (shard, token, readiness) in new {
+            let (this, resized) = (self.clone(), resized.clone());
+            let (turn, unwanted) = (self.order.take_turn(&shard), self.want(&shard));
+            tokio::spawn(async move {
+                let aftermath = match resized.await {
+                    Aftermath::Usual => {
+                        readiness.mark();
+                        Aftermath::Usual
+                    }
+                    Aftermath::Hangs => Aftermath::Hangs,
+                    Aftermath::Unstarted => this.start_until(&shard, token, &readiness, unwanted).await,
+                };
+                turn.end(aftermath);
+            });
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::{
-        OnceLock,
-        atomic::{AtomicUsize, Ordering},
-    };
-
-    use tokio::time::Instant;
-
-    use super::*;
-
-    /// A duty whose `prepare` and `abandon` block until the gate is set.
-    #[derive(Default)]
-    struct GatedDuty {
-        gate: OnceLock<()>,
-        calls: AtomicUsize,
-    }
-
-    impl GatedDuty {
-        fn block(&self) {
-            self.calls.fetch_add(1, Ordering::SeqCst);
-            self.gate.wait();
-        }
-    }
-
-    impl Duty for GatedDuty {
-        fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, Result<(), String>> {
-            self.block();
-            Box::pin(async { Ok(()) })
-        }
-
-        fn abandon(&self, _: &ShardKey) {
-            self.block();
-        }
-
-        fn start(&self, _: &ShardKey, _: Token) {}
-
-        fn stop(&self, _: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, ()> {
-            Box::pin(async {})
-        }
-    }
-
-    fn isolated_duty() -> (Arc<GatedDuty>, IsolatedDuty) {
-        let duty = Arc::new(GatedDuty::default());
-        let failure = watch::Sender::new(None);
-        let isolated = IsolatedDuty::new(duty.clone(), Duration::from_secs(60), Arc::new(spawn_thread), failure);
-        (duty, isolated)
-    }
-
-    fn key(shard: u32) -> ShardKey {
-        let namespace = "demo".into();
-        ShardKey { namespace, shard }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn hung_preparations_use_bounded_threads_and_do_not_starve_start_or_stop() {
-        let ((duty, isolated), shard) = (isolated_duty(), key(0));
-        for _ in 0..THREADS_MAX / 2 {
-            isolated.abandon(&shard);
-            let refusal = isolated.prepare(&shard, None).await.unwrap_err();
-            assert!(refusal.contains("did not finish"), "{refusal}");
-        }
-        let began = Instant::now();
-        isolated.abandon(&shard);
-        let refusal = isolated.prepare(&shard, None).await.unwrap_err();
-        assert_eq!(refusal, "`Duty::prepare` got no thread: too many earlier calls hang");
-        assert_eq!(began.elapsed(), Duration::ZERO);
-
-        // Paused time would skip to the deadline before a thread could return.
-        tokio::time::resume();
-        isolated.start(&shard, Token::default(), &Serving::default());
-        assert!(isolated.stop(&shard, Token::default(), Why::Leaving).await.is_ok());
-        assert!(isolated.failure.borrow().is_none());
-
-        duty.gate.set(()).unwrap();
-        let all_threads = isolated.preparation.threads.acquire_many(THREADS_MAX as u32);
-        drop(all_threads.await.unwrap());
-        assert_eq!(duty.calls.load(Ordering::SeqCst), THREADS_MAX);
-        assert_eq!(isolated.prepare(&shard, None).await, Ok(()));
-    }
-
-    #[tokio::test]
-    async fn burst_of_abandons_waits_for_threads_and_loses_no_call() {
-        let (duty, isolated) = isolated_duty();
-        let shards: Vec<ShardKey> = (0..2 * THREADS_MAX as u32).map(key).collect();
-        for shard in &shards {
-            isolated.abandon(shard);
-        }
-        while duty.calls.load(Ordering::SeqCst) < CALLS_MAX {
-            tokio::task::yield_now().await;
-        }
-        duty.gate.set(()).unwrap();
-        for shard in &shards {
-            // Each `stop` waits for its shard's `abandon`.
-            assert!(isolated.stop(shard, Token::default(), Why::Leaving).await.is_ok());
-        }
-        assert_eq!(duty.calls.load(Ordering::SeqCst), shards.len());
-    }
-}
+mod tests;

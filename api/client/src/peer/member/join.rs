@@ -17,7 +17,7 @@ use crate::{
     Client, Context, Error, Result,
     context::{Environment, Flags},
     exit_proof::Holder,
-    peer::{Duty, Report, STOP_WITHIN, Serving, wire::PERIOD_MAX},
+    peer::{Duty, Listener, Report, STOP_WITHIN, Serving, listener::DutyListener, wire::PERIOD_MAX},
 };
 
 /// The default of [`Join::timeout`] and [`Join::callback_timeout`].
@@ -28,7 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Join {
     pub(super) request: JoinPeerRequest,
     client: Option<Client>,
-    duty: Option<Arc<dyn Duty>>,
+    /// The callbacks, and the name of the trait that the program implements.
+    duty: Option<(&'static str, Arc<dyn Listener>)>,
     report: Arc<dyn Fn() -> Report + Send + Sync>,
     timeout: Duration,
     callback_timeout: Duration,
@@ -46,6 +47,7 @@ impl Join {
                 service,
                 endpoints: vec![endpoint],
                 nonce: rand::random::<[u8; 32]>().into(),
+                accepts_ranges: true,
                 ..JoinPeerRequest::default()
             },
             client: None,
@@ -66,7 +68,13 @@ impl Join {
     /// Each call begins on a thread of its own and may block there. The futures that it returns must not block.
     /// A shard can be claimed once [`Duty::start`] has returned.
     pub fn duty(mut self, duty: Arc<dyn Duty>) -> Self {
-        self.duty = Some(duty);
+        self.duty = Some(("Duty", Arc::new(DutyListener(duty))));
+        self
+    }
+
+    /// Calls `listener` when the peer gains, loses, reads or resizes a shard. It replaces a [`Join::duty`].
+    pub fn listener(mut self, listener: Arc<dyn Listener>) -> Self {
+        self.duty = Some(("Listener", listener));
         self
     }
 
@@ -112,8 +120,8 @@ impl Join {
         self
     }
 
-    /// Limits each call of the [`Duty`], and a stop's wait for held claims; 30 s by default.
-    /// A late `prepare` refuses its move. A late `start`, `stop` or release ends the peer.
+    /// Limits each call of the [`Duty`] or [`Listener`], and a stop's wait for held claims; 30 s by default.
+    /// A late `prepare` refuses its move. A late `start`, `stop`, `resize` or release ends the peer.
     pub fn callback_timeout(mut self, timeout: Duration) -> Self {
         self.callback_timeout = timeout;
         self

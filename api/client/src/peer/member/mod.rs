@@ -1,5 +1,6 @@
 //! A peer that registers itself with the credential that all processes of its service share.
 
+mod call_order;
 mod isolated;
 mod join;
 pub(super) mod registrar;
@@ -11,7 +12,7 @@ use std::{collections::BTreeMap, fmt, fs::File, sync::Arc};
 
 use tokio::sync::watch;
 
-use super::{Claim, Hold, Serving, ShardKey};
+use super::{Claim, Hold, ReadClaim, Serving, ShardKey};
 use crate::{Error, Result, exit_proof::Holder, shards::Token};
 
 pub use join::Join;
@@ -80,6 +81,42 @@ impl Member {
     /// Returns the claim to a key of any namespace of the service at this instant.
     pub fn claim_in(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<Claim> {
         self.serving.claim_key(namespace, key.as_ref())
+    }
+
+    /// Holds the claim to read a key, on its owner or on one of its readers; `None` if the request must be refused.
+    /// A reader's data may be stale, and the claim has no token.
+    pub fn hold_read(&self, key: impl AsRef<[u8]>) -> Option<Hold<ReadClaim>> {
+        self.hold_read_in(&self.service, key)
+    }
+
+    /// Holds the claim to read a key of any namespace of the service.
+    pub fn hold_read_in(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<Hold<ReadClaim>> {
+        self.serving.hold_read(namespace, key.as_ref())
+    }
+
+    /// Holds the claim to read a key, if the request is meant for this peer. See [`Member::hold_as`].
+    pub fn hold_read_as(&self, peer: &str, namespace: &str, key: impl AsRef<[u8]>) -> Option<Hold<ReadClaim>> {
+        (*self.id == *peer).then(|| self.hold_read_in(namespace, key))?
+    }
+
+    /// Returns the claim to read a key at this instant. Unlike [`Member::hold_read`], it does not delay a hand-over.
+    pub fn claim_read(&self, key: impl AsRef<[u8]>) -> Option<ReadClaim> {
+        self.claim_read_in(&self.service, key)
+    }
+
+    /// Returns the claim to read a key of any namespace of the service at this instant.
+    pub fn claim_read_in(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<ReadClaim> {
+        self.serving.claim_read(namespace, key.as_ref())
+    }
+
+    /// Adds the cost of a request to the load of its key's shard: see [`Serving::record_claim`].
+    pub fn record(&self, claim: &Claim, cost: u64) {
+        self.serving.record_claim(claim, cost);
+    }
+
+    /// Adds the cost of a read to the load of its key's shard: see [`Serving::record_read`].
+    pub fn record_read(&self, claim: &ReadClaim, cost: u64) {
+        self.serving.record_read(claim, cost);
     }
 
     /// Returns the handle that looks shards up by number and records their load.

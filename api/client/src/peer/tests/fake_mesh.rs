@@ -40,6 +40,8 @@ pub(super) struct State {
     pub(super) heartbeats: usize,
     /// The failures in the last heartbeat.
     pub(super) failures: Vec<v1::ShardFailure>,
+    /// The last report of load by range.
+    pub(super) range_loads: Vec<v1::RangeLoad>,
     pub(super) watch: Option<mpsc::Sender<Heard>>,
     /// Calls of the duty, acknowledgements and `LeavePeer`, in order.
     log: Vec<String>,
@@ -99,7 +101,7 @@ impl FakeMesh {
     }
 
     /// Logs a call of the duty, and panics if it is scripted to. Returns true if it must hang.
-    fn enter(&self, verb: &str, shard: &ShardKey) -> bool {
+    pub(super) fn enter(&self, verb: &str, shard: &ShardKey) -> bool {
         let (call, mut state) = (format!("{verb} {}", shard.shard), self.state());
         state.log.push(call.clone());
         assert_ne!(state.panics, call, "a scripted panic");
@@ -132,6 +134,9 @@ impl Wire for FakeMesh {
         let mut state = self.state();
         state.heartbeats += 1;
         state.failures.clone_from(&request.failures);
+        if !request.range_loads.is_empty() {
+            state.range_loads.clone_from(&request.range_loads);
+        }
         let is_leaving = request.condition() == presence::Condition::Leaving;
         let response = HeartbeatResponse {
             lease: LEASE.try_into().ok().filter(|_| !is_leaving),

@@ -16,7 +16,7 @@ fn play(trace: &Value) -> Value {
     if trace["level"] == "member" {
         return traced_member::play(trace);
     }
-    let mut core = Core::new("a");
+    let mut core = Core::new("a").resizing(trace["resizes"] == true);
     let decide = |step| json!({"actions": vectors::play(&mut core, step), "state": vectors::state_of(&core)});
     trace["steps"].as_array().unwrap().iter().map(decide).collect()
 }

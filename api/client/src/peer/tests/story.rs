@@ -91,7 +91,7 @@ impl Node {
                 Action::Acknowledge(ack) => self.acks.push_back(ack),
                 Action::Follow(_) => self.asks = true,
                 Action::Start { shard, .. } => assert!(has_lease, "{shard} started without a lease"),
-                Action::Abandon { .. } => {}
+                Action::Abandon { .. } | Action::Resize { .. } | Action::Standby { .. } => {}
             }
         }
     }

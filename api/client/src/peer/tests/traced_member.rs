@@ -3,6 +3,7 @@
 //! `api/python/tests/differential/member.py` is the same player for the Python SDK.
 
 use std::{
+    any::Any,
     cell::Cell,
     io,
     panic::resume_unwind,
@@ -29,7 +30,7 @@ use crate::{
     clock::tests::suspend,
     context::Environment,
     peer::{
-        Duty, Hold, Member, Owner, Wire,
+        Listener, Member, Owner, Resizing, Shard, StopReason, Wire,
         member::registrar::{Admission, Registrar},
     },
     shards::{Heard, Known},
@@ -61,6 +62,7 @@ struct State {
     waiting: Vec<(String, oneshot::Sender<(Value, Turn)>)>,
     watch: Option<mpsc::Sender<Heard>>,
     joins: usize,
+    resizing: Option<Resizing>,
 }
 
 /// The mesh and the duty of the member.
@@ -166,26 +168,21 @@ impl Wire for Script {
     }
 }
 
-impl Duty for Script {
-    fn prepare(&self, shard: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
-        self.prepare_from(shard, None)
-    }
-
-    fn prepare_from(
-        &self,
-        shard: &ShardKey,
-        owner: Option<&Owner>,
-    ) -> BoxFuture<'static, std::result::Result<(), String>> {
-        let ended = self.call(format!("prepare {}", shard.shard), owner.map_or("", |owner| &owner.id));
+impl Listener for Script {
+    fn prepare(&self, shard: &Shard, owner: Option<&Owner>) -> BoxFuture<'static, std::result::Result<(), String>> {
+        let ended = self.call(
+            format!("prepare {}", shard.key.shard),
+            owner.map_or("", |owner| &owner.id),
+        );
         Box::pin(async { ended.await.map(drop).map_err(|error| error.to_string()) })
     }
 
-    fn abandon(&self, shard: &ShardKey) {
-        self.log(format!("abandon {}", shard.shard));
+    fn abandon(&self, shard: &Shard) {
+        self.log(format!("abandon {}", shard.key.shard));
     }
 
-    fn start(&self, shard: &ShardKey, token: Token) {
-        let ended = self.enter(format!("start {}", shard.shard), &token.to_string());
+    fn start(&self, shard: &Shard, token: Token) -> std::result::Result<(), String> {
+        let ended = self.enter(format!("start {}", shard.key.shard), &token.to_string());
         drop(TURN.take());
         if let Ok((event, turn)) = block_on(ended) {
             TURN.set(Some(turn));
@@ -193,12 +190,45 @@ impl Duty for Script {
                 resume_unwind(Box::new(()));
             }
         }
+        Ok(())
     }
 
-    fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()> {
+    fn follow(&self, shard: &Shard, owner: &Owner, is_reader: bool) {
+        self.log(format!("follow {}: {} {is_reader}", shard.key.shard, owner.id));
+    }
+
+    fn unfollow(&self, shard: &Shard) {
+        self.log(format!("unfollow {}", shard.key.shard));
+    }
+
+    fn resizing(&self) -> Resizing {
+        self.0.lock().resizing.unwrap_or(Resizing::Restart)
+    }
+
+    fn resize(
+        &self,
+        old: &[(Shard, Token)],
+        new: &[(Shard, Token)],
+    ) -> BoxFuture<'static, std::result::Result<(), String>> {
+        let list = |shards: &[(Shard, Token)]| {
+            Vec::from_iter(
+                shards
+                    .iter()
+                    .map(|(shard, token)| format!("{}@{token}", shard.key.shard)),
+            )
+            .join(" ")
+        };
         let ended = self.call(
-            format!("stop {}", shard.shard),
-            &format!("{token} {why:?}").to_lowercase(),
+            format!("resize {}", old[0].0.key.shard),
+            &format!("{} -> {}", list(old), list(new)),
+        );
+        Box::pin(async { ended.await.map(drop).map_err(|error| error.to_string()) })
+    }
+
+    fn stop(&self, shard: &Shard, token: Token, reason: StopReason) -> BoxFuture<'static, ()> {
+        let ended = self.call(
+            format!("stop {}", shard.key.shard),
+            &format!("{token} {}", reason.as_str()),
         );
         Box::pin(async {
             if ended.await.is_err() {
@@ -208,13 +238,22 @@ impl Duty for Script {
     }
 }
 
+fn erase(hold: impl Any) -> Box<dyn Any> {
+    Box::new(hold)
+}
+
 /// Returns the member's calls and claims at each step.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 pub(super) async fn play(trace: &Value) -> Value {
     let time = |value: &Value| Duration::from_millis(value.as_u64().unwrap());
     let (script, began) = (Script::default(), Instant::now());
+    script.0.lock().resizing = trace["resizing"].as_str().map(|name| match name {
+        "call" => Resizing::Call,
+        "swap" => Resizing::Swap,
+        _ => Resizing::Restart,
+    });
     let join = Peer::join("orders", "a:1")
-        .duty(Arc::new(script.clone()))
+        .listener(Arc::new(script.clone()))
         .timeout(s(86_400))
         .callback_timeout(time(&trace["listenerTimeout"]))
         .stop_within(time(&trace["stopWithin"]));
@@ -225,7 +264,7 @@ pub(super) async fn play(trace: &Value) -> Value {
             slot.set(member).unwrap();
         }
     });
-    let mut holds: Vec<(&Value, Hold)> = Vec::new();
+    let mut holds: Vec<(&Value, Box<dyn Any>)> = Vec::new();
     let mut decisions = Vec::new();
     for step in trace["steps"].as_array().unwrap() {
         sleep_until(began + time(&step["at"])).await;
@@ -233,7 +272,10 @@ pub(super) async fn play(trace: &Value) -> Value {
         match (event["type"].as_str().unwrap(), joined.get()) {
             ("return", _) => script.end_call(event),
             ("suspend", _) => suspend(time(&event["length"])),
-            ("hold", Some(member)) => holds.extend(member.hold(key.as_str().unwrap()).map(|hold| (key, hold))),
+            ("hold", Some(member)) => holds.extend(member.hold(key.as_str().unwrap()).map(|hold| (key, erase(hold)))),
+            ("holdRead", Some(member)) => {
+                holds.extend(member.hold_read(key.as_str().unwrap()).map(|hold| (key, erase(hold))));
+            }
             ("release", _) => drop(
                 holds
                     .iter()
@@ -242,7 +284,7 @@ pub(super) async fn play(trace: &Value) -> Value {
             ),
             // The stop goes on without its caller.
             ("stop", Some(member)) => drop(member.stop().now_or_never()),
-            ("tick" | "hold" | "stop", _) => {}
+            ("tick" | "hold" | "holdRead" | "stop", _) => {}
             _ => script.show(event),
         }
         // Paused time advances only once every task waits.
@@ -252,7 +294,15 @@ pub(super) async fn play(trace: &Value) -> Value {
             Some(format!("{} {} {}", claim.shard, claim.token, claim.believed))
         };
         let claims: Vec<_> = trace["keys"].as_array().unwrap().iter().filter_map(claim).collect();
-        decisions.push(json!({"calls": std::mem::take(&mut script.0.lock().calls), "claims": claims}));
+        let mut decision = json!({"calls": std::mem::take(&mut script.0.lock().calls), "claims": claims});
+        if trace["resizing"].is_string() {
+            let read = |key: &Value| {
+                let claim = joined.get()?.claim_read(key.as_str().unwrap())?;
+                Some(format!("{} {} {}", claim.shard, claim.is_reader, claim.believed))
+            };
+            decision["reads"] = trace["keys"].as_array().unwrap().iter().filter_map(read).collect();
+        }
+        decisions.push(decision);
     }
     // This ends the threads of the starts that still wait.
     script.0.lock().waiting.clear();

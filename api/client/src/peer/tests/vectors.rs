@@ -1,8 +1,9 @@
-//! Plays `api/vectors/lease.json`, which the peer of every SDK must pass.
+//! Plays `api/vectors/lease.json` and `ranges.json`, which the peer of every SDK must pass.
 
 use serde_json::{Value, json};
 
 use super::*;
+use crate::peer::{Shard, meter::lane::encode_octiles};
 
 fn key_of(number: &Value) -> ShardKey {
     ShardKey {
@@ -79,7 +80,11 @@ pub(super) fn event_of(event: &Value) -> Event {
     }
 }
 
-fn json_of(action: Action) -> Value {
+fn json_of(core: &Core, action: Action) -> Value {
+    let list = |shards: Vec<(Shard, Token)>| {
+        let entry = |(shard, token): (Shard, Token)| json!({"shard": shard.key.shard, "token": token.to_string()});
+        Vec::from_iter(shards.into_iter().map(entry))
+    };
     match action {
         Action::Beat { seen_revision, leaving } => {
             json!({"type": "beat", "seenRevision": seen_revision, "leaving": leaving})
@@ -89,8 +94,19 @@ fn json_of(action: Action) -> Value {
         Action::Abandon { shard } => json!({"type": "abandon", "shard": shard.shard}),
         Action::Start { shard, token } => json!({"type": "start", "shard": shard.shard, "token": token.to_string()}),
         Action::Stop { shard, token, why } => {
-            let why = format!("{why:?}").to_lowercase();
+            let (_, reason) = core.stopping(&shard).unwrap();
+            assert_eq!(why, reason.into());
+            let why = reason.as_str();
             json!({"type": "stop", "shard": shard.shard, "token": token.to_string(), "why": why})
+        }
+        Action::Resize { old, new } => json!({"type": "resize", "old": list(old), "new": list(new)}),
+        Action::Standby {
+            shard,
+            owner,
+            is_reader,
+        } => {
+            let owner = owner.map(|owner| owner.id);
+            json!({"type": "standby", "shard": shard.key.shard, "owner": owner, "reader": is_reader})
         }
         Action::Acknowledge(ack) => json!({
             "type": "acknowledge",
@@ -120,17 +136,37 @@ pub(super) fn play(core: &mut Core, step: &Value) -> Value {
     if step["event"]["type"] == "diverged" {
         core.forget_history(now);
     }
-    core.on(now, event_of(&step["event"]))
-        .into_iter()
-        .map(json_of)
-        .collect()
+    let actions = core.on(now, event_of(&step["event"]));
+    actions.into_iter().map(|action| json_of(core, action)).collect()
 }
 
 #[test]
 fn core_passes_the_lease_vectors() {
-    let vectors: Value = serde_json::from_str(include_str!("../../../../vectors/lease.json")).unwrap();
+    play_cases(include_str!("../../../../vectors/lease.json"));
+}
+
+const RANGES: &str = include_str!("../../../../vectors/ranges.json");
+
+#[test]
+fn core_passes_the_range_vectors() {
+    play_cases(RANGES);
+}
+
+#[test]
+fn octiles_match_the_range_vectors() {
+    let vectors: Value = serde_json::from_str(RANGES).unwrap();
+    for case in vectors["octiles"].as_array().unwrap() {
+        let hash = |hex: &Value| u64::from_str_radix(hex.as_str().unwrap(), 16).unwrap();
+        let hashes = |name: &str| Vec::from_iter(case[name].as_array().unwrap().iter().map(hash));
+        let expected = Vec::from_iter(hashes("octiles").into_iter().flat_map(u64::to_be_bytes));
+        assert_eq!(encode_octiles(&mut hashes("samples")), expected, "{}", case["name"]);
+    }
+}
+
+fn play_cases(vectors: &str) {
+    let vectors: Value = serde_json::from_str(vectors).unwrap();
     for case in vectors["cases"].as_array().unwrap() {
-        let mut core = Core::new("a");
+        let mut core = Core::new("a").resizing(case["resizes"] == true);
         for step in case["steps"].as_array().unwrap() {
             assert_eq!(play(&mut core, step), step["actions"], "{}: {step}", case["name"]);
             for (name, expected) in step["expect"].as_object().into_iter().flatten() {
