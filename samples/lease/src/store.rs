@@ -11,31 +11,31 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 #[derive(Default)]
 struct Store {
-    /// The highest token of each shard, and the highest sequence number under that token.
-    fences: HashMap<u16, (Token, u64)>,
-    values: HashMap<String, String>,
+    /// The highest token of each key, the highest sequence number under that token, and the key's value.
+    /// Fences are per key, because an elastic namespace reuses shard numbers.
+    entries: HashMap<String, ((Token, u64), String)>,
 }
 
 impl Store {
-    /// Applies `SHARD TOKEN SEQUENCE KEY [VALUE]`, and returns the key's value.
+    /// Applies `TOKEN SEQUENCE KEY [VALUE]`, and returns the key's value.
     fn apply(&mut self, request: &str) -> Result<String> {
-        let [shard, token, sequence, key, ref value @ ..] = request.splitn(5, ' ').collect::<Vec<_>>()[..] else {
-            return Err("expected SHARD TOKEN SEQUENCE KEY [VALUE]".into());
+        let [token, sequence, key, ref value @ ..] = request.splitn(4, ' ').collect::<Vec<_>>()[..] else {
+            return Err("expected TOKEN SEQUENCE KEY [VALUE]".into());
         };
         let stamp: (Token, u64) = (token.parse()?, sequence.parse()?);
-        let fence = self.fences.entry(shard.parse()?).or_default();
+        if self.entries.len() >= ENTRIES_MAX && !self.entries.contains_key(key) {
+            return Err("the store is full".into());
+        }
+        let (fence, stored) = self.entries.entry(key.to_owned()).or_default();
         if stamp < *fence {
-            return Err(format!("stale request under token {token}: shard {shard} is at {}", fence.0).into());
+            return Err(format!("stale request under token {token}: {key} is at {}", fence.0).into());
         }
         // A read raises the fence too, so no earlier owner can write between this owner's read and its write.
         *fence = stamp;
         if let [value] = value {
-            if self.values.len() >= ENTRIES_MAX && !self.values.contains_key(key) {
-                return Err("the store is full".into());
-            }
-            self.values.insert(key.to_owned(), (*value).to_owned());
+            (*value).clone_into(stored);
         }
-        Ok(self.values.get(key).cloned().unwrap_or_default())
+        Ok(stored.clone())
     }
 }
 
@@ -72,7 +72,7 @@ impl Client {
 
     async fn send(&mut self, claim: &Claim, body: &str) -> Result<String> {
         self.sequence += 1;
-        let request = format!("{} {} {} {body}", claim.shard.shard, claim.token, self.sequence);
+        let request = format!("{} {} {body}", claim.token, self.sequence);
         wire::request(&self.address, &request).await
     }
 }
