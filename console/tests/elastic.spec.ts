@@ -57,8 +57,7 @@ test("a shard is split and merged, and another tab follows", async ({ page }) =>
   await other.goto(mesh().url(`/namespaces/cart?colour=load&key=${KEY}`));
   const map = section(other, "Shard map");
   await expect(map).toContainText("16 shards on 1 peer");
-  for (const name of ["Shard map", "Heat map"])
-    await expect(section(other, name)).toContainText("No peer has reported");
+  for (const name of ["Shard map", "Heat map"]) await expect(section(other, name)).toContainText("knows no load");
   await inspect(other, "no-load", "desktop-light");
 
   await test.step("a cut outside the range is refused, and one inside leaves a hole in the numbers", async () => {
@@ -120,6 +119,7 @@ test("a hot key is isolated and gets readers while the page is open", async ({ p
   await expect(heat.locator(".readout")).toContainText(`Hottest hashes: ${row}00`);
 
   await heat.getByText(/List \d+ change/).click();
+  await page.evaluate(() => scrollTo(0, 0));
   for (const { name, viewport, colorScheme } of LOOKS) {
     await page.setViewportSize(viewport);
     await page.emulateMedia({ colorScheme });

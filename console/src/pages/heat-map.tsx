@@ -21,6 +21,8 @@ const KINDS: Record<Mark["kind"], { label: string; shape: string }> = {
 };
 /** A finger or a mark reaches this many rows to either side. */
 const REACH_ROWS = 4;
+/** A mark also reaches this part of the width, because it is wider than the columns of a full hour. */
+const REACH_OF_WIDTH = 0.02;
 const MARKS_NAMED_MAX = 2;
 const HASH_TICKS = ["0000", "4000", "8000", "c000", "ffff"];
 const TIME_TICKS = [0, 0.25, 0.5, 0.75, 1];
@@ -71,6 +73,16 @@ function drawMarks({ marks, columns, startMs, intervalMs }: Heat) {
   ));
 }
 
+function Crosshair({ x, y }: { x: number; y: number }) {
+  return (
+    <>
+      <line class="guide" x1={percent(x)} x2={percent(x)} y2="100%" />
+      <line class="guide" y1={percent(y)} y2={percent(y)} x2="100%" />
+      <circle class="cursor" cx={percent(x)} cy={percent(y)} r="9" />
+    </>
+  );
+}
+
 /** A row is thinner than a finger, so a tap takes the hottest row nearby. */
 function hottestNear({ columns }: Heat, { column, row }: Cell): Cell {
   const loads = columns[column] ?? [];
@@ -106,15 +118,7 @@ function Plot({ heat, showsMarks }: { heat: Heat; showsMarks: boolean }) {
           <Cells heat={heat} />
           <svg class="overlay" aria-hidden="true">
             {showsMarks && marks}
-            {pointed && (
-              <rect
-                class="cursor"
-                x={percent(pointed.column / columns.length)}
-                y={percent((pointed.row - 0.5) / ROWS)}
-                width={percent(1 / columns.length)}
-                height={percent(2 / ROWS)}
-              />
-            )}
+            {pointed && <Crosshair x={(pointed.column + 0.5) / columns.length} y={(pointed.row + 0.5) / ROWS} />}
           </svg>
         </div>
         <div class="time-axis" aria-hidden="true">
@@ -133,7 +137,8 @@ function Readout({ heat, cell: { column, row }, isPointed }: { heat: Heat; cell:
   const load = loads?.[row] ?? 0;
   const part = Number(((100 * load) / (sum(loads ?? []) || 1)).toFixed(1));
   const isNear = ({ top, bottom }: Mark) => top * ROWS <= row + REACH_ROWS && bottom * ROWS >= row - REACH_ROWS;
-  const marks = heat.marks.filter((mark) => mark.column === column && isNear(mark)).reverse();
+  const isThen = (mark: Mark) => Math.abs(mark.column - column) <= REACH_OF_WIDTH * heat.columns.length;
+  const marks = heat.marks.filter((mark) => isThen(mark) && isNear(mark)).reverse();
   return (
     <div class="readout" aria-live={isPointed ? "polite" : "off"}>
       <p>

@@ -13,7 +13,7 @@ const FULL_PERCENT = 200;
 export const OVERLOADED_PERCENT = 150;
 
 export function ShareBar({ percent }: { percent: number }) {
-  const tone = percent >= OVERLOADED_PERCENT ? "bad" : "busy";
+  const tone = percent >= OVERLOADED_PERCENT ? "bad" : "quiet";
   return <Bar parts={[[tone, Math.min(percent, FULL_PERCENT)]]} total={FULL_PERCENT} />;
 }
 

@@ -66,10 +66,10 @@ export function NoLoad() {
   return (
     <div class="empty">
       <p>
-        <strong>No peer has reported load to this leader.</strong>
+        <strong>The leader knows no load of this namespace.</strong>
       </p>
       <p>
-        A service has to call <code>record</code> of its SDK, or send <code>capacity</code> and <code>load</code> in
+        Every peer has to call <code>record</code> of its SDK, or send <code>capacity</code> and <code>load</code> in
         heartbeats. A new leader starts without load.
       </p>
     </div>

@@ -20,10 +20,10 @@ export function HeatScale() {
       <span class="heat-0">none</span>
       {[0, ...BOUNDS].map((bound, index) => (
         <span key={bound} class={`heat-${index + 1}`}>
-          {bound}×
+          {bound}
         </span>
       ))}
-      <small>the mean load</small>
+      <small>× the mean</small>
     </div>
   );
 }
