@@ -309,12 +309,18 @@ methods! {
     record disable_shard = DisableShard("ShardService", "DisableShard"): DisableShardRequest -> Shard;
     /// Lets the owner serve a disabled shard again, under a new token.
     record enable_shard = EnableShard("ShardService", "EnableShard"): EnableShardRequest -> Shard;
+    /// Replaces a shard of an elastic namespace by several, on the same owner.
+    record split_shard = SplitShard("ShardService", "SplitShard"): SplitShardRequest -> ResizeShardsResponse;
+    /// Replaces two adjacent shards of an elastic namespace by one. They must have the same owner.
+    record merge_shards = MergeShards("ShardService", "MergeShards"): MergeShardsRequest -> ResizeShardsResponse;
     /// Reports that a peer is alive, and returns its lease. A [`Peer`](crate::peer::Peer) does this automatically.
     leader heartbeat = Heartbeat("PresenceService", "Heartbeat"): HeartbeatRequest -> HeartbeatResponse;
     /// Lists the peers' latest heartbeats in order of id.
     read list_presence = ListPresence("PresenceService", "ListPresence"): ListPresenceRequest -> ListPresenceResponse;
     /// Lists the load of shards, as their owners report it to the leader.
     read list_shard_loads = ListShardLoads("PresenceService", "ListShardLoads"): ListShardLoadsRequest -> ListShardLoadsResponse;
+    /// Returns the load over a namespace's key hashes during the last hour.
+    read get_shard_heat = GetShardHeat("PresenceService", "GetShardHeat"): GetShardHeatRequest -> GetShardHeatResponse;
     /// Lists plans, newest first, without their moves.
     read list_rebalance_plans = ListRebalancePlans("RebalanceService", "ListRebalancePlans"): ListRebalancePlansRequest -> ListRebalancePlansResponse;
     /// Returns a plan with its moves.

@@ -161,7 +161,7 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
     }
 }
 
-/// Describes a unit's rebalancing and replication events in one line; empty if it has none.
+/// Describes a unit's rebalancing, resizing and replication events in one line; empty if it has none.
 fn describe_events(events: &[Event]) -> String {
     /// One unit can hold a guardrail hit for each of many peers.
     const SHOWN_MAX: usize = 5;
@@ -176,12 +176,20 @@ fn describe_events(events: &[Event]) -> String {
             Some(format!("guardrail {}: {}", guardrail.rule.name(), guardrail.detail()))
         }
         Event::RebalancerChanged(state) => Some(format!("rebalancer state {}", state.as_str())),
+        Event::ShardSplit { shard, into } => Some(format!("{shard} split into {}", join(into))),
+        Event::ShardsMerged { left, right, into } => Some(format!("{left} and {right} merged into {into}")),
+        Event::ShardReadersChanged { shard, readers } if readers.is_empty() => Some(format!("{shard} has no readers")),
+        Event::ShardReadersChanged { shard, readers } => Some(format!("{shard} is read by {}", join(readers))),
         other => topology::describe(other),
     });
     let mut shown: Vec<String> = lines.by_ref().take(SHOWN_MAX).collect();
     let more = lines.count();
     shown.extend((more > 0).then(|| format!("and {more} more")));
     shown.join("; ")
+}
+
+fn join(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Describes the decision on an approval request.

@@ -30,7 +30,7 @@ pub use operation::{is_in_state, operation};
 pub use peer::{peer, peer_status};
 pub use rebalance::{guardrail, peer_load, plan, plan_head, plan_state, rebalancer};
 pub use revocation::revocation;
-pub use shard::{shard, shard_status};
+pub use shard::{hash_range, shard, shard_status};
 
 /// Converts milliseconds since 1970 to a timestamp.
 #[must_use]

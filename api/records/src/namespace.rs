@@ -28,6 +28,10 @@ pub fn namespace(namespace: &Namespace) -> v1::Namespace {
             .unwrap_or_default(),
         service: namespace.service.as_ref().map(ToString::to_string).unwrap_or_default(),
         ownership: ownership(namespace.ownership).into(),
+        elastic: namespace.elastic.map(|elastic| v1::namespace::Elastic {
+            cut_bits: elastic.cut_bits,
+            readers_max: elastic.readers_max,
+        }),
         ticket: namespace.ticket.clone(),
         version: meta.version,
         etag: meta.etag().to_string(),

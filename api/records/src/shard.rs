@@ -1,7 +1,7 @@
 //! Shards.
 
 use proto::v1;
-use statemachine::record::{Move, MoveCause, MoveStep, Shard, ShardStatus};
+use statemachine::record::{HashRange, Move, MoveCause, MoveStep, Shard, ShardStatus, format_hash};
 
 use crate::{hand_off, time};
 
@@ -29,12 +29,24 @@ pub fn shard(shard: &Shard) -> v1::Shard {
         owner_endpoints: Vec::new(),
         ownership: v1::namespace::Ownership::Unspecified.into(),
         shard_count: 0,
+        range: shard.range.map(hash_range),
+        readers: shard.readers.iter().map(ToString::to_string).collect(),
+        reader_endpoints: Vec::new(),
         version: meta.version,
         etag: meta.etag().to_string(),
         created_revision: meta.created.revision.0,
         changed_revision: meta.changed.revision.0,
         created_at: Some(time(meta.created_wall_ms)),
         changed_at: Some(time(meta.changed_wall_ms)),
+    }
+}
+
+/// Converts a range of key hashes.
+#[must_use]
+pub fn hash_range(range: HashRange) -> v1::HashRange {
+    v1::HashRange {
+        first: format_hash(range.first),
+        last: format_hash(range.last),
     }
 }
 

@@ -505,11 +505,14 @@ services! {
         resume_shard = "ResumeShard" (ResumeShardRequest) -> Shard;
         disable_shard = "DisableShard" (DisableShardRequest) -> Shard;
         enable_shard = "EnableShard" (EnableShardRequest) -> Shard;
+        split_shard = "SplitShard" (SplitShardRequest) -> ResizeShardsResponse;
+        merge_shards = "MergeShards" (MergeShardsRequest) -> ResizeShardsResponse;
     }
     presence_service_server::PresenceService {
         heartbeat = "Heartbeat" (HeartbeatRequest) -> HeartbeatResponse;
         list_presence = "ListPresence" (ListPresenceRequest) -> ListPresenceResponse;
         list_shard_loads = "ListShardLoads" (ListShardLoadsRequest) -> ListShardLoadsResponse;
+        get_shard_heat = "GetShardHeat" (GetShardHeatRequest) -> GetShardHeatResponse;
     }
     rebalance_service_server::RebalanceService {
         list_rebalance_plans = "ListRebalancePlans" (ListRebalancePlansRequest) -> ListRebalancePlansResponse;

@@ -67,6 +67,12 @@ impl MutationContext {
         self.origin.idempotency.is_some() || self.options.dry_run
     }
 
+    /// Returns true if `mesh` has an earlier request of this caller with the same idempotency key.
+    pub(crate) fn is_retry(&self, mesh: &MeshState) -> bool {
+        let given = self.origin.idempotency.as_ref();
+        given.is_some_and(|given| mesh.idempotency_key(&self.origin.actor, &given.key).is_some())
+    }
+
     /// Checks that the confirmation names the target. Only a dry run may omit a `required` one.
     pub(crate) fn check_confirmation(&self, target: &str, required: bool) -> Result<(), Error> {
         self.options.check_confirmation(target, required)

@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderValue};
 use proto::{codes::Code, names, v1};
 use raft::{Committed, Consistency};
 use statemachine::{
-    ApplyOutcome, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, RecordedUnit, Request,
-    Revision, Stamp, State,
+    ApplyOutcome, ApprovalId, Change, Command, Event, OperationId, Outcome, PlanId, Position, Record, RecordedUnit,
+    Request, Revision, Stamp, State,
     record::{Approvers, Kind, Topology},
 };
 use tokio::time::Instant;
@@ -53,6 +53,10 @@ pub(crate) struct MutationResult {
 }
 
 impl MutationResult {
+    pub(crate) fn changes(&self) -> &[Change] {
+        self.recorded.unit.changes()
+    }
+
     pub(crate) fn events(&self) -> &[Event] {
         match &self.recorded.unit.outcome {
             Outcome::Applied { events, .. } => events,

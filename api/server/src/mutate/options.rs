@@ -88,6 +88,8 @@ mutations! {
     ResumeShardRequest,
     DisableShardRequest,
     EnableShardRequest,
+    SplitShardRequest,
+    MergeShardsRequest,
     CreateRebalancePlanRequest,
     ApproveRebalancePlanRequest,
     RejectRebalancePlanRequest,

@@ -135,6 +135,8 @@ impl Plans {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shards {
     namespace: String,
+    /// `namespace`, if it is a valid id.
+    namespace_id: Option<NamespaceId>,
     owner: String,
     status: Option<ShardStatus>,
     peer: Option<PeerId>,
@@ -160,8 +162,10 @@ impl Shards {
         if index.is_some() && namespace.is_empty() {
             return Err(Error::invalid("shard", "a shard number needs a namespace"));
         }
+        let namespace = namespace.trim().to_ascii_lowercase();
         Ok(Self {
-            namespace: namespace.trim().to_ascii_lowercase(),
+            namespace_id: NamespaceId::new(&namespace).ok(),
+            namespace,
             owner: owner.trim().to_ascii_lowercase(),
             status: convert::shard_status(status),
             peer,
@@ -169,13 +173,18 @@ impl Shards {
         })
     }
 
+    /// Returns the namespace that the filter names.
+    pub(crate) fn namespace(&self) -> Option<&NamespaceId> {
+        self.namespace_id.as_ref()
+    }
+
     /// Returns the narrowest indexed set that has all selected shards.
     pub(crate) fn range(&self) -> ShardRange {
         let peer = self.peer.clone().or_else(|| PeerId::new(&self.owner).ok());
-        match (peer, NamespaceId::new(&self.namespace)) {
+        match (peer, self.namespace()) {
             (Some(peer), _) => ShardRange::Peer(peer),
-            (None, Ok(namespace)) => ShardRange::Namespace(namespace),
-            (None, Err(_)) => ShardRange::All,
+            (None, Some(namespace)) => ShardRange::Namespace(namespace.clone()),
+            (None, None) => ShardRange::All,
         }
     }
 
@@ -191,7 +200,7 @@ impl Shards {
 /// A set of shards that can be found without a scan of the others.
 #[derive(Debug)]
 pub(crate) enum ShardRange {
-    /// The shards that a peer owns, replicates or is about to own.
+    /// The shards that a peer owns, replicates, reads or is about to own.
     Peer(PeerId),
     Namespace(NamespaceId),
     All,

@@ -59,7 +59,8 @@ fn describe_effects(mesh: &MeshState, approval: &Approval, effects: &Effects) ->
         .filter(|put| put.kind() != Kind::Topology)
         .map(|put| (put.kind(), put.id(), Some(put)));
     let deletes = effects.deletes.iter();
-    let deletes = deletes.filter(|(kind, _)| matches!(kind, Kind::Peer | Kind::Cluster | Kind::Revocation));
+    let deletes =
+        deletes.filter(|(kind, _)| matches!(kind, Kind::Peer | Kind::Cluster | Kind::Revocation | Kind::Shard));
     let deletes = deletes.map(|(kind, id)| (*kind, id.clone(), None));
     let outside = match &approval.command {
         Command::ChangeNodes(change) => Some(node_change_effect(change)),

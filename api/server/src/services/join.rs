@@ -10,7 +10,8 @@ use proto::{
     v1::{self, join_service_server::JoinService},
 };
 use statemachine::{
-    Command, JoinPeer, JoinPeerWithLease, LeavePeer, PeerId, Record, Rejection, ReportCrash, ServiceId,
+    Command, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, LeavePeer, PeerId, Record, Rejection, ReportCrash,
+    ServiceId,
     presence::ReplicatedHealth,
     record::{PeerSpec, WEIGHT_DEFAULT},
 };
@@ -22,7 +23,7 @@ use crate::{Error, auth::peer_secret::PeerSecret, call::Call, mutate::MutationCo
 
 /// The feature level that introduced joining.
 pub(crate) const JOIN_LEVEL: u32 = 3;
-/// The feature level that introduced a process's own lease, and the wait for its successor.
+/// The feature level that introduced a process's own lease, the wait for its successor, and elastic namespaces.
 const RECOVERY_LEVEL: u32 = 4;
 
 pub(super) fn service_id(text: &str) -> Result<ServiceId, Error> {
@@ -69,6 +70,7 @@ impl Api {
         self.check_service(call, &service)?;
         let nonce = nonce(&message.nonce)?;
         let lease_ms = milliseconds("lease", message.lease)?;
+        let accepts_ranges = message.accepts_ranges;
         let (id, spec) = self.name_and_spec(&service, &nonce, message)?;
         let current = self.feature_level(call, JOIN_LEVEL).await?;
         if current < JOIN_LEVEL {
@@ -90,7 +92,9 @@ impl Api {
             secret_hash: secret.hash(),
             credential_issued_s: call.principal.issued_s,
         };
-        let command: Command = match lease_ms.filter(|_| current >= RECOVERY_LEVEL) {
+        let command: Command = match lease_ms {
+            _ if current < RECOVERY_LEVEL => join.into(),
+            _ if accepts_ranges => JoinPeerWithRanges { join, lease_ms }.into(),
             Some(lease_ms) => JoinPeerWithLease { join, lease_ms }.into(),
             None => join.into(),
         };

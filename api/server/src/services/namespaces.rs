@@ -5,11 +5,11 @@ use proto::{
     v1::{self, namespace_service_server::NamespaceService},
 };
 use statemachine::{
-    CreateNamespace, CreateNamespaceWithRebalance, CreateServiceNamespace, DeleteNamespace, NamespaceId, Rejection,
-    ReshapeNamespace, SetNamespacePolicy, SetRebalancePolicy,
+    CreateElasticNamespace, CreateNamespace, CreateNamespaceWithRebalance, CreateServiceNamespace, DeleteNamespace,
+    NamespaceId, Rejection, ReshapeNamespace, SetElasticPolicy, SetNamespacePolicy, SetRebalancePolicy,
     plan::reshape,
     rebalance::Window,
-    record::{Approvers, HandOff, NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, StrategyKind},
+    record::{Approvers, Elastic, HandOff, NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, StrategyKind},
 };
 use tonic::{Request, Response, Status};
 
@@ -88,6 +88,27 @@ fn rebalance_policy(given: v1::namespace::RebalancePolicy) -> Result<RebalancePo
     })
 }
 
+/// Returns the settings of a new namespace that is elastic: one of a service, without a number of shards.
+fn elastic(request: &v1::CreateNamespaceRequest) -> Result<Option<Elastic>, Error> {
+    match (request.shards, request.elastic) {
+        (0, _) if request.service.is_empty() => Err(Error::invalid(
+            "shards",
+            "set `shards` to 1 to 65536, or set `service` for an elastic namespace",
+        )),
+        (0, given) => {
+            let v1::namespace::Elastic { cut_bits, readers_max } = given.unwrap_or_default();
+            let cut_bits = if cut_bits == 0 {
+                Elastic::default().cut_bits
+            } else {
+                cut_bits
+            };
+            Ok(Some(Elastic { cut_bits, readers_max }))
+        }
+        (_, Some(_)) => Err(Error::invalid("elastic", "cannot be combined with `shards`")),
+        (_, None) => Ok(None),
+    }
+}
+
 #[tonic::async_trait]
 impl NamespaceService for Api {
     async fn list_namespaces(
@@ -123,6 +144,7 @@ impl NamespaceService for Api {
         request: Request<v1::CreateNamespaceRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
         let command = |message: v1::CreateNamespaceRequest| {
+            let elastic = elastic(&message)?;
             let spec = NamespaceSpec {
                 strategy: strategy(message.strategy)?.unwrap_or(StrategyKind::Rendezvous),
                 region: message.region,
@@ -139,13 +161,16 @@ impl NamespaceService for Api {
                 .transpose()?;
             let ownership = ownership(message.ownership)?;
             if service.is_some() || ownership != Ownership::Exclusive {
-                return Ok(CreateServiceNamespace {
+                let create = CreateServiceNamespace {
                     create,
                     rebalance,
                     service,
                     ownership,
-                }
-                .into());
+                };
+                return Ok(match elastic {
+                    Some(elastic) => CreateElasticNamespace { create, elastic }.into(),
+                    None => create.into(),
+                });
             }
             Ok(match rebalance == RebalancePolicy::default() {
                 true => create.into(),
@@ -180,10 +205,19 @@ impl NamespaceService for Api {
             let policy = message.policy.map(|given| policy(Some(&given))).transpose()?;
             let rebalance = message.rebalance.map(rebalance_policy).transpose()?;
             let id = namespace_id("id", &message.id)?;
+            if let Some(readers_max) = message.readers_max {
+                return Ok(SetElasticPolicy {
+                    id,
+                    policy,
+                    rebalance,
+                    readers_max,
+                }
+                .into());
+            }
             match (policy, rebalance) {
                 (None, None) => Err(Error::invalid(
                     "policy",
-                    "set `policy`, `rebalance` or both; each replaces the whole current value",
+                    "set `policy`, `rebalance` or `readersMax`; each replaces the whole current value",
                 )),
                 (Some(policy), None) => Ok(SetNamespacePolicy { id, policy }.into()),
                 // Before the upgrade is finalized, a client may still send back the defaults that it has read.
@@ -270,7 +304,7 @@ impl Api {
             policy: before.spec.policy,
         };
         // Validated before placement uses it.
-        spec.check(view.state().mesh.feature_level())?;
+        before.check_spec(&spec, view.state().mesh.feature_level())?;
         // The number of shards cannot change. Apply rejects a request that tries.
         let placement_spec = NamespaceSpec {
             shards: before.spec.shards,

@@ -4,17 +4,22 @@ mod diff;
 mod history;
 mod list;
 mod pages;
+mod resize;
 mod simulate;
 
 pub(super) use history::mover;
 pub(super) use pages::PageCache;
 
 use http::HeaderMap;
-use proto::v1::{self, shard_service_server::ShardService};
+use proto::{
+    codes::Code,
+    methods::Scope,
+    v1::{self, shard_service_server::ShardService},
+};
 use raft::{Consistency, View};
 use statemachine::{
     EndMoveStep, Epoch, HoldAction, HoldShard, MeshState, MoveShard, NamespaceId, PeerId, Record, Revision, StepEnd,
-    record::{FencingToken, Kind, MoveStep, Shard, ShardId},
+    record::{FencingToken, Kind, MoveStep, Namespace, Shard, ShardId},
     strategy,
 };
 use tonic::{Request, Response, Status};
@@ -33,20 +38,26 @@ use crate::{
         headers::{self, SkipNotModified},
     },
 };
-use proto::methods::Scope;
 
 fn shard_id(namespace: &str, index: u32) -> Result<ShardId, Error> {
     let namespace = namespace_id("namespace", namespace)?;
     Ok(ShardId { namespace, index })
 }
 
-/// Returns the error for a missing shard: its namespace does not exist, its number is too high, or it is not created
-/// yet.
+/// Returns the error for a missing shard: its namespace does not exist, its number is not in use, or it is not
+/// created yet.
 fn missing_shard_error(mesh: &MeshState, id: &ShardId) -> Error {
     let namespace = match require_namespace(mesh, &id.namespace) {
         Ok(namespace) => namespace,
         Err(error) => return error,
     };
+    if namespace.elastic.is_some() {
+        let hint = format!(
+            "splits and merges replace the shards of an elastic namespace; `mesh shards list --namespace {}` shows them",
+            namespace.id
+        );
+        return Error::not_found("shard", &id.to_string()).hint(hint);
+    }
     let (id, shards) = (id.to_string(), namespace.spec.shards);
     let limit = format!("0 to {}", shards.saturating_sub(1));
     let hint = format!(
@@ -55,6 +66,26 @@ fn missing_shard_error(mesh: &MeshState, id: &ShardId) -> Error {
         namespace.phase.as_str()
     );
     Error::not_found("shard", &id).measured(id, limit).hint(hint)
+}
+
+/// Returns the error for a key without a shard. Its namespace is being created or deleted.
+fn unlocated_error(mesh: &MeshState, namespace: &Namespace, key: &str) -> Error {
+    let (id, phase) = (&namespace.id, namespace.phase.as_str());
+    if namespace.elastic.is_some() {
+        return Error::new(
+            Code::NotFound,
+            format!("the key has no shard: namespace `{id}` is {phase}"),
+        )
+        .hint(format!("`mesh namespaces get {id}` shows its progress"));
+    }
+    let index = strategy::shard_of(key.as_bytes(), namespace.spec.shards);
+    missing_shard_error(
+        mesh,
+        &ShardId {
+            namespace: id.clone(),
+            index,
+        },
+    )
 }
 
 /// Validates a requested revision. 0 means the newest.
@@ -120,9 +151,8 @@ impl ShardService for Api {
             let mesh = &view.state().mesh;
             let found = require_namespace(mesh, &namespace)?;
             self.core.check_namespace_access(&rpc.call, found)?;
-            let index = strategy::shard_of(key.as_bytes(), found.spec.shards);
-            let id = ShardId { namespace, index };
-            let shard = mesh.shard(&id).ok_or_else(|| missing_shard_error(mesh, &id))?;
+            let shard = mesh.shard_at(found, strategy::key_hash(key.as_bytes()));
+            let shard = shard.ok_or_else(|| unlocated_error(mesh, found, key))?;
             Ok(self.shard_response(mesh, mesh.position().revision, shard, mesh.epoch()))
         })
         .await
@@ -227,6 +257,22 @@ impl ShardService for Api {
             .await
             .map(|shard| self.with_endpoints_and_epoch(shard))
     }
+
+    async fn split_shard(
+        &self,
+        request: Request<v1::SplitShardRequest>,
+    ) -> Result<Response<v1::ResizeShardsResponse>, Status> {
+        self.serve_mutation(request, |context, message| self.split(context, message))
+            .await
+    }
+
+    async fn merge_shards(
+        &self,
+        request: Request<v1::MergeShardsRequest>,
+    ) -> Result<Response<v1::ResizeShardsResponse>, Status> {
+        self.serve_mutation(request, |context, message| self.merge(context, message))
+            .await
+    }
 }
 
 fn hold_command(namespace: &str, index: u32, hold: HoldAction) -> Result<statemachine::Command, Error> {
@@ -310,7 +356,7 @@ impl Api {
         })
     }
 
-    /// Returns one shard with its token in `epoch`, and with its owner's endpoints in `current`.
+    /// Returns one shard with its token in `epoch`, and with its peers' endpoints in `current`.
     fn shard_response(
         &self,
         current: &MeshState,
@@ -321,11 +367,11 @@ impl Api {
         let mut message = convert::shard_in_epoch(shard, epoch);
         convert::add_routing(&mut message, current);
         let mut response = self.respond_record(revision, shard.meta.etag(), message);
-        let changed_since = |owner| {
-            let owner = current.peer(owner);
-            owner.is_none_or(|owner| owner.meta.changed.revision > shard.meta.changed.revision)
+        let changed_since = |id| {
+            let peer = current.peer(id);
+            peer.is_none_or(|peer| peer.meta.changed.revision > shard.meta.changed.revision)
         };
-        if shard.mesh_epoch != epoch || shard.owner.as_ref().is_some_and(changed_since) {
+        if shard.mesh_epoch != epoch || shard.owner.iter().chain(&shard.readers).any(changed_since) {
             // The ETag covers neither the mesh's epoch nor the endpoints, so the client's copy may be out of date.
             response.extensions_mut().insert(SkipNotModified);
         }
@@ -334,12 +380,7 @@ impl Api {
 
     /// Adds the current mesh epoch and the owner's endpoints to the response to a mutation.
     fn with_endpoints_and_epoch(&self, mut response: Response<v1::Shard>) -> Response<v1::Shard> {
-        let view = self.core.handle.view();
-        let (mesh, shard) = (&view.state().mesh, response.get_mut());
-        convert::add_routing(shard, mesh);
-        if let Some(token) = &mut shard.token {
-            token.mesh_epoch = token.mesh_epoch.max(mesh.epoch().0);
-        }
+        add_endpoints_and_epoch(response.get_mut(), &self.core.handle.view().state().mesh);
         response
     }
 
@@ -364,6 +405,14 @@ impl Api {
             }
             _ => Err(missing_at_error(&view, &id, at)),
         }
+    }
+}
+
+/// Adds the routing fields and the mesh epoch of `current` to a shard that a mutation returns.
+fn add_endpoints_and_epoch(shard: &mut v1::Shard, current: &MeshState) {
+    convert::add_routing(shard, current);
+    if let Some(token) = &mut shard.token {
+        token.mesh_epoch = token.mesh_epoch.max(current.epoch().0);
     }
 }
 

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use proto::{methods::Method, v1};
 use raft::{Consistency, View};
-use statemachine::{MeshState, NamespaceId, record::Kind};
+use statemachine::{
+    MeshState, NamespaceId,
+    record::{Kind, ShardId},
+};
 use tokio::time::Instant;
 
 use super::{Wire, request};
@@ -77,7 +80,15 @@ impl RequiredRecords {
             let Some(namespace) = id.and_then(|id| mesh.namespace(&id)) else {
                 return Some(Error::not_found("namespace", &self.namespace));
             };
-            if let Some(shard) = self.shard.filter(|shard| *shard >= namespace.spec.shards) {
+            // The shards of a fixed namespace may still be created.
+            let is_missing = |index: &u32| {
+                let id = ShardId {
+                    namespace: namespace.id.clone(),
+                    index: *index,
+                };
+                *index >= namespace.spec.shards && mesh.shard(&id).is_none()
+            };
+            if let Some(shard) = self.shard.filter(is_missing) {
                 return Some(Error::not_found("shard", &format!("{}/{shard}", self.namespace)));
             }
         }

@@ -93,6 +93,11 @@ impl Feeds {
     ) -> Subscription {
         let mut topics = filter.topics();
         topics.extend(filter.confinement.as_ref().and_then(Confinement::ended_by));
+        topics.extend(
+            filter
+                .fixed_namespace()
+                .map(|id| Topic::Lifetime(topic::hash(id.as_str()))),
+        );
         topics.extend(subjects.iter().map(|subject| Topic::Revocation(topic::hash(subject))));
         let inner = &mut *self.inner.lock();
         let feed = inner.by_key.entry(Arc::clone(&filter.key)).or_insert_with(|| {

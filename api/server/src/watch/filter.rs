@@ -79,8 +79,10 @@ pub(super) struct Filters {
     pub(super) namespaces: filter::Namespaces,
     pub(super) shards: filter::Shards,
     pub(super) plans: filter::Plans,
-    /// Also send changes of owners' endpoints.
+    /// Also send changes of the endpoints of owners and readers.
     pub(super) follow_endpoints: bool,
+    /// Leave out the shards of elastic namespaces, which the client would misread.
+    pub(super) fixed_only: bool,
     /// Only descriptors of this cluster.
     pub(super) cluster: String,
 }
@@ -129,9 +131,11 @@ impl WatchFilter {
         };
         let settings: Vec<&str> = key.iter().map(String::as_str).collect();
         let filter = Filter::new(&method.name, &settings);
+        // Tokens are not bound to this, because a node of an earlier release ignores `accepts_ranges`.
+        let fixed_only = matches!(&selects, Selection::Records { filters, .. } if filters.fixed_only);
         let subject = Self {
             method,
-            key: format!("{}{key:?}", method.name).into(),
+            key: format!("{}{key:?}{fixed_only}", method.name).into(),
             filter,
             selection: selects,
             confinement: None,
@@ -190,6 +194,22 @@ impl WatchFilter {
         }
     }
 
+    /// Returns the namespace that the watch names, if its client can read only a fixed one.
+    pub(super) fn fixed_namespace(&self) -> Option<&NamespaceId> {
+        match &self.selection {
+            Selection::Records { filters, .. } if filters.fixed_only => filters.shards.namespace(),
+            Selection::Records { .. } | Selection::Trail { .. } => None,
+        }
+    }
+
+    /// Refuses a watch of an elastic namespace whose client does not accept ranges.
+    pub(super) fn check_readable(&self, mesh: &MeshState) -> Result<(), Error> {
+        match self.fixed_namespace().and_then(|id| mesh.namespace(id)) {
+            Some(found) if found.elastic.is_some() => Err(client_too_old_error(&found.id)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Returns the only id that the watch selects, if it names one.
     pub(super) fn id(&self) -> Option<&str> {
         match &self.selection {
@@ -233,6 +253,7 @@ impl WatchFilter {
             shards,
             plans,
             follow_endpoints: _,
+            fixed_only,
             cluster,
         } = &**filters;
         if !kinds.contains(&record.kind()) || !(id.is_empty() || record.id() == *id) {
@@ -253,7 +274,7 @@ impl WatchFilter {
             }
             Record::Approval(approval) => approvals.selects(approval),
             Record::Namespace(namespace) => namespaces.selects(namespace),
-            Record::Shard(shard) => shards.selects(shard),
+            Record::Shard(shard) => shards.selects(shard) && !(*fixed_only && shard.range.is_some()),
             Record::Plan(plan) => plans.selects(plan),
             Record::Config(_)
             | Record::Rebalancer(_)
@@ -294,7 +315,10 @@ impl WatchFilter {
         let bytes = match &self.selection {
             Selection::Records { filters, .. } => {
                 let changes = candidates.iter().filter_map(|change| self.change(change, current));
-                let changes: Vec<_> = changes.collect();
+                let mut changes: Vec<_> = changes.collect();
+                if self.shows_endpoints() {
+                    endpoints::attach(&mut changes, current);
+                }
                 let followed = if filters.follow_endpoints { candidates } else { &[] };
                 let confinement = self.confinement.as_ref();
                 let is_watched = |id: &NamespaceId| confinement.is_none_or(|one| one.allows_owners_of(current, id));
@@ -393,18 +417,20 @@ impl WatchFilter {
             before,
             after,
         } = api_records::change(&change)?;
-        let mut message = v1::watch_message::Change {
+        Some(v1::watch_message::Change {
             r#type: kind.into(),
             kind: word,
             id,
             before,
             after,
-        };
-        if self.shows_endpoints() {
-            endpoints::attach(&mut message, current);
-        }
-        Some(message)
+        })
     }
+}
+
+fn client_too_old_error(namespace: &NamespaceId) -> Error {
+    let detail = format!("cannot watch elastic namespace `{namespace}`: the client needs release 0.3.0 or later");
+    Error::rule("client_too_old", detail, ("no acceptsRanges", "release 0.3.0"))
+        .hint("upgrade the SDK or `mesh`; in a client of your own, find shards by `range` and set `acceptsRanges=true`")
 }
 
 fn unit(

@@ -119,6 +119,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         resumed.map_or(Ok(()), |from| confinement.check_resume(mesh, from.revision))?;
         subject.confine(confinement);
     }
+    subject.check_readable(&view.state().mesh)?;
     let offset = hub.next_watch_number() % SPREAD;
     let (at, snapshot) = match resumed {
         Some(from) => (from, None),

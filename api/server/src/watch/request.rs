@@ -184,10 +184,12 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
         follow_endpoints,
         allow_missing: _,
         sparse_progress,
+        accepts_ranges,
     } = request;
     let filters = Filters {
         shards: filter::Shards::new(&namespace, &owner, status, &peer, shard)?,
         follow_endpoints,
+        fixed_only: !accepts_ranges,
         ..Filters::default()
     };
     let selection = records(&[Kind::Shard], filters);

@@ -112,7 +112,7 @@ impl Chunk {
         let last = match (subject.shard_range(), from) {
             (ShardRange::Peer(peer), _) => {
                 let involved = mesh.owned_by(&peer).chain(mesh.replicas_on(&peer));
-                let involved = involved.chain(mesh.moving_to(&peer));
+                let involved = involved.chain(mesh.read_by(&peer)).chain(mesh.moving_to(&peer));
                 let ids: BTreeSet<_> = involved.filter(|id| Some(*id) > from).collect();
                 let is_full = |id: &&ShardId| {
                     let record = mesh.record(Kind::Shard, &id.to_string());
@@ -145,7 +145,9 @@ impl Snapshot {
         let count = |kind: &Kind| match (kind, subject.shard_range()) {
             (Kind::Peer, _) => mesh.peer_count(),
             (Kind::Shard, ShardRange::Peer(peer)) => mesh.involved_shard_count(&peer),
-            (Kind::Shard, ShardRange::Namespace(id)) => mesh.namespace(&id).map_or(0, |one| one.spec.shards.into()),
+            (Kind::Shard, ShardRange::Namespace(id)) => {
+                mesh.namespace(&id).map_or(0, |one| mesh.shard_count_of(one).into())
+            }
             (Kind::Shard, ShardRange::All) => mesh.shard_count(),
             _ => 0,
         };

@@ -20,7 +20,7 @@ pub(super) enum Topic {
     Kind(Kind),
     /// The record of one peer.
     Peer(u64),
-    /// The shards that a peer owns, replicates or is about to own.
+    /// The shards that a peer owns, replicates, reads or is about to own.
     PeerShards(u64),
     /// The shards of a namespace.
     NamespaceShards(u64),
@@ -54,7 +54,12 @@ impl Topic {
             if let Record::Shard(shard) = record {
                 topics.push(Self::NamespaceShards(hash(shard.id.namespace.as_str())));
                 let target = shard.moving.as_ref().map(|moving| &moving.to);
-                let peers = shard.owner.iter().chain(&shard.replicas).chain(target);
+                let peers = shard
+                    .owner
+                    .iter()
+                    .chain(&shard.replicas)
+                    .chain(&shard.readers)
+                    .chain(target);
                 topics.extend(peers.map(|peer| Self::PeerShards(hash(peer.as_str()))));
             }
         }

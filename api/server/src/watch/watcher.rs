@@ -182,11 +182,18 @@ impl Watcher {
     }
 
     /// Runs after a message was chosen, so that the checked state is at least as new as the message.
-    fn check_confinement(&mut self) -> Result<(), Error> {
-        let Some(confinement) = &self.subscription.feed.filter.confinement else {
+    fn check_filter(&mut self) -> Result<(), Error> {
+        let filter = &self.subscription.feed.filter;
+        if filter.confinement.is_none() && filter.fixed_namespace().is_none() {
             return Ok(());
-        };
-        let checked = confinement.check_current(&self.core.handle.view().state().mesh);
+        }
+        let view = self.core.handle.view();
+        let mesh = &view.state().mesh;
+        let confined = filter
+            .confinement
+            .as_ref()
+            .map_or(Ok(()), |one| one.check_current(mesh));
+        let checked = confined.and_then(|()| filter.check_readable(mesh));
         // The message is dropped, so the error must not offer its position as a resume token.
         self.is_resumable &= checked.is_ok();
         checked
@@ -393,7 +400,7 @@ impl Body for Watcher {
         }
         let now = Instant::now();
         let polled = this.check_open(now).and_then(|()| this.poll_next(now, cx));
-        match polled.and_then(|frame| this.check_confinement().map(|()| frame)) {
+        match polled.and_then(|frame| this.check_filter().map(|()| frame)) {
             Ok(Poll::Pending) => {
                 this.last_sent = None;
                 this.set_timer(now, cx);

@@ -5,8 +5,8 @@ use statemachine::{Epoch, MeshState, NamespaceId, PeerId, Record, record::Shard}
 
 pub(crate) use api_records::{
     approval, audit, change, checked_duration, checkpoint, choice, cluster, cluster_phase, config, duration, guardrail,
-    has_status, is_in_state, namespace, namespace_phase, operation, ownership, peer, peer_load, peer_status, plan,
-    plan_head, plan_state, rebalancer, setting_text, shard, shard_status, time, version_vector,
+    has_status, hash_range, is_in_state, namespace, namespace_phase, operation, ownership, peer, peer_load,
+    peer_status, plan, plan_head, plan_state, rebalancer, setting_text, shard, shard_status, time, version_vector,
 };
 
 /// Converts a shard, with its token in the given mesh epoch. The record holds only the epoch of its last change.
@@ -18,17 +18,23 @@ pub(crate) fn shard_in_epoch(found: &Shard, epoch: Epoch) -> v1::Shard {
     message
 }
 
-/// Returns the endpoints of a shard's owner; empty if there is no such peer.
-pub(crate) fn owner_endpoints(mesh: &MeshState, owner: &str) -> Vec<String> {
-    let owner = PeerId::new(owner).ok().and_then(|owner| mesh.peer(&owner));
-    owner.map(|owner| owner.spec.endpoints.clone()).unwrap_or_default()
+/// Returns the endpoints of a peer; empty if there is no such peer.
+pub(crate) fn peer_endpoints(mesh: &MeshState, id: &str) -> Vec<String> {
+    let peer = PeerId::new(id).ok().and_then(|id| mesh.peer(&id));
+    peer.map(|peer| peer.spec.endpoints.clone()).unwrap_or_default()
 }
 
-/// Adds the owner's endpoints and the namespace's ownership policy and shard count, all from `current`.
+/// Adds the endpoints of the owner and the readers, and the namespace's ownership policy and shard count, all from
+/// `current`.
 ///
 /// If the shard's namespace was deleted, the last two stay unset, even if a newer namespace has its name.
 pub(crate) fn add_routing(shard: &mut v1::Shard, current: &MeshState) {
-    shard.owner_endpoints = owner_endpoints(current, &shard.owner);
+    shard.owner_endpoints = peer_endpoints(current, &shard.owner);
+    let readers = shard.readers.iter().map(|peer| v1::shard::ReaderEndpoints {
+        peer: peer.clone(),
+        endpoints: peer_endpoints(current, peer),
+    });
+    shard.reader_endpoints = readers.collect();
     let namespace = NamespaceId::new(&shard.namespace)
         .ok()
         .and_then(|id| current.namespace(&id));

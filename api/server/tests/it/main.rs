@@ -10,6 +10,7 @@ mod access;
 mod approvals;
 mod backup;
 mod console;
+mod elastic;
 mod etag_lists;
 mod golden;
 mod grpc;

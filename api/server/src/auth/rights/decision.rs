@@ -43,7 +43,8 @@ const DECISIONS: &[(Decision, &[&str])] = &[
     (Decision::Confined(named(Kind::Namespace, "id")), &["namespaces.get"]),
     (Decision::Confined(NAMESPACE), &[
         "shards.get", "shards.locate", "shards.history", "shards.move", "shards.cancel_move", "shards.pause",
-        "shards.resume", "shards.disable", "shards.enable", "rebalance.plan",
+        "shards.resume", "shards.disable", "shards.enable", "shards.split", "shards.merge", "shards.heat",
+        "rebalance.plan",
     ]),
     (Decision::Confined(named(Kind::Operation, "id")), &["operations.get", "operations.cancel"]),
     (Decision::Confined(named(Kind::Approval, "id")), &["approvals.get", "approvals.approve", "approvals.reject"]),

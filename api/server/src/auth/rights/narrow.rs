@@ -11,11 +11,13 @@ use statemachine::{
 use super::reach::Reach;
 
 impl Reach {
-    /// Puts a move or a drain under its namespaces' approvals, and a selector under the caller's services.
+    /// Puts a move, split, merge or drain under its namespaces' approvals, and a selector under the caller's services.
     pub(crate) fn narrow_command(&self, mesh: &MeshState, command: Command) -> Command {
         let change = match command {
             _ if !self.is_limited() => return command,
             Command::MoveShard(command) => LimitedChange::Move(command),
+            Command::SplitShard(command) => LimitedChange::Split(command),
+            Command::MergeShards(command) => LimitedChange::Merge(command),
             Command::DrainPeer(command) => LimitedChange::Drain(command),
             Command::DrainPeerWithTerms(command) => LimitedChange::DrainWithTerms(command),
             Command::DrainPeers(command) => {

@@ -5,7 +5,7 @@
 
 use statemachine::{
     Command, LimitedChange, MeshState, NamespaceId, PeerId, Record, Revision, ServiceId,
-    record::{Approval, Namespace, Operation, OperationKind, Peer, Plan, Shard},
+    record::{Approval, Namespace, Operation, OperationKind, Peer, Plan, Shard, ShardId},
 };
 
 use crate::auth::limited::Limit;
@@ -141,7 +141,12 @@ impl Reach {
         let Some((word, id)) = target.split_once('/') else {
             return false;
         };
-        let mut kinds = [Peer, Namespace, Shard, Operation, Approval, Plan].into_iter();
+        if word == Shard.as_str() {
+            // A split or a merge deletes its target.
+            let id = id.parse::<ShardId>();
+            return id.is_ok_and(|id| self.had_namespace(mesh, &id.namespace, at));
+        }
+        let mut kinds = [Peer, Namespace, Operation, Approval, Plan].into_iter();
         let record = kinds
             .find(|kind| kind.as_str() == word)
             .and_then(|kind| mesh.record(kind, id));

@@ -7,8 +7,9 @@ use statemachine::{
     MeshState, NamespaceId, PeerId,
     plan::{
         shards::{PlacementStatus, placement_status},
-        simulate,
+        simulate::{self, ShardDiff},
     },
+    record::ShardId,
 };
 use tonic::Response;
 
@@ -113,6 +114,29 @@ fn compare(
     Ok(compared)
 }
 
+/// Turns the difference of a reused number into two: one shard was removed, and another is new.
+fn separate(changed: ShardDiff, before: &MeshState, after: &MeshState, namespace: &NamespaceId) -> Vec<ShardDiff> {
+    let id = ShardId {
+        namespace: namespace.clone(),
+        index: changed.shard,
+    };
+    let sides = before.shard(&id).zip(after.shard(&id));
+    if sides.is_none_or(|(old, new)| old.range == new.range) {
+        return vec![changed];
+    }
+    let removed = ShardDiff {
+        after: None,
+        ..changed.clone()
+    };
+    vec![
+        removed,
+        ShardDiff {
+            before: None,
+            ..changed
+        },
+    ]
+}
+
 impl ShardComparison {
     fn add(&mut self, before: &MeshState, after: &MeshState, id: &NamespaceId) {
         for shard in before.shards_of(id) {
@@ -136,7 +160,10 @@ impl ShardComparison {
                 .peer(peer)
                 .is_some_and(|peer| placement_status(peer) != PlacementStatus::MustEvacuate)
         };
-        for changed in simulate::diff(before, after, id) {
+        for changed in simulate::diff(before, after, id)
+            .into_iter()
+            .flat_map(|one| separate(one, before, after, id))
+        {
             let (old, new) = (changed.before.unwrap_or_default(), changed.after.unwrap_or_default());
             let exists_in_both = old.1 != 0 && new.1 != 0;
             let moved = exists_in_both && old.0 != new.0;

@@ -106,8 +106,11 @@ pub(in crate::services) fn mover(view: &View, shard: &ShardId, revision: Revisio
     let id = shard.to_string();
     for revision in view.changes_before(Kind::Shard, &id, revision.next(), MOVE_CHANGES_MAX)? {
         let Some(recorded) = view.unit(revision)? else { continue };
-        let Some((Some(before), Some(after))) = shard_change(&recorded, &id) else {
-            continue;
+        let (before, after) = match shard_change(&recorded, &id) {
+            Some((Some(before), Some(after))) => (before, after),
+            // Earlier changes belong to another shard that had this number.
+            Some((None, _)) => break,
+            Some((Some(_), None)) | None => continue,
         };
         if after.moving.is_some() || before.owner != after.owner {
             let moving = after.moving.as_ref().or(before.moving.as_ref());

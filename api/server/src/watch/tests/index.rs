@@ -14,7 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use proto::v1;
 use statemachine::{
     Epoch, Hash, MeshState, Record, RecordedUnit, Revision,
-    record::{HandOff, Meta, Move, MoveCause, MoveStep, Revocation, Shard, ShardStatus},
+    record::{HandOff, HashRange, Meta, Move, MoveCause, MoveStep, Revocation, Shard, ShardStatus},
 };
 
 use super::{applied, at, mesh, peer, subject};
@@ -40,6 +40,8 @@ fn shard(namespace: &str, index: usize, owner: &str) -> Shard {
         ticket: String::new(),
         meta: Meta::default(),
         balanced_ms: None,
+        range: None,
+        readers: Vec::new(),
     }
 }
 
@@ -62,6 +64,8 @@ fn random_shard(rng: &mut Rng, namespace: &str, index: usize) -> Record {
     });
     Record::Shard(Arc::new(Shard {
         replicas: maybe(rng, &PEERS).parse().into_iter().collect(),
+        readers: maybe(rng, &PEERS).parse().into_iter().collect(),
+        range: (rng.below(3) == 0).then_some(HashRange::ALL),
         status: *rng.pick(&ShardStatus::ALL),
         moving,
         ..shard(namespace, index, &maybe(rng, &PEERS))
@@ -119,6 +123,7 @@ fn random_filter(rng: &mut Rng) -> WatchFilter {
                 peer: maybe(rng, &PEERS),
                 owner: maybe(rng, &["", "", " A", "b"]),
                 follow_endpoints: rng.below(2) == 0,
+                accepts_ranges: rng.below(2) == 0,
                 ..Default::default()
             };
             subject("shards.watch", &request)
