@@ -220,6 +220,8 @@ where
 struct Columns {
     pages: table::PagedTable,
     begun: bool,
+    /// The names of the optional columns that the table has gained.
+    optional: Vec<&'static str>,
 }
 
 /// Prints a list of items without a surrounding response.
@@ -254,10 +256,20 @@ fn write_page<T: Show>(
                 }
                 return Ok(());
             }
+            if columns.optional.is_empty()
+                && let Some(cells) = items.iter().map(T::optional_cells).find(|cells| !cells.is_empty())
+            {
+                columns.optional = cells.into_iter().map(|(name, _)| name).collect();
+                columns.pages = table::PagedTable::default();
+            }
             let mut header = T::header(display.wide);
+            header.extend(&columns.optional);
+            let width = header.len();
             header.extend(extra.iter().map(|(name, _)| name));
             let rows = items.iter().map(|item| {
                 let mut row = item.row(display);
+                row.extend(item.optional_cells().into_iter().map(|(_, cell)| cell));
+                row.resize(width, Text::new(""));
                 row.extend(extra.iter().map(|(_, cell)| cell(item)));
                 row
             });

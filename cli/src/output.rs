@@ -97,6 +97,10 @@ pub trait Show: prost::Message + prost::Name {
     fn header(wide: bool) -> Vec<&'static str>;
     /// Returns the table row, with one cell per column.
     fn row(&self, display: DisplayOptions) -> Vec<table::Text>;
+    /// Returns named cells that only some records have. A table gains their columns with the first such record.
+    fn optional_cells(&self) -> Vec<(&'static str, table::Text)> {
+        Vec::new()
+    }
     /// Returns all fields as labelled lines. Empty ones are hidden unless the format is `wide`.
     fn details(&self, display: DisplayOptions) -> Vec<(&'static str, table::Text)>;
 }

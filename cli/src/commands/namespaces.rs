@@ -37,7 +37,7 @@ pub enum Verb {
     Create(create::Args),
     /// Reassign a namespace's shards: for another strategy or replica count, or onto new peers (asks)
     Reshape(reshape::Args),
-    /// Change a namespace's move limits and rebalancer rules
+    /// Change a namespace's move limits, rebalancer rules and readers
     Policy(policy::Args),
     /// Delete a namespace (asks)
     Delete(delete::Args),
@@ -100,6 +100,11 @@ impl PolicyArgs {
     }
 }
 
+/// Parses the limit of a shard's readers.
+fn readers_max() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(0..=16)
+}
+
 fn hand_off(text: &str) -> Result<HandOff, String> {
     match HandOff::from_str_name(&text.to_ascii_uppercase()) {
         Some(hand_off) if hand_off != HandOff::Unspecified => Ok(hand_off),
@@ -155,7 +160,10 @@ async fn wait_and_show(
             let line = format!(
                 "namespace/{} {phase}, {} (version {}, revision {})",
                 sanitize(&current.id),
-                format_count(current.shards.into(), "shard"),
+                match current.elastic {
+                    Some(_) => "elastic".to_owned(),
+                    None => format_count(current.shards.into(), "shard"),
+                },
                 current.version,
                 current.changed_revision
             );

@@ -9,12 +9,16 @@ mod history;
 mod list;
 mod loads;
 mod locate;
+mod merge;
 mod move_to;
 mod pause;
 mod rebalance;
+mod resized;
 mod resume;
 mod selection;
 mod simulate;
+mod split;
+mod top;
 mod watch;
 
 use clap::Subcommand;
@@ -30,6 +34,8 @@ pub enum Verb {
     Get(get::Args),
     /// Show the shard that a key belongs to
     Locate(locate::Args),
+    /// Show the hottest shards and peers, live
+    Top(top::Args),
     /// Show a shard's history, newest first
     History(history::Args),
     /// Show which shards differ between two revisions (exit 1 if any do)
@@ -49,6 +55,10 @@ pub enum Verb {
     Disable(selection::Args),
     /// Serve a disabled shard again, under a new fencing token
     Enable(selection::Args),
+    /// Split a shard of an elastic namespace, or give a key a shard of its own
+    Split(split::Args),
+    /// Merge two adjacent shards of an elastic namespace
+    Merge(merge::Args),
     /// Stream changes to shards
     Watch(watch::Args),
     /// Move shards by load: plan, approve, follow, stop, undo, explain
@@ -62,6 +72,7 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
         Verb::List(args) => list::run(app, args).await,
         Verb::Get(args) => get::run(app, args).await,
         Verb::Locate(args) => locate::run(app, args).await,
+        Verb::Top(args) => top::run(app, args).await,
         Verb::History(args) => history::run(app, args).await,
         Verb::Diff(args) => diff::run(app, args).await,
         Verb::Simulate(args) => simulate::run(app, args).await,
@@ -71,6 +82,8 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
         Verb::Resume(args) => resume::run(app, args).await,
         Verb::Disable(args) => disable::run(app, args).await,
         Verb::Enable(args) => enable::run(app, args).await,
+        Verb::Split(args) => split::run(app, args).await,
+        Verb::Merge(args) => merge::run(app, args).await,
         Verb::Watch(args) => watch::run(app, args).await,
         Verb::Rebalance(verb) => rebalance::run(app, verb).await,
     }

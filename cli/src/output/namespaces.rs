@@ -31,6 +31,14 @@ fn ownership(namespace: &Namespace) -> Text {
     })
 }
 
+/// Returns the number of shards, or `elastic`.
+fn shards(namespace: &Namespace) -> Text {
+    match namespace.elastic {
+        Some(_) => Text::new("elastic"),
+        None => namespace.shards.into(),
+    }
+}
+
 /// Formats a protobuf duration, or `-` if there is none.
 pub fn duration(duration: Option<&prost_types::Duration>) -> String {
     let Some(duration) = duration else {
@@ -126,7 +134,7 @@ impl Show for Namespace {
         let mut row = vec![
             Text::new(&self.id),
             phase(self.phase()),
-            self.shards.into(),
+            shards(self),
             self.replicas.into(),
             Text::from(enum_label(self.strategy().as_str_name())),
             Text::new(&self.region),
@@ -161,7 +169,15 @@ impl Show for Namespace {
             ("id", Text::new(&self.id)),
             ("phase", phase(self.phase())),
             ("operation", Text::new(&self.operation)),
-            ("shards", self.shards.into()),
+            ("shards", shards(self)),
+        ];
+        if let Some(elastic) = self.elastic {
+            lines.extend([
+                ("readers max", elastic.readers_max.into()),
+                ("cut bits", elastic.cut_bits.into()),
+            ]);
+        }
+        lines.extend([
             ("replicas", self.replicas.into()),
             ("strategy", Text::from(enum_label(self.strategy().as_str_name()))),
             ("region", Text::new(&self.region)),
@@ -172,7 +188,7 @@ impl Show for Namespace {
             ("moves at once", Text::new(&moves_max)),
             ("time for a step", Text::new(&step)),
             ("max moved", Text::new(&max_moved)),
-        ];
+        ]);
         lines.extend(rebalance(self));
         lines.extend([
             ("ticket", Text::new(&self.ticket)),

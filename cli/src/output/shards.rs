@@ -1,6 +1,6 @@
 //! Shards and their history.
 
-use proto::v1::{FencingToken, Shard, ShardChange, list_shard_history_response::Entry, shard};
+use proto::v1::{FencingToken, HashRange, Shard, ShardChange, list_shard_history_response::Entry, shard};
 
 use super::{
     DisplayOptions, Show, enum_label,
@@ -34,6 +34,11 @@ pub fn token(token: Option<&FencingToken>) -> String {
     })
 }
 
+/// `1000000000000000-1fffffffffffffff`
+pub fn range(range: &HashRange) -> String {
+    format!("{}-{}", range.first, range.last)
+}
+
 /// Describes a move's target and step: `to p2, preparing`.
 fn describe_move(shard: &Shard) -> String {
     shard.moving.as_ref().map_or_else(String::new, |moving| {
@@ -61,9 +66,17 @@ pub fn describe_change(before: &Shard, after: &Shard) -> String {
     if before.moving != after.moving && after.moving.is_some() {
         parts.push(describe_move(after));
     }
-    if before.replicas != after.replicas {
-        let listed = |shard: &Shard| or_none(&shard.replicas.join(","));
-        parts.push(format!("replicas {} -> {}", listed(before), listed(after)));
+    for (name, old, new) in [
+        ("replicas", &before.replicas, &after.replicas),
+        ("readers", &before.readers, &after.readers),
+    ] {
+        if old != new {
+            parts.push(format!(
+                "{name} {} -> {}",
+                or_none(&old.join(",")),
+                or_none(&new.join(","))
+            ));
+        }
     }
     if before.token != after.token {
         let token = |shard: &Shard| token(shard.token.as_ref());
@@ -79,10 +92,11 @@ pub fn describe_state(shard: &Shard) -> String {
         "" => "no owner".to_owned(),
         owner => format!("owner {owner}"),
     };
-    match describe_move(shard).as_str() {
-        "" => format!("{word}, {owner}"),
-        moving => format!("{word}, {owner}, {moving}"),
-    }
+    let mut parts = vec![word, owner];
+    parts.extend(shard.moving.is_some().then(|| describe_move(shard)));
+    parts.extend((!shard.readers.is_empty()).then(|| format!("readers {}", shard.readers.join(","))));
+    parts.extend(shard.range.as_ref().map(|found| format!("range {}", range(found))));
+    parts.join(", ")
 }
 
 impl MutableRecord for Shard {
@@ -140,6 +154,15 @@ impl Show for Shard {
         row
     }
 
+    fn optional_cells(&self) -> Vec<(&'static str, Text)> {
+        self.range.as_ref().map_or_else(Vec::new, |found| {
+            vec![
+                ("range", range(found).into()),
+                ("readers", self.readers.join(",").into()),
+            ]
+        })
+    }
+
     fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {
         let time = |time: &Option<prost_types::Timestamp>| match display.wide {
             true => rfc3339(time.as_ref()),
@@ -147,8 +170,9 @@ impl Show for Shard {
         };
         let moving_of =
             |text: &dyn Fn(&shard::Move) -> String| Text::new(&self.moving.as_ref().map_or_else(String::new, text));
-        vec![
-            ("shard", Text::from(id(self))),
+        let mut lines = vec![("shard", Text::from(id(self)))];
+        lines.extend(self.optional_cells());
+        lines.extend([
             ("status", status(self.status())),
             ("owner", owner(&self.owner)),
             ("endpoints", super::join_quoted(&self.owner_endpoints, ", ").into()),
@@ -174,7 +198,8 @@ impl Show for Shard {
                 "changed",
                 format!("{} (revision {})", time(&self.changed_at), self.changed_revision).into(),
             ),
-        ]
+        ]);
+        lines
     }
 }
 
@@ -236,6 +261,10 @@ impl Show for Entry {
             row.push(Text::new(&self.operation));
         }
         row
+    }
+
+    fn optional_cells(&self) -> Vec<(&'static str, Text)> {
+        self.shard.as_ref().map(Show::optional_cells).unwrap_or_default()
     }
 
     fn details(&self, display: DisplayOptions) -> Vec<(&'static str, Text)> {

@@ -254,9 +254,11 @@ fn no_argument_hides_a_global_one() {
                 .get_arguments()
                 .find(|argument| argument.get_id() == global.as_str())
                 .and_then(clap::Arg::get_long);
+            // `mesh shards split --key` names a shard's key, so the global argument has another flag there.
+            let is_renamed = (command.get_name(), global.as_str()) == ("split", "key");
             assert_eq!(
                 long.map(|long| long.replace('-', "_")).as_deref(),
-                Some(global.as_str()),
+                Some(if is_renamed { "cert_key" } else { global.as_str() }),
                 "{}",
                 command.get_name()
             );

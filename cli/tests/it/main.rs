@@ -7,6 +7,7 @@ mod backup;
 mod binary;
 mod clusters;
 mod drains;
+mod elastic;
 // The SDK's tests use the same node.
 #[path = "../../../api/client/tests/it/fake.rs"]
 mod fake;
@@ -24,6 +25,7 @@ mod regions;
 mod services;
 mod shards;
 mod terminal;
+mod top;
 mod trail;
 mod upgrade;
 

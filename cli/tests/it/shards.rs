@@ -277,6 +277,7 @@ fn shard_loads() -> ListShardLoadsResponse {
         owner: "p1".into(),
         load,
         measured,
+        ..Item::default()
     };
     ListShardLoadsResponse {
         items: vec![item(0, Some(20), true), item(1, Some(7), false), item(2, None, false)],
@@ -855,7 +856,7 @@ async fn bad_input_is_refused_before_the_wire() {
         ("shards list --summary --limit 3", "cannot be used with"),
         ("shards watch orders/1 --namespace orders", "cannot be used with"),
         ("namespaces create Orders --shards 4", "write up to 64 of a-z"),
-        ("namespaces create orders", "--shards <N>"),
+        ("namespaces create orders", "it needs --service or --shards"),
         ("namespaces create orders --shards 0", "0 is not in 1..=65536"),
         ("namespaces create orders --shards 65537", "65537 is not in 1..=65536"),
         (

@@ -3,7 +3,7 @@
 use api_client::Client;
 use proto::v1::{
     CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, Namespace,
-    namespace::{Ownership, Policy, RebalancePolicy, Strategy},
+    namespace::{Elastic, Ownership, Policy, RebalancePolicy, Strategy},
     peer::Status,
 };
 
@@ -23,12 +23,20 @@ pub struct Args {
     /// The namespace's id: [a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?
     #[arg(value_parser = values::id)]
     id: String,
-    /// Number of shards, 1 to 65536. This cannot be changed later
+    /// A fixed number of shards, 1 to 65536. This cannot be changed later [default: an elastic namespace, whose shards
+    /// split and merge with their load; it needs --service]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    shards: u32,
+    shards: Option<u32>,
     /// Only processes that join this service hold its shards. This cannot be changed later
     #[arg(long, value_name = "NAME", value_parser = values::id)]
     service: Option<String>,
+    /// In an elastic namespace: the most peers that serve a hot shard's reads besides its owner, 0 to 16 [default: 0]
+    #[arg(long, value_name = "N", conflicts_with = "shards", value_parser = super::readers_max())]
+    readers_max: Option<u32>,
+    /// In an elastic namespace: cut shards only within this many top bits of a key's hash, 4 to 64. This cannot be
+    /// changed later [default: 64]
+    #[arg(long, value_name = "N", conflicts_with = "shards", value_parser = clap::value_parser!(u32).range(4..=64))]
+    cut_bits: Option<u32>,
     /// With exclusive, an owner stops when its lease expires. With affinity, owners keep serving without the control
     /// plane, so a shard may have two for a while. This cannot be changed later [default: exclusive]
     #[arg(long, value_name = "POLICY", value_parser = ownership)]
@@ -62,13 +70,23 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    if args.shards.is_none() && args.service.is_none() {
+        return Err(Failure::usage(
+            format!("cannot create namespace {}: it needs --service or --shards", args.id),
+            "give --service NAME for shards that split and merge with their load, or --shards N for a fixed number",
+        ));
+    }
     let client = app.client()?;
     let mut request = CreateNamespaceRequest {
         id: args.id.clone(),
         strategy: args.strategy.unwrap_or_default().into(),
         region: args.region,
         selector: args.selector,
-        shards: args.shards,
+        shards: args.shards.unwrap_or_default(),
+        elastic: args.shards.is_none().then(|| Elastic {
+            cut_bits: args.cut_bits.unwrap_or_default(),
+            readers_max: args.readers_max.unwrap_or_default(),
+        }),
         replicas: args.replicas,
         service: args.service.unwrap_or_default(),
         ownership: args.ownership.unwrap_or_default().into(),

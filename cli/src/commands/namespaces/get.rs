@@ -33,8 +33,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         from_revision: revision,
         to_revision: revision,
     };
-    let loads = match client.diff_shards(request).await {
-        Ok(difference) => difference.message.loads,
+    let (loads, counted) = match client.diff_shards(request).await {
+        Ok(difference) => (difference.message.loads, difference.message.shards),
         // A service's credential reads the namespace, but not its distribution.
         Err(error) if error.code() == "scope_missing" => return Ok(()),
         Err(error) => return Err(error.into()),
@@ -45,7 +45,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     // A namespace that is being created or deleted does not have all of its shards.
     if matches!(namespace.phase(), Phase::Active | Phase::Reshaping) {
         let owned: u32 = loads.iter().map(|load| load.owned_after).fold(0, u32::saturating_add);
-        text.insert_str(0, &describe_unowned(namespace.shards.saturating_sub(owned), namespace));
+        let shards = namespace.elastic.map_or(namespace.shards, |_| counted);
+        text.insert_str(0, &describe_unowned(shards.saturating_sub(owned), namespace));
     }
     if loads.iter().any(|load| load.owned_after > 0) {
         let silent_shards = peers.silent.map(|silent| {

@@ -16,6 +16,9 @@ pub struct Args {
     /// The namespace's id
     #[arg(value_parser = values::id)]
     id: String,
+    /// In an elastic namespace: the most peers that serve a hot shard's reads besides its owner, 0 to 16
+    #[arg(long, value_name = "N", value_parser = super::readers_max())]
+    readers_max: Option<u32>,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
@@ -25,7 +28,7 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
-    if args.policy.apply_to(Policy::default()).is_none() && args.rules.is_empty() {
+    if args.policy.apply_to(Policy::default()).is_none() && args.rules.is_empty() && args.readers_max.is_none() {
         return Err(Failure::usage(
             "cannot change the policy: no value is given",
             "give --hand-off, --moves-max, --rebalance or another flag of --help; `mesh namespaces get` shows the present values",
@@ -49,6 +52,7 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
         id: args.id.clone(),
         policy: args.policy.apply_to(policy),
         rebalance,
+        readers_max: args.readers_max,
         ..SetNamespacePolicyRequest::default()
     };
     args.mutation.copy_into(&mut request);

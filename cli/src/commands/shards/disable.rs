@@ -1,6 +1,6 @@
 //! `mesh shards disable`
 
-use proto::v1::{DisableShardRequest, GetNamespaceRequest, shard::Status};
+use proto::v1::{DisableShardRequest, shard::Status};
 
 use super::selection::{self, Args, Selection, Transition};
 use crate::{
@@ -35,8 +35,7 @@ async fn build_prompt(app: &App<'_>, selection: &Selection, needs_prompt: bool) 
     Ok(match selection {
         Selection::One(id) => format!("Disable shard {id}? It is not served until it is enabled."),
         Selection::All(namespace) if needs_prompt && app.streams.can_prompt => {
-            let request = GetNamespaceRequest { id: namespace.clone() };
-            let shards = app.client()?.get_namespace(request).await?.message.shards;
+            let shards = selection::count_shards(&app.client()?, namespace).await?;
             let shards = format_count(shards.into(), "shard");
             format!(
                 "Disable all {shards} of namespace {}? They are not served until they are enabled.",

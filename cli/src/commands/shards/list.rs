@@ -143,6 +143,7 @@ async fn watch(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         namespace: args.namespace.unwrap_or_default(),
         owner: args.owner.unwrap_or_default(),
         status: args.status.unwrap_or_default().into(),
+        accepts_ranges: true,
         ..WatchShardsRequest::default()
     };
     super::watch::note_missing_records(app, &request).await?;

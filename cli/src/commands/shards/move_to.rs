@@ -114,6 +114,7 @@ async fn wait_for_move(
         snapshot: true,
         namespace: id.namespace.clone(),
         shard: Some(id.shard),
+        accepts_ranges: true,
         ..WatchShardsRequest::default()
     });
     let deadline = Instant::now() + limit;

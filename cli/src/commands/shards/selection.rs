@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, fmt, future::Future, sync::Arc};
 
 use api_client::{Answer, Client, Error};
-use proto::v1::{GetNamespaceRequest, GetShardRequest, ListShardsRequest, ListShardsResponse, Shard, shard::Status};
+use proto::v1::{
+    DiffShardsRequest, GetNamespaceRequest, GetShardRequest, ListShardsRequest, ListShardsResponse, Shard,
+    shard::Status,
+};
 use tokio::task::JoinSet;
 
 use crate::{
@@ -193,12 +196,27 @@ where
     report_rejections(app, refused, selection.len(), transition.done)
 }
 
-/// Returns the eligible shards of a namespace, and its total number of shards.
-async fn select_shards(client: &Client, namespace: &str, transition: &Transition) -> Result<(Vec<Id>, usize), Failure> {
+/// Returns the current number of a namespace's shards.
+pub async fn count_shards(client: &Client, namespace: &str) -> Result<u32, Failure> {
     let get = GetNamespaceRequest {
         id: namespace.to_owned(),
     };
-    let all = client.get_namespace(get).await?.message.shards;
+    let response = client.get_namespace(get).await?;
+    let (Some(_), Some(revision)) = (response.message.elastic, response.meta.revision) else {
+        return Ok(response.message.shards);
+    };
+    // The diff of a revision with itself counts its shards.
+    let request = DiffShardsRequest {
+        namespace: namespace.to_owned(),
+        from_revision: revision,
+        to_revision: revision,
+    };
+    Ok(client.diff_shards(request).await?.message.shards)
+}
+
+/// Returns the eligible shards of a namespace, and its total number of shards.
+async fn select_shards(client: &Client, namespace: &str, transition: &Transition) -> Result<(Vec<Id>, usize), Failure> {
+    let all = count_shards(client, namespace).await?;
     let list = |limit, cursor| {
         client.list_shards(ListShardsRequest {
             limit,

@@ -26,7 +26,7 @@ pub struct Args {
     /// Only shards with this status: active, moving, paused or disabled
     #[arg(long, value_name = "STATUS", value_parser = super::list::status)]
     status: Option<Status>,
-    /// Only shards that this peer owns, holds a replica of, or is about to own, as in the peer's own watch
+    /// Only shards that this peer owns, holds a replica of, reads, or is about to own, as in the peer's own watch
     #[arg(long, value_name = "PEER", value_parser = values::id)]
     peer: Option<String>,
     /// Start with the current state
@@ -48,6 +48,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         owner: args.owner.unwrap_or_default(),
         status: args.status.unwrap_or_default().into(),
         peer: args.peer.unwrap_or_default(),
+        accepts_ranges: true,
         ..WatchShardsRequest::default()
     };
     note_missing_records(app, &request).await?;
@@ -86,6 +87,14 @@ async fn missing_shard(client: &Client, namespace: &str, shard: Option<u32>) -> 
     match client.get_namespace(get).await {
         Err(error) if error.code() == "not_found" => Some(format!("namespace `{namespace}`")),
         Err(_) => None,
+        Ok(response) if response.message.elastic.is_some() => {
+            let id = Id {
+                namespace: namespace.to_owned(),
+                shard: shard?,
+            };
+            let error = client.get_shard(id.get_request()).await.err()?;
+            (error.code() == "not_found").then(|| format!("shard `{id}`"))
+        }
         Ok(response) => match (shard, response.message.shards) {
             (Some(shard), shards) if shard >= shards => Some(format!(
                 "shard `{namespace}/{shard}` (the namespace has {shards}, numbered from 0)"
