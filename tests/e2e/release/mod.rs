@@ -3,6 +3,7 @@
 
 mod checksums;
 mod contract;
+mod elastic;
 mod stored_files;
 mod upgrade;
 

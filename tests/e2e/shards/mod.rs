@@ -3,6 +3,7 @@
 mod api;
 mod drain_steps;
 mod drain_workflow;
+mod elastic;
 mod fleet;
 mod moves;
 mod operator_session;
