@@ -6,7 +6,7 @@ api/client/src/peer/tests/traced_member.rs is the same player for the Rust SDK.
 import asyncio
 import contextlib
 import math
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import Any
 from unittest.mock import patch
 
@@ -14,9 +14,10 @@ from fake_wire import VirtualLoop
 from google.protobuf.json_format import ParseDict
 
 from differential.core import Json
-from meshkit import MeshError, Shard, Source, StopReason, Token, aio, v1
+from meshkit import MeshError, ReadClaim, Shard, Source, StopReason, Token, aio, v1
 from meshkit._feed import Begun, Broken, Update
 from meshkit._member.claims import Hold
+from meshkit._member.invoker import Invoker
 
 
 class Script:
@@ -25,7 +26,7 @@ class Script:
     def __init__(self) -> None:
         self.calls: list[str] = []
         self.suspended = 0.0
-        self.is_refused = self.is_leaving = False
+        self.is_refused = self.is_leaving = self.has_skipped_call = False
         self._waiting: list[tuple[str, asyncio.Future[Json]]] = []
         self._watch: asyncio.Queue[Begun | Update | Broken] = asyncio.Queue()
         self._joins = 0
@@ -116,7 +117,18 @@ class Script:
 
 def play(settings: Json, steps: Iterable[Json], script: Script) -> list[Json]:
     """Returns the member's calls and claims at each step. It takes a step only after it has played the one before."""
+    call = Invoker.call
+
+    def observed(invoker: Invoker, name: str, *arguments: Any, begin: Callable[[], bool] = lambda: True) -> Any:
+        def begin_or_skip() -> bool:
+            is_wanted = begin()
+            script.has_skipped_call |= not is_wanted and "resizing" in settings
+            return is_wanted
+
+        return call(invoker, name, *arguments, begin=begin_or_skip)
+
     with (
+        patch.object(Invoker, "call", observed),
         contextlib.closing(VirtualLoop()) as loop,
         patch("meshkit._member.member.ClientWire", lambda *_: script),
         patch("meshkit._member.member.LEASE_CLOCK", lambda: loop.time() + script.suspended),
@@ -144,11 +156,12 @@ async def _play(settings: Json, steps: Iterable[Json], script: Script) -> list[J
         # A program gets this only without `start` and `stop`, which the trace needs.
         member._runner.shared.callbacks.swaps = member._runner.shared.callbacks.resizes = True
     joining = asyncio.create_task(member.__aenter__())
-    holds: list[tuple[str, Hold[Any]]] = []
+    holds: list[tuple[str, Hold[Any], bool]] = []
     decisions = []
     stop_deadline, is_ending = math.inf, False
     for step in steps:
         is_preparing = any(name.startswith("prepare") for name in script.waiting())
+        is_reading = any(is_reader for *_, is_reader in holds)
         await asyncio.sleep(step["at"] / 1000 - asyncio.get_running_loop().time())
         event, has_joined = step["event"], joining.done() and not joining.exception()
         match event["type"]:
@@ -158,10 +171,10 @@ async def _play(settings: Json, steps: Iterable[Json], script: Script) -> list[J
                 script.suspended += event["length"] / 1000
             case "hold" | "holdRead" if has_joined:
                 hold: Hold[Any] = (member.hold if event["type"] == "hold" else member.hold_read)(event["key"])
-                if hold.__enter__():
-                    holds.append((event["key"], hold))
+                if claim := hold.__enter__():
+                    holds.append((event["key"], hold, isinstance(claim, ReadClaim) and claim.is_reader))
             case "release":
-                if event["key"] in (keys := [key for key, _ in holds]):
+                if event["key"] in (keys := [key for key, *_ in holds]):
                     holds.pop(keys.index(event["key"]))[1].__exit__()
             case "stop" if has_joined:
                 member.stop_nowait()
@@ -177,8 +190,10 @@ async def _play(settings: Json, steps: Iterable[Json], script: Script) -> list[J
             del shown["reads"]
         # The SDKs give up on running calls at different times. From then on, only their claims must agree.
         is_ending |= script.is_refused or bool(member._runner.error) or step["at"] > stop_deadline
-        is_ending |= script.is_leaving and is_preparing
-        decisions.append(shown if is_ending else {"calls": script.calls, **shown})
+        is_ending |= script.is_leaving and (is_preparing or is_reading)
+        decision = shown if is_ending else {"calls": script.calls, **shown}
+        # A call may wait for a held read, and be withdrawn meanwhile. Python skips it, but Rust makes and undoes it.
+        decisions.append({} if script.has_skipped_call else decision)
         script.calls = []
     return decisions
 

@@ -99,7 +99,8 @@ class Session:
         if self._refusal.done():
             return
         core, before = self.core, self.core.shards.gate
-        for action in core.settle(self._now()):
+        # A preparation may take long, so a change of following does not queue behind it.
+        for action in sorted(core.settle(self._now()), key=lambda action: isinstance(action, Prepare)):
             self._execute(action)
         gate = core.shards.gate
         until = core.lease_until() if gate.is_open else None
