@@ -24,7 +24,7 @@ fn old_process_joins_only_a_service_with_a_fixed_namespace_and_gets_no_range() {
     let (backoff, loads) = Default::default();
     let round = statemachine::plan::reconcile::round(&world.state.mesh, world.now_ms, &backoff, &loads);
     assert_eq!((round.begin.len(), round.stuck), (0, 16));
-    // The same process repeats its join, for example after an upgrade was finalized.
+    // A repeated join may add ranges, for example after an upgrade was finalized.
     run(world, join_with_ranges(1, 1));
     settle(world);
     assert_eq!(world.state.mesh.owned_count(&peer_id(1)), 16);
