@@ -97,9 +97,8 @@ def increment(member: Member, path: str, key: str, update: int) -> tuple[int, in
         source = "store" if key not in cache else "store-after-resize" if cache[key] is None else "memory"
         value = cache.pop(key, None) or call_store(path, key, claim.token)
         if value is not None:
-            value = call_store(
-                path, key, claim.token, update=update, value=value + 1, peer=member.id, process=os.getpid(), source=source
-            )
+            writer: dict[str, int | str] = {"peer": member.id, "process": os.getpid()}
+            value = call_store(path, key, claim.token, update=update, value=value + 1, source=source, **writer)
         if value is None:
             return 409, 0
         cache[key] = value
@@ -136,7 +135,8 @@ def main() -> None:
     listener = Resizing() if options.resize else Unreliable()
     with Member.join(service, options.listen, listener, lease=int(lease), restart_wait=int(restart_wait)) as member:
         if options.counters:
-            threading.Thread(target=serve_counters, args=(member, options.listen, options.counters), daemon=True).start()
+            arguments = member, options.listen, options.counters
+            threading.Thread(target=serve_counters, args=arguments, daemon=True).start()
         for key in keys:
             threading.Thread(target=serve, args=(member, int(lease), key, store), daemon=True).start()
         threading.Thread(target=stop_at_end_of_input, args=(member,), daemon=True).start()
