@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from time import perf_counter
+from time import thread_time
 
 from meshkit import Context, Router, v1
 from meshkit._feed import Update
@@ -50,10 +50,10 @@ def write_map(path: Path, is_elastic: bool) -> None:
 
 def lookup_us(router: Router, run: int) -> float:
     keys = [f"customer-{run}-{number}".encode() for number in range(100_000)]
-    began = perf_counter()
+    began = thread_time()
     for key in keys:
         router.owner(key)
-    return (perf_counter() - began) / len(keys) * 1e6
+    return (thread_time() - began) / len(keys) * 1e6
 
 
 def start_ms(endpoint: str, path: Path) -> list[float]:
@@ -72,7 +72,7 @@ def measure(is_elastic: bool) -> None:
         endpoint, path = f"http://127.0.0.1:{refusing.getsockname()[1]}", Path(folder, "map")
         write_map(path, is_elastic)
         with Router.connect("orders", context=Context((endpoint,)), cache=path) as router:
-            report("lookup (µs)", [lookup_us(router, run) for run in range(RUNS)])
+            report("lookup (µs of CPU time)", [lookup_us(router, run) for run in range(RUNS)])
         starts = [start_ms(endpoint, path) for _ in range(RUNS)]
         report("connect to first answer (ms)", [answer for _, answer in starts])
         report("import meshkit (ms)", [imported for imported, _ in starts])
