@@ -43,7 +43,7 @@ class Recorder(Listener):
     async def stop(self, shard: Shard, token: Token, why: StopReason) -> None:
         await self._run(f"stop {shard}", why)
 
-    async def follow(self, shard: Shard, owner: Source) -> None:
+    async def follow(self, shard: Shard, owner: Source, is_reader: bool) -> None:
         await self._run(f"follow {shard}", owner.peer)
 
     async def unfollow(self, shard: Shard) -> None:

@@ -173,11 +173,11 @@ class Listener:
         """
         return None
 
-    def follow(self, shard: Shard, owner: Source, /) -> Awaitable[None] | None:
+    def follow(self, shard: Shard, owner: Source, is_reader: bool, /) -> Awaitable[None] | None:
         """Makes this peer a standby or a reader. A standby is a replica, and the first choice if `owner` dies.
 
-        A reader's `claim_read` succeeds once this has returned. To tell the two apart, add a parameter `is_reader`.
-        It is called again for each new owner. If this peer becomes the owner, `start` ends the following.
+        A reader's `claim_read` succeeds once this has returned.
+        It is called again for each new owner or role. If this peer becomes the owner, `start` ends the following.
         """
         return None
 
