@@ -14,7 +14,7 @@ use crate::{Error, core::Core};
 /// A passive cluster serves watches until its data is this old.
 const STALENESS_MAX: Duration = Duration::from_secs(10);
 /// Watches continue for this time without a confirmation from a leader, so that they outlast an election.
-/// With a longer time, their clients would miss the repair of a peer that has a lease of 3 s and is cut off with this node.
+/// It must be short enough for their clients to see the repair of a peer with a lease of 3 s.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(3);
 /// The interval between checks while there are watches.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
