@@ -1,5 +1,6 @@
 //! An immutable snapshot of the shard map at one revision.
 
+mod index;
 mod ranges;
 
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
@@ -8,7 +9,7 @@ use imbl::{OrdMap, Vector};
 use proto::v1;
 use statemachine_rules::hash::{key_hash, shard_of};
 
-use self::ranges::range_of;
+use self::{index::Index, ranges::range_of};
 use super::{Cell, Change, Located, Miss, Reader, Token, Update};
 
 /// A namespace's shard count.
@@ -26,7 +27,7 @@ struct Table {
     last_removal: u64,
     cells: Vector<Option<Located>>,
     /// The number of each elastic shard, by its first hash. A fixed namespace computes the number instead.
-    numbers: OrdMap<u64, u32>,
+    numbers: Index,
 }
 
 impl Table {
@@ -40,10 +41,12 @@ impl Table {
         let new = entry.as_ref().and_then(Located::range);
         if old != new {
             // A child that came before its parent's removal may already have this first hash.
-            if let Some(old) = old.filter(|old| self.numbers.get(&old.first) == Some(&shard)) {
-                self.numbers.remove(&old.first);
+            if let Some(old) = old {
+                self.numbers.remove(old.first, shard);
             }
-            self.numbers.extend(new.map(|new| (new.first, shard)));
+            if let Some(new) = new {
+                self.numbers.insert(new.first, shard);
+            }
         }
         while self.cells.len() < shard as usize {
             self.cells.push_back(None);

@@ -217,7 +217,7 @@ impl World {
     }
 
     fn put(&mut self, number: u32, record: Record) {
-        self.commit(|shards| drop(shards.insert(number, record)));
+        self.commit(|shards| shards.extend([(number, record)]));
     }
 
     fn replace(&mut self, old: &[u32], parent: &Record, ranges: &[(u64, u64)]) {

@@ -23,13 +23,13 @@ impl Table {
     }
 
     pub(super) fn entry_at(&self, hash: u64) -> Option<&Located> {
-        let entry = self.entry(*self.numbers.get_prev(&hash)?.1)?;
+        let entry = self.entry(self.numbers.down_from(hash).next()?.1)?;
         entry.range?.contains(hash).then_some(entry)
     }
 
     /// Returns the elastic shards in order of hash.
     fn by_range(&self) -> impl Iterator<Item = &Located> {
-        self.numbers.values().filter_map(|shard| self.entry(*shard))
+        self.numbers.numbers().filter_map(|shard| self.entry(shard))
     }
 
     pub(super) fn covers_all_hashes(&self) -> bool {
@@ -44,13 +44,12 @@ impl Table {
         let Some(range) = range_of(shard).filter(|_| self.is_elastic()) else {
             return false;
         };
-        let first = self
-            .entry_at(range.first)
-            .and_then(Located::range)
-            .unwrap_or(range)
-            .first;
-        let numbers = self.numbers.range(first..=range.last);
-        numbers.filter_map(|(_, number)| self.entry(*number)).any(|entry| {
+        let below = self
+            .numbers
+            .down_from(range.last)
+            .filter_map(|(_, shard)| self.entry(shard));
+        let mut overlapping = below.take_while(|entry| entry.range.is_some_and(|other| other.overlaps(range)));
+        overlapping.any(|entry| {
             let token = Token {
                 mesh_epoch: entry.cell.token.mesh_epoch.max(epoch),
                 ..entry.cell.token
