@@ -3,8 +3,8 @@
 #[cfg(feature = "tower")]
 pub use agent::layer;
 pub use api_client::{
-    peer::{Claim, Duty, Hold, Join, Listener, Member, ReadClaim, Shard, ShardKey},
-    shards::{HashRange, Token, key_hash, shard_of},
+    peer::{Claim, Duty, Hold, Join, Listener, Member, ReadClaim, ShardKey},
+    shards::{Token, key_hash, shard_of},
     *,
 };
 pub use futures::future::BoxFuture;
