@@ -134,8 +134,8 @@ pub struct Core {
     leaving: Option<Leaving>,
     /// The gate at the last evaluation of all shards.
     gate: ServingGate,
-    /// Shards that changed since the last evaluation. A shard's actions depend only on the gate and on the shards that it overlaps, so
-    /// an event's cost is independent of the number of shards.
+    /// Shards that changed since the last evaluation. A shard's actions depend only on the gate and on the shards that it overlaps.
+    /// An event's cost is therefore independent of the number of shards.
     dirty: DirtyShards,
 }
 
