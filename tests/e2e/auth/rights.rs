@@ -201,7 +201,8 @@ fn no_rpc_shows_or_changes_another_service() {
         if method.mutation || method.action.starts_with("sessions.") || action["allowed"] == false {
             continue;
         }
-        let names_record = method.http.template.text.contains('{') || method.name == "LocateShard";
+        let names_record =
+            method.http.template.text.contains('{') || ["LocateShard", "GetShardHeat"].contains(&method.name.as_str());
         let request = match method.name.as_str() {
             "GetCluster" => json!({ "id": mesh.info().clusters[0].id }),
             _ if names_record => own.request("orders", method),

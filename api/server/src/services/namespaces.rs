@@ -91,11 +91,7 @@ fn rebalance_policy(given: v1::namespace::RebalancePolicy) -> Result<RebalancePo
 /// Returns the settings of a new namespace that is elastic: one of a service, without a number of shards.
 fn elastic(request: &v1::CreateNamespaceRequest) -> Result<Option<Elastic>, Error> {
     match (request.shards, request.elastic) {
-        (0, _) if request.service.is_empty() => Err(Error::invalid(
-            "shards",
-            "set `shards` to 1 to 65536, or set `service` for an elastic namespace",
-        )),
-        (0, given) => {
+        (0, given) if !request.service.is_empty() => {
             let v1::namespace::Elastic { cut_bits, readers_max } = given.unwrap_or_default();
             let cut_bits = if cut_bits == 0 {
                 Elastic::default().cut_bits
@@ -104,7 +100,7 @@ fn elastic(request: &v1::CreateNamespaceRequest) -> Result<Option<Elastic>, Erro
             };
             Ok(Some(Elastic { cut_bits, readers_max }))
         }
-        (_, Some(_)) => Err(Error::invalid("elastic", "cannot be combined with `shards`")),
+        (_, Some(_)) => Err(Error::invalid("elastic", "needs `service`, and excludes `shards`")),
         (_, None) => Ok(None),
     }
 }

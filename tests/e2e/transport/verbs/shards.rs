@@ -19,6 +19,8 @@ use super::{
 
 /// Enough for each call to use its own shard.
 const SHARDS: u32 = 2_048;
+/// An elastic namespace that only the rows resize.
+const ELASTIC: &str = "elastic";
 /// The peer that acknowledges.
 pub const TARGET: &str = "acts-2";
 
@@ -51,6 +53,10 @@ impl Prepared {
             let whole = || admin.call("GetNamespace", json!({ "id": of })).str("phase") == "ACTIVE";
             wait_until(SOON, "the shards to be made", whole).unwrap();
         }
+        let namespace = json!({ "id": ELASTIC, "service": ELASTIC, "rebalance": { "enabled": false } });
+        make(&admin, "CreateNamespace", &namespace);
+        let whole = || admin.call("GetNamespace", json!({ "id": ELASTIC })).str("phase") == "ACTIVE";
+        wait_until(SOON, "the shards to be made", whole).unwrap();
         Self {
             alive,
             next: AtomicU32::new(0),
@@ -115,6 +121,19 @@ fn acknowledgment(world: &World<'_>, ahead: u64) -> Ask {
         .by("peer")
 }
 
+/// Splits a key's shard in the middle, and returns the numbers of the two halves.
+fn halves(world: &World<'_>) -> [u32; 2] {
+    let split = world.make("admin", "SplitShard", ranged(world).request).ok();
+    [0, 1].map(|at| split.json["shards"][at]["shard"].as_u64().unwrap().try_into().unwrap())
+}
+
+/// Returns a request for the shard of a new key in [`ELASTIC`].
+fn ranged(world: &World<'_>) -> Ask {
+    let locate = json!({ "namespace": ELASTIC, "key": unique("key") });
+    let located = world.make("admin", "LocateShard", locate).ok();
+    of_shard(ELASTIC, located.json["shard"].as_u64().unwrap().try_into().unwrap())
+}
+
 fn of_namespace(id: &str) -> Ask {
     Ask::new(json!({ "id": id }), format!("namespace/{id}"))
 }
@@ -153,6 +172,7 @@ pub fn reads() -> Vec<Row> {
         read("ListShardLoads", |_| {
             Ask::new(json!({ "namespace": "acts", "limit": 3 }), "")
         }),
+        read("GetShardHeat", |_| Ask::new(json!({ "namespace": ELASTIC }), "")),
         read("ListNamespaces", |_| Ask::new(json!({ "limit": 3 }), "")),
         read("GetNamespace", |_| of_namespace("rests")),
         read("ListShards", |_| Ask::new(json!({ "limit": 3, "owner": "acts-1" }), "")),
@@ -235,6 +255,18 @@ pub fn shards() -> Vec<Row> {
             "EnableShard",
             |world| held(world, "DisableShard"),
             rejected(|world| held(world, "PauseShard"), "shard_transition"),
+        ),
+        command("SplitShard", ranged, rejected(resting, "namespace_not_elastic")),
+        command(
+            "MergeShards",
+            |world| {
+                let [left, right] = halves(world);
+                of_shard(ELASTIC, left).and(json!({ "other": right }))
+            },
+            rejected(
+                |world| resting(world).and(json!({ "other": SHARDS - 1 })),
+                "namespace_not_elastic",
+            ),
         ),
     ]
 }
