@@ -1,8 +1,10 @@
 //! Members and routers of both SDKs that keep running while their surroundings change.
 
+mod agents;
 mod cache_sample;
 mod credentials;
 mod dns;
+mod elastic;
 mod hand_over;
 mod layer;
 mod lease_sample;
