@@ -7,7 +7,7 @@ use meshkit_api_server::ports::{Presence as _, Rebalancer};
 use raft::Handle;
 use statemachine::{
     NamespaceId, PeerId, Rejection,
-    load::{Estimator, Scorers, Snapshots},
+    load::{Estimator, Heat, HeatMap, Scorers, Snapshots},
     presence::Reports,
     rebalance::control::{self, Control, Explanation, Observation},
     record::PlanBody,
@@ -62,6 +62,16 @@ impl Rebalancer for Planner {
 
     fn loads(&self) -> Snapshots {
         self.observe(|_, loads| loads.clone())
+    }
+
+    fn heat(&self, namespace: &NamespaceId) -> HeatMap {
+        self.observe(|seen, _| {
+            let (mut heat, mut now) = (Heat::default(), seen.now);
+            // Mesh time starts near 0, and the first sample is taken after a few seconds.
+            now.mesh_time_ms += 60_000;
+            heat.observe(seen.mesh, seen.recent, seen.reports, now);
+            heat.map(namespace)
+        })
     }
 
     fn scorer_names(&self) -> Vec<String> {

@@ -240,7 +240,7 @@ rules! {
         "wait for keys that have cooled down to merge, or merge them with `mesh shards merge`";
     ShardsMax: "shards_max", Count,
         "a split in {namespace} would make {measured} shards, and the limit is {limit}",
-        "raise `limits.shards`; one namespace has at most 65,536 shards";
+        "raise `limits.shards`; an elastic namespace has at most 65,535 shards";
     SplitRate: "split_rate", Count,
         "{namespace} needs {measured} splits, and makes at most {limit} in 5 seconds",
         "wait for the next splits";

@@ -93,7 +93,8 @@ pub fn plan(scan: &Scan<'_>, streaks: &Streaks, mesh_shards: &mut u64, guardrail
 fn limit_reached(scan: &Scan<'_>, shards: u64, mesh_shards: u64, isolated: Option<u64>) -> Option<Guardrail> {
     let limits = [
         (mesh_shards, scan.input.mesh.settings().shards_max),
-        (shards, SHARDS_MAX.into()),
+        // The children need numbers that were free before the split, so one number always stays unused.
+        (shards, u64::from(SHARDS_MAX) - 1),
     ];
     if let Some((count, limit)) = limits.into_iter().find(|(count, limit)| count > limit) {
         return Some(Guardrail::new(GuardrailRule::ShardsMax, count, limit));

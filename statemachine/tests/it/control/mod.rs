@@ -2,6 +2,7 @@
 
 mod crowd;
 mod damping;
+mod elastic;
 mod explain;
 mod incidents;
 mod joiners;
@@ -10,3 +11,4 @@ mod newcomers;
 mod pools;
 mod proposals;
 mod simulation;
+mod traffic;

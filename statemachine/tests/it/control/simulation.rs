@@ -7,14 +7,16 @@ use meshkit_statemachine::{
     PlanId, Record, Rejection, SetConfig, SetRebalancePolicy, Stamp, StepEnd,
     load::{Estimator, LATENCY_P99_US, Scorers, Snapshots},
     plan::{move_backoff::MoveBackoff, reconcile},
-    presence::{Condition, HOTTEST_MAX, HotShard, ReplicatedHealth, Report, Reports, Table, Terms},
+    presence::{Condition, HOTTEST_MAX, HotShard, RangeLoad, ReplicatedHealth, Report, Reports, Table, Terms},
     rebalance::control::{self, Control, Explanation, Imbalance, Observation},
     record::{
         Findings, GuardrailRule, HandOff, MoveStep, NamespacePolicy, Plan, PlanBody, PlanPurpose, RebalancePolicy,
         RebalancerState, Scope,
     },
 };
+use statemachine_rules::RANGE_LOADS_INTERVAL_MS;
 
+use super::traffic::Traffic;
 use crate::{
     joining,
     shards::{self, orders},
@@ -78,6 +80,8 @@ pub struct Simulation {
     pub world: World,
     /// The true load of each shard.
     pub loads: Vec<u64>,
+    /// The true load of an elastic namespace, in place of `loads`.
+    pub traffic: Option<Traffic>,
     /// Each report of each shard is off by up to this many percent.
     pub noise_percent: u64,
     /// If true, all shards of a report are off by the same factor, so that the errors do not cancel out.
@@ -90,7 +94,7 @@ pub struct Simulation {
     pub states: Vec<RebalancerState>,
     /// The controller's committed commands.
     pub commands: Vec<Command>,
-    actors: BTreeMap<PeerId, Actor>,
+    pub actors: BTreeMap<PeerId, Actor>,
     leader: Leader,
     pub scorers: Scorers,
 }
@@ -106,11 +110,12 @@ impl Simulation {
         Self::of(joining::shop(shards, 0), 0, shards)
     }
 
-    fn of(world: World, peers: u8, shards: u32) -> Self {
+    pub fn of(world: World, peers: u8, shards: u32) -> Self {
         Self {
             leader: Leader::new(&world),
             world,
             loads: vec![1_000; shards as usize],
+            traffic: None,
             noise_percent: 0,
             is_noise_correlated: false,
             seed: 1,
@@ -291,7 +296,7 @@ impl Simulation {
             assert!(
                 self.world.now_ms - began_ms < limit_ms,
                 "timed out: {:?} {:?}",
-                self.percents(),
+                self.traffic.is_none().then(|| self.percents()),
                 self.mesh().rebalancer()
             );
             self.tick();
@@ -446,6 +451,18 @@ impl Simulation {
     fn report(&mut self, peer: &PeerId, actor: &Actor) -> Report {
         let mesh = &self.world.state.mesh;
         let mut noise = || 100 - self.noise_percent + random(&mut self.seed, 2 * self.noise_percent + 1);
+        if let Some(traffic) = &mut self.traffic {
+            let entries = traffic.entries(mesh, peer, noise);
+            let is_due = self.world.now_ms % RANGE_LOADS_INTERVAL_MS < self.tick_ms;
+            return Report {
+                condition: actor.condition,
+                capacity: actor.capacity,
+                load: entries.iter().map(|entry| entry.load).sum(),
+                seen_revision: mesh.position().revision,
+                range_loads: RangeLoad::keep_valid(entries.into_iter().filter(|_| is_due), mesh, peer),
+                ..Report::default()
+            };
+        }
         let common = self.is_noise_correlated.then(&mut noise);
         let shards = mesh.owned_by(peer).map(|id| {
             (

@@ -3,7 +3,9 @@
 mod bad_reports;
 mod estimates;
 mod hand_over;
+mod heat;
 mod placement;
+mod ranges;
 mod scorers;
 
 use std::sync::Arc;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use statemachine::{
     MeshState, PeerId,
+    load::{LoadUnit, Loads},
     presence::HeartbeatState,
-    record::{HashRange, Shard, ShardId},
+    record::{Shard, ShardId},
 };
 
 use crate::ports::Presence;
@@ -19,17 +20,19 @@ pub(super) struct ShardLoad {
 }
 
 /// Returns the load of each of these shards; `None` if its owner reports no load.
-pub(super) fn loads_of(mesh: &MeshState, presence: &dyn Presence, shards: &[&Shard]) -> Vec<Option<ShardLoad>> {
+pub(super) fn loads_of(
+    mesh: &MeshState,
+    presence: &dyn Presence,
+    estimates: &Loads,
+    shards: &[&Shard],
+) -> Vec<Option<ShardLoad>> {
     let owners = BTreeSet::from_iter(shards.iter().filter_map(|shard| shard.owner.as_ref()));
     let owners = Vec::from_iter(owners.into_iter().cloned());
     let heartbeats = owners.iter().zip(presence.heard(&owners));
     let splits = heartbeats.filter_map(|(owner, heartbeat)| Some((owner, LoadSplit::new(mesh, owner, &heartbeat?)?)));
-    let mut splits = BTreeMap::from_iter(splits);
-    let loads = shards.iter().map(|shard| {
-        let owner = shard.owner.as_ref()?;
-        Some(splits.get_mut(owner)?.load_of(mesh, owner, shard))
-    });
-    loads.collect()
+    let splits = BTreeMap::from_iter(splits);
+    let load_of = |shard: &&Shard| Some(splits.get(shard.owner.as_ref()?)?.load_of(estimates, shard));
+    shards.iter().map(load_of).collect()
 }
 
 /// One owner's load by shard.
@@ -37,10 +40,6 @@ struct LoadSplit {
     listed: BTreeMap<ShardId, u64>,
     /// The mean load of the other shards.
     other: u64,
-    /// No unlisted elastic shard is heavier than the lightest listed one.
-    lightest_range: u64,
-    /// The mean width of the unlisted elastic shards. It takes a pass over the owner's shards, so it is computed on first use.
-    mean_width: Option<u128>,
 }
 
 impl LoadSplit {
@@ -50,9 +49,9 @@ impl LoadSplit {
         let is_elastic = |id: &ShardId| mesh.namespace(&id.namespace).is_some_and(|one| one.elastic.is_some());
         let fixed = report.hottest.iter().filter(|hot| !is_elastic(&hot.id));
         let fixed = fixed.map(|hot| (mesh.shard(&hot.id), hot.load));
-        let ranges = || heartbeat.ranges.iter().flat_map(|ranges| &ranges.entries);
+        let ranges = heartbeat.ranges.iter().flat_map(|ranges| &ranges.entries);
         let (mut remainder, mut listed) = (report.load, BTreeMap::new());
-        for (shard, load) in fixed.chain(ranges().map(|entry| (entry.shard(mesh), entry.load))) {
+        for (shard, load) in fixed.chain(ranges.map(|entry| (entry.shard(mesh), entry.load))) {
             remainder = remainder.saturating_sub(load);
             let owned = shard.filter(|shard| shard.owner.as_ref() == Some(owner));
             listed.extend(owned.map(|shard| (shard.id.clone(), load)));
@@ -61,34 +60,22 @@ impl LoadSplit {
         Some(Self {
             listed,
             other: remainder.saturating_add(others / 2) / others,
-            lightest_range: ranges().map(|entry| entry.load).min().unwrap_or(u64::MAX),
-            mean_width: None,
         })
     }
 
-    fn load_of(&mut self, mesh: &MeshState, owner: &PeerId, shard: &Shard) -> ShardLoad {
+    fn load_of(&self, estimates: &Loads, shard: &Shard) -> ShardLoad {
         let listed = self.listed.get(&shard.id).copied();
-        let load = listed.unwrap_or_else(|| {
-            shard
-                .range
-                .map_or(self.other, |range| self.by_width(mesh, owner, range))
-        });
+        // The leader's estimate accounts for the shard's width, and for the load that it inherited in a split or merge.
+        let estimate = || {
+            let pool = estimates
+                .namespace_pool(&shard.id.namespace)
+                .filter(|_| shard.range.is_some())?;
+            let pool = estimates.pools().get(pool).filter(|pool| pool.unit == LoadUnit::Load)?;
+            Some(pool.display(estimates.shard(&shard.id)))
+        };
         ShardLoad {
-            load,
+            load: listed.or_else(estimate).unwrap_or(self.other),
             measured: listed.is_some(),
         }
-    }
-
-    fn by_width(&mut self, mesh: &MeshState, owner: &PeerId, range: HashRange) -> u64 {
-        let mean_width = *self.mean_width.get_or_insert_with(|| {
-            let unlisted = mesh
-                .owned_after(owner, None)
-                .filter(|shard| !self.listed.contains_key(&shard.id));
-            let widths = unlisted.filter_map(|shard| shard.range).map(HashRange::width);
-            let (count, sum) = widths.fold((0, 0), |(count, sum), width| (count + 1, sum + width));
-            sum / u128::max(count, 1)
-        });
-        let load = u128::from(self.other) * range.width() / mean_width.max(1);
-        load.min(self.lightest_range.into()) as u64
     }
 }

@@ -95,13 +95,13 @@ impl Api {
             ..Default::default()
         };
         let name = |last: &Item| format!("{}/{}", last.namespace, last.shard);
+        let estimates = self.core.rebalancer.loads().recent;
         if request.heaviest_first {
-            let (presence, loads) = (Arc::clone(&self.core.presence), self.core.rebalancer.loads().recent);
-            let limit = page.limit;
+            let (presence, limit) = (Arc::clone(&self.core.presence), page.limit);
             let rank = move |_: &ReadCancellation| {
                 let shards = selection.shards(&mesh, None, usize::MAX);
-                let items = heaviest(&shards, loads_of(&mesh, &*presence, &shards), limit);
-                Ok((items, fullest_peers(&mesh, &loads, &selection, &shards)))
+                let items = heaviest(&shards, loads_of(&mesh, &*presence, &estimates, &shards), limit);
+                Ok((items, fullest_peers(&mesh, &estimates, &selection, &shards)))
             };
             let (items, peers) = self
                 .core
@@ -111,7 +111,7 @@ impl Api {
             (response.items, response.peers) = (page.take_items(items.into_iter(), name).0, peers);
         } else {
             let shards = selection.shards(&mesh, after.as_ref(), page.limit.saturating_add(1));
-            let loads = loads_of(&mesh, &*self.core.presence, &shards);
+            let loads = loads_of(&mesh, &*self.core.presence, &estimates, &shards);
             let items = shards.iter().zip(loads).map(|(shard, load)| item(shard, load));
             (response.items, response.next_cursor) = page.fill(&self.core.pager, Some(&mesh), items, name);
         }
