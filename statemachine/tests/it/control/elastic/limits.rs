@@ -6,11 +6,13 @@ use meshkit_statemachine::{
 };
 
 use super::{BACKGROUND, KEY, background};
-use crate::control::{
-    simulation::{HOUR, MINUTE, SECOND, Simulation},
-    traffic::{Traffic, hash_of},
+use crate::{
+    control::{
+        simulation::{HOUR, MINUTE, SECOND, Simulation},
+        traffic::{Traffic, hash_of},
+    },
+    shards::orders,
 };
-use crate::shards::orders;
 
 #[test]
 fn disabled_namespace_keeps_its_shards() {
@@ -103,5 +105,4 @@ fn largest_namespace_merges_at_a_bounded_rate() {
     simulation.run(30 * SECOND);
     let merged = 65_529 - simulation.mesh().shard_count();
     assert!((1..=3 * 16).contains(&merged), "{merged}");
-    for _ in 0..6 {
 }
