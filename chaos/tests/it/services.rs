@@ -24,7 +24,16 @@ fn further_seeds_hold_with_enough_coverage() {
 }
 
 #[test]
-fn elastic_seed_that_is_run_twice_holds_and_gives_the_same_log() {
-    let [first, second] = [0, 0].map(|seed| trace("services --elastic", seed));
+fn elastic_seed_holds_across_a_restore_and_gives_the_same_log_twice() {
+    let [first, second] = [1, 1].map(|seed| trace("services --elastic", seed));
     assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
+    assert!(first.contains("the operator begins: restore"), "{first}");
+}
+
+#[test]
+fn elastic_seed_holds_across_both_kinds_of_failover() {
+    let log = trace("services --elastic", 3);
+    for action in ["planned-failover", "emergency-failover"] {
+        assert!(log.contains(&format!("the operator begins: {action}")), "{log}");
+    }
 }

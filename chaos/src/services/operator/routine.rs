@@ -135,16 +135,23 @@ fn disable_shard(world: &mut World, choose: impl Fn(&World) -> Result<ShardId>) 
 
 /// Deletes a served namespace, by force or after disabling its shards, and creates it again as soon as its name is free.
 pub(super) fn recreate(world: &mut World, step: Step) -> Result<bool> {
-    let id: NamespaceId = step.prepare(world)?.namespace.parse()?;
+    let key = step.prepare(world)?;
+    let id: NamespaceId = key.namespace.parse()?;
     let force: bool = world.rng.random();
     let first_enabled = |world: &World| -> Result<ShardId> {
         let mut shards = mesh(world)?.shards_of(&id);
         let shard = shards.find(|shard| shard.status != ShardStatus::Disabled);
         Ok(shard.ok_or("all shards are disabled")?.id.clone())
     };
+    let spares_nodes = world.workload.spares_nodes;
+    if key.is_elastic && !force {
+        // Among the faults of nodes, one of so many calls would run out of time.
+        world.calm_nodes()?;
+    }
     while !force && first_enabled(world).is_ok() {
         disable_shard(world, first_enabled)?;
     }
+    world.workload.spares_nodes = spares_nodes;
     let request = v1::DeleteNamespaceRequest {
         id: id.to_string(),
         force,
