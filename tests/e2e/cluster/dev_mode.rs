@@ -231,7 +231,7 @@ fn elastic_service_has_ranges_and_readers_and_moves_shards_automatically() {
     let get = |line: &str| mesh_in(&programs, &file, &format!("{line} -o json")).json().unwrap();
     assert_eq!(get("namespaces get orders")["elastic"]["readersMax"], 3);
     assert!(get("shards locate orders customer-17")["range"]["first"].is_string());
-    assert_eq!(get("config get rebalance.mode")["value"], "auto");
+    assert_eq!(get("config get rebalance.mode")["choice"], "auto");
 }
 
 #[test]

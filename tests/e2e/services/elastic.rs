@@ -10,6 +10,7 @@ use std::{
     time::Instant,
 };
 
+use api_client::shards::key_hash;
 use harness::{Mesh, Options, Signal, wait_for, wait_until};
 use proto::v1::{Shard, shard::Status};
 use serde_json::Value;
@@ -49,6 +50,14 @@ fn was_reader(echo: &Value) -> bool {
     }
 }
 
+/// Returns one key for each 1,024th of all hashes. In turn, they load every peer by its ranges, without noise.
+fn even_keys() -> Vec<String> {
+    let mut taken = BTreeSet::new();
+    let keys = (0..100_000).map(|number| format!("k{number}"));
+    let spread = keys.filter(|key| taken.insert(key_hash(key.as_bytes()) >> 54));
+    spread.take(1_024).collect()
+}
+
 /// Returns the load of the fullest of ten processes, in percent of its share, over the next 3,000 requests.
 fn measure_peak(served: &Mutex<BTreeMap<u64, u64>>) -> u64 {
     served.lock().unwrap().clear();
@@ -75,10 +84,11 @@ fn key_with_30_percent_of_the_load_is_isolated_and_readers_level_ten_agents() {
     service.wait_for_owners(&agents, 8);
 
     let (is_hot, served) = (AtomicBool::new(false), Mutex::new(BTreeMap::new()));
+    let cold = Mutex::new(even_keys().into_iter().cycle());
     let request = |number: usize| {
         let key = match is_hot.load(Ordering::Relaxed) && number % 10 < 3 {
             true => "hot".to_owned(),
-            false => format!("k{number}"),
+            false => cold.lock().unwrap().next().unwrap(),
         };
         let echo = send(
             "GET",
@@ -97,9 +107,9 @@ fn key_with_30_percent_of_the_load_is_isolated_and_readers_level_ten_agents() {
         let isolated = began.elapsed();
         wait_until(PATIENCE, "readers", || !service.locate("hot").readers.is_empty()).unwrap();
         let (read, mut peaks) = (began.elapsed(), Vec::new());
-        let levelled = wait_until(PATIENCE, "a peak under 130 %", || {
+        let levelled = wait_until(PATIENCE, "two peaks in a row under 130 %", || {
             peaks.push(measure_peak(&served));
-            peaks.last() < Some(&130)
+            matches!(peaks[..], [.., 0..130, 0..130])
         });
         eprintln!(
             "peak {before} %, then {hot} %; isolated after {isolated:.0?}, readers after {read:.0?}; {peaks:?} % until {:.0?}",

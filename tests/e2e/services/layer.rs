@@ -26,6 +26,7 @@ use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use meshkit::{
     Claim, Peer,
     layer::{Options, ShardLayer},
+    peer::ReadClaim,
 };
 use tokio::{net::TcpListener, sync::Semaphore};
 
@@ -53,6 +54,10 @@ async fn stall(State(store): State<Store>) {
 async fn echo(Extension(claim): Extension<Claim>, headers: HeaderMap, body: String) -> String {
     assert_eq!(headers["mesh-token"], claim.token.to_string());
     format!("{} {body}", claim.token)
+}
+
+async fn describe_read(read: Option<Extension<ReadClaim>>, Extension(_): Extension<Claim>) -> String {
+    format!("{:?}", read.map(|read| read.is_reader))
 }
 
 struct Fleet {
@@ -88,12 +93,15 @@ impl Fleet {
         let listener = wait(TcpListener::bind("127.0.0.1:0")).unwrap();
         let (address, mut options) = (listener.local_addr().unwrap().to_string(), Options::key("path:2"));
         (options.drain, options.linger, options.hold) = (drain, Duration::ZERO, SOON);
+        options.reads = vec!["POST:/read".to_owned()];
         let join = Peer::join("web", &address).client(client(&self.mesh, "admin"));
         let layer = wait(ShardLayer::join(join.without_exit_proof(), options)).unwrap();
         let app = axum::Router::new()
             .route("/count/{key}", post(count))
             .route("/stall/{key}", post(stall))
             .route("/echo/{key}", post(echo))
+            .route("/read/{key}", post(describe_read))
+            .route("/write/{key}", post(describe_read))
             .with_state(self.store.clone())
             .layer(layer.clone());
         wait(async { drop(tokio::spawn(axum::serve(listener, app).into_future())) });
@@ -137,6 +145,14 @@ fn a_request_at_any_server_reaches_the_owner_with_its_claim() {
     let join = Peer::join("web", "127.0.0.1:1");
     let refusal = wait(ShardLayer::join(join, Options::key("path:0"))).err().unwrap();
     assert!(refusal.hint().contains("count from 1"), "{refusal}");
+}
+
+#[test]
+fn only_a_read_has_a_read_claim_and_its_owner_also_has_the_token() {
+    let fleet = Fleet::new(1);
+    let owner = fleet.start(SOON);
+    assert_eq!(send(&owner.address, "/read/k"), (200, "Some(false)".to_owned()));
+    assert_eq!(send(&owner.address, "/write/k"), (200, "None".to_owned()));
 }
 
 #[test]
