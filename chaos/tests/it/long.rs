@@ -15,3 +15,12 @@ fn rare_seeds_hold_with_enough_coverage() {
         assert!(output.status.success(), "{}", crate::text(&output));
     }
 }
+
+/// In these seeds, the shard of a key that crashes its owners is split right after a repair.
+#[test]
+fn split_does_not_release_the_crash_brake() {
+    for seed in ["63", "65"] {
+        let output = crate::chaos(&["services", "--elastic", "--seed", seed]);
+        assert!(output.status.success(), "{}", crate::text(&output));
+    }
+}

@@ -2,13 +2,13 @@
 //!
 //! This is soft state of one leader.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::successors};
 
 use super::shards::has_serving_owner;
 use crate::{
     MeshState, PeerId, Revision,
     presence::{Reports, ShardCall},
-    record::{MoveCause, Shard, ShardId},
+    record::{HashRange, MoveCause, Shard, ShardId},
 };
 
 /// The first and the longest wait of a shard that is served meanwhile, in ms. Each failure doubles it.
@@ -48,8 +48,10 @@ struct Failures {
 }
 
 /// A move off a dead owner.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Repair {
+    /// The range and the new owner of an elastic shard, by which the shards that replace it are found.
+    place: Option<(HashRange, PeerId)>,
     /// The shard's epoch after the move.
     epoch: u64,
     at_ms: u64,
@@ -132,6 +134,7 @@ impl ShardTroubles {
         let before = self.repairs.remove(&shard.id);
         if cause == MoveCause::Died {
             let repair = Repair {
+                place: shard.range.zip(shard.owner.clone()),
                 epoch: shard.epoch,
                 at_ms: now_ms,
                 crashes: before
@@ -151,6 +154,7 @@ impl ShardTroubles {
             created.is_some_and(|created| *failures.created.get_or_insert(created) == created)
                 && now_ms < failures.last_ms.max(reported_ms) + KEPT_MS
         });
+        self.follow_resizes(mesh);
         self.repairs.retain(|id, repair| {
             let shard = mesh.shard(id).filter(|shard| shard.epoch == repair.epoch);
             let Some(owner) = shard.and_then(|shard| mesh.peer(shard.owner.as_ref()?)) else {
@@ -161,6 +165,28 @@ impl ShardTroubles {
             repair.crashed_ms = is_early.then_some(owner.health_since_ms);
             is_early || now_ms <= until_ms
         });
+    }
+
+    /// Passes the repair of a split or merged shard on to the new shards, so that a resize does not release the brake.
+    fn follow_resizes(&mut self, mesh: &MeshState) {
+        let is_replaced = |id: &ShardId, repair: &mut Repair| {
+            let is_newer = |shard: &Shard| shard.meta.created.revision.0 > repair.epoch;
+            repair.place.is_some() && mesh.shard(id).is_none_or(is_newer)
+        };
+        for (id, repair) in Vec::from_iter(self.repairs.extract_if(.., is_replaced)) {
+            let (Some((range, owner)), Some(namespace)) = (&repair.place, mesh.namespace(&id.namespace)) else {
+                continue;
+            };
+            let heirs = successors(mesh.shard_at(namespace, range.first), |shard| mesh.next_shard(shard))
+                .take_while(|shard| shard.range.is_some_and(|own| own.overlaps(*range)));
+            for heir in heirs.filter(|shard| shard.owner.as_ref() == Some(owner)) {
+                self.repairs.entry(heir.id.clone()).or_insert_with(|| Repair {
+                    place: heir.range.zip(heir.owner.clone()),
+                    epoch: heir.epoch,
+                    ..repair
+                });
+            }
+        }
     }
 
     /// Returns the call that the shard's owner reports as failed.
