@@ -9,7 +9,12 @@ use statemachine::Role;
 use super::{World, workload::writer_in};
 use crate::{
     clock,
-    stepped::{Result, ensure, layout::Region, operator::Promotion, world::PHASE_TIMEOUT},
+    stepped::{
+        Result, ensure,
+        layout::Region,
+        operator::{Call, Promotion},
+        world::PHASE_TIMEOUT,
+    },
 };
 
 /// Maximum time from a fault or a promotion to the next acknowledged write.
@@ -17,9 +22,31 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 impl World {
     /// Runs a planned failover, which has to succeed.
     pub fn hand_over(&mut self, to: Region) -> Result {
-        self.wait_for_preflight(to)?;
-        self.promote(to, Promotion::Planned)??;
+        let call = self.begin_hand_over(to)?;
+        self.join(call)??;
         self.expect_failover(v1::operation::State::Succeeded, to)
+    }
+
+    /// Calls for a planned failover, and returns once it has begun.
+    ///
+    /// A peer's report of an outage that has just ended can arrive after the dry run. The operator then waits again.
+    pub fn begin_hand_over(&mut self, to: Region) -> Result<Call<v1::Cluster>> {
+        let (source, end) = (self.observer.active(), clock::now() + PHASE_TIMEOUT);
+        loop {
+            self.wait_for_preflight(to)?;
+            let call = self.begin_promotion(to, Promotion::Planned)?;
+            let has_begun = |world: &Self| world.failover_step(source).is_some();
+            self.run_until(PHASE_TIMEOUT, "the failover to begin", |world| {
+                has_begun(world) || call.is_finished()
+            })?;
+            if has_begun(self) {
+                return Ok(call);
+            }
+            match self.join(call)? {
+                Err(error) if error.detail().contains("the peers reach it") && clock::now() < end => {}
+                response => return Err(format!("the failover has not begun: {response:?}").into()),
+            }
+        }
     }
 
     /// Runs an emergency failover, which has to succeed. Data loss is allowed only if the mesh asks for that.

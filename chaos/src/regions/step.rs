@@ -90,8 +90,7 @@ impl World {
         let source = self.observer.active();
         let call = match step {
             Step::Begun | Step::Frozen | Step::FreezeReplicated | Step::HandedOver | Step::HandOverReplicated => {
-                self.wait_for_preflight(target)?;
-                self.begin_promotion(target, Promotion::Planned)?
+                self.begin_hand_over(target)?
             }
             Step::Voted | Step::WitnessVoted | Step::Seized => self.isolate_and_promote(source, target)?,
             Step::Fenced | Step::SeedBegun | Step::SeedStaged | Step::SeedFinished => {
