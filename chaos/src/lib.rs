@@ -32,6 +32,7 @@ pub mod orders;
 pub mod plant;
 pub mod port;
 pub mod random;
+pub mod real_time;
 pub mod regions;
 pub mod report;
 pub mod restored;

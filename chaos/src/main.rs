@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_chaos::{
     clock,
     plant::{self, Plant, hunt},
-    regions, report,
+    real_time, regions, report,
     run::{self, rebalance},
     seeds::{self, campaign},
     services,
@@ -181,7 +181,9 @@ fn main() -> ExitCode {
 
 type Outcome = Result<ExitCode, Box<dyn std::error::Error>>;
 
-fn start_log(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
+/// Prepares this thread for one simulation.
+fn prepare(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
+    real_time::stop();
     if let Some(filter) = log {
         tracing_subscriber::fmt()
             .with_env_filter(EnvFilter::try_new(filter)?)
@@ -194,7 +196,7 @@ fn start_log(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
 }
 
 fn run_seed(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
-    start_log(log)?;
+    prepare(log)?;
     let result = run::run(options)?;
     result.write(&mut io::stdout().lock(), trace)?;
     Ok(exit_code(result.passed(), &result.coverage.gaps))
@@ -206,7 +208,7 @@ fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
         let command = format!("rebalance --shards {shards}");
         return run_seeds(seed, count, arguments.jobs, &command);
     }
-    start_log(arguments.log.as_deref())?;
+    prepare(arguments.log.as_deref())?;
     let outcome = rebalance::run(rebalance::Options { seed, shards })?;
     outcome.write(&mut io::stdout().lock(), arguments.trace)?;
     Ok(exit_code(outcome.passed(), &outcome.gaps()))
@@ -215,7 +217,7 @@ fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
 fn run_regions(arguments: &RegionsArguments) -> Outcome {
     let RegionsArguments { seed, scenario, .. } = *arguments;
     let Some(count) = arguments.count else {
-        start_log(arguments.log.as_deref())?;
+        prepare(arguments.log.as_deref())?;
         let outcome = regions::run(regions::Options { seed, scenario })?;
         outcome.write(&mut io::stdout().lock(), arguments.trace)?;
         return Ok(exit_code(outcome.passed(), &outcome.gaps()));
@@ -239,7 +241,7 @@ fn run_services(arguments: &ServicesArguments) -> Outcome {
             services::command(arguments.elastic),
         );
     }
-    start_log(arguments.log.as_deref())?;
+    prepare(arguments.log.as_deref())?;
     let outcome = services::run(arguments.seed, arguments.elastic)?;
     outcome.write(&mut io::stdout().lock(), arguments.trace)?;
     Ok(exit_code(outcome.passed(), &outcome.gaps()))
