@@ -26,8 +26,8 @@ struct Table {
     /// The revision of the last shard removal. A namespace created before it is an earlier one with the same name.
     last_removal: u64,
     cells: Vector<Option<Located>>,
-    /// The number of each elastic shard, by its first hash. A fixed namespace computes the number instead.
-    numbers: Index,
+    /// The elastic shards again, by first hash, so that a lookup skips `cells`. A fixed namespace computes the number.
+    by_first: Index<Located>,
 }
 
 impl Table {
@@ -38,15 +38,12 @@ impl Table {
     /// Replaces the shard that has a number.
     fn set(&mut self, shard: u32, entry: Option<Located>) {
         let old = self.entry(shard).and_then(Located::range);
-        let new = entry.as_ref().and_then(Located::range);
-        if old != new {
+        if let Some(old) = old {
             // A child that came before its parent's removal may already have this first hash.
-            if let Some(old) = old {
-                self.numbers.remove(old.first, shard);
-            }
-            if let Some(new) = new {
-                self.numbers.insert(new.first, shard);
-            }
+            self.by_first.remove_if(old.first, |indexed| indexed.shard() == shard);
+        }
+        if let Some((new, entry)) = entry.as_ref().and_then(|entry| Some((entry.range?, entry))) {
+            self.by_first.insert(new.first, entry.clone());
         }
         while self.cells.len() < shard as usize {
             self.cells.push_back(None);

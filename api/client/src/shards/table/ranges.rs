@@ -19,21 +19,16 @@ pub(super) fn range_of(shard: &v1::Shard) -> Option<HashRange> {
 
 impl Table {
     pub(super) fn is_elastic(&self) -> bool {
-        !self.numbers.is_empty()
+        !self.by_first.is_empty()
     }
 
     pub(super) fn entry_at(&self, hash: u64) -> Option<&Located> {
-        let entry = self.entry(self.numbers.down_from(hash).next()?.1)?;
+        let entry = self.by_first.down_from(hash).next()?;
         entry.range?.contains(hash).then_some(entry)
     }
 
-    /// Returns the elastic shards in order of hash.
-    fn by_range(&self) -> impl Iterator<Item = &Located> {
-        self.numbers.numbers().filter_map(|shard| self.entry(shard))
-    }
-
     pub(super) fn covers_all_hashes(&self) -> bool {
-        let mut ranges = self.by_range().filter_map(Located::range);
+        let mut ranges = self.by_first.values().filter_map(Located::range);
         let first = ranges.next().filter(|range| range.first == 0);
         let last = first.and_then(|first| ranges.try_fold(first, |last, next| last.precedes(next).then_some(next)));
         last.is_some_and(|range| range.last == u64::MAX)
@@ -44,10 +39,7 @@ impl Table {
         let Some(range) = range_of(shard).filter(|_| self.is_elastic()) else {
             return false;
         };
-        let below = self
-            .numbers
-            .down_from(range.last)
-            .filter_map(|(_, shard)| self.entry(shard));
+        let below = self.by_first.down_from(range.last);
         let mut overlapping = below.take_while(|entry| entry.range.is_some_and(|other| other.overlaps(range)));
         overlapping.any(|entry| {
             let token = Token {
@@ -62,7 +54,11 @@ impl Table {
 impl View {
     /// Returns the shards of an elastic namespace in order of hash.
     pub(in crate::shards) fn ranges(&self, namespace: &str) -> Vec<Located> {
-        let entries = self.tables.get(namespace).into_iter().flat_map(Table::by_range);
+        let entries = self
+            .tables
+            .get(namespace)
+            .into_iter()
+            .flat_map(|table| table.by_first.values());
         entries.map(|entry| self.with_current_token(entry)).collect()
     }
 
