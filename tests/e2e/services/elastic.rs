@@ -99,14 +99,7 @@ fn key_with_30_percent_of_the_load_is_isolated_and_readers_level_ten_agents() {
         *served.lock().unwrap().entry(echo["pid"].as_u64().unwrap()).or_default() += 1;
     };
     under_traffic(6, 300, request, || {
-        // A new fleet is uneven until `rebalance.hold` is over. Mode auto would then start these plans.
-        let mut before = measure_peak(&served);
-        for _ in 0..3 {
-            if before > 115 {
-                run(&mesh, "shards rebalance plan --yes --wait");
-                before = measure_peak(&served);
-            }
-        }
+        let before = measure_peak(&served);
         is_hot.store(true, Ordering::Relaxed);
         let (began, hot) = (Instant::now(), measure_peak(&served));
         assert!(hot >= 300, "the key should overload its owner: {hot} %");

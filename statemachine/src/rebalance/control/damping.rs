@@ -2,7 +2,7 @@
 //!
 //! Every peer has its own timers. A timer for the fleet would join separate bursts of different peers into one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Observation;
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     record::{Guardrail, GuardrailRule, LoadUnit, Outlier},
 };
 
-/// The hold time of a peer beyond `rebalance.urgent`.
+/// The hold time of a peer that is beyond `rebalance.urgent`, or serves a key with readers.
 const URGENT_HOLD_MS: u64 = 30_000;
 /// A peer stays due until it has been inside its band for this long.
 const RECOVERY_MS: u64 = 300_000;
@@ -66,7 +66,14 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    fn update(&mut self, input: &Observation<'_>, peer: &PeerLoad, recent: &PeerLoad, limits: Thresholds) {
+    fn update(
+        &mut self,
+        input: &Observation<'_>,
+        peer: &PeerLoad,
+        recent: &PeerLoad,
+        limits: Thresholds,
+        serves_hot_key: bool,
+    ) {
         let (settings, now_ms) = (input.mesh.settings(), input.now_ms());
         let smoothed = Deviation::of(input.smoothed, peer);
         let recent = Some(Deviation::of(input.recent, recent))
@@ -81,7 +88,7 @@ impl Timers {
         // A short spike lifts the average for minutes, so the latest reports have to agree throughout.
         let is_urgent = is_beyond
             && smoothed.is_above
-            && smoothed.percent >= settings.rebalance_urgent_percent
+            && (serves_hot_key || smoothed.percent >= settings.rebalance_urgent_percent)
             && recent.percent > limits.trigger;
         run_timer(&mut self.outside_since, smoothed.percent > limits.band, input.now);
         run_timer(&mut self.inside_since_ms, smoothed.percent <= limits.band, now_ms);
@@ -153,11 +160,15 @@ impl Damping {
     pub fn observe(&mut self, input: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>) {
         self.thresholds = pool_thresholds(input);
         let mut before = std::mem::take(&mut self.peers);
+        // Readers take equal parts of a hot key, so they leave a fuller peer too full.
+        let hot = input.mesh.shards_with_readers();
+        let hot_key_servers = BTreeSet::from_iter(hot.flat_map(|shard| shard.owner.iter().chain(&shard.readers)));
         let peers = input.smoothed.peers().iter().zip(input.recent.peers());
         for (peer, recent) in peers.filter(|(peer, _)| peer.has_share()) {
             let mut timers = before.remove(&peer.id).unwrap_or_default();
             if peer.condition.is_some() && peer.pool.is_some_and(|pool| !unsettled.contains_key(&pool)) {
-                timers.update(input, peer, recent, self.thresholds(input, peer));
+                let limits = self.thresholds(input, peer);
+                timers.update(input, peer, recent, limits, hot_key_servers.contains(&peer.id));
             }
             if timers.outside_since.is_some() || timers.due_since_ms.is_some() {
                 self.peers.insert(peer.id.clone(), timers);

@@ -52,6 +52,38 @@ fn steady_noisy_zipf_load_causes_next_to_no_change_in_ten_hours() {
 }
 
 #[test]
+fn readers_that_were_too_full_before_are_relieved_in_120_s() {
+    let mut simulation = Simulation::settled(10, 8);
+    (simulation.tick_ms, simulation.noise_percent) = (SECOND, 10);
+    // Three peers get two thirds more load, on keys that are not hot.
+    let owner = simulation.shard_at(KEY).owner.clone();
+    let full = Vec::from_iter(
+        simulation
+            .actors
+            .keys()
+            .filter(|peer| Some(*peer) != owner.as_ref())
+            .take(3),
+    );
+    let is_on_full = |hash| {
+        simulation
+            .shard_at(hash)
+            .owner
+            .as_ref()
+            .is_some_and(|peer| full.contains(&peer))
+    };
+    let more = background().filter(|(hash, _)| is_on_full(*hash));
+    let more = Vec::from_iter(more.map(|(hash, load)| (hash ^ 1, load * 2 / 3)));
+    simulation.add_keys(more.clone(), 100);
+    simulation.run(4 * MINUTE);
+    assert!(simulation.extremes().1 > 130);
+
+    simulation.add_keys(more.into_iter().chain([(KEY, BACKGROUND / 2)]), 100);
+    simulation.run(120 * SECOND);
+    let peak = simulation.extremes().1;
+    assert!(peak <= 120, "{peak} %");
+}
+
+#[test]
 fn key_with_30_percent_of_the_load_is_isolated_in_30_s_and_spread_over_readers_in_120_s() {
     let mut simulation = Simulation::settled(10, 8);
     (simulation.tick_ms, simulation.noise_percent) = (SECOND, 10);
