@@ -16,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Error, Result, Route, Router, peer::Member};
+use api_client::{
+    Error, Result, Route, Router,
+    peer::{Member, ShardKey},
+};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::CONNECTION};
 use proto::v1::{GetNamespaceRequest, namespace::Ownership};
 use tokio::{
@@ -110,6 +113,12 @@ impl Relay {
 
     /// Returns the relay of a peer.
     pub fn of_peer(rules: Rules, namespace: Namespace, member: Member, agents: Client, metrics: Arc<Metrics>) -> Self {
+        // A peer reports load from its first cost on. Without a report, its pool would only count shards.
+        let any = ShardKey {
+            namespace: namespace.name.as_str().into(),
+            shard: 0,
+        };
+        member.serving().record(&any, 0);
         let owner = Owner {
             member,
             drain: rules.drain,

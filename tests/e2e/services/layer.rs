@@ -30,7 +30,7 @@ use meshkit::{
 };
 use tokio::{net::TcpListener, sync::Semaphore};
 
-use super::run;
+use super::{agents::PATIENCE, run};
 
 /// The state that all servers share. It has no fencing, so two owners would lose updates.
 #[derive(Clone)]
@@ -56,8 +56,10 @@ async fn echo(Extension(claim): Extension<Claim>, headers: HeaderMap, body: Stri
     format!("{} {body}", claim.token)
 }
 
-async fn describe_read(read: Option<Extension<ReadClaim>>, Extension(_): Extension<Claim>) -> String {
-    format!("{:?}", read.map(|read| read.is_reader))
+async fn describe_read(read: Option<Extension<ReadClaim>>, claim: Option<Extension<Claim>>) -> String {
+    let is_reader = read.map(|read| read.is_reader);
+    assert_eq!(claim.is_none(), is_reader == Some(true));
+    format!("{is_reader:?}")
 }
 
 struct Fleet {
@@ -72,16 +74,17 @@ struct Server {
 
 impl Fleet {
     fn new(shards: u32) -> Self {
+        Self::with_flags(&format!("--shards {shards}"))
+    }
+
+    fn with_flags(flags: &str) -> Self {
         let options = harness::Options {
             nodes: 1,
             ..harness::Options::default()
         };
         let mesh = Mesh::start(options).unwrap();
         run(&mesh, "config set rebalance.ramp=0s --yes");
-        run(
-            &mesh,
-            &format!("namespaces create web --service web --shards {shards} --yes"),
-        );
+        run(&mesh, &format!("namespaces create web --service web {flags} --yes"));
         let store = Store {
             counts: Arc::default(),
             stall: Arc::new([0, 0].map(Semaphore::new)),
@@ -153,6 +156,23 @@ fn only_a_read_has_a_read_claim_and_its_owner_also_has_the_token() {
     let owner = fleet.start(SOON);
     assert_eq!(send(&owner.address, "/read/k"), (200, "Some(false)".to_owned()));
     assert_eq!(send(&owner.address, "/write/k"), (200, "None".to_owned()));
+}
+
+#[test]
+fn peer_that_had_no_request_reads_a_hot_key_without_a_token_and_gets_no_write() {
+    let fleet = Fleet::with_flags("--readers-max 1");
+    let servers = [fleet.start(SOON), fleet.start(SOON)];
+    wait_until(PATIENCE, "a read on a reader", || {
+        let mut responses = (0..50).map(|_| send(&servers[0].address, "/read/hot"));
+        responses.any(|(status, body)| {
+            assert_eq!(status, 200, "{body}");
+            body == "Some(true)"
+        })
+    })
+    .unwrap();
+    for server in &servers {
+        assert_eq!(send(&server.address, "/write/hot"), (200, "None".to_owned()));
+    }
 }
 
 #[test]
