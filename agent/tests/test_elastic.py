@@ -4,8 +4,8 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from agents import Service, request
-from devmesh import wait_for
+from agents import Service, is_running, request
+from devmesh import PATIENCE, wait_for
 from meshkit import v1
 
 HOOKS = ("--cache", "hooks", "--hooks", "http://127.0.0.1:{port}/hooks")
@@ -65,6 +65,20 @@ def test_resize_hook_replaces_stop_and_start_and_the_shards_file_follows(service
     headers, own = request(agent.port, "/echo/k").json()["headers"], children[1].range.first
     assert (headers["mesh-range"], headers["mesh-token"]) == (f"{own}-{own}", describe(children[1])["token"])
     wait_for(lambda: request(agent.admin, "/locate/echo/k").headers["mesh-range"] == f"{own}-{own}")
+
+
+def test_resize_hook_that_hangs_ends_the_agent_and_another_peer_serves_the_key(service: Service) -> None:
+    create(service)
+    owner = service.start("a", *HOOKS, "--resize-hook", "--hook-timeout", "2s")
+    service.wait_for_owners(owner)
+    pid = request(owner.port, "/echo/k").json()["pid"]
+    (service.folder / "hang-resize").touch()
+    isolate(service)
+    assert owner.process.wait(PATIENCE) != 0
+    assert "the hook /resize has not responded within 2s" in owner.log.read_text()
+    wait_for(lambda: not is_running(pid))
+    other = service.start("b", *HOOKS)
+    wait_for(lambda: request(other.port, "/echo/k").status == 200)
 
 
 def test_slow_request_does_not_delay_a_split_and_keeps_the_new_shard_from_moving(service: Service) -> None:
