@@ -6,6 +6,7 @@ mod members;
 mod partitions;
 mod processes;
 mod region;
+mod restore;
 
 use std::{
     fmt,
@@ -72,6 +73,8 @@ pub enum Fault {
     Membership,
     /// The active region is lost, a standby is promoted, and the region returns.
     RegionLoss,
+    /// All disks are lost, and the mesh is restored from a backup. It runs only if it is named.
+    Restore,
     /// The members of a host get SIGKILL.
     KillMember,
     /// The members of a host get SIGSTOP until others serve their keys.
@@ -94,6 +97,11 @@ impl Fault {
     /// Returns true if it strikes the member processes of a workload.
     pub fn needs_members(self) -> bool {
         matches!(self, Self::KillMember | Self::PauseMember | Self::CutMember)
+    }
+
+    /// Returns true if it depends on the cluster's name, disks or nodes, which a restore replaces.
+    pub fn conflicts_with_restore(self) -> bool {
+        matches!(self, Self::RegionLoss | Self::FullDisk | Self::Membership)
     }
 
     /// Returns true if it strikes the services behind agents.
@@ -189,6 +197,7 @@ impl Nemesis<'_> {
             Fault::Transfer => self.transfer(follower),
             Fault::Membership => self.join_and_leave(),
             Fault::RegionLoss => self.lose_region(),
+            Fault::Restore => self.restore(),
             Fault::KillMember => self.kill_member(),
             Fault::PauseMember => self.pause_member(),
             Fault::CutMember => self.cut_member(),

@@ -122,8 +122,10 @@ fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan 
         &plan.nemeses[..]
     }
     .to_vec();
+    nemeses.retain(|fault| !all_faults || *fault != Fault::Restore);
     nemeses.retain(|fault| {
-        let reason = missing_workload(*fault, &workloads).map(str::to_owned);
+        let reason = missing_workload(*fault, &workloads).or_else(|| conflict(*fault, plan, &workloads));
+        let reason = reason.map(str::to_owned);
         let reason = reason.or_else(|| plan.no_namespaces.clone().filter(|_| fault.needs_namespaces()));
         can_run(
             fault.to_string(),
@@ -145,6 +147,20 @@ fn missing_workload(fault: Fault, workloads: &[Kind]) -> Option<&'static str> {
     }
     let has_members = workloads.iter().any(|kind| kind.has_members());
     (fault.needs_members() && !has_members).then_some("needs the ownership, the agents or the elastic workload")
+}
+
+/// Returns the reason why a restore cannot be part of this run, if the fault is one.
+fn conflict(fault: Fault, plan: &Plan, workloads: &[Kind]) -> Option<&'static str> {
+    if fault != Fault::Restore {
+        None
+    } else if workloads.iter().any(|kind| !kind.has_members()) {
+        Some("loses writes, which the registers and watches workloads do not allow")
+    } else {
+        let mut others = plan.nemeses.iter();
+        others
+            .any(|other| other.conflicts_with_restore())
+            .then_some("cannot run with region-loss, full-disk or membership")
+    }
 }
 
 fn layout(plan: &Plan) -> Layout {
@@ -315,7 +331,7 @@ mod tests {
             (left.nemeses, record)
         };
         let (left, record) = skips(&[]);
-        assert_eq!(left.len() + record.skipped.len(), Fault::value_variants().len());
+        assert_eq!(left.len() + record.skipped.len(), Fault::value_variants().len() - 1);
         let text = summary(&record);
         for line in [
             "upgrade: none/released",
@@ -325,7 +341,7 @@ mod tests {
         ] {
             assert!(text.contains(line) && record.passed(), "{text}");
         }
-        let (left, record) = skips(&[Fault::KillAll, Fault::FullDisk]);
+        let (left, record) = skips(&[Fault::KillAll, Fault::FullDisk, Fault::Restore]);
         assert_eq!((left, record.passed()), (vec![Fault::KillAll], false));
     }
 }

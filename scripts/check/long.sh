@@ -102,7 +102,13 @@ step_live() {
 # Makes 1,000 splits and merges under kills and elections, on built programs.
 step_elastic() {
     choose_seed
-    resize_under_faults $((size * 100)) "$seed"
+    resize_under_faults $((size * 100)) "$seed" kill-leader,kill-member
+}
+
+# Restores the mesh from backups while shards split and merge, on built programs.
+step_restores() {
+    choose_seed
+    resize_under_faults $((size * 30)) "$seed" restore,kill-member
 }
 
 # Sends generated requests to the REST API.

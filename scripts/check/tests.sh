@@ -81,14 +81,14 @@ step_sdks() {
 }
 
 # Splits and merges shards under traffic, kills and elections. `./check long` makes more of them.
-step_resizes() { resize_under_faults 150 1; }
+step_resizes() { resize_under_faults 150 1 kill-leader,kill-member; }
 
-# resize_under_faults COUNT SEED
+# resize_under_faults COUNT SEED NEMESES
 resize_under_faults() {
     local code=0
     needs sdk
     rm -rf "${TARGET_DIR:?}/live-$step"
-    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads elastic --nemeses kill-leader,kill-member \
+    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads elastic --nemeses "$3" \
         --seconds 0 --resizes "$1" --seed "$2" --out "$TARGET_DIR/live-$step" || code=$?
     conclude "$code" $((code == 0)) $((code != 0))
 }

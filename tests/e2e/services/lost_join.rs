@@ -2,7 +2,7 @@
 
 use harness::{Mesh, Options, RegionOptions, Regions, SOON, wait_until};
 
-use super::{Services, create_with_token, for_each_sdk, run, shell, shorten_leases};
+use super::{Services, create_with_token, for_each_sdk, run, shorten_leases};
 
 for_each_sdk!(
     members_whose_join_was_lost_in_an_emergency_failover_join_the_new_region,
@@ -50,18 +50,7 @@ fn members_whose_join_was_lost_in_a_restore_join_again(sdk: &str) {
     let mut services = Services::start(&mesh, &[sdk]);
     let epoch = services.epoch();
 
-    mesh.kill(1).unwrap();
-    let node = mesh.node(1).unwrap();
-    std::fs::remove_dir_all(&node.data).unwrap();
-    let config = &node.config;
-    for command in [
-        format!("sed -i 's/^cluster = .*/cluster = \"restored\"/' {config:?}"),
-        "meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster restored --node 1 --host 127.0.0.1 \
-         --out $CLUSTER/node-1/node --force".to_owned(),
-        format!("meshkit-node restore --config {config:?} --backup {backup:?} --confirm restored --longest-lease 3s"),
-    ] {
-        shell(&mesh, &command);
-    }
+    mesh.restore(&backup, "restored", "3s").unwrap();
     mesh.restart(1).unwrap();
     services.wait_until_serving(epoch);
 }

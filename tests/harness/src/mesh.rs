@@ -4,6 +4,7 @@ mod apart;
 mod grow;
 mod join_token;
 mod read_only;
+mod restore;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
