@@ -21,6 +21,8 @@ use crate::{
 const LOG_GROWTH_MIN: u64 = 2 * LOG_ENTRIES;
 /// Bandwidth for snapshots to the node, until the log has grown enough.
 const BYTES_PER_S: u64 = 6 << 10;
+/// That bandwidth for the second half of a snapshot that would arrive too early, because distant clients write slowly.
+const SLOWER_BYTES_PER_S: u64 = 2 << 10;
 /// Maximum delay from the start of the snapshot to the concurrent fault.
 const FAULT_DELAY_MAX_MS: u64 = 500;
 
@@ -148,16 +150,15 @@ impl World {
         let sent = member
             .and_then(|member| member.rebuild)
             .filter(|rebuild| rebuild.total_bytes > 0);
-        let is_slow = match (&status, sent) {
+        let bandwidth = match (&status, sent) {
             (Some(status), Some(rebuild)) if !rebuild.installed => {
-                transfers.record_progress(status, rebuild.sent_bytes)
+                transfers.record_progress(status, rebuild.sent_bytes, rebuild.total_bytes)
             }
             // Log entries for the node are not throttled.
-            (_, Some(_)) => false,
-            (_, None) => transfers.until != ThrottleEnd::Ended,
+            (_, Some(_)) => None,
+            (_, None) => (transfers.until != ThrottleEnd::Ended).then_some(BYTES_PER_S),
         };
-        self.links
-            .limit_bandwidth(transfers.node, is_slow.then_some(BYTES_PER_S));
+        self.links.limit_bandwidth(transfers.node, bandwidth);
     }
 
     /// Kills voters other than the leader and `node`, leaving exactly a majority that includes `node`.
@@ -180,8 +181,8 @@ impl World {
 }
 
 impl Transfers {
-    /// Records the progress of the current transfer. Returns true if it must stay throttled.
-    fn record_progress(&mut self, sender: &Status, sent_bytes: u64) -> bool {
+    /// Records the progress of the current transfer. Returns its bandwidth, if it must stay throttled.
+    fn record_progress(&mut self, sender: &Status, sent_bytes: u64, total_bytes: u64) -> Option<u64> {
         let last = sender.last_log_index.unwrap_or(0);
         let before = self
             .current
@@ -195,10 +196,13 @@ impl Transfers {
             begun_at,
             outgrown,
         });
+        let is_early =
+            2 * sent_bytes > total_bytes && sent_bytes * LOG_GROWTH_MIN > last.saturating_sub(begun_at) * total_bytes;
         match self.until {
-            ThrottleEnd::Outgrown => !outgrown,
-            ThrottleEnd::FaultHealed => true,
-            ThrottleEnd::Ended => false,
+            ThrottleEnd::Outgrown if outgrown => None,
+            ThrottleEnd::Outgrown if is_early => Some(SLOWER_BYTES_PER_S),
+            ThrottleEnd::Outgrown | ThrottleEnd::FaultHealed => Some(BYTES_PER_S),
+            ThrottleEnd::Ended => None,
         }
     }
 }
