@@ -424,6 +424,11 @@ impl Reader<'_> {
             .map(|token| token.mesh_epoch)
             .max();
         tokens(&mut due).for_each(|token| token.mesh_epoch = epoch.unwrap_or_default());
+        // A node of an earlier release lacks the newer settings, which then have their defaults.
+        if let Some((shown, due)) = settings(&mut shown).zip(settings(&mut due)) {
+            let is_known = |name: &str| shown.iter().any(|setting| setting.name == name);
+            due.retain(|setting| is_known(&setting.name) || setting.source() != v1::setting::Source::Default);
+        }
         if shown != due {
             let differs = |key: &&Key| shown.get(*key) != due.get(*key);
             let wrong: Vec<_> = shown.keys().chain(due.keys()).filter(differs).take(5).collect();
@@ -487,6 +492,14 @@ impl Reader<'_> {
 fn tokens(records: &mut RecordSet) -> impl Iterator<Item = &mut v1::FencingToken> {
     records.values_mut().filter_map(|record| match &mut record.record {
         Some(v1::audit_record::record::Record::Shard(shard)) => shard.token.as_mut(),
+        _ => None,
+    })
+}
+
+/// Returns the settings in a set.
+fn settings(records: &mut RecordSet) -> Option<&mut Vec<v1::Setting>> {
+    records.values_mut().find_map(|record| match &mut record.record {
+        Some(v1::audit_record::record::Record::Config(config)) => Some(&mut config.items),
         _ => None,
     })
 }
