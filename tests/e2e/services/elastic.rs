@@ -76,7 +76,11 @@ fn measure_peak(served: &Mutex<BTreeMap<u64, u64>>) -> u64 {
 )]
 fn key_with_30_percent_of_the_load_is_isolated_and_readers_level_ten_agents() {
     let mesh = start_mesh();
-    run(&mesh, "config set rebalance.mode=auto --yes");
+    // A new fleet would spend its first five minutes in these two waits.
+    run(
+        &mesh,
+        "config set rebalance.mode=auto rebalance.ramp=0s rebalance.incident_rest=0s --yes",
+    );
     let service = Service::create(&mesh, "pages", "--readers-max 8");
     let flags = format!("{HOOKS} --resize-hook --reads GET:/echo");
     let agents = Vec::from_iter((0..10).map(|number| service.agent(&number.to_string(), &flags, "hooks")));
