@@ -127,12 +127,25 @@ impl World {
 
     /// Cuts links, each in one direction.
     fn cut(&mut self, links: &[Direction], duration: Duration) -> Effect {
+        let in_flight = self.count_in_flight(links);
         self.sever(links);
         self.advance(duration)?;
-        // The cut has no effect until a node has sent something over it.
+        // A node that waits for the response to a dropped message may send nothing more.
         self.run_until(EFFECT_TIMEOUT, |world| world.links.lost() > 0)?;
-        let lost = self.heal(links);
+        let lost = self.heal(links) + in_flight;
         Ok((lost > 0, format!("{lost} sends were lost")))
+    }
+
+    /// Counts the messages that are on their way over these links.
+    fn count_in_flight(&self, links: &[Direction]) -> u64 {
+        let address = |node: &NodeId| self.sim.lookup(host(*node));
+        let links = Vec::from_iter(links.iter().map(|(from, to)| (address(from), address(to))));
+        let mut count = 0;
+        self.sim.links(|all| {
+            let ends = all.flatten().map(|message| message.pair());
+            count = ends.filter(|(from, to)| links.contains(&(from.ip(), to.ip()))).count();
+        });
+        count as u64
     }
 
     pub(super) fn sever(&mut self, links: &[Direction]) {
