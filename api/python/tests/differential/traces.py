@@ -16,8 +16,9 @@ CELLS = 4
 """An elastic shard is a run of these equal parts of all hashes."""
 CELL_KEYS = [next(key for key in map(str, range(100)) if shard_of(key, CELLS) == cell) for cell in range(CELLS)]
 
-# The SDKs' own intervals are multiples of this, and so are the leases and pauses of a trace.
+# The SDKs' own intervals are multiples of this, except the urgent retry. So are the leases and pauses of a trace.
 _GRID_MS = 250
+_RETRY_URGENT_MS = 100
 
 
 class Mesh:
@@ -249,8 +250,11 @@ def member_steps(random: Random, settings: Json, waiting: Callable[[], list[str]
     mesh, now = ElasticMesh(random) if is_elastic else Mesh(random), 0
     held: list[str] = []
     is_stopping = False
+    retry_offsets: set[int] = set()
     for _ in range(STEPS):
         now += mesh.pause() + 2
+        while now % _GRID_MS in retry_offsets:
+            now += 2
         if mesh.rarely("stop", 0.01):
             event: Json = {"type": "stop"}
             is_stopping = True
@@ -264,6 +268,9 @@ def member_steps(random: Random, settings: Json, waiting: Callable[[], list[str]
             event = {"type": "release", "key": held.pop(random.randrange(len(held)))}
         elif (calls := waiting()) and random.random() < 0.65:
             event = _return(random, mesh, random.choice(calls))
+            if event["call"] == "heartbeat" and "error" in event:
+                # An urgent retry leaves the grid, and so do the heartbeats after it.
+                retry_offsets.add((now + _RETRY_URGENT_MS) % _GRID_MS)
         else:
             event = mesh.watch_event()
         yield {"at": now, "event": event}
