@@ -60,6 +60,7 @@ pub(crate) struct Namespace {
     name: String,
     router: Router,
     pub is_exclusive: bool,
+    is_elastic: bool,
 }
 
 impl Namespace {
@@ -76,6 +77,7 @@ impl Namespace {
             name: name.to_owned(),
             router,
             is_exclusive: found.ownership() != Ownership::Affinity,
+            is_elastic: found.elastic.is_some(),
         })
     }
 }
@@ -113,12 +115,14 @@ impl Relay {
 
     /// Returns the relay of a peer.
     pub fn of_peer(rules: Rules, namespace: Namespace, member: Member, agents: Client, metrics: Arc<Metrics>) -> Self {
-        // A peer reports load from its first cost on. Without a report, its pool would only count shards.
-        let any = ShardKey {
-            namespace: namespace.name.as_str().into(),
-            shard: 0,
-        };
-        member.serving().record(&any, 0);
+        // A peer reports load from its first cost on. While an owner reports none, no hot key gets readers.
+        if namespace.is_elastic {
+            let any = ShardKey {
+                namespace: namespace.name.as_str().into(),
+                shard: 0,
+            };
+            member.serving().record(&any, 0);
+        }
         let owner = Owner {
             member,
             drain: rules.drain,
