@@ -8,8 +8,10 @@ use proto::v1::{GetHandOverRequest, PromoteClusterRequest};
 use super::operator::{attempt, run, when_ready};
 
 const WATCH: &str = "mesh replication watch";
-/// The time for which one region runs while the other is paused.
-const TURN: Duration = Duration::from_millis(40);
+/// The time for which each region runs while the other is paused.
+///
+/// Region 0 must be done when it is asked for a hand-over. One that it commits just after that reaches region 1.
+const TURNS: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(40)];
 
 /// Waits until a region's status contains `text`, and returns its `Next:` command.
 fn next_after(regions: &Regions, region: usize, text: &str) -> String {
@@ -57,7 +59,7 @@ fn isolate_after_hand_over(regions: &mut Regions) {
                 for (paused, running) in [(0, 1), (1, 0)] {
                     regions.pause(paused).unwrap();
                     regions.resume(running).unwrap();
-                    thread::sleep(TURN);
+                    thread::sleep(TURNS[running]);
                 }
                 false
             }
