@@ -279,7 +279,13 @@ fn in_time(has_happened: bool, what: &str, within: Duration) -> Result<()> {
 
 impl Workload for Ownership {
     fn wait_progress(&mut self, within: Duration) -> Result<()> {
-        let within = within.min(SERVED_WITHIN);
+        // After a failed stop, a leader of the latest release waits 60 s for the move's step to time out.
+        let is_upgrading = self.fleet.launcher.setup.is_upgrading.load(Ordering::Relaxed);
+        let within = if is_upgrading {
+            within
+        } else {
+            within.min(SERVED_WITHIN)
+        };
         in_time(self.wait_served(None, within)?, "every key to be served", within)?;
         self.faults += 1;
         if self.faults.is_multiple_of(REDEPLOY_AFTER) {

@@ -6,7 +6,7 @@ mod workloads;
 
 use std::{
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -190,6 +190,7 @@ fn run_on(plan: &Plan, testbed: &mut Testbed, record: &mut Record, progress: &mu
         scratch: testbed.mesh().scratch().to_owned(),
         seed: plan.seed,
         first_member_slot: testbed.first_member_slot(),
+        is_upgrading: Arc::new(plan.nemeses.contains(&Fault::Upgrade).into()),
     };
     let client = runtime.block_on(async { setup.cluster.client_at(1) })?;
     let leaders = leaders::observe(&setup, &client);
@@ -244,6 +245,8 @@ fn inject_faults(plan: &Plan, mut nemesis: Nemesis<'_>, progress: &mut impl FnMu
             if let Err(error) = nemesis.wait_recovered() {
                 return Ok(Some(Violation::new("recovery", format!("after {fault}: {error}"))));
             }
+            // The upgrade is the first fault.
+            nemesis.setup.is_upgrading.store(false, Ordering::Relaxed);
             let kinds = plan.workloads.iter();
             for kind in kinds.filter(|kind| fault == Fault::Upgrade && kind.awaits_upgrade(plan)) {
                 let workload = kind.start(nemesis.setup, nemesis.testbed.mesh(), plan)?;
