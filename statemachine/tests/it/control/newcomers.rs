@@ -220,6 +220,20 @@ fn fill_continues_if_the_moved_shards_turn_out_lighter() {
 }
 
 #[test]
+fn newcomer_of_a_quiet_pool_gets_its_number_of_idle_shards() {
+    for (busy, ramp_ms) in [(1, 0), (2, 0), (2, MINUTE)] {
+        let mut sim = Simulation::new(2, 60, &[("rebalance.ramp", ramp_ms)]);
+        sim.loads.fill(0);
+        sim.loads[..busy].fill(1_000);
+        sim.run(MINUTE);
+        sim.join(2);
+        sim.run(3 * MINUTE);
+        assert_eq!([0, 1, 2].map(|peer| sim.owned(peer)), [20; 3], "{busy} busy shards");
+        assert_eq!((sim.switches.len(), sim.findings().newcomers), (20, vec![]));
+    }
+}
+
+#[test]
 fn plan_for_load_at_the_moment_of_arrival_obeys_the_ramp() {
     let mut sim = Simulation::new(5, 200, &[("rebalance.mode", OFF), ("rebalance.ramp", HOUR)]);
     sim.heat(0, usize::MAX, 400);

@@ -20,7 +20,7 @@ pub fn step(assignment: &mut Assignment, newcomer: usize) -> bool {
         let candidate = balance::last_resort(assignment, &routes)?;
         (assignment.bins[newcomer].deficit() > 0).then_some((candidate.route, candidate.item))
     };
-    let Some((route, item)) = fitting.or_else(oversized) else {
+    let Some((route, item)) = fitting.or_else(oversized).or_else(|| idle(assignment, newcomer)) else {
         return false;
     };
     assignment.push_move(route, item, Reason::Fill);
@@ -40,6 +40,45 @@ pub fn load_max(assignment: &Assignment, route: Route) -> u64 {
         .min(keeps_objective)
 }
 
+/// Chooses a shard with too little load to count, for a newcomer that stays below its band and its number of shards.
+///
+/// In a quiet pool a few shards have all the load. The others may become busy at any time.
+fn idle(assignment: &Assignment, newcomer: usize) -> Option<(Route, Item)> {
+    let (bins, pool) = (&assignment.bins, assignment.pool_of(newcomer));
+    let surplus = |peer: usize| bins[peer].count.cmp(&ratio(bins[peer].share, pool.count, pool.load));
+    if bins[newcomer].deficit() == 0 || surplus(newcomer).is_ge() || !assignment.has_slot(newcomer) {
+        return None;
+    }
+    let has_surplus = |from| surplus(from).is_gt() && assignment.partners.may_trade(from, newcomer);
+    let sources = assignment.partners.of_pool(newcomer, has_surplus);
+    sources.into_iter().find_map(|from| {
+        let route = Route {
+            from,
+            to: newcomer,
+            due: newcomer,
+        };
+        let max_load = load_max(assignment, route).min(assignment.gain_min(route) - 1);
+        let movable = &bins[from].movable;
+        let items = assignment.sample(route, &movable[..movable.partition_point(|item| item.load <= max_load)]);
+        Some((
+            route,
+            items.min_by_key(|item| preference(assignment, route, *item, max_load))?,
+        ))
+    })
+}
+
+/// Returns the order in which shards are chosen, lowest first.
+fn preference(assignment: &Assignment, route: Route, item: Item, ideal_load: u64) -> impl Ord + use<> {
+    let needs_copying = !assignment.holds_copy(route.to, item);
+    (
+        assignment.problem.shards[item.shard].mobility,
+        assignment.crowding(route, item),
+        needs_copying,
+        item.load.abs_diff(ideal_load),
+        item.shard,
+    )
+}
+
 fn choose(assignment: &Assignment, route: Route) -> Option<Item> {
     let (from, to) = assignment.ends(route);
     let pool = assignment.pool_of(route.to);
@@ -52,17 +91,6 @@ fn choose(assignment: &Assignment, route: Route) -> Option<Item> {
         pool.load / pool.count.max(1) / 2
     };
     let max_load = load_max(assignment, route);
-    let preference = |item: &Item| {
-        let mobility = assignment.problem.shards[item.shard].mobility;
-        let needs_copying = !assignment.holds_copy(route.to, *item);
-        (
-            mobility,
-            assignment.crowding(route, *item),
-            needs_copying,
-            item.load.abs_diff(ideal),
-            item.shard,
-        )
-    };
     // Once the newcomer has its number of shards, the remaining slots go to those that close the gap.
     let closing = (shards_missing == 0 && to.deficit() > 0).then(|| {
         assignment
@@ -72,6 +100,6 @@ fn choose(assignment: &Assignment, route: Route) -> Option<Item> {
     closing.unwrap_or_else(|| {
         assignment
             .sample(route, from.movable_in(min_load, max_load))
-            .min_by_key(preference)
+            .min_by_key(|item| preference(assignment, route, *item, ideal))
     })
 }

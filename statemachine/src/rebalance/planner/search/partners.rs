@@ -101,6 +101,14 @@ impl<'a> Partners<'a> {
         self.select(fuller.rev().map(|(_, other)| *other), ranking.kinds, filter)
     }
 
+    /// Returns peers of the same pool, whatever their load, the fullest first.
+    pub fn of_pool(&self, peer: usize, filter: impl Fn(usize) -> bool) -> Vec<usize> {
+        self.ranking_of(peer).map_or_else(Vec::new, |ranking| {
+            let peers = ranking.by_fullness.iter().rev().map(|(_, other)| *other);
+            self.select(peers, ranking.kinds, filter)
+        })
+    }
+
     fn ranking_of(&self, peer: usize) -> Option<&Ranking> {
         self.rankings.get(self.problem.peers[peer].pool?)
     }
