@@ -16,10 +16,7 @@ use std::{
     time::Duration,
 };
 
-use api_client::{
-    Error, Result, Route, Router,
-    peer::{Member, ShardKey},
-};
+use api_client::{Error, Result, Route, Router, peer::Member};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::CONNECTION};
 use proto::v1::{GetNamespaceRequest, namespace::Ownership};
 use tokio::{
@@ -60,7 +57,6 @@ pub(crate) struct Namespace {
     name: String,
     router: Router,
     pub is_exclusive: bool,
-    is_elastic: bool,
 }
 
 impl Namespace {
@@ -77,7 +73,6 @@ impl Namespace {
             name: name.to_owned(),
             router,
             is_exclusive: found.ownership() != Ownership::Affinity,
-            is_elastic: found.elastic.is_some(),
         })
     }
 }
@@ -115,14 +110,6 @@ impl Relay {
 
     /// Returns the relay of a peer.
     pub fn of_peer(rules: Rules, namespace: Namespace, member: Member, agents: Client, metrics: Arc<Metrics>) -> Self {
-        // A peer reports load from its first cost on. While an owner reports none, no hot key gets readers.
-        if namespace.is_elastic {
-            let any = ShardKey {
-                namespace: namespace.name.as_str().into(),
-                shard: 0,
-            };
-            member.serving().record(&any, 0);
-        }
         let owner = Owner {
             member,
             drain: rules.drain,

@@ -258,6 +258,15 @@ async def test_heartbeats_carry_load_by_range_and_equal_octiles_reveal_a_hot_key
         assert [(entry.load, entry.octiles) for entry in range_reports(wire)[-1].range_loads] == [(0, b"")] * 2
 
 
+@virtual
+async def test_owner_of_an_elastic_shard_reports_before_its_first_cost(wire: FakeWire) -> None:
+    wire.put(PARENT)
+    async with await join():
+        await sleep(6)
+        last = range_reports(wire)[-1]
+        assert (last.load, last.capacity, len(last.range_loads)) == (0, 1_000_000, 1)
+
+
 @pytest.mark.parametrize("namespace", ["orders", "n" * 63])
 @virtual
 async def test_report_and_samples_stay_bounded_for_any_number_of_keys(wire: FakeWire, namespace: str) -> None:

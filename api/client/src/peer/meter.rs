@@ -137,7 +137,9 @@ impl Meters {
         }
     }
 
-    /// Sets `hottest` and `range_loads`, and also `load` and `capacity` if they are 0. Changes nothing until a cost has been recorded.
+    /// Sets `hottest` and `range_loads`, and also `load` and `capacity` if they are 0.
+    ///
+    /// Before the first cost, only the server of an elastic shard reports: while an owner does not, no key gets readers.
     pub(super) fn fill(&self, request: &mut HeartbeatRequest, now: Instant, epoch_of: impl Fn(&ShardKey) -> u64) {
         // Idle shards are sampled too: their periods must advance.
         let readings = self.shards.iter().map(|(shard, meter)| Reading {
@@ -148,7 +150,7 @@ impl Meters {
         });
         // Idle elastic shards are listed, because the leader takes an unlisted one for as heavy as the lightest listed one.
         let mut readings: Vec<_> = readings.filter(|one| one.load > 0 || one.reads.is_some()).collect();
-        if !self.used.load(Ordering::Relaxed) {
+        if !self.used.load(Ordering::Relaxed) && (readings.is_empty() || request.load > 0) {
             return;
         }
         let total: u128 = readings.iter().map(|reading| reading.load).sum();

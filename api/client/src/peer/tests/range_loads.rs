@@ -142,6 +142,13 @@ fn ranges_are_reported_every_five_seconds_with_octiles_for_the_16_heaviest_in_un
 }
 
 #[test]
+fn owner_of_an_elastic_shard_reports_before_its_first_cost() {
+    let request = Metered::new([key()]).beat_after(5);
+    assert_eq!((request.load, request.capacity), (0, 1_000_000));
+    assert_eq!(request.range_loads.len(), 1);
+}
+
+#[test]
 fn readers_load_counts_in_the_total_and_by_range_but_not_among_the_hottest() {
     let mut metered = Metered::new([key()]);
     let read = Shard::elastic(key_of(1), HashRange::ALL);

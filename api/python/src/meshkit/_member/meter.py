@@ -103,10 +103,14 @@ class Meter:
     def fill(
         self, request: v1.HeartbeatRequest, counters: Iterable[Counter], epoch_of: Callable[[ShardKey], int]
     ) -> None:
-        """Sets the loads by shard, and `load` and `capacity` if they are 0. Changes nothing before the first cost."""
+        """Sets the loads by shard, and `load` and `capacity` if they are 0.
+
+        Before the first cost, only the server of an elastic shard reports: while an owner does not, no key gets readers.
+        """
         now = self._clock()
         rates = [_Rate(*counter.rates(now), counter) for counter in counters]
-        if not self._has_costs:
+        elastic = [rate for rate in rates if rate.counter.shard.is_elastic]
+        if not self._has_costs and (not elastic or request.load):
             return
         total = sum(rate.total for rate in rates)
         request.capacity = request.capacity or _CAPACITY_DEFAULT
@@ -118,7 +122,6 @@ class Meter:
         for rate in _heaviest(_HOTTEST_MAX, (rate for rate in rates if not rate.counter.is_reader)):
             if load := load_of(rate.total):
                 request.hottest.add(namespace=rate.counter.shard.key[0], shard=rate.counter.shard.key[1], load=load)
-        elastic = [rate for rate in rates if rate.counter.shard.is_elastic]
         self._threshold = sum(rate.total for rate in elastic) * _RANGES_INTERVAL_S / SAMPLES_MAX
         if not elastic or now < self._ranges_due:
             return

@@ -122,11 +122,6 @@ class _Lookup:
         return self._follower.map.revision
 
     @property
-    def is_elastic(self) -> bool:
-        """True if the map's shards are ranges, which split and merge."""
-        return bool(self._follower.map.firsts)
-
-    @property
     def error(self) -> MeshError | None:
         """The reason why the router cannot follow the mesh at present, if any."""
         return self._follower.error

@@ -239,9 +239,6 @@ class Middleware:
                 ) as member,
                 self._delay_sigterm(member),
             ):
-                # A peer reports load from its first cost on. While an owner reports none, no hot key gets readers.
-                if router.is_elastic:
-                    member.record(0, 0)
                 self._peer, self._is_ready = _Peer(member, router, session), True
                 yield
 
