@@ -242,12 +242,12 @@ async fn await_append(
     sent: PendingAppend,
 ) -> (Result<AppendResult, RpcError>, bool) {
     let result = match sent.response {
-        Ok(response) => response.wait(sent.deadline).await,
-        Err(error) => Err(error),
+        Ok(response) => conn.wait(response, sent.deadline).await,
+        Err(error) => {
+            conn.close("cannot queue an append");
+            Err(error)
+        }
     };
-    if matches!(result, Err(NetError::Timeout)) {
-        conn.close("append timed out");
-    }
     if let Ok(Message::Appended(AppendOutcome::Upto(_) | AppendOutcome::Conflict(_))) = &result {
         timing.acknowledgements.record(node, sent.stamp);
     }

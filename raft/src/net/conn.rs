@@ -92,6 +92,11 @@ impl Conn {
         deadline: Instant,
     ) -> Result<Message, NetError> {
         let response = self.send(message, parts, deadline).await?;
+        self.wait(response, deadline).await
+    }
+
+    /// Waits for a response, and closes the connection if it is late.
+    pub(crate) async fn wait(&self, response: PendingResponse, deadline: Instant) -> Result<Message, NetError> {
         let outcome = response.wait(deadline).await;
         if matches!(outcome, Err(NetError::Timeout)) {
             // One permanently lost packet blocks the whole connection, so reconnect.
@@ -125,7 +130,7 @@ impl Conn {
 
 impl PendingResponse {
     /// Waits for the response. Converts a failure response to an error.
-    pub(crate) async fn wait(mut self, deadline: Instant) -> Result<Message, NetError> {
+    async fn wait(mut self, deadline: Instant) -> Result<Message, NetError> {
         let frame = match timeout_at(deadline, &mut self.receiver).await {
             Ok(Ok(response)) => response?,
             Ok(Err(_)) => return Err(NetError::Lost("closed".into())),
@@ -216,4 +221,23 @@ async fn read_all(
         }
     };
     mark_lost(&pending, &lost, error);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn late_response_to_a_queued_request_closes_the_connection() {
+        let (stream, _silent) = tokio::io::duplex(1 << 10);
+        let conn = Conn::new(Box::new(stream), &Limits::default());
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let chunk = Message::SnapshotChunk { number: 0 };
+        let response = conn.send(chunk, Vec::new(), deadline).await.unwrap();
+        assert!(!conn.is_lost());
+        assert!(matches!(conn.wait(response, deadline).await, Err(NetError::Timeout)));
+        assert!(conn.is_lost());
+    }
 }

@@ -83,12 +83,12 @@ pub(crate) async fn send(
             .send(Message::SnapshotChunk { number }, vec![chunk], deadline)
             .await?;
         if let Some((response, deadline)) = in_flight.replace((response, deadline)) {
-            expect_ack(response.wait(deadline).await?)?;
+            expect_ack(conn.wait(response, deadline).await?)?;
         }
         number += 1;
     }
     if let Some((response, deadline)) = in_flight {
-        expect_ack(response.wait(deadline).await?)?;
+        expect_ack(conn.wait(response, deadline).await?)?;
     }
     let end = Message::SnapshotEnd {
         chunks: number,
