@@ -228,11 +228,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::runtime::task::spawn_seeded;
 
     #[tokio::test(start_paused = true)]
     async fn late_response_to_a_queued_request_closes_the_connection() {
         let (stream, _silent) = tokio::io::duplex(1 << 10);
-        let conn = Conn::new(Box::new(stream), &Limits::default());
+        let conn = spawn_seeded(1, async { Conn::new(Box::new(stream), &Limits::default()) });
+        let conn = conn.await.unwrap();
         let deadline = Instant::now() + Duration::from_secs(1);
         let chunk = Message::SnapshotChunk { number: 0 };
         let response = conn.send(chunk, Vec::new(), deadline).await.unwrap();
