@@ -6,7 +6,7 @@ use crate::exit::{Exit, Failure};
 
 /// The range searched for free ports. It lies below the ephemeral range (from 32768), so that no outgoing connection
 /// takes a stopped node's port.
-const PORT_RANGE: std::ops::Range<u16> = 10_000..32_000;
+const PORT_RANGE: std::ops::Range<u16> = 20_000..32_000;
 
 /// Maximum number of attempts to find a free port.
 const ATTEMPTS: u32 = 10_000;
