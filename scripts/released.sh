@@ -37,6 +37,8 @@ build() {
     # With other build settings, cargo would compile the shared external crates again, and then once more for this tree.
     { cat "$ROOT/.cargo/config.toml" && sed -n '/^\[profile\.dev/,/^$/p' "$ROOT/Cargo.toml"; } >"$sources/.cargo/config.toml"
     [[ ! -f $ROOT/.cargo/local.toml ]] || cp "$ROOT/.cargo/local.toml" "$sources/.cargo/"
+    # This tree's jemalloc has that feature too.
+    options+=(--features tikv-jemallocator/disable_cache_oblivious)
     for program in "${programs[@]}"; do options+=(--bin "$program"); done
     while read -r member; do
         options+=(--config "profile.dev.package.$member.opt-level=0")
@@ -60,8 +62,7 @@ The upgrade tests run its programs. Fetch it (git fetch --unshallow), or put its
     mkdir -p "$MESHKIT_CACHE"
     sources=$(mktemp -d "$MESHKIT_CACHE/.released.XXXXXX")
     trap 'rm -rf "$sources"' EXIT
-    say "building release $version, which upgrade tests run beside today's programs: once on this machine, about 3 minutes"
-    keep_rocksdb || die "RocksDB could not be built: see the messages above"
+    say "building release $version, which upgrade tests run beside today's programs: once on this machine, about 2 minutes"
     build "$sources" || die "release $version could not be built: see the messages above"
     # Another run may have finished first.
     mv -T "$sources/kept" "$kept" 2>/dev/null || [[ -d $kept ]] || die "could not keep the programs in $kept"

@@ -3,6 +3,6 @@
 # without optimisation, and leaves the libraries and programs that they use optimised. A profile cannot express that.
 # It needs bash, because dash drops variables such as CARGO_BIN_EXE_meshkit-chaos.
 case " $* " in
-*" -C opt-level=1 "*" --test "* | *" --test "*" -C opt-level=1 "*) exec "$@" -C opt-level=0 ;;
+*" -C opt-level="[1z]" "*" --test "* | *" --test "*" -C opt-level="[1z]" "*) exec "$@" -C opt-level=0 ;;
 *) exec "$@" ;;
 esac

@@ -5,8 +5,8 @@
 # It installs system packages only if you are root and the machine has apt-get. Everything else goes to $MESHKIT_CACHE
 # (~/.cache/meshkit). It is idempotent.
 #
-# It exports the variables that this machine's build needs, out of CXX, LIBCLANG_PATH, BINDGEN_EXTRA_CLANG_ARGS,
-# ROCKSDB_LIB_DIR and ROCKSDB_STATIC. It also writes them to .cargo/local.toml, which .cargo/config.toml includes. Plain
+# It exports the variables that this machine's build needs, out of CXX, HOST_CXX, LIBCLANG_PATH and
+# BINDGEN_EXTRA_CLANG_ARGS. It also writes them to .cargo/local.toml, which .cargo/config.toml includes. Plain
 # cargo must see them too, because any change makes it rebuild RocksDB.
 #
 # It defines for other scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_programs, cargo_build, pip_tool, say, die.
@@ -147,54 +147,8 @@ pip_tool() {
     printf '%s\n' "$dir"
 }
 
-# Prints the cache key of librocksdb.a: its version, compiler, features and target processor.
-rocksdb_key() {
-    local described version features compiler cpu
-    described=$(cd "$ROOT" && cargo tree --locked --quiet -p librocksdb-sys --depth 0 --prefix none -f '{p}|{f}' 2>/dev/null | head -n 1)
-    version=$(sed -n 's/^librocksdb-sys v\([^ |]*\).*/\1/p' <<<"$described")
-    [[ -n $version ]] || return 1
-    features=$(sed 's/.*|//; s/,/-/g' <<<"$described")
-    compiler=$("${CXX:-c++}" --version | head -n 1 | tr -cs 'A-Za-z0-9.\n' '_' | cut -c1-60)
-    cpu=$(sed -n 's/^rustflags.*target-cpu=\([A-Za-z0-9-]*\).*/\1/p' "$ROOT/.cargo/config.toml" | head -n 1)
-    printf 'rocksdb-%s-%s-%s-%s-%s\n' "$version" "$compiler" "${features:-none}" "$(uname -m)" "${cpu:-default}"
-}
-
-# Prints the path of the librocksdb.a that this target folder compiled for the key's version, if any.
-rocksdb_built_here() {
-    local out version=${1#rocksdb-} # "output" is what the build script printed, "out" beside it is its folder
-    for out in "$TARGET_DIR"/debug/build/librocksdb-sys-*/output; do
-        [[ -f $out && -f ${out%put}/librocksdb.a ]] || continue
-        # The version is in the path of the sources that the build script names.
-        grep -q "cargo_manifest_dir=.*/librocksdb-sys-${version%%-*}\$" "$out" || continue
-        # A build that used the cached library names the cache's folder instead of its own.
-        grep -q "link-search=native=${out%put}\$" "$out" || continue
-        printf '%s\n' "${out%put}/librocksdb.a"
-        return
-    done
-    return 1
-}
-
-# RocksDB takes most of a first build. Once it is cached, every tree uses the cached library, even one that compiled its
-# own. Otherwise cargo would recompile it for each set of packages (`-p …`), because its build dependencies get
-# different features.
-setup_rocksdb() {
-    [[ -n ${ROCKSDB_LIB_DIR:-} || -n ${ROCKSDB_COMPILE:-} ]] && return
-    local key
-    # The fetch shows its downloads, returns at once if nothing is missing, and reports an outdated lock file.
-    if ! (cd "$ROOT" && cargo fetch --locked >&2) || ! key=$(rocksdb_key); then
-        say "cannot determine this tree's RocksDB version: leaving .cargo/local.toml unchanged"
-        leave_local_config=yes
-        return
-    fi
-    if [[ -f $MESHKIT_CACHE/$key/librocksdb.a ]]; then
-        choose ROCKSDB_LIB_DIR "$MESHKIT_CACHE/$key"
-        choose ROCKSDB_STATIC 1
-    fi
-}
-
 # Writes the chosen variables for plain cargo. Leaves the file untouched if it is up to date.
 write_local_config() {
-    [[ -z $leave_local_config ]] || return 0
     local file=$ROOT/.cargo/local.toml name text=''
     for name in ${MESHKIT_CHOSEN:-}; do text+="$name = \"${!name}\""$'\n'; done
     if [[ -z $text ]]; then
@@ -205,26 +159,8 @@ write_local_config() {
     [[ -f $file && $(<"$file")$'\n' == "$text" ]] || printf '%s' "$text" >"$file"
 }
 
-# Compiles RocksDB alone and keeps it in the cache, so that nothing else is compiled before its settings are final.
-keep_rocksdb() {
-    local key library tmp
-    [[ -z ${ROCKSDB_LIB_DIR:-}${ROCKSDB_COMPILE:-} ]] && key=$(rocksdb_key) || return 0
-    say "compiling RocksDB (C++), once on this machine: about 8 minutes on two cores"
-    # Only RocksDB's build reads this spelling of CXX. With plain CXX, aws-lc and its dependants would be built twice.
-    (cd "$ROOT" && env "MESHKIT_CXX=${CXX:-c++}" "CXX_$(rustc --print host-tuple)=$ROOT/scripts/unity-cxx.sh" \
-        cargo build --locked -p librocksdb-sys) || return 1
-    library=$(rocksdb_built_here "$key") || die "cannot find the compiled librocksdb.a in $TARGET_DIR/debug/build"
-    mkdir -p "$MESHKIT_CACHE" && tmp=$(mktemp -d "$MESHKIT_CACHE/.rocksdb.XXXXXX") || return 1
-    # Another run may have finished first.
-    { cp "$library" "$tmp/" && chmod 755 "$tmp" && mv -T "$tmp" "$MESHKIT_CACHE/$key"; } || rm -rf "$tmp"
-    setup_rocksdb
-    write_local_config
-}
-
-# cargo_build ARGUMENT...: runs cargo build with the cached RocksDB.
-cargo_build() {
-    keep_rocksdb && (cd "$ROOT" && cargo build --locked "$@")
-}
+# cargo_build ARGUMENT...: runs cargo build in the tree.
+cargo_build() { (cd "$ROOT" && cargo build --locked "$@"); }
 
 # build_programs [NAME...]: builds these programs, or all. --workspace gives external crates the same features in both
 # cases, so that none is compiled twice.
@@ -244,7 +180,6 @@ check_space() {
 to a folder on a larger disk. (You can delete $TARGET_DIR/debug/incremental at any time.)"
 }
 
-leave_local_config=''
 setup_rust
 setup_compiler
 setup_make
@@ -253,7 +188,8 @@ TARGET_DIR=${CARGO_TARGET_DIR:-$ROOT/target}
 [[ $TARGET_DIR == /* ]] || TARGET_DIR=$ROOT/$TARGET_DIR
 check_space
 setup_libclang
-setup_rocksdb
+# The crate `cc` prefers this variable to CXX, which stays the real compiler.
+[[ -n ${HOST_CXX:-} ]] || choose HOST_CXX "$ROOT/scripts/unity-cxx.sh"
 write_local_config
 if [[ ${BASH_SOURCE[0]} == "$0" ]]; then
     say "cargo is ready: cargo build --workspace"
