@@ -779,7 +779,6 @@ fn exit_2_usage(mesh: &Mesh) {
 }
 
 fn invalid_durations_are_usage_errors(mesh: &Mesh) {
-    let before = admin(mesh).call("GetStatus", json!({})).ok().json["revision"].clone();
     for (given, why) in [
         ("-5s", "cannot be below 0"),
         ("-1", "is not a duration"),
@@ -806,12 +805,11 @@ fn invalid_durations_are_usage_errors(mesh: &Mesh) {
             assert!(refused.stderr.contains("invalid_argument"), "{refused:?}");
         }
     }
-    let after = admin(mesh).call("GetStatus", json!({})).ok().json["revision"].clone();
-    assert!(before.is_u64() && after.is_u64());
-    assert!(
-        mesh.mesh(["peers", "get", "p1"]).code == Some(1),
-        "none of it reached the mesh"
-    );
+    // The mesh records rejected commands too.
+    let trail = admin(mesh)
+        .call("ListAuditRecords", json!({ "target": "peer/p1" }))
+        .ok();
+    assert_eq!(trail.json["items"], json!([]), "none of it reached the mesh");
 }
 
 /// The CLI refuses control characters in a reason or ticket.

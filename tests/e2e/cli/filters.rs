@@ -11,7 +11,6 @@ use serde_json::json;
 
 on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };
-    filters_match_bare_ids_and_any_case,
     saved_yaml_is_applied_again_with_its_accents,
     audit_export_verifies_after_an_editor_saved_it,
     durations_in_refusals_are_readable,
@@ -24,7 +23,14 @@ fn run(mesh: &Mesh, line: &str) -> String {
     mesh.mesh(line.split(' ')).ok().unwrap().stdout
 }
 
-fn filters_match_bare_ids_and_any_case(mesh: &Mesh) {
+/// Has its own mesh, because it compares two lists of all peers.
+#[test]
+fn filters_match_bare_ids_and_any_case() {
+    let mesh = &Mesh::start(Options {
+        nodes: 1,
+        ..Options::default()
+    })
+    .unwrap();
     for id in ["edge-1", "edge-11", "edge-2"] {
         register(mesh, id);
     }
