@@ -19,6 +19,7 @@ mod skips;
 mod source;
 mod test_files;
 mod tree;
+mod unity_build;
 
 use tree::Tree;
 

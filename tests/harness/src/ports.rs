@@ -90,3 +90,25 @@ fn is_any_bound(mut ports: impl Iterator<Item = u16>) -> Result<bool, Error> {
     }
     Ok(ports.any(|port| tables.contains(&format!(":{port:04X} "))))
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_port_is_reserved_until_its_holder_ends() {
+        let folder = tempfile::tempdir().unwrap();
+        for port in PORT_RANGE {
+            // No process has the id 0.
+            let holder = if port % 100 == 0 { "/proc/0" } else { "/proc/self" };
+            symlink(holder, folder.path().join(port.to_string())).unwrap();
+        }
+        let ports: BTreeSet<_> = (0..40).map(|_| reserve_in(folder.path(), &[0]).unwrap()).collect();
+        assert_eq!(ports.len(), 40, "a port was handed out twice");
+        assert!(ports.iter().all(|port| port % 100 == 0), "{ports:?}");
+    }
+}
