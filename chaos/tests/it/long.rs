@@ -24,3 +24,17 @@ fn split_does_not_release_the_crash_brake() {
         assert!(output.status.success(), "{}", crate::text(&output));
     }
 }
+
+#[test]
+fn following_the_advice_of_every_region_succeeds_and_leaves_one_active() {
+    // These seeds have two clusters of one node, and together play every pair of a step and an outage.
+    for seed in ["0", "5", "10"] {
+        let output = crate::chaos(&["regions", "--scenario", "advice", "--seed", seed]);
+        assert!(output.status.success(), "{}", crate::text(&output));
+    }
+}
+
+#[test]
+fn clusters_of_three_nodes_survive_every_fault() {
+    assert!(crate::regions::holds("--seed", "3").contains("east 3, west 3"));
+}

@@ -2,7 +2,7 @@
 
 use crate::{chaos, text};
 
-fn holds(flag: &str, value: &str) -> String {
+pub fn holds(flag: &str, value: &str) -> String {
     let output = chaos(&["regions", flag, value]);
     assert!(output.status.success(), "{}", text(&output));
     text(&output)
@@ -82,20 +82,6 @@ fn two_clusters_survive_storms_and_the_seed_replays_exactly() {
 }
 
 #[test]
-fn following_the_advice_of_every_region_succeeds_and_leaves_one_active() {
-    // These seeds have two clusters of one node, and together play every pair of a step and an outage.
-    for seed in ["0", "5", "10"] {
-        let output = chaos(&["regions", "--scenario", "advice", "--seed", seed]);
-        assert!(output.status.success(), "{}", text(&output));
-    }
-}
-
-#[test]
 fn three_clusters_survive_every_fault() {
     assert!(holds("--seed", "1").contains("east 1, west 1, south 1"));
-}
-
-#[test]
-fn clusters_of_three_nodes_survive_every_fault() {
-    assert!(holds("--seed", "3").contains("east 3, west 3"));
 }
