@@ -46,7 +46,7 @@ build() {
     # Shares this tree's build folder to reuse the external crates. Uses another output folder to keep this tree's
     # programs.
     (cd "$sources" && RUSTC_WORKSPACE_WRAPPER='' CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$TARGET_DIR CARGO_TARGET_DIR=$sources/target \
-        cargo build "${options[@]}") || return 1
+        on_huge_pages cargo build "${options[@]}") || return 1
     mkdir "$sources/kept"
     for program in "${programs[@]}"; do
         strip --strip-debug -o "$sources/kept/$program" "$sources/target/debug/$program" || return 1

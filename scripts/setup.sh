@@ -9,7 +9,7 @@
 # BINDGEN_EXTRA_CLANG_ARGS. It also writes them to .cargo/local.toml, which .cargo/config.toml includes. Plain
 # cargo must see them too, because any change makes it rebuild RocksDB.
 #
-# It defines for other scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_programs, cargo_build, pip_tool, say, die.
+# It defines ROOT, MESHKIT_CACHE, TARGET_DIR, build_programs, cargo_build, on_huge_pages, pip_tool, say and die.
 
 ROOT=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 MESHKIT_CACHE=${MESHKIT_CACHE:-$HOME/.cache/meshkit}
@@ -159,8 +159,12 @@ write_local_config() {
     [[ -f $file && $(<"$file")$'\n' == "$text" ]] || printf '%s' "$text" >"$file"
 }
 
+# on_huge_pages COMMAND...: makes the allocator of rustc ask for huge pages, which saves a tenth of its time.
+# Use it only for commands that compile, because nodes read the same variable.
+on_huge_pages() { MALLOC_CONF=thp:always,metadata_thp:always,dirty_decay_ms:-1 "$@"; }
+
 # cargo_build ARGUMENT...: runs cargo build in the tree.
-cargo_build() { (cd "$ROOT" && cargo build --locked "$@"); }
+cargo_build() { (cd "$ROOT" && on_huge_pages cargo build --locked "$@"); }
 
 # build_programs [NAME...]: builds these programs, or all. --workspace gives external crates the same features in both
 # cases, so that none is compiled twice.

@@ -77,12 +77,12 @@ step_advisories() {
 
 # With `-D warnings`, one crate's warning would hide those of its dependants, and rustdoc could not reuse the results.
 step_lint() {
-    cargo clippy --locked --workspace --all-targets --color never 2>&1 | tee "$log/lint"
+    on_huge_pages cargo clippy --locked --workspace --all-targets --color never 2>&1 | tee "$log/lint"
     ! grep -A 8 '^warning' "$log/lint" >>"$log/failures"
 }
 
 # The two clippy variables make cargo reuse the crates that the step lint has checked.
 step_rustdoc() {
     RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS='' RUSTDOCFLAGS='-D warnings' \
-        cargo doc --locked --workspace --no-deps --lib --keep-going
+        on_huge_pages cargo doc --locked --workspace --no-deps --lib --keep-going
 }

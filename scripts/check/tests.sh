@@ -11,7 +11,7 @@ step_build() {
 
 # Compiles all tests in one cargo command, which keeps every core busy.
 step_compile() {
-    cargo test --locked --workspace --no-run
+    on_huge_pages cargo test --locked --workspace --no-run
 }
 
 step_tidy() { cargo_test --test tidy; }

@@ -27,10 +27,12 @@ def vectors(name: str) -> Any:
 
 def wait_for(condition: Callable[[], T | None], timeout: float = PATIENCE) -> T:
     """Polls until `condition` returns a true value, and returns it."""
-    deadline = time.monotonic() + timeout
+    start = time.monotonic()
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"the condition did not hold within {timeout} s"
-        time.sleep(0.02)
+        waited = time.monotonic() - start
+        assert waited < timeout, f"the condition did not hold within {timeout} s"
+        # A poll may run `mesh`, so a long wait must leave processor time to other tests.
+        time.sleep(min(max(waited / 20, 0.02), 0.2))
     return value
 
 
