@@ -16,7 +16,7 @@ permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.long }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:

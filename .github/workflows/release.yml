@@ -13,8 +13,13 @@ jobs:
   check:
     uses: ./.github/workflows/check.yml
 
+  long:
+    uses: ./.github/workflows/check.yml
+    with:
+      long: true
+
   package:
-    needs: check
+    needs: [check, long]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The programs must link to Debian 12's libraries, which the image has. Buildah needs the privileges.

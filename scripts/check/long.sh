@@ -113,9 +113,13 @@ step_restores() {
 
 # Sends generated requests to the REST API.
 step_contract() {
+    needs contract
     choose_seed
-    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$((size * 3)) cargo_test --test e2e docs::openapi::
+    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$((size * 3)) cargo_test --test e2e "$CONTRACT_TEST"
 }
+
+# Upgrades from the latest release under load, rolls back, and upgrades again.
+step_upgrade() { cargo_test --test e2e "$UPGRADE_TEST"; }
 
 # Upgrades, damages and restores the Helm chart's cluster. Each file has its own API server and deadline.
 step_chart() {

@@ -4,6 +4,9 @@
 PROGRAMS=$TARGET_DIR/debug
 # These unit tests need Python, so they have a step of their own.
 SDK_COMPARISON=peer::tests::python::
+# Each of these end-to-end tests takes a core for over a minute, so `./check long` runs it.
+CONTRACT_TEST=docs::openapi::
+UPGRADE_TEST=release::upgrade::rolling_upgrade_
 
 step_build() {
     build_programs
@@ -20,7 +23,10 @@ step_doctests() { cargo_test --doc; }
 step_simulation() { cargo_test --test simulation -- --skip long::; }
 
 # Tests that start programs mostly wait, so they run on more threads than there are cores.
-step_e2e() { cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}"; }
+step_e2e() {
+    cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}" \
+        --skip "$CONTRACT_TEST" --skip "$UPGRADE_TEST"
+}
 
 # cargo_test ARGUMENT...: runs Rust tests, and counts them. An ignored test counts as skipped.
 cargo_test() {

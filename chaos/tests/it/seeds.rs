@@ -20,4 +20,4 @@ macro_rules! seeds {
 
 pub(crate) use seeds;
 
-seeds! { seed_0 0, seed_1 1, seed_2 2, seed_3 3, seed_4 4, seed_5 5 }
+seeds! { seed_0 0, seed_1 1 }

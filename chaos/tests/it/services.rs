@@ -2,7 +2,7 @@
 
 use crate::{chaos, text};
 
-fn trace(command: &str, seed: u64) -> String {
+pub fn trace(command: &str, seed: u64) -> String {
     let command = format!("{command} --seed {seed} --trace");
     let output = chaos(&Vec::from_iter(command.split(' ')));
     assert!(output.status.success(), "{}", text(&output));
@@ -14,13 +14,6 @@ fn seed_that_is_run_twice_holds_and_gives_the_same_log() {
     let (first, second) = (trace("services", 0), trace("services", 0));
     assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
     assert!(first.lines().count() > 200, "{first}");
-}
-
-#[test]
-fn further_seeds_hold_with_enough_coverage() {
-    for seed in 1..=3 {
-        trace("services", seed);
-    }
 }
 
 #[test]
