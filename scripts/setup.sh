@@ -159,7 +159,7 @@ write_local_config() {
     [[ -f $file && $(<"$file")$'\n' == "$text" ]] || printf '%s' "$text" >"$file"
 }
 
-# on_huge_pages COMMAND...: makes the allocator of rustc ask for huge pages, which saves a tenth of its time.
+# on_huge_pages COMMAND...: makes the allocator of rustc ask for huge pages, which saves up to a tenth of its time.
 # Use it only for commands that compile, because nodes read the same variable.
 on_huge_pages() { MALLOC_CONF=thp:always,metadata_thp:always,dirty_decay_ms:-1 "$@"; }
 
