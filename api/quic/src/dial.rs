@@ -1,10 +1,19 @@
 //! Dials a server, and reports why a connection failed or ended.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{SocketAddr, UdpSocket},
+    pin::Pin,
+    sync::Arc,
+    time::Instant,
+};
 
 use h3::error::Code;
-use quinn::{ConnectionError, Endpoint, EndpointConfig, TokioRuntime, TransportErrorCode};
+use quinn::{
+    AsyncTimer, AsyncUdpSocket, ConnectionError, Endpoint, EndpointConfig, Runtime, TokioRuntime, TransportErrorCode,
+};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     Client, Error,
@@ -62,6 +71,28 @@ pub enum CloseReason {
     Closed(String),
 }
 
+/// Tokio, with a token that ends all tasks of one endpoint.
+#[derive(Debug, Default)]
+struct AbortableRuntime(CancellationToken);
+
+impl Runtime for AbortableRuntime {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        tokio::spawn(self.0.clone().run_until_cancelled_owned(task));
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
+
 /// Connects to `server`, verifies it as `name`, and starts HTTP/3. The caller sets the timeout by dropping the future.
 /// Must be called inside a tokio runtime.
 ///
@@ -71,10 +102,10 @@ pub enum CloseReason {
 /// # Errors
 /// The connection could not be established.
 pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -> Result<ClientConnection, DialError> {
-    let unreachable = |error: std::io::Error| DialError::Unreachable(error.to_string());
+    let unreachable = |error: io::Error| DialError::Unreachable(error.to_string());
     let (socket, socket_errors) = ConnectedSocket::new(server).map_err(unreachable)?;
-    let (socket, runtime) = (Arc::new(socket), Arc::new(TokioRuntime));
-    let endpoint = Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, socket.clone(), runtime)
+    let (socket, runtime) = (Arc::new(socket), Arc::new(AbortableRuntime::default()));
+    let endpoint = Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, socket.clone(), runtime.clone())
         .map_err(unreachable)?;
     let connecting = endpoint
         .connect_with(config, server, name)
@@ -83,10 +114,14 @@ pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -
     let first_error = async { watcher.wait_for(Option::is_some).await.ok().and_then(|error| *error) };
     let connection = tokio::select! {
         connection = connecting => connection.map_err(|error| to_dial_error(&error))?,
-        error = first_error => return Err(match error {
-            Some(SocketError::Refused) => DialError::Refused,
-            Some(SocketError::Unreachable) | None => DialError::Unreachable("no route to that address".to_owned()),
-        }),
+        error = first_error => {
+            // No server would hear the close. Draining would keep the endpoint's buffer of 3 MB for 3 s after each attempt.
+            runtime.0.cancel();
+            return Err(match error {
+                Some(SocketError::Refused) => DialError::Refused,
+                Some(SocketError::Unreachable) | None => DialError::Unreachable("no route to that address".to_owned()),
+            });
+        }
         () = socket.collect_errors() => return Err(DialError::Silent),
     };
     // Ends with the connection.

@@ -1,6 +1,7 @@
 //! Tests the adapter over real sockets, with truncated, abandoned and endless streams on either side.
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
+mod dial;
 mod ends;
 mod fuzz;
 mod goaway;
