@@ -28,6 +28,7 @@ use super::{
     contact::ContactMonitor,
     feeds::{Feeds, Subscription},
     filter::WatchFilter,
+    pacer::Pacer,
     replay,
     topic::{self, Topic},
 };
@@ -68,6 +69,7 @@ pub(crate) struct Hub {
     /// The origin of the ticks that watchers' timers are rounded to.
     started: Instant,
     pub(super) mesh_contact: Arc<ContactMonitor>,
+    pub(super) pacer: Arc<Pacer>,
 }
 
 struct Recent {
@@ -90,6 +92,7 @@ impl Hub {
             lag,
             started: Instant::now(),
             mesh_contact: Arc::default(),
+            pacer: Arc::default(),
         }
     }
 
@@ -141,6 +144,7 @@ impl Hub {
 
     /// Runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>, core: Arc<Core>, mut units: broadcast::Receiver<Arc<RecordedUnit>>) {
+        tokio::spawn(Arc::clone(&self.pacer).run(core.stop.clone()));
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // True if missed revisions must be read from history.

@@ -15,6 +15,7 @@ mod feeds;
 mod filter;
 mod frames;
 mod hub;
+mod pacer;
 mod replay;
 mod request;
 mod snapshot;
@@ -108,6 +109,10 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let target = ConfinedTarget::of(core, &call, message)?;
     let interval = interval(&watch_options)?.max(sparse_interval(core, &call, &watch_options));
     let permit = take_permit(core, &call, &subject)?;
+    // A hand-over waits for its peers, so they do not queue behind the routers.
+    let turn = watching_peer(core, &call, &subject)
+        .is_none()
+        .then(|| hub.pacer.new_turn());
     let required = RequiredRecords::of(method, message, wire)?;
     let (view, resumed) = start(core, &subject, &watch_options, &required, (headers, wire), &call).await?;
     if is_planted("death-by-reset") && resumed.is_some() {
@@ -155,6 +160,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         interval,
         eager_until: Instant::now() + START_UP * u32::from(is_starting),
         deadline: ends,
+        turn,
         _permit: permit,
         _counted: counted,
     };

@@ -24,6 +24,7 @@ use super::{
     feeds::Subscription,
     frames::{Event, Wire},
     hub::Hub,
+    pacer::Turn,
     replay::{self, HistoryBatch},
     snapshot::Snapshot,
 };
@@ -53,6 +54,8 @@ pub(crate) struct Subscriber {
     /// Until this time, progress messages come at the shortest interval.
     pub(crate) eager_until: Instant,
     pub(crate) deadline: Instant,
+    /// `None` if the watch is woken without the pacer.
+    pub(super) turn: Option<Arc<Turn>>,
     pub(crate) _permit: Permit,
     pub(crate) _counted: GaugeGuard,
 }
@@ -398,6 +401,8 @@ impl Body for Watcher {
         if this.end_code.is_some() {
             return Poll::Ready(None);
         }
+        let paced = this.subscriber.turn.as_ref().map(|turn| turn.waker(cx.waker()));
+        let cx = &mut Context::from_waker(paced.as_ref().unwrap_or(cx.waker()));
         let now = Instant::now();
         let polled = this.check_open(now).and_then(|()| this.poll_next(now, cx));
         match polled.and_then(|frame| this.check_filter().map(|()| frame)) {
