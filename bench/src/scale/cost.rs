@@ -1,4 +1,4 @@
-//! Fills a new mesh to one size, and measures its costs.
+//! Fills new meshes to two sizes, and measures their costs.
 
 use std::{
     fmt,
@@ -12,10 +12,13 @@ use crate::{
     load::{self, Kind},
     mesh::Mesh,
     recover, shards,
+    table::median,
     usage::Usage,
 };
 
 const CLIENTS: usize = 64;
+/// The number of write samples at each size. Their median counts.
+const ROUNDS: usize = 3;
 const WARMUP: Duration = Duration::from_secs(1);
 
 /// The records of a mesh.
@@ -54,30 +57,72 @@ pub(super) struct Cost {
     pub failed_writes: u64,
 }
 
-pub(super) fn measure(runtime: &Runtime, size: Size, seconds: u64) -> Result<Cost> {
-    let mut mesh = Mesh::start()?;
-    let fill_time = runtime.block_on(fill(&mesh, size))?;
-    // Read before the load, whose memory depends on the write rate and not on the size.
-    let rss_bytes = Usage::of(&mesh.pids())?.rss_bytes;
-    let plan = load::Plan {
-        kind: Kind::Put,
-        clients: CLIENTS,
-        keys: size.peers,
-        warmup: WARMUP,
-        window: Duration::from_secs(seconds),
+/// A filled mesh, and its write samples so far.
+struct Filled {
+    mesh: Mesh,
+    size: Size,
+    fill_time: Duration,
+    rss_bytes: u64,
+    writes: Vec<load::Sample>,
+}
+
+/// Measures a mesh of each size. Their writes take turns, because the machine's speed drifts during a long fill.
+pub(super) fn measure(runtime: &Runtime, sizes: [Size; 2], seconds: u64, progress: impl Fn(&str)) -> Result<[Cost; 2]> {
+    let start = |size| {
+        progress(&format!("filling {size}"));
+        runtime.block_on(Filled::new(Mesh::start()?, size))
     };
-    let leader = runtime.block_on(mesh.leader())?;
-    let writes = runtime.block_on(load::measure(&mesh.target()?, &leader, &mesh.pids(), plan))?;
-    let follower = runtime.block_on(recover::follower(&mesh))?;
-    let restart_time = recover::restart_and_catch_up(runtime, &mut mesh, follower, false)?;
-    Ok(Cost {
-        fill_s: fill_time.as_secs_f64(),
-        write_cpu_us: writes.cpu_us,
-        write_latency_ms: writes.p50_us as f64 / 1e3,
-        memory_mib: rss_bytes as f64 / f64::from(1 << 20),
-        restart_s: restart_time.as_secs_f64(),
-        failed_writes: writes.errors,
-    })
+    let mut meshes = [start(sizes[0])?, start(sizes[1])?];
+    progress("measuring writes");
+    for _ in 0..ROUNDS {
+        for filled in &mut meshes {
+            runtime.block_on(filled.measure_writes(seconds))?;
+        }
+    }
+    let [base, large] = meshes;
+    Ok([base.finish(runtime)?, large.finish(runtime)?])
+}
+
+impl Filled {
+    async fn new(mesh: Mesh, size: Size) -> Result<Self> {
+        Ok(Self {
+            fill_time: fill(&mesh, size).await?,
+            // Read before the load, whose memory depends on the write rate and not on the size.
+            rss_bytes: Usage::of(&mesh.pids())?.rss_bytes,
+            writes: Vec::new(),
+            mesh,
+            size,
+        })
+    }
+
+    async fn measure_writes(&mut self, seconds: u64) -> Result<()> {
+        let plan = load::Plan {
+            kind: Kind::Put,
+            clients: CLIENTS,
+            keys: self.size.peers,
+            warmup: WARMUP,
+            window: Duration::from_secs(seconds),
+        };
+        let (target, leader) = (self.mesh.target()?, self.mesh.leader().await?);
+        let sample = load::measure(&target, &leader, &self.mesh.pids(), plan).await?;
+        self.writes.push(sample);
+        Ok(())
+    }
+
+    /// Restarts a follower, and stops the mesh.
+    fn finish(mut self, runtime: &Runtime) -> Result<Cost> {
+        let follower = runtime.block_on(recover::follower(&self.mesh))?;
+        let restart_time = recover::restart_and_catch_up(runtime, &mut self.mesh, follower, false)?;
+        let middle = |figure: fn(&load::Sample) -> f64| median(self.writes.iter().map(figure)).unwrap_or_default();
+        Ok(Cost {
+            fill_s: self.fill_time.as_secs_f64(),
+            write_cpu_us: middle(|writes| writes.cpu_us),
+            write_latency_ms: middle(|writes| writes.p50_us as f64 / 1e3),
+            memory_mib: self.rss_bytes as f64 / f64::from(1 << 20),
+            restart_s: restart_time.as_secs_f64(),
+            failed_writes: self.writes.iter().map(|writes| writes.errors).sum(),
+        })
+    }
 }
 
 /// Returns the time to create the records that grow: the shards if there are any, otherwise the peers.

@@ -29,7 +29,7 @@ pub struct Options {
     /// The large size, as a multiple of the base size. The quotas are 1,000,000 peers and 5,000,000 shards.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=100))]
     factor: u32,
-    /// Duration of the write load at each size.
+    /// Duration of each of the three write loads at each size.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
 }
@@ -42,10 +42,7 @@ pub fn run(options: Options, progress: impl Fn(&str)) -> Result<Report> {
     let runtime = Runtime::new().map_err(Error::Runtime)?;
     let mut report = Report::default();
     report.note("cargo profile", crate::usage::profile()?);
-    let measure = |size: Size| {
-        progress(&format!("measuring {size}"));
-        cost::measure(&runtime, size, options.seconds)
-    };
+    let measure = |sizes| cost::measure(&runtime, sizes, options.seconds, &progress);
     let factor = options.factor as usize;
     if options.peers > 0 {
         let size = |multiple: usize| Size {
@@ -53,7 +50,7 @@ pub fn run(options: Options, progress: impl Fn(&str)) -> Result<Report> {
             namespaces: 0,
             namespace_shards: 0,
         };
-        let (base, large) = (measure(size(1))?, measure(size(factor))?);
+        let [base, large] = measure([1, factor].map(size))?;
         let title = format!("{} → {} peers", size(1).peers, size(factor).peers);
         growth::check(&mut report, &title, &base, &large, options.factor);
     }
@@ -63,7 +60,7 @@ pub fn run(options: Options, progress: impl Fn(&str)) -> Result<Report> {
             namespaces: options.shards.div_ceil(NAMESPACE_SHARDS) as usize * multiple,
             namespace_shards: options.shards.min(NAMESPACE_SHARDS),
         };
-        let (base, large) = (measure(size(1))?, measure(size(factor))?);
+        let [base, large] = measure([1, factor].map(size))?;
         let title = format!("{} → {} shards", size(1).shards(), size(factor).shards());
         growth::check(&mut report, &title, &base, &large, options.factor);
     }
