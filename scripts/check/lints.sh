@@ -77,7 +77,8 @@ step_advisories() {
 
 # With `-D warnings`, one crate's warning would hide those of its dependants, and rustdoc could not reuse the results.
 step_lint() {
-    on_huge_pages cargo clippy --locked --workspace --all-targets --color never 2>&1 | tee "$log/lint"
+    RUSTC_WRAPPER=$ROOT/scripts/rustc-wrapper.sh on_huge_pages cargo clippy --locked --workspace --all-targets --color never 2>&1 |
+        tee "$log/lint"
     ! grep -A 8 '^warning' "$log/lint" >>"$log/failures"
 }
 

@@ -14,6 +14,7 @@ mod imports;
 mod plain_english;
 mod plants;
 mod promql;
+mod rustc_wrapper;
 mod sdk_tree;
 mod skips;
 mod source;
