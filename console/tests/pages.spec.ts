@@ -110,7 +110,7 @@ test("a planned failover needs the cluster's name, and the page keeps working at
   await dialog.getByLabel("Type dev-2 to confirm").fill("dev-2");
   await mesh().shell(`${await shownCommand(dialog)} --dry-run`);
   await submit(dialog);
-  await expect(section(page, "Clusters").getByRole("row", { name: "dev-2" })).toContainText("active");
+  await expect(section(page, "Clusters").getByRole("row", { name: /^dev-2 / })).toContainText("active");
   await expect(page.getByText("The active cluster is dev-2.")).toBeVisible();
   await page.goto(mesh().url("/peers/peer-0005"));
   await expect(liveIndicator(page)).toHaveText("Live");
