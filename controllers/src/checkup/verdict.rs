@@ -78,30 +78,36 @@ impl ClockOffset {
 
 /// Compares every clock with the median of the voters' clocks. One outlier barely moves the median.
 pub(crate) fn clock_offsets(reports: &[MemberReport]) -> Vec<ClockOffset> {
-    let Some(median) = median_offset(reports) else {
+    let Some((median, median_uncertainty_ms)) = median_offset(reports) else {
         return Vec::new();
     };
     let offset = |report: &MemberReport| ClockOffset {
         node: report.node,
         offset_ms: report.offset_ms.saturating_sub(median),
-        uncertainty_ms: report.uncertainty_ms,
+        // The leader measures its own clock exactly, but not the median. Under load that error can exceed the limit.
+        uncertainty_ms: match report.offset_ms == median {
+            true => report.uncertainty_ms,
+            false => report.uncertainty_ms.saturating_add(median_uncertainty_ms),
+        },
     };
     reports.iter().map(offset).collect()
 }
 
-/// Returns the median of the voters' offsets. An even count has two middle clocks, and an alarm breaks that tie.
+/// Returns the median of the voters' offsets, and its error. An even count has two middle clocks, and an alarm breaks that tie.
 ///
 /// An alarm does not exclude a clock. Otherwise one wrong clock without an alarm could outvote two repaired ones.
-fn median_offset(reports: &[MemberReport]) -> Option<i64> {
+fn median_offset(reports: &[MemberReport]) -> Option<(i64, u64)> {
     let mut voters: Vec<_> = reports.iter().filter(|report| report.voter).collect();
     voters.sort_unstable_by_key(|report| (report.offset_ms, report.node));
     let low = voters.get(voters.len().checked_sub(1)? / 2)?;
     let high = voters.get(voters.len() / 2)?;
-    Some(match (low.has_clock_alarm, high.has_clock_alarm) {
-        (false, true) => low.offset_ms,
-        (true, false) => high.offset_ms,
-        (false, false) | (true, true) => low.offset_ms.midpoint(high.offset_ms),
-    })
+    let (low, high) = match (low.has_clock_alarm, high.has_clock_alarm) {
+        (false, true) => (low, low),
+        (true, false) => (high, high),
+        (false, false) | (true, true) => (low, high),
+    };
+    let uncertainty_ms = low.uncertainty_ms.midpoint(high.uncertainty_ms);
+    Some((low.offset_ms.midpoint(high.offset_ms), uncertainty_ms))
 }
 
 #[cfg(test)]
@@ -189,6 +195,19 @@ mod tests {
         ]);
         assert_eq!(seen.iter().map(|o| o.offset_ms).collect::<Vec<_>>(), [-20, 20, 4_980]);
         assert_eq!(clock_offsets(&[]), []);
+    }
+
+    #[test]
+    fn leader_that_reads_responses_late_does_not_blame_its_own_clock() {
+        let exceeds = |offset_ms, uncertainty_ms| {
+            let follower = |node| MemberReport {
+                uncertainty_ms,
+                ..answer(node, true, None, offset_ms)
+            };
+            clock_offsets(&[answer(1, true, None, 0), follower(2), follower(3)])[0].exceeds(1_000)
+        };
+        assert!(!exceeds(-1_100, 1_100));
+        assert!(exceeds(-2_200, 1_100));
     }
 
     #[test]
