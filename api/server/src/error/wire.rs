@@ -196,13 +196,13 @@ fn nearest_code(code: tonic::Code) -> Code {
         tonic::Code::PermissionDenied => Code::ScopeMissing,
         tonic::Code::NotFound => Code::NotFound,
         tonic::Code::AlreadyExists => Code::AlreadyExists,
-        tonic::Code::DeadlineExceeded => Code::DeadlineExceeded,
+        // A caller that has stopped waiting is no defect of this node.
+        tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => Code::DeadlineExceeded,
         tonic::Code::ResourceExhausted => Code::ResourceExhausted,
         tonic::Code::Unavailable => Code::Unavailable,
         tonic::Code::Unimplemented => Code::Unimplemented,
         tonic::Code::FailedPrecondition => Code::Rule,
         tonic::Code::Ok
-        | tonic::Code::Cancelled
         | tonic::Code::Unknown
         | tonic::Code::Aborted
         | tonic::Code::OutOfRange
