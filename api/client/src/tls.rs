@@ -149,19 +149,15 @@ impl<'f> Pem<'f> {
         pem::certificates(self.file).map_err(|problem| self.unusable_error(&problem, hint))
     }
 
-    /// Returns the period of validity that ends last.
-    pub(crate) fn last_period(self) -> Option<RangeInclusive<u64>> {
-        let certificates = self.certificates().ok()?;
-        certificates
-            .iter()
-            .filter_map(period::period)
-            .max_by_key(|period| *period.end())
+    /// Returns the periods of validity of the file's certificates.
+    pub(crate) fn periods(self) -> Vec<RangeInclusive<u64>> {
+        let certificates = self.certificates().unwrap_or_default();
+        certificates.iter().filter_map(period::period).collect()
     }
 
     /// Returns a warning if no certificate of a CA file is valid now. Rustls ignores the dates of trust anchors.
     pub(crate) fn validity_warning(self) -> Option<String> {
-        let certificates = self.certificates().ok()?;
-        let periods = certificates.iter().filter_map(period::period);
+        let periods = self.periods().into_iter();
         let lapses = periods.map(|period| Some((*period.end(), validity::describe_invalid_period(&period)?)));
         let (_, latest) = lapses.collect::<Option<Vec<_>>>()?.into_iter().max()?;
         Some(format!(

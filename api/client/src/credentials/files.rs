@@ -1,6 +1,9 @@
 //! The files of the CA, the client certificate and its key. Files that cannot be used change nothing.
 
-use std::path::{Path, PathBuf};
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+};
 
 use secrecy::{ExposeSecret as _, SecretString};
 
@@ -8,7 +11,7 @@ use super::{expiry::Expiry, is_read_once};
 use crate::{
     Connect as _, Context, Result, TlsConnect,
     context::{Credential, read, read_text},
-    tls::Pem,
+    tls::{Pem, validity::describe_invalid_period},
 };
 
 /// A connector, and the last good content of the files that it was made from.
@@ -16,6 +19,7 @@ pub(crate) struct TlsFiles {
     pub(crate) connector: TlsConnect,
     pub(crate) ca_path: PathBuf,
     ca: Vec<u8>,
+    ca_periods: Vec<RangeInclusive<u64>>,
     identity: Option<Identity>,
     /// True once the client certificate was replaced.
     pub(super) has_new_identity: bool,
@@ -58,6 +62,7 @@ impl TlsFiles {
         let files = Self {
             connector: TlsConnect::new(None, None)?,
             ca_path,
+            ca_periods: Pem::new("ca", &ca).periods(),
             ca,
             identity,
             has_new_identity: false,
@@ -93,7 +98,7 @@ impl TlsFiles {
         if ca != self.ca {
             self.configure(&ca, self.identity.as_ref())?;
             on_change(&ca);
-            self.ca = ca;
+            (self.ca_periods, self.ca) = (self.ca_pem(&ca).periods(), ca);
         }
         Ok(())
     }
@@ -115,8 +120,12 @@ impl TlsFiles {
     /// Returns the expiries of the client certificate, and of the CA that lasts longest.
     pub(super) fn expiries(&self) -> Vec<Expiry> {
         // `ca_warning` covers a CA that is not valid now.
-        let ca = self.ca_pem(&self.ca).last_period();
-        let ca = ca.filter(|_| self.ca_warning().is_none()).map(|period| Expiry {
+        let is_valid = self
+            .ca_periods
+            .iter()
+            .any(|period| describe_invalid_period(period).is_none());
+        let ca = self.ca_periods.iter().max_by_key(|period| *period.end());
+        let ca = ca.filter(|_| is_valid).cloned().map(|period| Expiry {
             credential: "CA certificate",
             path: Some(self.ca_path.clone()),
             period,

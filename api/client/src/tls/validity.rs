@@ -10,7 +10,7 @@ use crate::{ConnectError, Error};
 const SERVER_CERTIFICATE: &str = "the node's certificate";
 
 /// Returns `expired on …` or `is not valid before …`, if the present time is outside `period`.
-pub(super) fn describe_invalid_period(period: &RangeInclusive<u64>) -> Option<String> {
+pub(crate) fn describe_invalid_period(period: &RangeInclusive<u64>) -> Option<String> {
     let now = UnixTime::now().as_secs();
     if now < *period.start() {
         return Some(not_yet_valid(*period.start(), now));
