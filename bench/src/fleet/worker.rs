@@ -26,6 +26,8 @@ use crate::{Error, Result};
 const STARTS_IN_FLIGHT: usize = 16;
 /// The shortest time between two replacements of a rolling deploy.
 const DEPLOY_INTERVAL: Duration = Duration::from_millis(500);
+/// Real clients have machines of their own. At the servers' priority, ten workers would leave the leader a sixth of the CPU.
+const NICENESS: i32 = 10;
 
 /// The arguments of a worker. On the mesh, it reads its context from the environment.
 #[derive(Debug, Clone, clap::Args)]
@@ -55,6 +57,7 @@ pub struct Options {
 /// # Errors
 /// A member or a router cannot start, or an order is unknown.
 pub fn run(options: &Options) -> Result<()> {
+    rustix::process::nice(NICENESS).map_err(std::io::Error::from)?;
     let (sender, orders) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut lines = std::io::stdin().lines().map_while(std::io::Result::ok);
