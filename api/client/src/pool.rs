@@ -45,7 +45,8 @@ pub(crate) struct Pool {
 /// The slot for one endpoint's connection. The task that holds the gate opens it, and the others wait.
 #[derive(Default)]
 struct Slot {
-    gate: tokio::sync::Mutex<()>,
+    /// Holds the number of detached handshakes that have timed out since the last success.
+    gate: Arc<tokio::sync::Mutex<u32>>,
     live: Mutex<Option<Connection>>,
     fallback: Mutex<Option<Fallback>>,
 }
@@ -100,27 +101,50 @@ impl Pool {
             if let Some(connection) = slot.live_connection() {
                 return Ok(connection);
             }
-            let connection = self.open(endpoint, &slot).await?;
-            *slot.live.lock() = Some(connection.clone());
-            Ok(connection)
+            self.open_into(endpoint, &slot).await
         };
         let opened = tokio::time::timeout_at(deadline, open).await;
         opened.unwrap_or_else(|_| Err(self.timeout_error()))
     }
 
-    /// Like [`Pool::get`], but an unfinished handshake continues until `finish_by`, for the next call.
+    /// Like [`Pool::get`], but an unfinished handshake continues for the next call.
+    ///
+    /// `patience` returns its time limit, from the number of earlier ones that have timed out. The wait for another
+    /// handshake does not count against that limit.
     pub(crate) async fn get_detached(
         self: &Arc<Self>,
         endpoint: &Endpoint,
         deadline: Instant,
-        finish_by: Instant,
+        patience: impl FnOnce(u32) -> Duration,
     ) -> Result<Connection, ConnectError> {
-        let (pool, endpoint) = (Arc::clone(self), endpoint.clone());
-        let opening = tokio::spawn(async move { pool.get(&endpoint, finish_by).await });
-        match tokio::time::timeout_at(deadline, opening).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) | Err(_) => Err(self.timeout_error()),
-        }
+        let (pool, endpoint, slot) = (Arc::clone(self), endpoint.clone(), self.slot(endpoint));
+        let opening = async move {
+            let mut timeouts = Arc::clone(&slot.gate).lock_owned().await;
+            if let Some(connection) = slot.live_connection() {
+                return Some(Ok(connection));
+            }
+            let finish_by = deadline.max(Instant::now() + patience(*timeouts));
+            let handshake = async move {
+                let opened = tokio::time::timeout_at(finish_by, pool.open_into(&endpoint, &slot)).await;
+                *timeouts = match &opened {
+                    Ok(Ok(_)) => 0,
+                    Ok(Err(_)) => *timeouts,
+                    Err(_) => timeouts.saturating_add(1),
+                };
+                opened.ok()
+            };
+            tokio::spawn(handshake).await.ok()?
+        };
+        let opened = tokio::time::timeout_at(deadline, opening).await.ok().flatten();
+        opened.unwrap_or_else(|| Err(self.timeout_error()))
+    }
+
+    /// Opens a connection, and stores it in the slot. The caller holds the slot's gate.
+    async fn open_into(&self, endpoint: &Endpoint, slot: &Slot) -> Result<Connection, ConnectError> {
+        // Boxed, because it is large and most calls find a live connection.
+        let connection = Box::pin(self.open(endpoint, slot)).await?;
+        *slot.live.lock() = Some(connection.clone());
+        Ok(connection)
     }
 
     fn timeout_error(&self) -> ConnectError {

@@ -213,7 +213,7 @@ fn handle_timeout(shared: &Shared, endpoint: &Endpoint, connection: &Connection,
     // The node may be frozen rather than slow, so the next call gets a new connection.
     if sent.is_udp_silent(connection) {
         shared.pool.mark_quic_lost(endpoint);
-    } else if connection.record_timeout(sent.at) >= shared.silence_max() {
+    } else if connection.record_timeout(sent.at) >= shared.silence_max(0) {
         shared.pool.forget(endpoint);
     }
     let error = Error::deadline(format!("{endpoint} did not respond in time"), "");

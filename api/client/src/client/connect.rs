@@ -50,8 +50,8 @@ impl Shared {
         if !self.pool.is_connected(endpoint) {
             self.credentials.reload_tls();
             if self.role.is_some() {
-                let finish_by = connect_by.max(Instant::now() + self.silence_max());
-                let connection = self.pool.get_detached(endpoint, connect_by, finish_by).await;
+                let patience = |timeouts| self.silence_max(timeouts);
+                let connection = self.pool.get_detached(endpoint, connect_by, patience).await;
                 return connection.map_err(AttemptError::NotConnected);
             }
         }

@@ -19,6 +19,7 @@ use crate::{
 const LEASE_PARTS: u32 = 4;
 /// The time for which a node of a small mesh may be slow before a connection to it, or a handshake, is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+const DOUBLINGS_MAX: u32 = 3;
 
 impl Client {
     /// Returns a client for one peer or router. It prefers HTTP/2, whose idle connections need no pings.
@@ -96,10 +97,11 @@ impl Shared {
 
     /// Returns the time after which a silent connection or handshake is given up. It is zero without a role.
     ///
-    /// If peers and routers reconnected after each timeout, their handshakes would keep a slow node overloaded.
-    pub(super) fn silence_max(&self) -> Duration {
+    /// If peers and routers reconnected after each timeout, their handshakes would keep a slow node overloaded. So each of
+    /// the `timeouts` of earlier handshakes doubles the part that depends on the size of the mesh.
+    pub(super) fn silence_max(&self, timeouts: u32) -> Duration {
         match self.role {
-            Some(_) => SILENCE_MAX + self.directory.table().nodes.spread() * 2,
+            Some(_) => SILENCE_MAX + self.directory.table().nodes.spread() * (2 << timeouts.min(DOUBLINGS_MAX)),
             None => Duration::ZERO,
         }
     }

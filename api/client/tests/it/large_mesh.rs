@@ -28,10 +28,10 @@ const DEAD: &str = "https://dead:9";
 
 /// Two nodes, on the ports 1 and 2.
 #[derive(Default)]
-struct Network {
-    nodes: [Fake; 2],
+pub struct Network {
+    pub nodes: [Fake; 2],
     handshakes: AtomicUsize,
-    handshake_time: Duration,
+    handshake_times: [Duration; 2],
 }
 
 impl Connect for Network {
@@ -40,13 +40,14 @@ impl Connect for Network {
             stage: Stage::Network,
             detail: "connection refused".into(),
         };
-        let node = self.nodes.get(usize::from(endpoint.port()) - 1).ok_or(refused);
+        let index = usize::from(endpoint.port()) - 1;
+        let node = self.nodes.get(index).ok_or(refused);
         self.handshakes.fetch_add(usize::from(node.is_ok()), Ordering::Relaxed);
-        let (node, handshake_time) = (node.cloned(), self.handshake_time);
+        let (node, handshake_time) = (node.cloned(), self.handshake_times.get(index).copied());
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(1 << 16);
             tokio::spawn(node?.connection(far));
-            sleep(handshake_time).await;
+            sleep(handshake_time.unwrap_or_default()).await;
             Ok(Box::new(near) as BoxStream)
         })
     }
@@ -139,7 +140,7 @@ async fn heartbeat_gets_more_time_after_a_slow_one_as_far_as_the_lease_allows() 
 #[tokio::test(start_paused = true)]
 async fn handshake_that_outlasts_a_heartbeat_serves_the_next_one() {
     let network = Arc::new(Network {
-        handshake_time: 3 * SECOND,
+        handshake_times: [3 * SECOND; 2],
         ..Network::default()
     });
     network.nodes[0].says("Heartbeat", [lease(10, 0)]);
@@ -147,6 +148,27 @@ async fn handshake_that_outlasts_a_heartbeat_serves_the_next_one() {
     wire.heartbeat(Default::default()).await.unwrap_err();
     wire.heartbeat(Default::default()).await.unwrap();
     assert_eq!(network.handshakes.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn handshakes_with_an_overloaded_leader_get_more_time_until_one_succeeds() {
+    let network = Arc::new(Network {
+        handshake_times: [Duration::ZERO, 20 * SECOND],
+        ..Network::default()
+    });
+    let [old, new] = &network.nodes;
+    old.says(
+        "Heartbeat",
+        [lease(10, 2_500), Reply::not_leader(Some("https://node:2"))],
+    );
+    new.says("Heartbeat", [lease(10, 2_500)]);
+    let (wire, began) = (ClientWire::new(client(&network, &[1])), Instant::now());
+    wire.heartbeat(Default::default()).await.unwrap();
+    while wire.heartbeat(Default::default()).await.is_err() {
+        assert!(began.elapsed() < 60 * SECOND);
+    }
+    // Those with the new leader get 10, 15 and 25 s.
+    assert_eq!(network.handshakes.load(Ordering::Relaxed), 1 + 3);
 }
 
 #[tokio::test(start_paused = true)]
