@@ -9,7 +9,7 @@ use prost::{
 };
 use tonic::{
     Status,
-    codec::{self, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    codec::{self, BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
 /// A gRPC payload: a message whose codec is compiled in its defining crate, or raw bytes that are passed through.
@@ -98,6 +98,11 @@ where
     }
 }
 
+/// Returns the sizes of a call's buffers. They grow to fit a message. Tonic's 8 KiB would cost each idle stream that much.
+fn small_buffers() -> BufferSettings {
+    BufferSettings::new(512, 32 * 1024)
+}
+
 /// Message encoder.
 #[derive(Debug)]
 pub struct Writer<M>(PhantomData<M>);
@@ -111,6 +116,10 @@ impl<M: Wire> Encoder for Writer<M> {
         out.reserve(bytes.len());
         out.put_slice(&bytes);
         Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
     }
 }
 
@@ -156,6 +165,10 @@ impl<M: Wire, const SERVED: bool> Decoder for Reader<M, SERVED> {
             false => M::from_wire(bytes).map_err(|error| Status::internal(error.to_string())),
         };
         read.map(Some)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
     }
 }
 

@@ -6,6 +6,11 @@ use prost_reflect::{DynamicMessage, ExtensionDescriptor, Kind, MessageDescriptor
 
 use crate::pool;
 
+/// The gRPC path of a single heartbeat.
+pub const HEARTBEAT_PATH: &str = "/meshkit.v1.PresenceService/Heartbeat";
+/// The gRPC path of a stream of heartbeats. It is another form of the same method, so it has no entry in the table.
+pub const HEARTBEAT_STREAM_PATH: &str = "/meshkit.v1.HeartbeatService/StreamHeartbeats";
+
 /// A permission that a caller must hold. Within [`Scope::LADDER`], higher scopes include lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scope {
@@ -236,7 +241,7 @@ fn read() -> Result<Vec<Method>, String> {
     let options = Options::find()?;
     let services = pool()
         .services()
-        .filter(|service| service.package_name() == "meshkit.v1");
+        .filter(|service| service.package_name() == "meshkit.v1" && service.name() != "HeartbeatService");
     services
         .flat_map(|service| service.methods().collect::<Vec<_>>())
         .map(|method| options.method(&method))

@@ -75,6 +75,7 @@ pub const RESPONSE_HEADERS: &[&str] = &[
     "Mesh-Routing-Bin",
     "Mesh-Spread-Ms",
     "Mesh-Staleness-Ms",
+    "Mesh-Stream",
 ];
 
 /// Request header: the version of the [`Routing`](crate::v1::Routing) that the client has, or 0.
@@ -87,6 +88,8 @@ pub const ROUTING_BIN: &str = "mesh-routing-bin";
 pub const NODES_BIN: &str = "mesh-nodes-bin";
 /// Response header of a node with many connections: the time over which peers and routers spread their retries.
 pub const SPREAD_MS: &str = "mesh-spread-ms";
+/// Response header of a heartbeat: the peer may send further ones over a stream on this connection.
+pub const STREAM: &str = "mesh-stream";
 /// Response header of a mutation: the time from the request's arrival to the end of the cluster's lease.
 pub const LEASE_MS: &str = "mesh-lease-ms";
 /// Response header of a local read on a cluster that is not active: the maximum age of the data.

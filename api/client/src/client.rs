@@ -29,6 +29,7 @@ mod attempt;
 mod builder;
 mod call;
 mod connect;
+mod heartbeats;
 mod outcome;
 mod probe;
 mod renewal;
@@ -66,6 +67,8 @@ struct Shared {
     role: Option<Role>,
     /// The end of the peer's lease.
     lease_end: Arc<Mutex<Option<Instant>>>,
+    /// The peer's stream of heartbeats, while no attempt uses it.
+    heartbeats: Arc<Mutex<Option<heartbeats::Offer>>>,
     transport: Transport,
     /// The credentials of the context.
     credentials: Arc<Credentials>,
@@ -135,6 +138,7 @@ impl Client {
     pub fn with_token(&self, token: &SecretString) -> Result<Self> {
         let shared = Shared {
             token: Some(bearer(token)?),
+            heartbeats: Arc::default(),
             recent: Arc::new(Mutex::new(self.shared.recent.lock().clone())),
             ..Shared::clone(&self.shared)
         };

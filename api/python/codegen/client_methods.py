@@ -37,11 +37,13 @@ def python_type(name: str) -> str:
 
 
 def rpcs(files: list[FileDescriptorProto]) -> Iterator[tuple[str, MethodDescriptorProto, str]]:
-    """Yields the path, the descriptor and the comment of every RPC."""
+    """Yields the path, the descriptor and the comment of every RPC that takes one request."""
     for file in files:
         comments = {tuple(place.path): place.leading_comments for place in file.source_code_info.location}
         for i, service in enumerate(file.service):
             for j, method in enumerate(service.method):
+                if method.client_streaming:
+                    continue
                 place = (FileDescriptorProto.SERVICE_FIELD_NUMBER, i, ServiceDescriptorProto.METHOD_FIELD_NUMBER, j)
                 comment = " ".join(comments[place].split()) or f"Calls {service.name}.{method.name}."
                 yield f"/{file.package}.{service.name}/{method.name}", method, comment

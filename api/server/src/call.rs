@@ -12,6 +12,7 @@ use crate::{
 };
 
 /// The context of an RPC as a service receives it, in the request's extensions.
+#[derive(Clone)]
 pub(crate) struct Call {
     /// The id used in logs, traces and the audit trail.
     pub(crate) request_id: String,

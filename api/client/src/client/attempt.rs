@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message as _;
-use proto::{codec::Codec, names, v1::Routing};
+use proto::{codec::Codec, methods::HEARTBEAT_PATH, names, v1::Routing};
 use tokio::time::Instant;
 use tonic::{
     Code, Request,
@@ -13,13 +13,18 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
-use super::{Shared, renewal::Renewal};
+use super::{
+    Shared,
+    heartbeats::{HeartbeatStream, Offer},
+    renewal::Renewal,
+};
 use crate::{
     Answer, CallOptions, Consistency, Downgrade, Endpoint, Error, Meta,
     clock::LeaseInstant,
     connect::{ConnectError, Stage},
     methods::Rpc,
     pool::{Connection, is_unprocessed},
+    routing::Role,
 };
 
 /// Maximum size of a response. A page of 1,000 records of the largest size stays far below it.
@@ -70,22 +75,34 @@ pub(super) async fn send(
     deadline: Instant,
 ) -> Result<Answer<Bytes>, AttemptError> {
     let connection = shared.connect(endpoint, deadline).await?;
+    let sent = SendMark::now(&connection);
+    let is_heartbeat = shared.role == Some(Role::Peer) && rpc.path == HEARTBEAT_PATH;
+    let offer = is_heartbeat.then(|| shared.heartbeats.lock().take()).flatten();
+    let offer = offer.filter(|offer| offer.connection.is_same(&connection));
+    let is_offered = offer.is_some();
+    if let Some(mut offer) = offer {
+        let response = tokio::time::timeout_at(deadline, offer.exchange(request)).await;
+        if let Some(response) = response.map_err(|_| handle_timeout(shared, endpoint, &connection, &sent))? {
+            connection.record_response();
+            *shared.heartbeats.lock() = Some(offer);
+            return Ok(response);
+        }
+    }
     let mut request = build_request(shared, renewal, rpc, request, options, connection.downgrade, deadline)?;
     let version = add_routing_headers(shared, endpoint, rpc, &mut request);
-    let sent = SendMark::now(&connection);
     let mut grpc =
         Grpc::with_origin(connection.clone(), connection.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let unary = async {
+    let call = async {
         grpc.ready().await.map_err(tonic::Status::from_error)?;
-        grpc.unary(
-            request,
-            PathAndQuery::from_static(rpc.path),
-            Codec::<Bytes, Bytes>::default(),
-        )
-        .await
+        if is_offered {
+            let (response, stream) = Box::pin(HeartbeatStream::open(&mut grpc, request)).await?;
+            return Ok((response, Some(stream)));
+        }
+        let path = PathAndQuery::from_static(rpc.path);
+        Ok((grpc.unary(request, path, Codec::<Bytes, Bytes>::default()).await?, None))
     };
-    let status = match tokio::time::timeout_at(deadline, unary).await {
-        Ok(Ok(response)) => {
+    let status = match tokio::time::timeout_at(deadline, call).await {
+        Ok(Ok((response, stream))) => {
             renewal.on_accepted(shared);
             update_routing(shared, endpoint, response.metadata(), version == 0);
             if !key.is_empty() && outlasted_lease(response.metadata(), sent.at.elapsed()) {
@@ -94,6 +111,10 @@ pub(super) async fn send(
             }
             let mut meta = response_meta(shared, response.metadata(), endpoint, &connection);
             meta.idempotency_key = key.to_owned();
+            if is_heartbeat && (is_offered || response.metadata().contains_key(names::STREAM)) {
+                let open = stream.map(|stream| (stream, meta.clone()));
+                *shared.heartbeats.lock() = Some(Offer { connection, open });
+            }
             return Ok(Answer {
                 message: response.into_inner(),
                 meta,

@@ -211,6 +211,7 @@ impl Builder {
                 lasting_pool,
                 role: None,
                 lease_end: Arc::default(),
+                heartbeats: Arc::default(),
                 transport: self.transport,
                 timeout: self.timeout,
                 connect_timeout: self.connect_timeout,

@@ -28,6 +28,7 @@ impl Client {
             role: Some(role),
             pool: Arc::clone(&self.shared.lasting_pool),
             lease_end: Arc::new(Mutex::new(None)),
+            heartbeats: Arc::default(),
             ..Shared::clone(&self.shared)
         };
         Self {

@@ -110,12 +110,22 @@ impl Connection {
         self.unanswered_since.lock().get_or_insert(sent).elapsed()
     }
 
+    /// Records a response on an open stream.
+    pub(crate) fn record_response(&self) {
+        *self.unanswered_since.lock() = None;
+    }
+
     /// Returns true unless the connection is known to be closed.
     pub(crate) fn is_alive(&self) -> bool {
         match &self.wire {
             Wire::H2 { send, .. } => !send.is_closed(),
             Wire::H3(quic) => quic.ended().is_none(),
         }
+    }
+
+    /// Returns true if both are clones of one connection.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.permits, &other.permits)
     }
 
     /// `h3` or `h2`.

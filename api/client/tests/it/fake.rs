@@ -45,6 +45,8 @@ pub enum Reply {
     Bare(Code, &'static str),
     /// No response, for longer than any test waits.
     Silence,
+    /// A reply after a delay.
+    Late(Duration, Box<Reply>),
 }
 
 impl Reply {
@@ -260,6 +262,11 @@ impl Fake {
                     .call(request)
                     .await
             }
+            "meshkit.v1.HeartbeatService" => {
+                v1::heartbeat_service_server::HeartbeatServiceServer::new(self)
+                    .call(request)
+                    .await
+            }
             "meshkit.v1.RebalanceService" => {
                 v1::rebalance_service_server::RebalanceServiceServer::new(self)
                     .call(request)
@@ -334,7 +341,15 @@ impl Fake {
                 replies.front().cloned()
             }
         };
+        let reply = match reply {
+            Some(Reply::Late(delay, reply)) => {
+                tokio::time::sleep(delay).await;
+                Some(*reply)
+            }
+            reply => reply,
+        };
         match reply {
+            Some(Reply::Late(..)) => panic!("a reply is delayed twice"),
             None => Err(Status::unimplemented(format!("no reply is scripted for {method}"))),
             Some(Reply::Bare(code, message)) => Err(Status::new(code, message)),
             Some(Reply::Silence) => {
@@ -403,6 +418,30 @@ impl v1::backup_service_server::BackupService for Fake {
             chunks.push(Err(Status::unavailable("the connection broke")));
         }
         Ok(Response::new(Box::pin(tonic::codegen::tokio_stream::iter(chunks))))
+    }
+}
+
+/// The name under which a stream's heartbeats after the first are scripted. A refusal ends the stream.
+pub const LATER_HEARTBEAT: &str = "later heartbeat";
+
+#[tonic::async_trait]
+impl v1::heartbeat_service_server::HeartbeatService for Fake {
+    type StreamHeartbeatsStream = tonic::codegen::BoxStream<v1::HeartbeatResponse>;
+
+    async fn stream_heartbeats(
+        &self,
+        request: Request<tonic::Streaming<v1::HeartbeatRequest>>,
+    ) -> Result<Response<Self::StreamHeartbeatsStream>, Status> {
+        use futures::{StreamExt as _, stream};
+        let (metadata, extensions, mut requests) = request.into_parts();
+        let first = Request::from_parts(metadata, extensions, requests.message().await?.unwrap_or_default());
+        let later = stream::unfold((self.clone(), requests), |(node, mut requests)| async move {
+            let request = Request::new(requests.message().await.ok()??);
+            let response = node.handle(LATER_HEARTBEAT, request).await.ok()?;
+            Some((Ok(response.into_inner()), (node, requests)))
+        });
+        let response = self.handle("StreamHeartbeats", first).await?;
+        Ok(response.map(|first| stream::iter([Ok(first)]).chain(later).boxed()))
     }
 }
 

@@ -65,7 +65,7 @@ impl Entropy for Seeded {
     }
 }
 
-fn client(network: &Arc<Network>, ports: &[u16]) -> Client {
+pub fn client(network: &Arc<Network>, ports: &[u16]) -> Client {
     let endpoints = ports.iter().map(|port| format!("node:{port}").parse().unwrap());
     let builder = Client::builder(endpoints.collect(), network.clone());
     let entropy = Seeded(Mutex::new(StdRng::seed_from_u64(7)));

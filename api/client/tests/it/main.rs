@@ -7,6 +7,7 @@ mod calls;
 mod fake;
 mod fake_regions;
 mod goaway;
+mod heartbeat_stream;
 mod http3;
 mod large_mesh;
 mod regions;

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Authenticator, Config, Error,
     error::endpoint,
-    limits::permits::PermitPools,
+    limits::{permits::PermitPools, rate::RateLimiter},
     ports::{NodeFacts, Pause, Presence, Rebalancer, Refusals, Replication},
     read::{history::History, operation_hub::OperationHub, paging::Pager},
     telemetry::metrics::{Metrics, SharedRegistry},
@@ -43,6 +43,7 @@ pub(crate) struct Core {
     pub(crate) pager: Pager,
     pub(crate) operations: Arc<OperationHub>,
     pub(crate) permits: PermitPools,
+    pub(crate) rate_limiter: RateLimiter,
     /// One permit per concurrent backup download.
     pub(crate) backups: Arc<Semaphore>,
     /// Cancelled when shutdown begins. No new work starts, and open-ended streams are closed.

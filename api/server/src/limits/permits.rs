@@ -17,8 +17,9 @@ use crate::{Error, Limits};
 
 /// Number of principals that it takes to fill a reserve.
 const RESERVE_SHARES: usize = 8;
-/// Number of watch permits that each peer has to itself. The second is for a new stream, until the broken one is closed.
-const WATCHES_PER_PEER: usize = 2;
+/// Number of watches that each peer has to itself, and of its streams of heartbeats. The second is for a new stream, until
+/// the broken one is closed.
+const STREAMS_PER_PEER: usize = 2;
 
 /// Limits the number of permits per key. Stores only keys that hold a permit.
 pub(crate) struct Quota<K> {
@@ -111,6 +112,7 @@ pub(crate) struct PermitPools {
     watches: Pool,
     /// The permits of registered peers, on top of `watches`, so that routers cannot take them.
     peer_watches: Arc<Quota<String>>,
+    heartbeat_streams: Arc<Quota<String>>,
     snapshots: Pool,
     anonymous: Arc<Semaphore>,
 }
@@ -210,7 +212,8 @@ impl PermitPools {
             requests: Pool::new(limits.requests_in_flight_max, limits),
             long_polls: Pool::new(limits.long_polls_max, limits),
             watches: Pool::new(limits.watches_max, limits),
-            peer_watches: Quota::new(WATCHES_PER_PEER),
+            peer_watches: Quota::new(STREAMS_PER_PEER),
+            heartbeat_streams: Quota::new(STREAMS_PER_PEER),
             snapshots: Pool::new(limits.watch_snapshots_max, limits),
             anonymous: Arc::new(Semaphore::new(limits.requests_in_flight_anonymous_max)),
         }
@@ -248,6 +251,11 @@ impl PermitPools {
             _reserve_share: None,
             _permit: None,
         })
+    }
+
+    /// Returns a permit for a stream of heartbeats, or `None` if the peer has used its own up.
+    pub(crate) fn heartbeat_stream(&self, subject: &str) -> Option<QuotaPermit<String>> {
+        self.heartbeat_streams.take(subject.to_owned())
     }
 
     /// Returns a permit for sending a large snapshot to a watch.

@@ -44,7 +44,7 @@ impl Pipeline {
         let subject = &caller.principal.subject;
         let rate_check = match caller.hop.is_some() {
             true => Ok(()),
-            false => self.rate_limiter.take(subject, Instant::now()),
+            false => self.core.rate_limiter.take(subject, Instant::now()),
         };
         let permit = rate_check.and_then(|()| self.core.permits.request(caller.principal.as_ref().into()));
         permit.inspect_err(|error| {
@@ -52,7 +52,7 @@ impl Pipeline {
                 let record = match form {
                     RpcForm::Rest(variables) => record_in_path(method, variables),
                     // Decoding the body is part of the work that the limit refuses.
-                    RpcForm::Grpc(_) => String::new(),
+                    RpcForm::Grpc(_) | RpcForm::HeartbeatStream => String::new(),
                 };
                 self.core
                     .audit_refusal(exchange.audit_source(), &method.action, record, error);
@@ -160,6 +160,7 @@ impl Pipeline {
         let record = match form {
             RpcForm::Rest(variables) => record_in_path(method, variables),
             RpcForm::Grpc(_) => self.record_in_body(method, resources).await,
+            RpcForm::HeartbeatStream => String::new(),
         };
         self.core
             .audit_refusal(exchange.audit_source(), &method.action, record, error);

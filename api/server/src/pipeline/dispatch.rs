@@ -3,10 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use proto::{
     codes::Code,
     methods::{Method, ResponseForm},
+    names,
 };
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
@@ -86,14 +87,36 @@ impl Pipeline {
                 .open_watch(&context, call, &message, Wire::Grpc, stream_deadline)
                 .await;
         }
+        let may_stream = context.may_stream();
         let request = Request::from_parts(context.head, body);
-        let response = self.call_service(service, call, request).await?;
+        let mut response = self.call_service(service, call, request).await?;
+        if may_stream {
+            let offer = HeaderValue::from_static("true");
+            response.headers_mut().insert(names::STREAM, offer);
+        }
         Ok(match stream_deadline {
             Some(stream_deadline) => {
                 response.map(|body| Body::new(DeadlineBody::new(body, stream_deadline, self.core.stop.clone())))
             }
             None => response,
         })
+    }
+
+    pub(super) async fn dispatch_heartbeat_stream(
+        &self,
+        context: RequestContext<'_>,
+        resources: &mut RequestResources,
+    ) -> Result<Response<Body>, Error> {
+        if !context.may_stream() || !matches!(self.route(&context, None).await?, Route::Local) {
+            let detail = "cannot stream heartbeats: that needs a peer secret and HTTP/2, and is not forwarded";
+            return Err(Error::new(Code::InvalidArgument, detail).hint("call `PresenceService.Heartbeat`"));
+        }
+        let call = context.call(self.core.clock.wall_ms());
+        // The service limits the size of each message.
+        let request = Request::from_parts(context.head, resources.take_body(usize::MAX));
+        let response = self.call_service(ServiceId::Heartbeats, call, request).await?;
+        (resources.permit, resources.is_open_stream) = (None, true);
+        Ok(response)
     }
 
     pub(super) async fn dispatch_rest(

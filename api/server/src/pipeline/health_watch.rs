@@ -62,7 +62,7 @@ impl Pipeline {
         let response = self.services.call(ServiceId::Health, request);
         let response = timeout_at(Instant::now() + ANONYMOUS_WITHIN, response).await;
         let response = response.map_err(|_| deadlines::deadline_error())?;
-        resources.is_health_watch = true;
+        resources.is_open_stream = true;
         Ok(response.map(|body| {
             // The service ends the stream at `stop` by itself, after it has sent `NOT_SERVING`.
             let body = DeadlineBody::new(body, ends, self.core.aborted.clone());

@@ -56,7 +56,6 @@ use crate::{
         auth_throttle::AuthThrottle,
         connection::{AnonymousWatchers, Connection, RouterConnections},
         permits::{Permit, Quota},
-        rate::RateLimiter,
     },
     rest::{self, router::Router},
     services::grpc::{self, Services},
@@ -78,7 +77,6 @@ use crate::{
 pub(crate) struct Pipeline {
     pub(crate) core: Arc<Core>,
     router: Router,
-    rate_limiter: RateLimiter,
     auth_throttle: AuthThrottle,
     forwarder: Forwarder,
     clusters: ClusterForwarder,
@@ -102,8 +100,8 @@ struct RequestResources {
     /// None once a stage has taken the body.
     body: Option<IncomingBody>,
     permit: Option<Permit>,
-    /// True for an open health watch, which does not count as a request in flight.
-    is_health_watch: bool,
+    /// True for an open health watch or stream of heartbeats, which does not count as a request in flight.
+    is_open_stream: bool,
 }
 
 impl RequestResources {
@@ -128,7 +126,6 @@ impl Pipeline {
         };
         Ok(Self {
             router: Router::new(),
-            rate_limiter: RateLimiter::new(&core.config.limits),
             auth_throttle: AuthThrottle::new(&core.config.limits),
             forwarder: forwarder(connect_within),
             clusters: ClusterForwarder::new(forwarder(connect_within.min(regions::CONNECT_WITHIN))),
@@ -205,7 +202,7 @@ impl Pipeline {
         exchange.finish(&response, &self.core.metrics);
         let guards = RequestGuards {
             busy,
-            _counted: (!exchange.is_open_watch(&response) && !resources.is_health_watch).then_some(counted),
+            _counted: (!exchange.is_open_watch(&response) && !resources.is_open_stream).then_some(counted),
             _permit: resources.permit,
         };
         let panics = self.core.metrics.panics.clone();
@@ -290,6 +287,7 @@ impl Pipeline {
         };
         let response = match form {
             RpcForm::Grpc(service) => self.dispatch_grpc(context, service, resources).await?,
+            RpcForm::HeartbeatStream => self.dispatch_heartbeat_stream(context, resources).await?,
             RpcForm::Rest(variables) => self.dispatch_rest(context, &variables, resources).await?,
         };
         // An open watch holds a watch permit instead of a request permit.

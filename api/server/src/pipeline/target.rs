@@ -27,6 +27,7 @@ pub(super) enum RequestTarget {
 /// The form in which an RPC arrives.
 pub(super) enum RpcForm {
     Grpc(ServiceId),
+    HeartbeatStream,
     /// REST, with the variables of the path.
     Rest(Vec<(&'static str, String)>),
 }
@@ -45,9 +46,13 @@ impl Pipeline {
                 };
                 return Ok(RequestTarget::Builtin(Builtin::Grpc(service)));
             }
+            let (path, form) = match path {
+                methods::HEARTBEAT_STREAM_PATH => (methods::HEARTBEAT_PATH, RpcForm::HeartbeatStream),
+                _ => (path, RpcForm::Grpc(service)),
+            };
             let method = methods::by_path(path).ok_or_else(grpc::unimplemented)?;
             exchange.method = Some(method);
-            return Ok(RequestTarget::Rpc(method, RpcForm::Grpc(service)));
+            return Ok(RequestTarget::Rpc(method, form));
         }
         if let Some(page) = SystemPage::of(head) {
             exchange.fallback_action = page.as_str();

@@ -10,11 +10,11 @@ use proto::{
         auth_service_server::AuthServiceServer, backup_service_server::BackupServiceServer,
         cluster_descriptor_service_server::ClusterDescriptorServiceServer,
         cluster_service_server::ClusterServiceServer, config_service_server::ConfigServiceServer,
-        join_service_server::JoinServiceServer, namespace_service_server::NamespaceServiceServer,
-        node_service_server::NodeServiceServer, operation_service_server::OperationServiceServer,
-        peer_service_server::PeerServiceServer, presence_service_server::PresenceServiceServer,
-        rebalance_service_server::RebalanceServiceServer, replication_service_server::ReplicationServiceServer,
-        shard_service_server::ShardServiceServer,
+        heartbeat_service_server::HeartbeatServiceServer, join_service_server::JoinServiceServer,
+        namespace_service_server::NamespaceServiceServer, node_service_server::NodeServiceServer,
+        operation_service_server::OperationServiceServer, peer_service_server::PeerServiceServer,
+        presence_service_server::PresenceServiceServer, rebalance_service_server::RebalanceServiceServer,
+        replication_service_server::ReplicationServiceServer, shard_service_server::ShardServiceServer,
     },
 };
 use tonic::{Status, body::Body, server::NamedService};
@@ -25,7 +25,7 @@ use crate::{
     Error,
     core::Core,
     error::CODE,
-    services,
+    services::{self, presence::stream::HeartbeatStreams},
     watch::Hub,
     wire::{body::RequestBody, encoded},
 };
@@ -42,6 +42,7 @@ pub(crate) enum ServiceId {
     Namespaces,
     Shards,
     Presence,
+    Heartbeats,
     Join,
     Rebalance,
     Replication,
@@ -71,6 +72,7 @@ impl ServiceId {
             "meshkit.v1.NamespaceService" => Some(Self::Namespaces),
             "meshkit.v1.ShardService" => Some(Self::Shards),
             "meshkit.v1.PresenceService" => Some(Self::Presence),
+            "meshkit.v1.HeartbeatService" => Some(Self::Heartbeats),
             "meshkit.v1.JoinService" => Some(Self::Join),
             "meshkit.v1.RebalanceService" => Some(Self::Rebalance),
             "meshkit.v1.ReplicationService" => Some(Self::Replication),
@@ -99,6 +101,7 @@ pub(crate) struct Services {
     namespaces: NamespaceServiceServer<services::Api>,
     shards: ShardServiceServer<services::Api>,
     presence: PresenceServiceServer<services::Api>,
+    heartbeats: HeartbeatServiceServer<HeartbeatStreams>,
     join: JoinServiceServer<services::Api>,
     rebalance: RebalanceServiceServer<services::Api>,
     replication: ReplicationServiceServer<services::Api>,
@@ -131,6 +134,8 @@ impl Services {
             namespaces: NamespaceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             shards: ShardServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             presence: PresenceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
+            heartbeats: HeartbeatServiceServer::new(HeartbeatStreams(Arc::clone(&api)))
+                .max_decoding_message_size(limit),
             join: JoinServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             rebalance: RebalanceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             replication: ReplicationServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
@@ -157,6 +162,7 @@ impl Services {
             ServiceId::Namespaces => self.namespaces.clone().call(request).await,
             ServiceId::Shards => self.shards.clone().call(request).await,
             ServiceId::Presence => self.presence.clone().call(request).await,
+            ServiceId::Heartbeats => self.heartbeats.clone().call(request).await,
             ServiceId::Join => self.join.clone().call(request).await,
             ServiceId::Rebalance => self.rebalance.clone().call(request).await,
             ServiceId::Replication => self.replication.clone().call(request).await,
@@ -177,7 +183,7 @@ impl Services {
 }
 
 /// Returns the names of all served services.
-pub(crate) fn service_names() -> [&'static str; 17] {
+pub(crate) fn service_names() -> [&'static str; 18] {
     [
         <PeerServiceServer<services::Api> as NamedService>::NAME,
         <OperationServiceServer<services::Api> as NamedService>::NAME,
@@ -188,6 +194,7 @@ pub(crate) fn service_names() -> [&'static str; 17] {
         <NamespaceServiceServer<services::Api> as NamedService>::NAME,
         <ShardServiceServer<services::Api> as NamedService>::NAME,
         <PresenceServiceServer<services::Api> as NamedService>::NAME,
+        <HeartbeatServiceServer<HeartbeatStreams> as NamedService>::NAME,
         <JoinServiceServer<services::Api> as NamedService>::NAME,
         <RebalanceServiceServer<services::Api> as NamedService>::NAME,
         <ReplicationServiceServer<services::Api> as NamedService>::NAME,

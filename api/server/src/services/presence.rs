@@ -7,6 +7,7 @@ mod load_split;
 mod outdated;
 mod ranges;
 mod shard_loads;
+pub(super) mod stream;
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,7 @@ use self::outdated::PeerView;
 use super::{Api, ServiceRequest};
 use crate::{
     Error,
+    call::Call,
     read::{cursor::Filter, paging::Page},
     telemetry::metrics::HeartbeatLabels,
     wire::{convert, headers},
@@ -70,15 +72,20 @@ impl Api {
         rpc: ServiceRequest<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Error> {
         headers::reject_dry_run(&rpc.headers)?;
+        let response = self.beat(&rpc.call, rpc.message).await?;
+        Ok(self.respond_at(Revision(response.view_revision), response))
+    }
+
+    async fn beat(&self, call: &Call, request: v1::HeartbeatRequest) -> Result<v1::HeartbeatResponse, Error> {
         let handle = &self.core.handle;
         // Taken first: the lease starts before this time, and leadership must be confirmed after it.
         let received_ms = handle.mesh_time_ms()?;
-        let id = self.core.calling_peer(&rpc.call, &rpc.message.id)?;
-        let mut report = parse_report(rpc.message)?;
-        let view = handle.confirm_active(rpc.call.deadline).await??;
+        let id = self.core.calling_peer(call, &request.id)?;
+        let mut report = parse_report(request)?;
+        let view = handle.confirm_active(call.deadline).await??;
         let mesh = &view.state().mesh;
         // Another process may have taken the name since the request was authenticated.
-        self.core.check_owns_peer_id(&rpc.call, mesh)?;
+        self.core.check_owns_peer_id(call, mesh)?;
         let peer = mesh.peer(&id).ok_or_else(|| {
             Error::not_found("peer", id.as_str())
                 .hint("an operator must register the peer first: `mesh peers register`")
@@ -86,21 +93,19 @@ impl Api {
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
         report.range_loads = RangeLoad::keep_valid(report.range_loads.into_iter(), mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
-        let peer_view = self.peer_view(&rpc.call, &view, peer, report.seen_revision).await?;
+        let peer_view = self.peer_view(call, &view, peer, report.seen_revision).await?;
         let unchanged_until = self.watches.unchanged_until(&id, report.seen_revision, view.position());
         let (lease_ms, next_ms) = self.grant_lease(mesh, peer, peer_view, received_ms, report)?;
-        let revision = view.position().revision;
-        let response = v1::HeartbeatResponse {
+        Ok(v1::HeartbeatResponse {
             lease: Some(convert::duration(lease_ms)),
-            view_revision: revision.0,
+            view_revision: view.position().revision.0,
             next: Some(convert::duration(next_ms)),
             health: health(peer.health).into(),
             epoch: mesh.epoch().0,
             hand_over_ended: handing_over && self.hand_over_ended(mesh, &id),
             hottest_not_owned,
             unchanged_until: unchanged_until.map_or(0, |revision| revision.0),
-        };
-        Ok(self.respond_at(revision, response))
+        })
     }
 
     /// Records a heartbeat. Returns the lease and the delay until the next heartbeat, in ms.

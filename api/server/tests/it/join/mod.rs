@@ -3,6 +3,7 @@
 mod confinement;
 mod requests;
 mod secrets;
+mod stream;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;

@@ -37,7 +37,7 @@ pub async fn pair(active: u64, passive: u64) -> (World, World) {
 }
 
 /// Enrolls `c2`. The first endpoint of `c1` is dead, and the second is a follower if it has one.
-async fn enroll(a: &World) {
+pub async fn enroll(a: &World) {
     introduce(a).await;
     let descriptor = json!({ "region": "eu", "owners": ["ops"], "replicationEndpoints": ["c2-1:1"], "ticket": "T-1" });
     a.with(ADMIN, "PUT", "/meshkit/clusters/c2", Some(descriptor), &[FORWARD])
