@@ -200,5 +200,10 @@ fn describe(recovery: Recovery) -> String {
         .detection
         .map(|time| format!("lease expired at {}, ", seconds(Some(time))));
     let [p99, first, all] = [recovery.p99, recovery.first, recovery.all].map(seconds);
-    format!("{p99} ({}first at {first}, last at {all})", expiry.unwrap_or_default())
+    let cpu = recovery.cpu.map(|cpu| {
+        let [servers, generator] = cpu.map(|time| time.as_secs_f64());
+        format!("; CPU time: servers {servers:.2} s, generator {generator:.2} s")
+    });
+    let (expiry, cpu) = (expiry.unwrap_or_default(), cpu.unwrap_or_default());
+    format!("{p99} ({expiry}first at {first}, last at {all}{cpu})")
 }

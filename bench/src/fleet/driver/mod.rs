@@ -83,6 +83,8 @@ pub(super) struct Recovery {
     pub all: Option<Duration>,
     /// The part of each time that passed before the assigner learnt of the crash.
     pub detection: Option<Duration>,
+    /// The CPU time of the servers and of the generator, until the last router knew. `None` if a server is down.
+    pub cpu: Option<[Duration; 2]>,
 }
 
 /// The workers on one system. They end before the servers.
@@ -185,14 +187,18 @@ impl<S: Side> Fleet<S> {
         Ok(self.side.deaths()?.difference(&self.stopped).count())
     }
 
+    /// Returns the usage of the servers, and of the generator without the routed members, which get killed.
+    fn usage(&self) -> Result<[Usage; 2]> {
+        let workers = self.services.iter().chain(&self.router_workers);
+        let generator: Vec<u32> = workers.map(Worker::pid).chain([std::process::id()]).collect();
+        Ok([Usage::of(&self.side.pids())?, Usage::of(&generator)?])
+    }
+
     /// Measures the processes for some time. Counts no heartbeats.
     pub async fn measure_cpu(&self, window: Duration) -> Result<Load> {
-        let workers = self.routed.iter().chain(&self.services).chain(&self.router_workers);
-        let generator: Vec<u32> = workers.map(Worker::pid).chain([std::process::id()]).collect();
-        let servers = self.side.pids();
-        let (start, before) = (Instant::now(), [Usage::of(&servers)?, Usage::of(&generator)?]);
+        let (start, before) = (Instant::now(), self.usage()?);
         sleep(window).await;
-        let after = [Usage::of(&servers)?, Usage::of(&generator)?];
+        let after = self.usage()?;
         let cores = |at: usize| (after[at].cpu - before[at].cpu).div_duration_f64(start.elapsed());
         Ok(Load {
             server_cores: cores(0),
@@ -236,9 +242,11 @@ impl<S: Side> Fleet<S> {
         let killed_us = now_us();
         prelude(&mut self.side)?;
         self.routed[victim].kill()?;
+        let before = self.usage().ok();
         let mut times = try_join_all(self.router_workers.iter_mut().map(Worker::receive))
             .await?
             .concat();
+        let usage = before.zip(self.usage().ok());
         times.sort_unstable();
         let since_kill = |time_us: u64| Duration::from_micros(time_us.saturating_sub(killed_us));
         let reached = |routers: usize| times.get(routers.saturating_sub(1)).copied().map(since_kill);
@@ -247,6 +255,7 @@ impl<S: Side> Fleet<S> {
             p99: reached((self.routers * 99).div_ceil(100)),
             all: reached(self.routers),
             detection: self.side.last_expiry_us(&name).map(since_kill),
+            cpu: usage.map(|(before, after)| [0, 1].map(|at| after[at].cpu.saturating_sub(before[at].cpu))),
         };
         Ok((recovery, victim))
     }
