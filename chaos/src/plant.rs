@@ -41,6 +41,8 @@ pub const TESTED: &[Plant] = &[
     Plant::new("presence::tests::heartbeats_postpone_the_deadline_of_a_live_peer", "unpostponed-deadline", "A heartbeat does not postpone its queued deadline."),
     Plant::new("watch_refusals::learner_serves_watches_until_it_is_cut_off", "confident-learner", "A learner that is cut off keeps sending progress."),
     Plant::new("join::requests::peer_can_watch_on_a_node_that_routers_have_filled", "shared-permits", "Routers take the watch permits that peers need."),
+    Plant::new("watch_load::other_tasks_run_while_a_change_reaches_many_routers", "unpaced-watches", "A change wakes all routers' watches at once, ahead of consensus."),
+    Plant::new("heartbeat_stream::late_response_is_not_taken_for_that_of_a_later_heartbeat", "reused-stream", "A peer keeps its stream after a timeout, so a late response extends a later lease."),
     Plant::new("load::ranges::reused_number_inherits_no_estimate_or_report", "reused-estimate", "A shard inherits the load of an earlier shard with its number."),
     Plant::new("control::elastic::rules::load_that_swings_around_split_threshold_splits_once", "merge-at-split-threshold", "Shards merge below the load at which they split."),
     Plant::new("elastic::joining::old_process_gets_a_name_only_after_its_elastic_shards_have_moved", "old-peer-takes-range", "A process that does not accept ranges gets an elastic shard by taking a name over."),

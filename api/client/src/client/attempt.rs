@@ -81,8 +81,13 @@ pub(super) async fn send(
     let offer = offer.filter(|offer| offer.connection.is_same(&connection));
     let is_offered = offer.is_some();
     if let Some(mut offer) = offer {
-        let response = tokio::time::timeout_at(deadline, offer.exchange(request)).await;
-        if let Some(response) = response.map_err(|_| handle_timeout(shared, endpoint, &connection, &sent))? {
+        let Ok(response) = tokio::time::timeout_at(deadline, offer.exchange(request)).await else {
+            if statemachine_rules::is_planted("reused-stream") {
+                *shared.heartbeats.lock() = Some(offer);
+            }
+            return Err(handle_timeout(shared, endpoint, &connection, &sent));
+        };
+        if let Some(response) = response {
             connection.record_response();
             *shared.heartbeats.lock() = Some(offer);
             return Ok(response);

@@ -110,9 +110,8 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let interval = interval(&watch_options)?.max(sparse_interval(core, &call, &watch_options));
     let permit = take_permit(core, &call, &subject)?;
     // A hand-over waits for its peers, so they do not queue behind the routers.
-    let turn = watching_peer(core, &call, &subject)
-        .is_none()
-        .then(|| hub.pacer.new_turn());
+    let is_paced = watching_peer(core, &call, &subject).is_none() && !is_planted("unpaced-watches");
+    let turn = is_paced.then(|| hub.pacer.new_turn());
     let required = RequiredRecords::of(method, message, wire)?;
     let (view, resumed) = start(core, &subject, &watch_options, &required, (headers, wire), &call).await?;
     if is_planted("death-by-reset") && resumed.is_some() {

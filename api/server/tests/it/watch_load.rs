@@ -1,7 +1,8 @@
-//! Watches of many peers and routers: indexed snapshots and resumes, and the limit on snapshots.
+//! Watches of many peers and routers: indexed snapshots and resumes, pacing, and the limit on snapshots.
 
 use meshkit_api_server::Config;
 use serde_json::Value;
+use tokio::task::{JoinSet, yield_now};
 
 use crate::{
     shards::{get, hold, namespace, populated},
@@ -113,4 +114,29 @@ async fn large_snapshots_are_refused_while_others_are_sent_but_small_ones_are_no
     Events::of(&world, 1, &large).await;
     let metrics = world.metrics(1).await;
     assert!(metrics.contains("meshkit_api_watch_snapshots_total 3\n"), "{metrics}");
+}
+
+#[tokio::test]
+async fn other_tasks_run_while_a_change_reaches_many_routers() {
+    const ROUTERS: usize = 1_024;
+    let world = populated().await;
+    let mut routers = JoinSet::new();
+    for _ in 0..ROUTERS {
+        let mut events = Events::of(&world, 1, &format!("{SHARDS}?progressInterval=10s")).await;
+        assert_eq!(events.next_non_progress().await.name, "begun");
+        routers.spawn(async move { assert_eq!(events.next_non_progress().await.name, "unit") });
+    }
+    // The test has one thread, so this task stands for consensus.
+    let most_between_turns = tokio::spawn(async move {
+        let mut most = 0;
+        while !routers.is_empty() {
+            let reached = std::iter::from_fn(|| routers.try_join_next());
+            most = most.max(reached.map(Result::unwrap).count());
+            yield_now().await;
+        }
+        most
+    });
+    hold(&world, "orders/0", "pause").await;
+    let most = most_between_turns.await.unwrap();
+    assert!(most <= ROUTERS / 2, "{most}");
 }
