@@ -86,16 +86,16 @@ impl Caller<'_> {
     }
 }
 
+/// Joins the peer `a`, and opens its stream.
+async fn joined_stream(world: &World) -> Stream {
+    let peer = orders(world).await.join("orders", "a", 1).await;
+    peer.stream("a").await.unwrap()
+}
+
 #[tokio::test]
 async fn each_heartbeat_of_a_stream_is_recorded_and_counted() {
     let world = World::one().await;
-    let mut stream = orders(&world)
-        .await
-        .join("orders", "a", 1)
-        .await
-        .stream("a")
-        .await
-        .unwrap();
+    let mut stream = joined_stream(&world).await;
     for load in 1..=3 {
         stream.send(HeartbeatRequest { load, ..heartbeat("a") }).await.unwrap();
         let presence = Caller::admin(&world).get("/meshkit/presence").await.expect(200);
@@ -179,13 +179,7 @@ async fn stream_ends_at_a_heartbeat_that_a_single_call_would_refuse() {
 #[tokio::test]
 async fn stream_of_a_leader_without_a_majority_sends_no_response() {
     let world = World::with_partitions().await;
-    let mut stream = orders(&world)
-        .await
-        .join("orders", "a", 1)
-        .await
-        .stream("a")
-        .await
-        .unwrap();
+    let mut stream = joined_stream(&world).await;
     assert!(stream.beat("a").await);
     let leader = world.leader_number();
     (1..=3).for_each(|node| world.network.partition(leader, node));
@@ -210,13 +204,7 @@ async fn heartbeats_of_a_stream_count_against_the_rate_limit() {
     let mut config = Config::default();
     (config.limits.requests_per_second_max, config.limits.requests_burst_max) = (1, 5);
     let world = World::new(1, config).await;
-    let mut stream = orders(&world)
-        .await
-        .join("orders", "a", 1)
-        .await
-        .stream("a")
-        .await
-        .unwrap();
+    let mut stream = joined_stream(&world).await;
     let mut granted = 0;
     while stream.beat("a").await {
         granted += 1;
