@@ -28,6 +28,8 @@ pub(super) const WRITE_EVERY: Duration = Duration::from_secs(1);
 pub(super) const WRITE_IDLE_EVERY: Duration = Duration::from_secs(60);
 /// The delay before failed shard count requests are retried.
 const COUNT_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of waiting events that are applied to one copy of the map.
+const BATCH_MAX: usize = 64;
 
 /// The keeper's IO other than the watch. Every call may be slow.
 pub(super) trait KeeperIo: Send + Sync + 'static {
@@ -108,12 +110,13 @@ impl Keeper {
             // At most one write and one count request run at a time.
             let write_at = self.write_at.filter(|_| self.writing.is_none());
             let ask_at = self.count_at.filter(|_| self.counting.is_none());
+            let mut events = Vec::new();
             tokio::select! {
                 // The map was closed or dropped.
                 () = stop_requested(&mut stopped) => break,
-                event = self.events.recv() => match event {
-                    Some(event) => self.handle_event(event),
-                    None => break,
+                count = self.events.recv_many(&mut events, BATCH_MAX) => match count {
+                    0 => break,
+                    _ => self.handle_events(events),
                 },
                 result = join_task(&mut self.writing) => self.on_write_finished(result),
                 result = join_task(&mut self.counting) => self.on_count_finished(result),
@@ -137,24 +140,35 @@ impl Keeper {
         }
     }
 
-    fn handle_event(&mut self, event: Heard) {
-        match event {
-            Heard::Begun { mesh, epoch } => self.on_watch_started(Known { mesh, epoch }),
-            Heard::Update { update, token } => self.apply_update(update, token),
-            Heard::Older(why) => {
-                self.shared.status.lock().lagging_nodes += 1;
-                self.on_interrupted(why, None);
+    /// Publishes each run of updates as one view, because a copy of the map costs more than an update.
+    fn handle_events(&mut self, events: Vec<Heard>) {
+        let mut draft = None;
+        for event in events {
+            if !matches!(event, Heard::Update { .. }) {
+                self.publish(draft.take());
             }
-            Heard::Broken(why) if is_diverged(&why) => {
-                let reason = format!("the map was dropped, because the mesh does not continue its history: {why}");
-                self.drop_map(reason.clone());
-                (self.caught_up, self.shared.status.lock().last_error) = (false, Some(reason));
-            }
-            Heard::Broken(why) => {
-                let is_refusal = matches!(why.status(), Code::Unauthenticated | Code::PermissionDenied);
-                self.on_interrupted(why.to_string(), is_refusal.then_some(why));
+            match event {
+                Heard::Begun { mesh, epoch } => self.on_watch_started(Known { mesh, epoch }),
+                Heard::Update { update, token } => {
+                    let view = draft.get_or_insert_with(|| View::clone(&self.shared.view.load()));
+                    self.apply_update(view, update, token);
+                }
+                Heard::Older(why) => {
+                    self.shared.status.lock().lagging_nodes += 1;
+                    self.on_interrupted(why, None);
+                }
+                Heard::Broken(why) if is_diverged(&why) => {
+                    let reason = format!("the map was dropped, because the mesh does not continue its history: {why}");
+                    self.drop_map(reason.clone());
+                    (self.caught_up, self.shared.status.lock().last_error) = (false, Some(reason));
+                }
+                Heard::Broken(why) => {
+                    let is_refusal = matches!(why.status(), Code::Unauthenticated | Code::PermissionDenied);
+                    self.on_interrupted(why.to_string(), is_refusal.then_some(why));
+                }
             }
         }
+        self.publish(draft);
     }
 
     fn on_interrupted(&mut self, reason: String, refusal: Option<Error>) {
@@ -167,17 +181,23 @@ impl Keeper {
         (status.last_error, status.refusal) = (Some(reason), refusal);
     }
 
-    fn apply_update(&mut self, update: Update, token: String) {
+    fn apply_update(&mut self, view: &mut View, update: Update, token: String) {
         let unchanged = match &update {
             Update::Whole { .. } => false,
             Update::Revision { changes, .. } => changes.is_empty(),
             Update::Reached { .. } => true,
         };
         self.caught_up |= !matches!(update, Update::Revision { .. });
-        let mut view = View::clone(&self.shared.view.load());
         view.apply_update(update);
         // Raise the epoch only now: the previous state may be from a history that the mesh has abandoned.
         view.raise_epoch(self.known.epoch);
+        self.token = token;
+        self.write_within(if unchanged { WRITE_IDLE_EVERY } else { WRITE_EVERY });
+    }
+
+    /// Shows an updated view to the readers, if there is one.
+    fn publish(&mut self, view: Option<View>) {
+        let Some(view) = view else { return };
         let revision = view.revision();
         if self.count_at.is_none() && self.counting.is_none() && !view.uncounted().is_empty() {
             self.count_at = Some(Instant::now());
@@ -186,8 +206,6 @@ impl Keeper {
         if self.caught_up {
             self.shared.freshness.renew();
         }
-        self.token = token;
-        self.write_within(if unchanged { WRITE_IDLE_EVERY } else { WRITE_EVERY });
         let mut status = self.shared.status.lock();
         status.confirmed_at = Some(Instant::now());
         status.confirmed_wall_ms = Some(wall_ms());

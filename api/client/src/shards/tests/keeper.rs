@@ -122,6 +122,23 @@ pub(super) fn orders(revision: u64) -> Update {
 }
 
 #[tokio::test(start_paused = true)]
+async fn events_that_wait_together_are_applied_in_order() {
+    let kept = RunningKeeper::empty();
+    kept.begins("mesh", 1).await;
+    kept.hears(orders(20)).await;
+    kept.hears(is(shard("orders", 1, "b", 2, 21), 21)).await;
+    kept.hears(is(shard("orders", 2, "c", 2, 22), 22)).await;
+    kept.reaches(22).await;
+    let owners = [0, 1, 2].map(|index| owner(&kept.shared.view.load(), index).unwrap());
+    assert_eq!(owners, ["a", "b", "c"]);
+
+    kept.hears(is(shard("orders", 3, "d", 2, 23), 23)).await;
+    let mesh = "other".to_owned();
+    kept.deliver(Heard::Begun { mesh, epoch: 1 }).await;
+    assert!(kept.shared.view.load().cells().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn hung_disk_does_not_delay_updates() {
     let (release, hangs) = std::sync::mpsc::channel();
     let mut kept = RunningKeeper::start(Some(hangs), Start::default(), View::default());
