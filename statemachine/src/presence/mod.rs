@@ -417,14 +417,17 @@ impl Table {
     /// Returns the mesh time from which a peer is silent, as far as this leader knows. The timeout does not restart
     /// for a peer that is already suspect. Otherwise a series of short-lived leaders would postpone its death forever.
     fn silent_at_ms(&self, peer: &PeerId, stored: ReplicatedHealth) -> u64 {
+        let terms = self.terms.with_lease(stored.lease_ms);
+        let reconnected_ms = self.since_ms + terms.reconnect_ms(self.verdicts.len());
         let last_ms = match (self.reports.get(peer), stored.health) {
-            (Some(state), Health::Alive) => state.last_ms.max(self.since_ms),
+            (Some(state), Health::Alive) => state.last_ms.max(reconnected_ms),
             (Some(state), _) => state.last_ms,
             (None, Health::Suspect) => return 0,
-            (None, Health::Unknown) => self.since_ms.max(stored.since_ms),
-            (None, Health::Alive | Health::Dead) => self.since_ms,
+            (None, Health::Unknown) => reconnected_ms.max(stored.since_ms),
+            (None, Health::Alive) => reconnected_ms,
+            (None, Health::Dead) => self.since_ms,
         };
-        last_ms.saturating_add(self.terms.with_lease(stored.lease_ms).suspect_after_ms)
+        last_ms.saturating_add(terms.suspect_after_ms)
     }
 }
 

@@ -7,6 +7,9 @@ use crate::{
 
 /// A process with its own lease gets `presence.drift` per this length of lease, in ms.
 const DRIFT_PER_MS: u64 = 10_000;
+/// A new leader waits [`RECONNECT_STEP_MS`] longer for each so many peers. That is twice the spread of their retries.
+const RECONNECT_STEP_PEERS: u64 = 256;
+const RECONNECT_STEP_MS: u64 = 128;
 /// The heartbeat interval of a process that has inherited shards and is not alive yet, in ms.
 pub const SUCCESSOR_INTERVAL_MS: u64 = 100;
 
@@ -90,6 +93,13 @@ impl Terms {
     /// Returns the time after which a mass silence ends, if another peer of the service has responded throughout.
     pub(super) fn mass_silence_wait_ms(&self) -> u64 {
         2 * self.lease_ms
+    }
+
+    /// Returns the extra time that a new leader gives so many peers to reach it, because they spread their retries.
+    /// It ends the wait for a suspicion within one lease, so no death comes later.
+    pub(super) fn reconnect_ms(&self, peers: usize) -> u64 {
+        let wanted_ms = peers as u64 / RECONNECT_STEP_PEERS * RECONNECT_STEP_MS;
+        wanted_ms.min(self.lease_ms.saturating_sub(self.suspect_after_ms))
     }
 
     /// Returns the heartbeat interval. Several intervals fit into a lease, and into the suspicion timeout.

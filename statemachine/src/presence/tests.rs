@@ -97,6 +97,26 @@ fn out(longest_ms: u64, has_lost: bool) -> OutstandingLeases {
 }
 
 #[test]
+fn new_leader_of_a_large_fleet_suspects_later_and_declares_no_death_later() {
+    let seconds_until = |peers, health| {
+        let mut fleet = Fleet::new(peers);
+        fleet.seconds(3, |_| true);
+        fleet.elect();
+        (1..20).find(|_| {
+            fleet.second(|peer| peer != 3);
+            fleet.count(health) == 1
+        })
+    };
+    assert_eq!(seconds_until(10, Health::Suspect), Some(5));
+    assert_eq!(seconds_until(4_096, Health::Suspect), Some(8));
+    assert_eq!(seconds_until(4_096, Health::Dead), Some(13));
+    assert_eq!(seconds_until(10, Health::Dead), Some(13));
+    let short = Terms::default().with_lease(Some(3_000));
+    let extra_ms = [Terms::default(), short].map(|terms| terms.reconnect_ms(100_000));
+    assert_eq!(extra_ms, [5_000, 0]);
+}
+
+#[test]
 fn a_silent_peer_is_suspected_then_dead_then_alive_again() {
     let mut fleet = Fleet::new(10);
     fleet.seconds(3, |_| true);

@@ -92,6 +92,10 @@ impl Verdicts {
         self.entries.remove(peer);
     }
 
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     pub fn mark(&mut self, peer: &PeerId) {
         self.changed.insert(peer.clone());
     }
