@@ -67,8 +67,7 @@ struct Shared {
     role: Option<Role>,
     /// The end of the peer's lease.
     lease_end: Arc<Mutex<Option<Instant>>>,
-    /// The peer's stream of heartbeats, while no attempt uses it.
-    heartbeats: Arc<Mutex<Option<heartbeats::Offer>>>,
+    heartbeats: Arc<Mutex<heartbeats::Heartbeats>>,
     transport: Transport,
     /// The credentials of the context.
     credentials: Arc<Credentials>,

@@ -15,7 +15,7 @@ use tonic::{
 
 use super::{
     Shared,
-    heartbeats::{HeartbeatStream, Offer},
+    heartbeats::{HeartbeatStream, OpenStream},
     renewal::Renewal,
 };
 use crate::{
@@ -77,22 +77,21 @@ pub(super) async fn send(
     let connection = shared.connect(endpoint, deadline).await?;
     let sent = SendMark::now(&connection);
     let is_heartbeat = shared.role == Some(Role::Peer) && rpc.path == HEARTBEAT_PATH;
-    let offer = is_heartbeat.then(|| shared.heartbeats.lock().take()).flatten();
-    let offer = offer.filter(|offer| offer.connection.is_same(&connection));
-    let is_offered = offer.is_some();
-    if let Some(mut offer) = offer {
-        let Ok(response) = tokio::time::timeout_at(deadline, offer.exchange(request)).await else {
+    let open = is_heartbeat.then(|| shared.heartbeats.lock().open.take()).flatten();
+    if let Some(mut open) = open.filter(|open| open.connection == connection.id()) {
+        let Ok(response) = tokio::time::timeout_at(deadline, open.exchange(request)).await else {
             if statemachine_rules::is_planted("reused-stream") {
-                *shared.heartbeats.lock() = Some(offer);
+                shared.heartbeats.lock().open = Some(open);
             }
             return Err(handle_timeout(shared, endpoint, &connection, &sent));
         };
         if let Some(response) = response {
             connection.record_response();
-            *shared.heartbeats.lock() = Some(offer);
+            shared.heartbeats.lock().open = Some(open);
             return Ok(response);
         }
     }
+    let is_offered = is_heartbeat && shared.heartbeats.lock().take_offer(&connection);
     let mut request = build_request(shared, renewal, rpc, request, options, connection.downgrade, deadline)?;
     let version = add_routing_headers(shared, endpoint, rpc, &mut request);
     let mut grpc =
@@ -109,16 +108,19 @@ pub(super) async fn send(
     let status = match tokio::time::timeout_at(deadline, call).await {
         Ok(Ok((response, stream))) => {
             renewal.on_accepted(shared);
-            update_routing(shared, endpoint, response.metadata(), version == 0);
+            learn_from(shared, (endpoint, &connection), response.metadata(), version == 0);
             if !key.is_empty() && outlasted_lease(response.metadata(), sent.at.elapsed()) {
                 let detail = format!("{endpoint} responded after its cluster's lease may have ended");
                 return Err(AttemptError::unconfirmed(detail));
             }
             let mut meta = response_meta(shared, response.metadata(), endpoint, &connection);
             meta.idempotency_key = key.to_owned();
-            if is_heartbeat && (is_offered || response.metadata().contains_key(names::STREAM)) {
-                let open = stream.map(|stream| (stream, meta.clone()));
-                *shared.heartbeats.lock() = Some(Offer { connection, open });
+            if let Some(stream) = stream {
+                shared.heartbeats.lock().open = Some(OpenStream {
+                    connection: connection.id(),
+                    stream,
+                    meta: meta.clone(),
+                });
             }
             return Ok(Answer {
                 message: response.into_inner(),
@@ -160,7 +162,7 @@ pub(super) async fn open(
     match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(response)) => {
             renewal.on_accepted(shared);
-            update_routing(shared, endpoint, response.metadata(), version == 0);
+            learn_from(shared, (endpoint, &connection), response.metadata(), version == 0);
             let meta = response_meta(shared, response.metadata(), endpoint, &connection);
             Ok((meta, response.into_inner()))
         }
@@ -180,8 +182,13 @@ fn add_routing_headers(shared: &Shared, endpoint: &Endpoint, rpc: Rpc, request: 
     version
 }
 
-/// Updates the routing table from a response. If `is_expected`, a node that sent no table is marked as foreign.
-fn update_routing(shared: &Shared, endpoint: &Endpoint, metadata: &MetadataMap, is_expected: bool) {
+/// Takes the routing table and the offer of a stream from a response. If `is_expected`, a node that sent no table is marked as foreign.
+fn learn_from(
+    shared: &Shared,
+    (endpoint, connection): (&Endpoint, &Connection),
+    metadata: &MetadataMap,
+    is_expected: bool,
+) {
     let sent = metadata.get_bin(names::ROUTING_BIN);
     match sent.map(|value| Routing::decode(value.to_bytes().ok()?).ok()) {
         Some(Some(routing)) => shared.directory.update(|table| table.merge(endpoint, routing)),
@@ -189,6 +196,7 @@ fn update_routing(shared: &Shared, endpoint: &Endpoint, metadata: &MetadataMap, 
         Some(None) | None => {}
     }
     shared.learn_nodes(endpoint, metadata);
+    shared.heartbeats.lock().learn_offer(connection, metadata);
 }
 
 /// Returns true if another cluster may have taken over before the response arrived.
@@ -257,7 +265,12 @@ async fn classify_failure(
     status: &tonic::Status,
 ) -> AttemptError {
     let error = Error::from_status(status);
-    update_routing(shared, endpoint, status.metadata(), error.is_from_other_mesh());
+    learn_from(
+        shared,
+        (endpoint, connection),
+        status.metadata(),
+        error.is_from_other_mesh(),
+    );
     if error.code() == "not_active" {
         shared
             .directory

@@ -6,16 +6,28 @@
 use bytes::Bytes;
 use futures::channel::mpsc;
 use http::uri::PathAndQuery;
-use proto::{codec::Codec, methods::HEARTBEAT_STREAM_PATH};
-use tonic::{Extensions, Request, Response, Status, Streaming, client::Grpc};
+use proto::{codec::Codec, methods::HEARTBEAT_STREAM_PATH, names};
+use tonic::{Extensions, Request, Response, Status, Streaming, client::Grpc, metadata::MetadataMap};
 
-use crate::{Answer, Meta, pool::Connection};
+use crate::{
+    Answer, Meta,
+    pool::{Connection, ConnectionId},
+};
 
-/// A connection on which a node has offered a stream.
-pub(super) struct Offer {
-    pub(super) connection: Connection,
-    /// The stream, and the metadata of its first response.
-    pub(super) open: Option<(HeartbeatStream, Meta)>,
+/// A peer's stream, and the connections on which it may open one.
+#[derive(Default)]
+pub(super) struct Heartbeats {
+    /// Followers offer streams too, so that a new leader needs only one call from each peer.
+    offers: Vec<ConnectionId>,
+    /// The stream, while no attempt uses it.
+    pub(super) open: Option<OpenStream>,
+}
+
+pub(super) struct OpenStream {
+    pub(super) connection: ConnectionId,
+    pub(super) stream: HeartbeatStream,
+    /// The metadata of the first response.
+    pub(super) meta: Meta,
 }
 
 pub(super) struct HeartbeatStream {
@@ -23,13 +35,29 @@ pub(super) struct HeartbeatStream {
     responses: Streaming<Bytes>,
 }
 
-impl Offer {
-    /// Sends a heartbeat over the open stream. Returns `None` if there is none, or it has ended. A new call then finds the cause.
+impl Heartbeats {
+    /// Records the offer of a response, if it has one.
+    pub(super) fn learn_offer(&mut self, connection: &Connection, response: &MetadataMap) {
+        if response.contains_key(names::STREAM) {
+            let id = connection.id();
+            self.offers.retain(|offer| !offer.is_dropped() && *offer != id);
+            self.offers.push(id);
+        }
+    }
+
+    /// Returns true if a stream was offered. The offer is used up, so a stream without a response is followed by a single call.
+    pub(super) fn take_offer(&mut self, connection: &Connection) -> bool {
+        let id = connection.id();
+        self.offers.extract_if(.., |offer| *offer == id).count() > 0
+    }
+}
+
+impl OpenStream {
+    /// Sends a heartbeat. Returns `None` if the stream has ended. A new call then finds the cause.
     pub(super) async fn exchange(&mut self, request: &Bytes) -> Option<Answer<Bytes>> {
-        let (stream, meta) = self.open.as_mut()?;
-        stream.requests.try_send(request.clone()).ok()?;
-        let message = stream.responses.message().await.ok()??;
-        let meta = meta.clone();
+        self.stream.requests.try_send(request.clone()).ok()?;
+        let message = self.stream.responses.message().await.ok()??;
+        let meta = self.meta.clone();
         Some(Answer { message, meta })
     }
 }

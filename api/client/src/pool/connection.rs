@@ -2,7 +2,7 @@
 
 use std::{
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll},
     time::Duration,
 };
@@ -44,6 +44,21 @@ pub(crate) struct Connection {
     permits: Arc<Semaphore>,
     /// The send time of the first request that has timed out since the last response.
     unanswered_since: Arc<Mutex<Option<LeaseInstant>>>,
+}
+
+/// Identifies a connection, and does not keep it open.
+pub(crate) struct ConnectionId(Weak<Semaphore>);
+
+impl ConnectionId {
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+impl PartialEq for ConnectionId {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
 }
 
 #[derive(Clone)]
@@ -123,9 +138,8 @@ impl Connection {
         }
     }
 
-    /// Returns true if both are clones of one connection.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.permits, &other.permits)
+    pub(crate) fn id(&self) -> ConnectionId {
+        ConnectionId(Arc::downgrade(&self.permits))
     }
 
     /// `h3` or `h2`.

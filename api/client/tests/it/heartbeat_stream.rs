@@ -3,8 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api_client::peer::{ClientWire, Wire as _};
-use prost::Message as _;
-use proto::v1::{HeartbeatRequest, HeartbeatResponse};
+use proto::v1::{HeartbeatRequest, HeartbeatResponse, WatchMessage, watch_message};
 
 use crate::{
     fake::{Fake, Reply},
@@ -27,8 +26,15 @@ fn numbered(number: u64) -> Reply {
     Reply::ok(&response(number))
 }
 
+fn with_offer(reply: Reply) -> Reply {
+    let Reply::Message(message, _) = reply else {
+        panic!("no message")
+    };
+    Reply::Message(message, vec![("mesh-stream", "true".to_owned())])
+}
+
 fn offer() -> Reply {
-    Reply::Message(response(0).encode_to_vec(), vec![("mesh-stream", "true".to_owned())])
+    with_offer(numbered(0))
 }
 
 /// Sends so many heartbeats, and returns the numbers of their responses.
@@ -49,11 +55,28 @@ async fn stream_is_opened_only_after_an_offer_and_again_after_its_end() {
     let network = Arc::new(Network::default());
     let node = &network.nodes[0];
     node.says(SINGLE, [numbered(9), offer()]);
-    node.says(OPEN, [numbered(1), numbered(3)]);
+    node.says(OPEN, [with_offer(numbered(1)), numbered(3)]);
     node.says(LATER, [numbered(2), Reply::unavailable("ends"), numbered(4)]);
     assert_eq!(beat(&network, 6).await, [9, 0, 1, 2, 3, 4]);
     assert_eq!(asked(node), [SINGLE, SINGLE, OPEN, LATER, LATER, OPEN, LATER]);
     assert!(!node.asked()[2].metadata.contains_key("grpc-timeout"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn offer_that_came_with_a_watch_spares_the_single_call() {
+    let network = Arc::new(Network::default());
+    let node = &network.nodes[0];
+    let begun = WatchMessage {
+        message: Some(watch_message::Message::Begun(Default::default())),
+        ..WatchMessage::default()
+    };
+    node.says("WatchShards", [with_offer(Reply::silent_watch(&begun))]);
+    node.says(OPEN, [numbered(1)]);
+    let wire = ClientWire::new(client(&network, &[1]));
+    let mut events = wire.follow(Default::default(), Default::default());
+    events.recv().await.unwrap();
+    wire.heartbeat(HeartbeatRequest::default()).await.unwrap();
+    assert_eq!(asked(node), ["WatchShards", OPEN]);
 }
 
 #[tokio::test(start_paused = true)]

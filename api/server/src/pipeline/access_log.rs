@@ -47,6 +47,8 @@ pub(super) struct Exchange {
     pub(super) fallback_action: &'static str,
     pub(super) principal: Option<Arc<Principal>>,
     pub(super) forwarded: bool,
+    /// True if the caller may stream its heartbeats. That needs a peer secret, which each heartbeat checks again.
+    pub(super) may_stream: bool,
     /// True for a call between clusters, which is logged and counted only if it is refused.
     pub(super) is_link: bool,
     /// The trace span; disabled if tracing is off.

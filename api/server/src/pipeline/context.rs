@@ -3,16 +3,11 @@
 use std::sync::Arc;
 
 use http::request::Parts as Head;
-use proto::methods::{HEARTBEAT_PATH, Method};
+use proto::methods::Method;
 use tokio::time::Instant;
 
 use super::{access_log::Exchange, authenticate::Caller};
-use crate::{
-    auth::{Proof, carried},
-    call::Call,
-    core::routing::is_failover,
-    wire::transport,
-};
+use crate::{auth::carried, call::Call, core::routing::is_failover};
 
 /// An authorized RPC request, without its body.
 pub(super) struct RequestContext<'a> {
@@ -38,14 +33,6 @@ impl RequestContext<'_> {
             method: self.method,
             credential: is_failover(self.method).then(|| self.credential()).flatten(),
         })
-    }
-
-    /// Returns true for a heartbeat whose sender may use a stream. That needs a peer secret, which each heartbeat checks again.
-    pub(super) fn may_stream(&self) -> bool {
-        self.caller.principal.proof == Proof::PeerSecret
-            && self.caller.hop.is_none()
-            && self.exchange.transport == transport::H2
-            && self.method.path == HEARTBEAT_PATH
     }
 
     fn credential(&self) -> Option<Vec<u8>> {

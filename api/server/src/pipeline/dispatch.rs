@@ -3,11 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response};
+use http::{Request, Response};
 use proto::{
     codes::Code,
     methods::{Method, ResponseForm},
-    names,
 };
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
@@ -87,13 +86,8 @@ impl Pipeline {
                 .open_watch(&context, call, &message, Wire::Grpc, stream_deadline)
                 .await;
         }
-        let may_stream = context.may_stream();
         let request = Request::from_parts(context.head, body);
-        let mut response = self.call_service(service, call, request).await?;
-        if may_stream {
-            let offer = HeaderValue::from_static("true");
-            response.headers_mut().insert(names::STREAM, offer);
-        }
+        let response = self.call_service(service, call, request).await?;
         Ok(match stream_deadline {
             Some(stream_deadline) => {
                 response.map(|body| Body::new(DeadlineBody::new(body, stream_deadline, self.core.stop.clone())))
@@ -107,7 +101,7 @@ impl Pipeline {
         context: RequestContext<'_>,
         resources: &mut RequestResources,
     ) -> Result<Response<Body>, Error> {
-        if !context.may_stream() || !matches!(self.route(&context, None).await?, Route::Local) {
+        if !context.exchange.may_stream || !matches!(self.route(&context, None).await?, Route::Local) {
             let detail = "cannot stream heartbeats: that needs a peer secret and HTTP/2, and is not forwarded";
             return Err(Error::new(Code::InvalidArgument, detail).hint("call `PresenceService.Heartbeat`"));
         }

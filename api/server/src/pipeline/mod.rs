@@ -33,6 +33,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts as 
 use proto::{
     codes::Code,
     methods::{Method, ResponseForm},
+    names,
 };
 use raft::env::Dial;
 use statemachine::ClusterId;
@@ -50,7 +51,7 @@ use self::{
 };
 use crate::{
     Error,
-    auth::session::Secret,
+    auth::{Proof, session::Secret},
     core::Core,
     limits::{
         auth_throttle::AuthThrottle,
@@ -217,6 +218,9 @@ impl Pipeline {
         if let Some(http3) = self.http3.as_ref().filter(|_| exchange.transport != transport::H3) {
             headers.insert(header::ALT_SVC, http3.clone());
         }
+        if exchange.may_stream {
+            headers.insert(names::STREAM, HeaderValue::from_static("true"));
+        }
         if let Some(known) = routing.filter(|_| exchange.principal.is_some()) {
             self.put_routing(known, headers);
             self.core.put_nodes(exchange.method, headers);
@@ -258,6 +262,11 @@ impl Pipeline {
 
         let caller = self.authenticate_or_audit(exchange, connection, &mut head).await?;
         exchange.principal = Some(Arc::clone(&caller.principal));
+        exchange.may_stream = caller.principal.proof == Proof::PeerSecret
+            && caller.hop.is_none()
+            && exchange.transport == transport::H2
+            && matches!(exchange.api, ApiKind::Grpc)
+            && matches!(headers::wants_forwarding(&head.headers), Ok(false));
         connection.mark_authenticated();
 
         resources.permit = Some(self.admit(exchange, &caller, &target)?);
@@ -313,6 +322,7 @@ impl Pipeline {
             fallback_action: "none",
             principal: None,
             forwarded: false,
+            may_stream: false,
             is_link: link::is_link(head),
             span: tracing::Span::none(),
         };

@@ -16,8 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Api, ServiceRequest};
 use crate::{Error, call::Call, core::Core, telemetry::metrics::RequestLabels, wire::headers};
 
-/// The longest life of a stream.
-const LIFETIME: Duration = Duration::from_secs(300);
+const LIFETIME_MAX: Duration = Duration::from_secs(300);
 
 type Responses = BoxStream<'static, Result<v1::HeartbeatResponse, Status>>;
 
@@ -55,7 +54,8 @@ impl HeartbeatStreams {
         let Some(permit) = core.permits.heartbeat_stream(&rpc.call.principal.subject) else {
             return Ok(api.respond_at(revision, first.boxed()));
         };
-        let stopping = core.stop.clone().run_until_cancelled_owned(sleep(LIFETIME));
+        let stopping = sleep(lifetime(rpc.call.received_wall_ms));
+        let stopping = core.stop.clone().run_until_cancelled_owned(stopping);
         let requests = Box::pin(requests.take_until(stopping));
         let open = OpenStream {
             api: Arc::clone(api),
@@ -73,6 +73,11 @@ impl HeartbeatStreams {
         );
         Ok(api.respond_at(revision, first.chain(later).boxed()))
     }
+}
+
+/// Returns a stream's lifetime. It varies, because all streams begin together after an election.
+fn lifetime(opened_wall_ms: u64) -> Duration {
+    LIFETIME_MAX - Duration::from_secs(opened_wall_ms % (LIFETIME_MAX.as_secs() / 2))
 }
 
 /// The values that a stream has sent in its headers, which it cannot update.
@@ -123,5 +128,18 @@ impl OpenStream {
         };
         core.metrics.record_request(labels, now.elapsed());
         Some(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_of_one_second_end_over_minutes() {
+        let mut lifetimes: Vec<_> = (5_000..6_000).map(|wall_ms| lifetime(wall_ms).as_secs()).collect();
+        lifetimes.sort_unstable();
+        lifetimes.dedup();
+        assert_eq!(lifetimes, Vec::from_iter(151..=300));
     }
 }

@@ -81,8 +81,10 @@ impl Caller<'_> {
 
     async fn is_offered_a_stream(&self, id: &str) -> bool {
         let mut client = PresenceServiceClient::new(self.world.channel(self.node, None).await);
-        let response = client.heartbeat(self.grpc(heartbeat(id))).await.unwrap();
-        response.metadata().contains_key("mesh-stream")
+        match client.heartbeat(self.grpc(heartbeat(id))).await {
+            Ok(response) => response.metadata().contains_key("mesh-stream"),
+            Err(status) => status.metadata().contains_key("mesh-stream"),
+        }
     }
 }
 
@@ -108,7 +110,7 @@ async fn each_heartbeat_of_a_stream_is_recorded_and_counted() {
 }
 
 #[tokio::test]
-async fn only_the_leader_offers_and_serves_a_stream_and_only_for_a_peer_secret() {
+async fn every_node_offers_a_stream_only_for_a_peer_secret_and_only_the_leader_serves_it() {
     let world = World::three().await;
     let pod = orders(&world).await;
     let mut peer = pod.join("orders", "a", 1).await;
@@ -123,6 +125,7 @@ async fn only_the_leader_offers_and_serves_a_stream_and_only_for_a_peer_secret()
     assert_eq!(registered.refusal("p1").await, "invalid_argument");
 
     peer.node = world.follower_number();
+    assert!(peer.is_offered_a_stream("a").await);
     assert_eq!(peer.refusal("a").await, "not_leader");
     let forwarded = peer.with("mesh-route", "forward");
     assert!(!forwarded.is_offered_a_stream("a").await);
