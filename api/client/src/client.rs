@@ -11,7 +11,6 @@ use proto::{
     v1::{GetOperationRequest, Operation},
 };
 use secrecy::SecretString;
-use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
@@ -32,6 +31,7 @@ mod connect;
 mod heartbeats;
 mod outcome;
 mod probe;
+mod pulse;
 mod renewal;
 mod role;
 mod route;
@@ -65,8 +65,7 @@ struct Shared {
     /// The pool of the peers and routers that derive from this client.
     lasting_pool: Arc<Pool>,
     role: Option<Role>,
-    /// The end of the peer's lease.
-    lease_end: Arc<Mutex<Option<Instant>>>,
+    pulse: Arc<Mutex<pulse::Pulse>>,
     heartbeats: Arc<Mutex<heartbeats::Heartbeats>>,
     transport: Transport,
     /// The credentials of the context.

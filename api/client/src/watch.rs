@@ -189,8 +189,11 @@ impl<M: WatchMethod> Watch<M> {
 
     /// Opens a stream and reads its first message.
     async fn open_stream(&mut self) -> Result<Event<M::Response>> {
-        if let Some(at) = self.retry_at {
+        while let Some(at) = self.retry_at {
             tokio::time::sleep_until(at).await;
+            let broken_for = self.failing_since.map_or(Duration::MAX, |since| since.elapsed());
+            let postponement = self.client.reopen_postponement(broken_for);
+            self.retry_at = postponement.map(|delay| Instant::now() + delay);
         }
         match self.resume(CallOptions::default()).await {
             Ok(mut stream) => {

@@ -82,6 +82,12 @@ def test_peers_of_a_large_mesh_reconnect_over_many_seconds() -> None:
     assert reconnects.total() == 300 and max(reconnects.values()) < 25
 
 
+def test_new_peer_of_a_large_mesh_connects_to_the_other_voters_at_once() -> None:
+    peer = Fixture(1, 0)
+    peer.nodes.set_spread(2.5)
+    assert sorted(peer.settle(Role.PEER)) == VOTERS[1:]
+
+
 def test_refused_router_waits_for_the_retry_time_and_asks_its_next_node(node: FakeNode, other: FakeNode) -> None:
     node.reply("WatchShards", retryable("resource_exhausted", retry_after_ms=700))
     other.reply("WatchShards", begun(), snapshot(5, shard("a")))

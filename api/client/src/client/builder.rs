@@ -210,7 +210,7 @@ impl Builder {
                 pool,
                 lasting_pool,
                 role: None,
-                lease_end: Arc::default(),
+                pulse: Arc::default(),
                 heartbeats: Arc::default(),
                 transport: self.transport,
                 timeout: self.timeout,

@@ -2,13 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
+use parking_lot::MutexGuard;
 use prost::Message as _;
 use proto::{names, v1::NodeEndpoints};
-use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-use super::{Client, Shared, probe};
+use super::{Client, Shared, probe, pulse::Pulse};
 use crate::{
     Consistency, Endpoint,
     rng::{jitter, up_to},
@@ -20,6 +19,8 @@ const LEASE_PARTS: u32 = 4;
 /// The time for which a node of a small mesh may be slow before a connection to it, or a handshake, is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 3;
+/// Slow heartbeats postpone a broken watch for at most this many times the spread.
+const POSTPONED_SPREADS: u32 = 3;
 
 impl Client {
     /// Returns a client for one peer or router. It prefers HTTP/2, whose idle connections need no pings.
@@ -27,7 +28,7 @@ impl Client {
         let shared = Shared {
             role: Some(role),
             pool: Arc::clone(&self.shared.lasting_pool),
-            lease_end: Arc::new(Mutex::new(None)),
+            pulse: Arc::default(),
             heartbeats: Arc::default(),
             ..Shared::clone(&self.shared)
         };
@@ -36,25 +37,27 @@ impl Client {
         }
     }
 
-    /// Records the end of the peer's lease, which limits its pauses.
-    pub(crate) fn set_lease_end(&self, end: Instant) {
-        *self.shared.lease_end.lock() = Some(end);
+    pub(crate) fn pulse(&self) -> MutexGuard<'_, Pulse> {
+        self.shared.pulse.lock()
     }
 
-    /// Returns the rest of the peer's lease, if it has one.
-    pub(crate) fn lease_left(&self) -> Option<Duration> {
-        self.shared.lease_left()
+    /// Returns the spread as far as the peer's whole lease allows. A heartbeat may wait that long behind the others.
+    pub(crate) fn heartbeat_spread(&self) -> Duration {
+        let lease = self.pulse().lease();
+        self.shared.spread_within(lease)
     }
 
-    /// Returns the time over which this client spreads a retry.
-    pub(crate) fn spread(&self) -> Duration {
-        self.shared.spread()
+    /// Returns a further delay for a watch that has been broken for some time, if its peer's heartbeats go first.
+    pub(crate) fn reopen_postponement(&self, broken_for: Duration) -> Option<Duration> {
+        let spread = self.heartbeat_spread();
+        (self.shared.is_strained() && broken_for < spread * POSTPONED_SPREADS)
+            .then(|| jitter(&*self.shared.entropy, spread))
     }
 
     /// Returns a random delay before a watch is opened again. It is at most `base` in a small mesh.
     pub(crate) fn reopen_delay(&self, base: Duration) -> Duration {
         // A router needs a handshake too, and has no lease that could end meanwhile.
-        let spread = self.spread() * if self.shared.role == Some(Role::Router) { 2 } else { 1 };
+        let spread = self.shared.spread() * if self.shared.role == Some(Role::Router) { 2 } else { 1 };
         jitter(&*self.shared.entropy, base) + up_to(&*self.shared.entropy, spread)
     }
 
@@ -65,7 +68,7 @@ impl Client {
         let role = self.shared.choosing_role()?;
         let better = self.shared.directory.table().active_nodes()?.better(role, current);
         start_probes(&self.shared, Some(current));
-        better
+        better.filter(|_| !self.shared.is_strained())
     }
 
     /// Closes the connection that a router's watch has left, unless a peer needs it.
@@ -85,15 +88,22 @@ impl Shared {
 
     /// Returns the time over which this client spreads a retry. It is zero in a small mesh, and without a role.
     pub(super) fn spread(&self) -> Duration {
+        let left = self.pulse.lock().lease_left();
+        self.spread_within(left)
+    }
+
+    fn spread_within(&self, lease: Option<Duration>) -> Duration {
         if self.role.is_none() {
             return Duration::ZERO;
         }
         let spread = self.directory.table().nodes.spread();
-        self.lease_left().map_or(spread, |left| spread.min(left / LEASE_PARTS))
+        lease.map_or(spread, |lease| spread.min(lease / LEASE_PARTS))
     }
 
-    fn lease_left(&self) -> Option<Duration> {
-        (*self.lease_end.lock())?.checked_duration_since(Instant::now())
+    /// Returns true if the heartbeats of a peer in a large mesh are slow. Its other work would delay them further.
+    fn is_strained(&self) -> bool {
+        let is_slow = self.pulse.lock().is_slow();
+        is_slow && !self.spread_within(None).is_zero()
     }
 
     /// Returns the time after which a silent connection or handshake is given up. It is zero without a role.
@@ -150,7 +160,11 @@ impl Shared {
 pub(super) fn start_probes(shared: &Arc<Shared>, current: Option<&Endpoint>) {
     let Some(role) = shared.choosing_role() else { return };
     let is_connected = |endpoint: &Endpoint| shared.pool.is_connected(endpoint);
+    let is_strained = shared.is_strained();
     let mut table = shared.directory.table();
+    if is_strained {
+        table.nodes.postpone_reconnects();
+    }
     let due = table
         .active_nodes()
         .map(|nodes| nodes.begin_probes(role, current, is_connected, &*shared.entropy));

@@ -1,9 +1,8 @@
 //! The transport between a peer and the mesh.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures::{FutureExt as _, future::BoxFuture};
-use parking_lot::Mutex;
 use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, WatchShardsRequest};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -37,8 +36,6 @@ pub trait Wire: Send + Sync + 'static {
 pub struct ClientWire {
     client: Client,
     heartbeat_attempt: Duration,
-    /// The time that the last heartbeat took, whether it succeeded or not.
-    last_heartbeat: Arc<Mutex<Duration>>,
 }
 
 impl ClientWire {
@@ -47,7 +44,6 @@ impl ClientWire {
         Self {
             client: client.with_role(Role::Peer),
             heartbeat_attempt: HEARTBEAT_ATTEMPT_TIMEOUT,
-            last_heartbeat: Arc::default(),
         }
     }
 
@@ -61,12 +57,14 @@ impl ClientWire {
     ///
     /// An abandoned heartbeat costs as much as an answered one, so fixed timeouts would turn a delay into an outage.
     fn heartbeat_options(&self) -> CallOptions {
-        let affordable = self.client.lease_left().map_or(Duration::MAX, |left| left / 2);
-        let slow = (*self.last_heartbeat.lock() * 2).min(SLOW_ATTEMPT_MAX).min(affordable);
-        let spread = self.client.spread();
+        let pulse = *self.client.pulse();
+        let affordable = pulse.lease_left().map_or(Duration::MAX, |left| left / 2);
+        let slow = (pulse.took * 2).min(SLOW_ATTEMPT_MAX).min(affordable);
+        let spread = self.client.heartbeat_spread();
         let attempt = self.heartbeat_attempt.max(spread).max(slow);
         CallOptions {
-            timeout: Some((HEARTBEAT_TIMEOUT + spread).max(attempt + HEARTBEAT_ATTEMPT_TIMEOUT)),
+            // It may wait one spread for the election, and one at the new leader.
+            timeout: Some((HEARTBEAT_TIMEOUT + spread * 2).max(attempt + HEARTBEAT_ATTEMPT_TIMEOUT)),
             attempt_timeout: Some(attempt),
             ..CallOptions::default()
         }
@@ -76,15 +74,15 @@ impl ClientWire {
 impl Wire for ClientWire {
     fn heartbeat(&self, mut request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let (client, options) = (self.client.clone(), self.heartbeat_options());
-        let last_heartbeat = Arc::clone(&self.last_heartbeat);
         async move {
             (request.reachable_clusters, request.unreachable_clusters) = client.reachability();
             let sent = Instant::now();
+            client.pulse().begin(sent);
             let response = client.call::<methods::Heartbeat>(request, options).await;
-            *last_heartbeat.lock() = sent.elapsed();
-            let response = response?.message;
-            client.set_lease_end(sent + duration(response.lease));
-            Ok(response)
+            let response = response.map(|response| response.message);
+            let lease = response.as_ref().ok().map(|response| duration(response.lease));
+            client.pulse().end(sent, lease);
+            response
         }
         .boxed()
     }

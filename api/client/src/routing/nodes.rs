@@ -81,6 +81,7 @@ impl Nodes {
     /// Takes the list that `from` sent. Only a ready node sends one, so `from` counts as up.
     pub(super) fn learn(&mut self, from: &Endpoint, list: NodeEndpoints, entropy: &dyn Entropy) {
         let mut known = std::mem::take(&mut self.nodes);
+        let is_first_list = known.is_empty();
         for (used_by, texts) in [(Role::Peer, &list.voters), (Role::Router, &list.read_only)] {
             let endpoints = texts.iter().filter_map(|text| text.parse::<Endpoint>().ok());
             // A list must not make the client send its token without TLS.
@@ -96,7 +97,8 @@ impl Nodes {
                         health: Health::Untried,
                         was_reached: false,
                         failures: 0,
-                        probe_at: None,
+                        // A new peer needs its other connections before the leader fails.
+                        probe_at: (used_by == Role::Peer && is_first_list).then(Instant::now),
                     },
                 });
             }
@@ -185,6 +187,14 @@ impl Nodes {
         let backoff = (BACKOFF_FIRST * (1 << node.failures.min(10))).min(longest);
         (node.health, node.failures) = (Health::Down, node.failures.saturating_add(1));
         node.probe_at = Some(Instant::now() + jitter(entropy, backoff) + spread);
+    }
+
+    /// Spreads the due probes anew that would need a handshake.
+    pub(crate) fn postpone_reconnects(&mut self) {
+        let now = Instant::now();
+        for node in self.nodes.iter_mut().filter(|node| !node.is_up()) {
+            node.probe_at.take_if(|at| *at <= now);
+        }
     }
 
     /// Returns the endpoints to probe now, and schedules their next probes. `current` serves the client's watch.

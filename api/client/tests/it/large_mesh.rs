@@ -225,3 +225,41 @@ async fn watch_counts_as_broken_after_three_of_the_intervals_that_its_node_names
         assert_eq!(began.elapsed().as_secs(), broken_after_s);
     }
 }
+
+/// Returns how often a peer opens a watch that always breaks, in the 20 s after this heartbeat.
+async fn reopenings_after(heartbeat: Reply) -> usize {
+    let network = Arc::new(Network::default());
+    let node = &network.nodes[0];
+    let progress = WatchMessage {
+        message: Some(watch_message::Message::Progress(Default::default())),
+        ..WatchMessage::default()
+    };
+    node.says("Heartbeat", [heartbeat]);
+    node.says("WatchShards", [Reply::watch(&[progress])]);
+    let wire = ClientWire::new(client(&network, &[1]));
+    wire.heartbeat(Default::default()).await.unwrap();
+    let _events = wire.follow(Default::default(), Default::default());
+    sleep(20 * SECOND).await;
+    node.requests::<()>("WatchShards").len() - 1
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_heartbeat_postpones_a_broken_watch_only_in_a_large_mesh_and_not_for_good() {
+    let slow = |spread_ms| Reply::Late(SECOND / 2, Box::new(lease(60, spread_ms)));
+    assert!(reopenings_after(lease(60, 2_500)).await >= 6);
+    assert!(reopenings_after(slow(0)).await >= 6);
+    assert_eq!(reopenings_after(slow(2_500)).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_keeps_its_place_at_a_busy_leader_when_the_lease_runs_short() {
+    let network = Arc::new(Network::default());
+    let node = &network.nodes[0];
+    let queued = Reply::Late(2 * SECOND, Box::new(lease(10, 2_500)));
+    node.says("Heartbeat", [lease(10, 2_500), queued]);
+    let wire = ClientWire::new(client(&network, &[1]));
+    wire.heartbeat(Default::default()).await.unwrap();
+    sleep(6 * SECOND).await;
+    wire.heartbeat(Default::default()).await.unwrap();
+    assert_eq!(node.asked().len(), 2);
+}

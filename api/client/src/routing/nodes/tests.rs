@@ -155,6 +155,20 @@ async fn peers_of_a_large_mesh_reconnect_over_many_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_peer_of_a_large_mesh_connects_at_once_unless_it_postpones_that() {
+    for (postpones, at_once) in [(false, 2), (true, 0)] {
+        let mut peer = Fixture::new(3, 0);
+        peer.nodes.set_spread(Duration::from_millis(2_500));
+        if postpones {
+            peer.nodes.postpone_reconnects();
+        }
+        assert_eq!(peer.probes(Role::Peer).len(), at_once);
+        advance(30 * SECOND).await;
+        assert!(!postpones || peer.probes(Role::Peer).len() == 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn spread_outlasts_a_restart_of_the_nodes_and_is_capped() {
     let mut nodes = Nodes::default();
     nodes.set_spread(Duration::MAX);

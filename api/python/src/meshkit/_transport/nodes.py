@@ -80,7 +80,10 @@ class Nodes:
         for role, texts in ((Role.PEER, listed.voters), (Role.ROUTER, listed.read_only)):
             trusted = [endpoint for text in texts if (endpoint := trusted_endpoint(text, not is_tls(source)))]
             for endpoint in trusted[:_NODES_MAX]:
-                self._nodes.append(known.get((endpoint, role)) or _Node(endpoint, role, self._random.random()))
+                # A new peer needs its other connections before the leader fails.
+                probe_at = self._clock() if role is Role.PEER and not known else None
+                node = known.get((endpoint, role)) or _Node(endpoint, role, self._random.random(), probe_at=probe_at)
+                self._nodes.append(node)
         self._nodes.sort(key=lambda node: node.rank)
         for node in self._nodes:
             if node.endpoint == source and not node.is_up:
