@@ -64,13 +64,15 @@ async fn sample(members: Arc<Mutex<Vec<SampledMember>>>) {
         let (now, mut served) = (Instant::now(), HashSet::new());
         let mut members = members.lock().unwrap_or_else(PoisonError::into_inner);
         members.retain_mut(|member| {
+            let has_lease = member.serving.until().is_some_and(|until| until > now);
+            let has_expired = std::mem::replace(&mut member.had_lease, has_lease) && !has_lease;
+            if round > 0 && !has_expired {
+                return true;
+            }
             let Some(counters) = member.counters.upgrade() else {
                 return false;
             };
-            let has_lease = member.serving.until().is_some_and(|until| until > now);
-            if std::mem::replace(&mut member.had_lease, has_lease) && !has_lease {
-                counters.expired_leases.fetch_add(1, Relaxed);
-            }
+            counters.expired_leases.fetch_add(has_expired.into(), Relaxed);
             if round == 0 {
                 for shard in member.serving.tokens().into_keys() {
                     counters.overlaps.fetch_add(u64::from(!served.insert(shard)), Relaxed);
