@@ -125,6 +125,16 @@ impl Server {
         Ok(Self { core, acceptor })
     }
 
+    /// Returns the number of connections that mostly wait for this node to lead: all of a follower, except those of routers.
+    #[must_use]
+    pub fn standby_connections(&self) -> usize {
+        let open = usize::try_from(self.core.metrics.connections.get()).unwrap_or(0);
+        match self.core.is_leader() {
+            true => 0,
+            false => open.saturating_sub(self.acceptor.pipeline.routers.count()),
+        }
+    }
+
     /// Aborts all requests in flight with an error. For a node that cannot wait for the shutdown deadline.
     pub fn abort_requests(&self) {
         self.core.aborted.cancel();

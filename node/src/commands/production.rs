@@ -121,6 +121,11 @@ pub async fn run(
     let metrics = metrics_listener::start(config.telemetry.metrics_listen, node.registry().clone()).await?;
     certificates.register(&mut node.registry().lock());
     memory.register(&mut node.registry().lock());
+    #[cfg(target_os = "linux")]
+    let huge_pages = {
+        let api = node.api().clone();
+        tokio::spawn(crate::machine::huge_pages::limit(move || api.standby_connections()))
+    };
     let notifier = manager
         .as_ref()
         .map(|manager| manager.start_reporting(node.handle().clone()));
@@ -146,6 +151,8 @@ pub async fn run(
         }
     };
     reloading.abort();
+    #[cfg(target_os = "linux")]
+    huge_pages.abort();
     drop((metrics, notifier));
     if let Some(manager) = &manager {
         manager.report_stopping(failed.as_ref().map_or("stop requested", |fatal| &fatal.detail));

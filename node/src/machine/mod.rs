@@ -5,6 +5,8 @@ pub(crate) mod clock;
 pub mod directory;
 pub mod disk;
 pub(crate) mod folders;
+#[cfg(all(feature = "rocksdb", target_os = "linux"))]
+pub(crate) mod huge_pages;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod notify;
 #[cfg(feature = "rocksdb")]

@@ -308,6 +308,11 @@ impl Node {
         &self.replication.port.handle
     }
 
+    /// Returns the node's API server.
+    pub fn api(&self) -> &Server {
+        &self.api
+    }
+
     /// Returns the node's metrics registry.
     pub fn registry(&self) -> &api_server::metrics::SharedRegistry {
         &self.registry

@@ -126,7 +126,7 @@ struct LimitError;
 /// Accepts connections from any number of listeners, which share its limits.
 #[derive(Clone)]
 pub(crate) struct Acceptor {
-    pipeline: Arc<Pipeline>,
+    pub(crate) pipeline: Arc<Pipeline>,
     connections: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
     /// Connections that have carried no authenticated request, by address.

@@ -73,14 +73,18 @@ impl AnonymousWatchers {
 pub(crate) struct RouterConnections(Arc<()>);
 
 impl RouterConnections {
+    pub(crate) fn count(&self) -> usize {
+        // One reference is the counter's own.
+        Arc::strong_count(&self.0) - 1
+    }
+
     /// Returns true if the connection is one of at most `limit` that may watch. Otherwise the connection is closed.
     pub(crate) fn admit(&self, connection: &Connection, limit: impl FnOnce() -> usize) -> bool {
         if connection.router.get().is_some() {
             return true;
         }
         let counted = Arc::clone(&self.0);
-        // One reference is the counter's own.
-        if Arc::strong_count(&counted) - 1 > limit() {
+        if self.count() > limit() {
             connection.evicted.notify_one();
             return false;
         }

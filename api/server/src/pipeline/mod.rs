@@ -84,7 +84,7 @@ pub(crate) struct Pipeline {
     /// Calls in flight on the link, by sending cluster.
     link_calls: Arc<Quota<ClusterId>>,
     anonymous_watchers: AnonymousWatchers,
-    routers: RouterConnections,
+    pub(crate) routers: RouterConnections,
     /// Permits for requests that wait for an identity provider.
     sign_ins: Semaphore,
     services: Services,
