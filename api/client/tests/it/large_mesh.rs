@@ -81,14 +81,15 @@ fn lease(seconds: i64, spread_ms: u64) -> Reply {
     Reply::Message(response.encode_to_vec(), headers)
 }
 
-/// Returns the number of requests in one heartbeat call while the followers still name the dead leader.
+/// Returns the number of requests in the first 2 s of a heartbeat, while the followers still name the dead leader.
 async fn requests_during_an_election(first: Reply) -> usize {
     let network = Arc::new(Network::default());
     let node = &network.nodes[0];
     node.says("Heartbeat", [first, Reply::not_leader(Some(DEAD))]);
     let wire = ClientWire::new(client(&network, &[1]));
     wire.heartbeat(Default::default()).await.unwrap();
-    wire.heartbeat(Default::default()).await.unwrap_err();
+    tokio::spawn(wire.heartbeat(Default::default()));
+    sleep(2 * SECOND).await;
     node.asked().len() - 1
 }
 
@@ -97,7 +98,7 @@ async fn heartbeat_retries_slow_down_only_in_a_large_mesh_and_as_far_as_the_leas
     let small = requests_during_an_election(lease(10, 0)).await;
     let large = requests_during_an_election(lease(10, 2_500)).await;
     let urgent = requests_during_an_election(lease(1, 2_500)).await;
-    assert!(small >= 10 && large <= 5 && urgent > large, "{small} {large} {urgent}");
+    assert!(small >= 10 && large <= 3 && urgent > large, "{small} {large} {urgent}");
 }
 
 #[tokio::test(start_paused = true)]
