@@ -37,6 +37,11 @@ impl Client {
         }
     }
 
+    /// Returns true if the peer's heartbeats are slow, and its mesh is large.
+    pub(crate) fn is_strained(&self) -> bool {
+        self.shared.is_strained()
+    }
+
     pub(crate) fn pulse(&self) -> MutexGuard<'_, Pulse> {
         self.shared.pulse.lock()
     }

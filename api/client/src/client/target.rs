@@ -281,6 +281,20 @@ impl<'a> Target<'a> {
         }
     }
 
+    /// Asks another node once before it follows a redirect to a leader whose connection has failed. After the spread, that
+    /// node may be restarting, and a handshake with it would take seconds.
+    fn skip_failed_leader(&mut self, from: &Endpoint, next: &mut NextStep) {
+        let NextStep::Retry { endpoint: to, .. } = next else {
+            return;
+        };
+        if self.silent.contains(to) && !self.shared.spread().is_zero() && !self.shared.pool.is_connected(to) {
+            self.silent.retain(|silent| silent != to);
+            let others = self.route.endpoints().iter().filter(|other| *other != from);
+            let mut connected = others.filter(|other| self.shared.pool.is_connected(other));
+            *to = connected.next().unwrap_or(from).clone();
+        }
+    }
+
     /// Returns the next step after an error response, or after no usable response.
     pub(super) fn on_request_error(&mut self, endpoint: &Endpoint, error: &Error, no_response: bool) -> NextStep {
         self.forget_leader(endpoint);
@@ -303,6 +317,7 @@ impl<'a> Target<'a> {
         } else {
             // Followers name a dead leader until they have elected another.
             next = self.spread(next, |to, delay| !delay.is_zero() || self.silent.contains(to));
+            self.skip_failed_leader(endpoint, &mut next);
         }
         self.is_redirected = error.code() == "not_leader" && error.leader().is_some();
         let is_not_active = error.code() == "not_active";

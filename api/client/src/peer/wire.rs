@@ -82,7 +82,12 @@ impl Wire for ClientWire {
             let response = response.map(|response| response.message);
             let lease = response.as_ref().ok().map(|response| duration(response.lease));
             client.pulse().end(sent, lease);
-            response
+            let mut response = response?;
+            if client.is_strained() {
+                // This leaves the leader time for peers without a new lease. Two such intervals fit before a suspicion.
+                response.next = (duration(response.next) * 3 / 2).try_into().ok();
+            }
+            Ok(response)
         }
         .boxed()
     }

@@ -264,3 +264,36 @@ async fn heartbeat_keeps_its_place_at_a_busy_leader_when_the_lease_runs_short() 
     wire.heartbeat(Default::default()).await.unwrap();
     assert_eq!(node.asked().len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_heartbeat_lengthens_the_interval_only_in_a_large_mesh() {
+    for (took, spread_ms, next_s) in [(SECOND / 2, 2_500, 3), (SECOND / 4, 2_500, 2), (SECOND / 2, 0, 2)] {
+        let network = Arc::new(Network::default());
+        let response = HeartbeatResponse {
+            next: (2 * SECOND).try_into().ok(),
+            ..HeartbeatResponse::default()
+        };
+        let reply = Reply::Message(
+            response.encode_to_vec(),
+            vec![("mesh-spread-ms", spread_ms.to_string())],
+        );
+        network.nodes[0].says("Heartbeat", [Reply::Late(took, Box::new(reply))]);
+        let wire = ClientWire::new(client(&network, &[1]));
+        let response = wire.heartbeat(Default::default()).await.unwrap();
+        assert_eq!(response.next.unwrap().seconds, next_s);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_asks_again_before_it_reconnects_to_a_failed_leader() {
+    let network = Arc::new(Network {
+        handshake_times: [Duration::ZERO, 60 * SECOND],
+        ..Network::default()
+    });
+    let restarting = Reply::not_leader(Some("https://node:2"));
+    let replies = [lease(60, 2_500), restarting.clone(), restarting, lease(60, 2_500)];
+    network.nodes[0].says("Heartbeat", replies);
+    let wire = ClientWire::new(client(&network, &[1]));
+    wire.heartbeat(Default::default()).await.unwrap();
+    wire.heartbeat(Default::default()).await.unwrap();
+}
