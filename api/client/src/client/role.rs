@@ -175,7 +175,11 @@ pub(super) fn start_probes(shared: &Arc<Shared>, current: Option<&Endpoint>) {
         .map(|nodes| nodes.begin_probes(role, current, is_connected, &*shared.entropy));
     drop(table);
     for endpoint in due.unwrap_or_default() {
-        let shared = Arc::clone(shared);
+        // A node closes a connection that carries no request, so a probe that gives up wastes its handshake.
+        let shared = Shared {
+            connect_timeout: shared.connect_timeout + shared.spread_within(None) * 2,
+            ..Shared::clone(shared)
+        };
         // The probe's timeouts end this task.
         tokio::spawn(async move { probe::ping(&shared, &endpoint).await.is_ok() });
     }

@@ -81,6 +81,14 @@ impl Reply {
         })
     }
 
+    /// The same message with this metadata.
+    pub fn with_headers(self, headers: Vec<(&'static str, String)>) -> Self {
+        let Self::Message(message, _) = self else {
+            panic!("no message")
+        };
+        Self::Message(message, headers)
+    }
+
     /// A retryable refusal with this code.
     pub fn unavailable(code: &str) -> Self {
         let problem = Problem {

@@ -27,10 +27,7 @@ fn numbered(number: u64) -> Reply {
 }
 
 fn with_offer(reply: Reply) -> Reply {
-    let Reply::Message(message, _) = reply else {
-        panic!("no message")
-    };
-    Reply::Message(message, vec![("mesh-stream", "true".to_owned())])
+    reply.with_headers(vec![("mesh-stream", "true".to_owned())])
 }
 
 fn offer() -> Reply {

@@ -15,7 +15,7 @@ use api_client::{
 };
 use futures::future::BoxFuture;
 use prost::Message as _;
-use proto::v1::{HeartbeatResponse, Problem, WatchMessage, watch_message};
+use proto::v1::{HeartbeatResponse, NodeEndpoints, Problem, WatchMessage, watch_message};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -296,4 +296,29 @@ async fn peer_asks_again_before_it_reconnects_to_a_failed_leader() {
     let wire = ClientWire::new(client(&network, &[1]));
     wire.heartbeat(Default::default()).await.unwrap();
     wire.heartbeat(Default::default()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn probe_in_a_large_mesh_waits_for_a_slow_handshake() {
+    let network = Arc::new(Network {
+        handshake_times: [Duration::ZERO, 4 * SECOND],
+        ..Network::default()
+    });
+    let progress = WatchMessage {
+        token: "token".into(),
+        message: Some(watch_message::Message::Progress(Default::default())),
+        ..WatchMessage::default()
+    };
+    let list = NodeEndpoints {
+        voters: vec!["https://node:1".into(), "https://node:2".into()],
+        ..NodeEndpoints::default()
+    };
+    let list = tonic::metadata::BinaryMetadataValue::from_bytes(&list.encode_to_vec());
+    let list = String::from_utf8(list.as_encoded_bytes().to_vec()).unwrap();
+    let headers = vec![("mesh-spread-ms", "2500".into()), ("mesh-nodes-bin", list)];
+    network.nodes[0].says("WatchShards", [Reply::silent_watch(&progress).with_headers(headers)]);
+    let wire = ClientWire::new(client(&network, &[1]));
+    let _events = wire.follow(Default::default(), Default::default());
+    sleep(4 * SECOND + SECOND / 2).await;
+    assert_eq!(network.nodes[1].requests::<()>("CanI").len(), 1);
 }
