@@ -81,7 +81,7 @@ impl Reply {
         })
     }
 
-    /// The same message with this metadata.
+    /// Replaces a message's metadata.
     pub fn with_headers(self, headers: Vec<(&'static str, String)>) -> Self {
         let Self::Message(message, _) = self else {
             panic!("no message")
