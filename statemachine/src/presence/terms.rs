@@ -96,7 +96,7 @@ impl Terms {
     }
 
     /// Returns the extra time that a new leader gives so many peers to reach it, because they spread their retries.
-    /// It ends the wait for a suspicion within one lease, so no death comes later.
+    /// The suspicion still comes within one lease, so this leader declares no alive peer dead later.
     pub(super) fn reconnect_ms(&self, peers: usize) -> u64 {
         let wanted_ms = peers as u64 / RECONNECT_STEP_PEERS * RECONNECT_STEP_MS;
         wanted_ms.min(self.lease_ms.saturating_sub(self.suspect_after_ms))
