@@ -21,6 +21,9 @@ use crate::types::{StoredMembership, TypeConfig};
 /// Poll interval while the node is not allowed to campaign.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A node counts as leaderless after this long without a leader. An election takes much less.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(10);
+
 /// Number of elections that a node skips if it is unfit to lead. It then campaigns anyway, because it may be the only
 /// node that can win.
 const UNFIT_SKIPPED_ELECTIONS: u32 = 3;
@@ -86,6 +89,11 @@ impl LeaderContact {
     pub(crate) fn since_contact(&self) -> Duration {
         let times = self.times.lock();
         times.leader.unwrap_or(times.began).elapsed()
+    }
+
+    /// Returns true if this node has had no leader for [`LEADERLESS_AFTER`].
+    pub(crate) fn is_leaderless(&self) -> bool {
+        self.since_contact() > LEADERLESS_AFTER
     }
 
     /// Returns true if a leader's lease may still depend on this node.

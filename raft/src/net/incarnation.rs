@@ -7,10 +7,12 @@
 //! There are two limits. A copy made since the node's last start looks like the node itself after one more start. And a
 //! member detects a copy only after applying the entry that records the node's last start.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use statemachine::NodeId;
 use statemachine::cluster::{Incarnation, StaleIncarnation};
@@ -78,11 +80,13 @@ impl OwnIncarnation {
 }
 
 /// Checks other nodes' incarnations and keys against the cluster's records. Also holds this node's own incarnation.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct NodeVerifier {
     pub own: Arc<OwnIncarnation>,
     /// The cluster state with the records. `None` disables the checks.
     pub records: Option<Publisher>,
+    /// The nodes whose last report named the recorded directory. They share this node's history.
+    pub unchanged: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl NodeVerifier {
@@ -93,6 +97,11 @@ impl NodeVerifier {
         let Some(facts) = view.state().cluster.node(node) else {
             return Ok(());
         };
+        if facts.incarnation.directory == report.incarnation.directory {
+            self.unchanged.lock().insert(node.0);
+        } else {
+            self.unchanged.lock().remove(&node.0);
+        }
         let stale = match facts.incarnation.check_successor(&report.incarnation, report.new) {
             Ok(()) => return Ok(()),
             Err(stale) => stale,

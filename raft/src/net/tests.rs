@@ -167,10 +167,7 @@ impl Line {
             clock: Arc::new(SystemClock::default()),
             limits: crate::net::Limits::default(),
             refused_by: RefusedBy::new(),
-            verifier: NodeVerifier {
-                own: Default::default(),
-                records: None,
-            },
+            verifier: NodeVerifier::default(),
         };
         Self(Link::new(Arc::new(dialer), to, at.clone(), lane))
     }

@@ -182,6 +182,7 @@ fn dialer(boot: &Boot, recovery: &Recovery, publisher: &Publisher) -> Dialer {
         verifier: NodeVerifier {
             own: recovery.own_incarnation().clone(),
             records: Some(publisher.clone()),
+            unchanged: Arc::default(),
         },
     }
 }

@@ -1,5 +1,6 @@
 //! The first two frames of a connection: hello and welcome.
 
+use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::NodeId;
 use tokio::io::AsyncWriteExt;
 
@@ -107,8 +108,9 @@ impl Server {
             ));
         }
         self.check_not_removed(node)?;
-        self.verifier
-            .check_incarnation(node, &IncarnationReport::from_parts(&parts)?)?;
+        let mut report = IncarnationReport::from_parts(&parts)?;
+        report.new |= self.may_have_missed_rebuild(node);
+        self.verifier.check_incarnation(node, &report)?;
         if !self.pins.allows(node) && !self.is_initialized() {
             return Err((
                 RefusalCode::NotPinned,
@@ -119,5 +121,27 @@ impl Server {
             ));
         }
         Ok((lane, version))
+    }
+
+    /// Returns true if this node's record of `node` may predate a rebuild. Only the leader can send the newer record,
+    /// and `node` may be that leader.
+    ///
+    /// It is safe to accept its hello from another directory then:
+    ///
+    /// - Most voters share this node's history, so no cluster that was formed anew has a leader.
+    /// - Raft denies an old copy's requests, because its log is older than the record.
+    /// - Votes and acknowledgements count only after a welcome, whose check has no such exception.
+    fn may_have_missed_rebuild(&self, node: NodeId) -> bool {
+        let mut known = &self.timing.contacts.answering() & &*self.verifier.unchanged.lock();
+        known.insert(self.own.node.0);
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
+        let has_majority = voters.iter().filter(|voter| known.contains(voter)).count() > voters.len() / 2;
+        // The first heartbeat ends the time without a leader, before the other lanes have connected.
+        let is_behind = metrics
+            .last_applied
+            .is_none_or(|id| *id.leader_id < metrics.current_term);
+        has_majority && (self.leader_contact.is_leaderless() || is_behind && metrics.current_leader == Some(node.0))
     }
 }

@@ -39,9 +39,6 @@ const PERIOD_MAX: Duration = Duration::from_millis(500);
 /// because heartbeats may be late on a busy machine.
 const SILENT_LEASES: u32 = 3;
 
-/// Time without a leader after which a node accepts a minority's claim that it was removed.
-const REMOVED_AFTER: Duration = Duration::from_secs(10);
-
 /// The components from which the status is computed.
 pub(crate) struct StatusMonitor {
     pub own: NodeId,
@@ -116,8 +113,7 @@ impl StatusMonitor {
         }
     }
 
-    /// Returns true if this node has had no leader for [`REMOVED_AFTER`]. It then accepts a minority's claim that it
-    /// was removed.
+    /// Returns true if this node has long had no leader. It then accepts a minority's claim that it was removed.
     ///
     /// That happens after a recovery: most members that the node knew are gone, and the cluster continues without it.
     /// This is safe for these reasons:
@@ -127,7 +123,7 @@ impl StatusMonitor {
     /// - A node that was wrongly recovered alone cannot stop a live majority, because that majority has a leader.
     /// - Stopping loses no data.
     fn is_leaderless(&self) -> bool {
-        self.campaign.leader_contact.since_contact() > REMOVED_AFTER
+        self.campaign.leader_contact.is_leaderless()
     }
 
     /// Records a fatal error if the node must stop.
@@ -137,14 +133,17 @@ impl StatusMonitor {
             self.fatal.set(Fatal::new(FatalKind::Removed, detail));
         }
         // A single node may be out of date, but a majority cannot be wrong.
-        let count_with = |code| refused_by.values().filter(|found| **found == code).count();
+        let refusers = |code| refused_by.iter().filter(move |(_, found)| **found == code);
         let is_majority = |count: usize| count > 0 && count >= status.quorum.needed.max(1);
-        let removed = count_with(RefusalCode::Removed);
+        let removed = refusers(RefusalCode::Removed).count();
         if is_majority(removed) || (removed > 0 && self.is_leaderless()) {
             self.fatal
                 .set(Fatal::new(FatalKind::Removed, removal_message(refused_by, self.own)));
         }
-        let stale = count_with(RefusalCode::StaleDirectory);
+        // Any number of learners may have missed this node's rebuild.
+        let is_learner = |node: u64| status.members.iter().any(|m| m.node.0 == node && !m.voter);
+        let stale = refusers(RefusalCode::StaleDirectory);
+        let stale = stale.filter(|(node, _)| !is_learner(**node)).count();
         if is_majority(stale) {
             let detail = format!(
                 "{stale} nodes report that this data directory is an old copy, or not that of node {}: it lacks \

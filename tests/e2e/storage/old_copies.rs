@@ -1,6 +1,6 @@
 //! A node that starts from an old copy of its data directory neither votes nor serves. A wiped node is rebuilt.
 
-use std::fs;
+use std::{fs, thread::sleep, time::Duration};
 
 use harness::{
     Mesh, Options, SOON,
@@ -23,6 +23,19 @@ fn end(mesh: &mut Mesh, node: u64) {
 fn start(mesh: &mut Mesh, node: u64) {
     mesh.restart(node).unwrap();
     mesh.wait_ready(node, SOON).unwrap();
+}
+
+fn wipe(mesh: &mut Mesh, node: u64) {
+    end(mesh, node);
+    fs::remove_dir_all(&mesh.node(node).unwrap().data).unwrap();
+}
+
+fn init(mesh: &Mesh, node: u64) {
+    let config = &mesh.node(node).unwrap().config;
+    mesh.programs()
+        .node([std::ffi::OsStr::new("init"), "--config".as_ref(), config.as_os_str()])
+        .ok()
+        .unwrap();
 }
 
 /// Starts a node on a replaced directory. It must exit with code 3, print the cure, and change nothing.
@@ -72,18 +85,13 @@ fn an_old_copy_of_a_data_directory_is_refused() {
         register(&mesh, &unique("acknowledged"));
     }
     agreed(&mesh);
-    end(&mut mesh, node);
-    fs::remove_dir_all(&data).unwrap();
+    wipe(&mut mesh, node);
     copy(&kept, &data);
     is_refused(&mut mesh, node);
 
     // A directory that was initialized again for an existing mesh has its own first entry.
     fs::remove_dir_all(&data).unwrap();
-    let config = mesh.node(node).unwrap().config.clone();
-    mesh.programs()
-        .node([std::ffi::OsStr::new("init"), "--config".as_ref(), config.as_os_str()])
-        .ok()
-        .unwrap();
+    init(&mesh, node);
     is_refused(&mut mesh, node);
 
     // A wiped node is rebuilt by the others, and votes again.
@@ -98,9 +106,64 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     agreed(&mesh);
 
     // The copy from before the wipe is refused too.
-    end(&mut mesh, node);
-    fs::remove_dir_all(&data).unwrap();
+    wipe(&mut mesh, node);
     copy(&kept, &data);
     is_refused(&mut mesh, node);
     mesh.stop().unwrap();
+}
+
+#[test]
+fn nodes_that_missed_a_rebuild_follow_the_rebuilt_leader() {
+    let mut mesh = Mesh::start(Options::default()).unwrap();
+    let rebuilt = follower(&mesh);
+    // There are as many as a majority of the voters, so their refusals must not stop the rebuilt node.
+    let absent = [4, 5];
+    for node in absent {
+        mesh.add_read_only_node(node).unwrap();
+    }
+    agreed(&mesh);
+    absent.into_iter().for_each(|node| end(&mut mesh, node));
+
+    wipe(&mut mesh, rebuilt);
+    start(&mut mesh, rebuilt);
+    // Only the first process on a directory reports it as new.
+    end(&mut mesh, rebuilt);
+    start(&mut mesh, rebuilt);
+    let transfer = ["leader", "transfer", "--to", &rebuilt.to_string(), "--reason", "a test"];
+    wait_until(SOON, "a transfer", || mesh.mesh(transfer).success()).unwrap();
+    register(&mesh, &unique("missed"));
+
+    absent.into_iter().for_each(|node| mesh.restart(node).unwrap());
+    agreed(&mesh);
+    assert_eq!(leader(&mesh), rebuilt);
+    mesh.stop().unwrap();
+}
+
+#[test]
+fn last_copy_refuses_a_cluster_that_was_formed_anew() {
+    let mut mesh = Mesh::start(Options::default()).unwrap();
+    register(&mesh, &unique("kept"));
+    let (revision, digest) = agreed(&mesh);
+    end(&mut mesh, 3);
+    [1, 2].into_iter().for_each(|node| wipe(&mut mesh, node));
+    init(&mesh, 1);
+    // Node 2 must not lead. It reports its directory as new, so node 3 accepts it.
+    let never_campaigns = [
+        ("MESHKIT_RAFT__ELECTION_TIMEOUT_MIN_MS", "50000".as_ref()),
+        ("MESHKIT_RAFT__ELECTION_TIMEOUT_MAX_MS", "60000".as_ref()),
+    ];
+    mesh.restart_with(2, &never_campaigns).unwrap();
+    mesh.restart(1).unwrap();
+    assert_eq!(leader(&mesh), 1);
+
+    mesh.restart(3).unwrap();
+    // A node suspects its own records after 10 s without a leader, and the leader dials twice a second.
+    sleep(Duration::from_secs(14));
+    let log = fs::read_to_string(&mesh.node(3).unwrap().log).unwrap();
+    assert!(log.contains("stale_directory"), "{log}");
+    let status = status_of(&mesh, &client(&mesh, "read"), 3).unwrap();
+    assert_eq!(
+        (status.revision, status.digest, status.quorum),
+        (revision, digest, false)
+    );
 }
