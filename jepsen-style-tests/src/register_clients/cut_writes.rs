@@ -1,16 +1,21 @@
 //! Checks the writes that an emergency failover cut off. The old region must list each acknowledged one in its tail.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use api_client::Client;
 use proto::v1::ListTailRequest;
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    Result,
+    Error, Result,
     error::Doing as _,
     history::{End, Era, Operation},
     record::Violation,
 };
+
+/// Time limit for pages that lack a cluster. A node may need several requests to search a long history.
+const TAILS_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Splits the operations into those that the final history must explain, and the acknowledged writes that were cut off.
 /// Reads of such writes are in neither part.
@@ -39,9 +44,20 @@ fn revision(operation: &Operation) -> Option<u64> {
 pub(super) async fn read_tails(client: &Client) -> Result<BTreeSet<(u64, String)>> {
     let mut entries = BTreeSet::new();
     let mut request = ListTailRequest::default();
+    let deadline = Instant::now() + TAILS_TIMEOUT;
     loop {
         let page = client.list_tail(request.clone()).await;
         let page = page.doing("reading the tails")?.message;
+        if !page.unreachable.is_empty() {
+            if Instant::now() > deadline {
+                return Err(Error::Timeout {
+                    what: format!("the tails of {}", page.unreachable.join(", ")),
+                    seconds: TAILS_TIMEOUT.as_secs(),
+                });
+            }
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        }
         let applied = page.items.into_iter().filter(|entry| entry.outcome == "applied");
         entries.extend(applied.map(|entry| (entry.revision, entry.target)));
         if page.next_cursor.is_empty() {
