@@ -26,8 +26,8 @@ use crate::state::snapshot_data::{Builder, Content, SnapshotData, StateSnapshot}
 use crate::state::{Limits, load};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// The longest run of entries that is applied on an async worker thread: about a millisecond of work.
-const QUICK_ENTRIES_MAX: usize = 64;
+/// The longest run of entries that is applied on an async worker thread: a few milliseconds of work.
+const QUICK_ENTRIES_MAX: usize = 256;
 
 /// The state. Cloning shares it.
 #[derive(Clone)]
