@@ -25,7 +25,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            memtable_bytes: 16 * MIB,
+            memtable_bytes: 24 * MIB,
             wal_bytes_max: 128 * MIB as u64,
             cache_bytes: 16 * MIB,
             open_files_max: 512,
@@ -128,12 +128,10 @@ impl Options {
     fn family_options(&self, table: Table, mut blocks: BlockBasedOptions) -> rocksdb::Options {
         blocks.set_format_version(5);
         match table {
-            // Read in ranges by index: filters would only cost memory. A default block would hold just four rows of history.
-            Table::Log | Table::History => blocks.set_block_size(16 << 10),
+            // Read in ranges: filters would only cost memory. A default block would hold just four rows of history.
+            Table::Log | Table::Records | Table::History => blocks.set_block_size(16 << 10),
             Table::Index => {}
-            Table::LogMeta | Table::StateMeta | Table::Records | Table::Cluster => {
-                blocks.set_bloom_filter(10.0, false);
-            }
+            Table::LogMeta | Table::StateMeta | Table::Cluster => blocks.set_bloom_filter(10.0, false),
         }
         let mut options = rocksdb::Options::default();
         options.set_block_based_table_factory(&blocks);
@@ -142,10 +140,26 @@ impl Options {
         // 256 MiB for that level, the cost of each write would grow with the table.
         options.set_max_bytes_for_level_base(2 * self.memtable_bytes as u64);
         options.set_target_file_size_base(self.memtable_bytes as u64 / 2);
+        // Keeps RocksDB's default margins between compacting, slowing writes down and stopping them.
+        let files = level_zero_files(table);
+        options.set_level_zero_file_num_compaction_trigger(files);
+        options.set_level_zero_slowdown_writes_trigger(files + 16);
+        options.set_level_zero_stop_writes_trigger(files + 32);
         options.set_write_buffer_size(match table {
             Table::LogMeta | Table::StateMeta => 4 * MIB,
             Table::Log | Table::Records | Table::History | Table::Index | Table::Cluster => self.memtable_bytes,
         });
         options
+    }
+}
+
+/// Returns the number of flushed files at which a table is compacted. More files make compactions rarer, but a read seeks
+/// in each of them.
+fn level_zero_files(table: Table) -> i32 {
+    match table {
+        // Requests read records from memory, so this table is only read whole.
+        Table::Records => 16,
+        Table::History | Table::Index => 8,
+        Table::Log | Table::LogMeta | Table::StateMeta | Table::Cluster => 4,
     }
 }

@@ -8,13 +8,14 @@ section! {
         /// Size of the block cache, per store.
         cache_bytes: u64 = 16_777_216_u64 => within(1_048_576, 1_099_511_627_776);
         /// Size of the state store's write buffer; the log store's is half as large. A flush can double the memory use.
-        /// A larger buffer means fewer files, but more log to replay after a crash.
-        memtable_bytes: u64 = 16_777_216_u64 => within(1_048_576, 4_294_967_296);
+        /// Keep it at twice `state_flush_bytes`: a smaller buffer fills first, which adds a second flush.
+        memtable_bytes: u64 = 25_165_824_u64 => within(1_048_576, 4_294_967_296);
         /// Size of the log store's write-ahead files at which its write buffers are flushed.
         wal_bytes_max: u64 = 134_217_728_u64 => within(16_777_216, 68_719_476_736);
         /// Maximum open files, per store.
         open_files_max: u64 = 512_u64 => within(64, 1_000_000);
-        /// The state is flushed to disk after this many bytes of changes.
+        /// The state is flushed to disk after this many bytes of changes. A higher value means fewer files, but more log
+        /// to replay after a crash.
         state_flush_bytes: u64 = 12_582_912_u64 => within(65_536, 4_294_967_296);
         /// The state is flushed to disk at most this long after a change. Until then, it can be rebuilt from the log.
         state_flush_interval_ms: u64 = 10_000_u64 => within(100, 3_600_000);
