@@ -11,7 +11,8 @@ def lose_volumes(release: Release, *nodes: str) -> None:
     """Deletes the nodes' claims and pods, and waits until new pods run on new volumes."""
     disks = {node: release.pod(node).volumes.paths["data"] for node in nodes}
     release.kubectl("delete", *(f"pvc/data-{node}" for node in nodes), "--wait=false")
-    release.kubectl("delete", "pod", *nodes, "--grace-period=1")
+    # kubectl can wait for ever if a pod of the same name is created meanwhile (kubernetes/kubernetes#135562).
+    release.kubectl("delete", "pod", *nodes, "--grace-period=1", "--wait=false")
     wait_until(
         "the pods have new volumes",
         lambda: all(release.pod(node).volumes.paths.get("data", disk) != disk for node, disk in disks.items()),
