@@ -1,8 +1,11 @@
 //! Newtype ids. Each parses from text, and rejects invalid input with a reason.
+//!
+//! An id of up to 23 bytes is stored inline, so a search or a pass over many peers follows no pointer for it.
 
-use std::{borrow::Borrow, fmt, str::FromStr, sync::Arc};
+use std::{borrow::Borrow, fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize};
+use smol_str::SmolStr;
 
 /// Maximum length of an id, in bytes.
 pub const ID_BYTES_MAX: usize = 64;
@@ -43,7 +46,7 @@ macro_rules! text_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-        pub struct $name(Arc<str>);
+        pub struct $name(SmolStr);
 
         impl $name {
             /// Parses an id.

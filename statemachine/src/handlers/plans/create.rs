@@ -109,7 +109,7 @@ impl Handler for RollbackPlan {
             !body.moves.is_empty(),
             || Rejection::NothingToRollBack {
                 plan: self.id.clone(),
-                obstacle: body.not_moved.first().cloned(),
+                obstacle: body.not_moved.first().cloned().map(Box::new),
             },
         )?;
         let plan = Plan {

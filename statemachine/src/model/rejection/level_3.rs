@@ -77,7 +77,7 @@ macro_rules! level_3 {
             /// The plan.
             plan: PlanId,
             /// The first rule that keeps a shard from returning; none if no shard has to return.
-            obstacle: Option<Guardrail>,
+            obstacle: Option<Box<Guardrail>>,
         } => {
             code: "nothing_to_roll_back",
             detail: match obstacle {
