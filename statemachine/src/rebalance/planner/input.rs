@@ -8,8 +8,8 @@ use super::{
     search::{self, Group, Mobility, Problem, is_beyond, ratio},
 };
 use crate::{
-    MeshState, PeerId,
-    load::{Loads, PeerLoad, eligible_owners, preferred_region},
+    MeshState, NamespaceId, PeerId,
+    load::{Loads, PeerLoad, eligible_owners, lookup_in_order, preferred_region},
     plan::shards::{PlacementStatus, placement_status},
     rebalance::{Policy, healthy_copies, resize::is_isolated},
     record::{Namespace, NamespacePhase, Peer, Shard, ShardStatus},
@@ -57,6 +57,8 @@ pub struct Input<'a> {
     pub peers: Vec<PeerEntry<'a>>,
     pub namespaces: Vec<NamespaceEntry<'a>>,
     pub shards: Vec<&'a Shard>,
+    /// The pools that the plan is for; `None` for all.
+    pools: Option<BTreeSet<Option<usize>>>,
 }
 
 impl<'a> Input<'a> {
@@ -74,8 +76,16 @@ impl<'a> Input<'a> {
             shards: Vec::with_capacity(mesh.shard_count() as usize),
             ..Problem::default()
         };
+        let pools = match (&request.namespace, &request.goal) {
+            (Some(id), _) => Some([loads.namespace_pool(id)].into()),
+            (None, Goal::Due(peers) | Goal::Newcomers(peers)) => {
+                Some(peers.iter().filter_map(|id| Some(loads.peer(id)?.pool)).collect())
+            }
+            (None, Goal::Outliers) => None,
+        };
+        let mut estimate_of = lookup_in_order(loads.peers().iter().map(|estimate| (&estimate.id, estimate)));
         let peers = mesh.peers_after(None).map(|record| {
-            let estimate = loads.peer(&record.id);
+            let estimate = estimate_of(&record.id);
             PeerEntry {
                 record,
                 estimate,
@@ -92,6 +102,7 @@ impl<'a> Input<'a> {
             peers: peers.collect(),
             namespaces: Vec::new(),
             shards,
+            pools,
         };
         input.read_peers();
         input.read_namespaces();
@@ -139,17 +150,33 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Returns false if the plan is for one namespace and the peer is in another pool.
+    /// Returns false if the plan is for a namespace or for peers of other pools.
     pub fn is_in_scope(&self, peer: &PeerLoad) -> bool {
-        self.request
-            .namespace
-            .as_ref()
-            .is_none_or(|id| self.loads.namespace_pool(id) == peer.pool)
+        self.has_pool(peer.pool)
+    }
+
+    fn has_pool(&self, pool: Option<usize>) -> bool {
+        self.pools.as_ref().is_none_or(|pools| pools.contains(&pool))
+    }
+
+    /// Returns the namespaces of other pools, unless a peer in scope still has one of their shards or is about to get one.
+    fn unrelated_namespaces(&self) -> BTreeSet<&'a NamespaceId> {
+        let ids = self.mesh.namespaces_after(None).map(|record| &record.id);
+        let mut others = BTreeSet::from_iter(ids.filter(|id| !self.has_pool(self.loads.namespace_pool(id))));
+        if !others.is_empty() {
+            let peers = self.loads.peers().iter().filter(|peer| self.is_in_scope(peer));
+            let owned = peers.flat_map(|peer| self.mesh.owned_by(&peer.id));
+            for shard in owned.chain(self.mesh.moving_shards().map(|shard| &shard.id)) {
+                others.remove(&shard.namespace);
+            }
+        }
+        others
     }
 
     fn read_namespaces(&mut self) {
-        let mut owner_sets = BTreeMap::new();
-        for record in self.mesh.namespaces_after(None) {
+        let (mut owner_sets, unrelated) = (BTreeMap::new(), self.unrelated_namespaces());
+        let records = self.mesh.namespaces_after(None);
+        for record in records.filter(|record| !unrelated.contains(&record.id)) {
             let spec = &record.spec;
             let owner_set = *owner_sets
                 .entry((PeerFilterKey::of(self.mesh, record), preferred_region(spec)))
@@ -217,7 +244,8 @@ impl<'a> Input<'a> {
     fn read_shards(&mut self) {
         let index = PeerIndex::new(self.peers.iter().map(|entry| &entry.record.id));
         let index_of = |id: &PeerId| index.get(id);
-        for (group, namespace) in self.mesh.namespaces_after(None).enumerate() {
+        for group in 0..self.namespaces.len() {
+            let namespace = self.namespaces[group].record;
             let loads = self.loads.shards_of(&namespace.id);
             for shard in self.mesh.shards_of(&namespace.id) {
                 let bound_for = shard.moving.as_ref().map(|moving| &moving.to).or(shard.owner.as_ref());

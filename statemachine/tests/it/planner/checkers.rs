@@ -174,7 +174,8 @@ fn planted(fleet: &Fleet, moves: &[(u32, u8)]) -> PlanBody {
     });
     PlanBody {
         moves: moves.collect(),
-        ..fleet.plan(due([]))
+        not_moved: Vec::new(),
+        ..fleet.plan(Goal::Outliers)
     }
 }
 

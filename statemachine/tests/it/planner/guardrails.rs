@@ -1,9 +1,9 @@
 //! Each rule keeps shards in place, and is reported with its measured value, its limit and its retry time.
 
 use meshkit_statemachine::{
-    CordonPeer, HoldAction, HoldShard, NamespaceId,
+    CordonPeer, HoldAction, HoldShard, NamespaceId, PatchPeer,
     presence::Condition,
-    rebalance::planner::Goal,
+    rebalance::planner::{self, Goal},
     record::{Guardrail, GuardrailRule as Rule, Health, MoveReason, NamespaceSpec, PlanBody, StrategyKind},
 };
 
@@ -137,6 +137,34 @@ fn plan_for_one_namespace_moves_no_other() {
     let mut request = fleet.request(due([0]));
     request.namespace = Some(NamespaceId::new("carts").unwrap());
     assert_stops(fleet.plan_for(&request), 2, orders_hit(Rule::OtherNamespace, 0, 1));
+}
+
+#[test]
+fn plan_for_some_peers_covers_only_their_pool_and_counts_all_their_shards() {
+    let mut fleet = Fleet::of_peers(&[100; 4], |peer, spec| {
+        spec.labels = [("pool".into(), (peer / 2).to_string())].into();
+    })
+    .with_namespace("orders", &runs([(0, 20, 100)]), |spec| spec.peers = "pool=0".into())
+    .with_namespace("carts", &runs([(2, 20, 100), (3, 2, 100)]), |spec| {
+        spec.peers = "pool=1".into()
+    });
+    let shards_before = |fleet: &Fleet| {
+        let plan = planner::plan(fleet.mesh(), &fleet.loads(), &fleet.request(newcomers([1])));
+        Vec::from_iter(plan.before.iter().map(|share| (share.peer.clone(), share.shards)))
+    };
+    assert_eq!(shards_before(&fleet), [(peer_id(0), 20), (peer_id(1), 0)]);
+    // Peer 3 changes pools, and keeps its shards for now.
+    fleet.run(PatchPeer {
+        id: peer_id(3),
+        labels: [("pool".into(), "0".into())].into(),
+        metadata: Default::default(),
+        remove_labels: Vec::new(),
+        remove_metadata: Vec::new(),
+    });
+    assert_eq!(
+        shards_before(&fleet),
+        [(peer_id(0), 20), (peer_id(1), 0), (peer_id(3), 2)]
+    );
 }
 
 #[test]
