@@ -6,7 +6,7 @@ use api_input::pem;
 use api_quic::{ClientConnection, DialError, Resolver, config::Transport, quinn};
 use arc_swap::ArcSwapOption;
 use futures::{FutureExt as _, future::BoxFuture};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CipherSuite, ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::{net::TcpStream, time::Instant};
 use tokio_rustls::TlsConnector;
@@ -65,8 +65,11 @@ impl TlsConnect {
 
     /// Sets the CA and the identity of later connections, in all clones. After an error nothing has changed.
     pub(crate) fn configure(&self, ca: Pem<'_>, identity: Option<(Pem<'_>, Pem<'_>)>) -> Result<(), Error> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
+        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+        // Processors compute SHA-256 in hardware. SHA-384, which rustls prefers, takes a fifth of a handshake's cryptography.
+        let suites = &mut provider.cipher_suites;
+        suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::invalid(format!("cannot set up TLS: {error}"), ""))?
             .with_root_certificates(roots(ca)?);
