@@ -46,7 +46,7 @@ impl Shared {
     /// Returns the connection to `endpoint`. A new one is made with the current CA and certificate.
     pub(super) async fn connect(&self, endpoint: &Endpoint, deadline: Instant) -> Result<Connection, AttemptError> {
         self.credentials.check();
-        let connect_by = deadline.min(Instant::now() + self.connect_timeout);
+        let connect_by = deadline.min(Instant::now() + self.connect_timeout + self.queue_time());
         if !self.pool.is_connected(endpoint) {
             self.credentials.reload_tls();
             if self.role.is_some() {

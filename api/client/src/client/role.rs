@@ -21,6 +21,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 3;
 /// Slow heartbeats postpone a broken watch for at most this many times the spread.
 const POSTPONED_SPREADS: u32 = 3;
+/// A router waits longer for a node by this many times the spread.
+const QUEUE_SPREADS: u32 = 4;
 
 impl Client {
     /// Returns a client for one peer or router. It prefers HTTP/2, whose idle connections need no pings.
@@ -119,6 +121,16 @@ impl Shared {
         match self.role {
             Some(_) => SILENCE_MAX + self.directory.table().nodes.spread() * (2 << timeouts.min(DOUBLINGS_MAX)),
             None => Duration::ZERO,
+        }
+    }
+
+    /// Returns the time for which a router may wait behind the others at one node. It has no lease that could end meanwhile.
+    ///
+    /// If it gave up sooner, each router would begin a handshake with every node, and few of those would serve a watch.
+    pub(super) fn queue_time(&self) -> Duration {
+        match self.role {
+            Some(Role::Router) => self.spread_within(None) * QUEUE_SPREADS,
+            Some(Role::Peer) | None => Duration::ZERO,
         }
     }
 

@@ -136,15 +136,20 @@ async fn open(
     options: CallOptions,
 ) -> Result<(Endpoint, (Meta, tonic::Streaming<Bytes>))> {
     shared.poll_token_source().await?;
-    let deadline = Instant::now() + options.timeout.unwrap_or(shared.timeout);
+    let mut deadline = Instant::now() + options.timeout.unwrap_or(shared.timeout);
     let mut target = Target::new(shared, rpc, &options, None, deadline).await?;
     let mut endpoint = target.first_endpoint()?;
     let mut renewal = Renewal::default();
     loop {
         let opened = match shared.resolve(&endpoint, target.route.endpoints(), deadline).await {
             Ok(()) => {
-                let opening = attempt::open(shared, &mut renewal, &endpoint, rpc, &request, &options, deadline);
-                target.attempt(&endpoint, deadline, Box::pin(opening)).await
+                let queue_time = options.timeout.map_or_else(|| shared.queue_time(), |_| Duration::ZERO);
+                let (began, open_by) = (Instant::now(), deadline + queue_time);
+                let opening = attempt::open(shared, &mut renewal, &endpoint, rpc, &request, &options, open_by);
+                let opened = target.attempt(&endpoint, open_by, Box::pin(opening)).await;
+                // The wait at one node must leave time for the next.
+                deadline += began.elapsed().min(queue_time);
+                opened
             }
             Err(failure) => Err(failure),
         };

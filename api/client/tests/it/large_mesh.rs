@@ -322,3 +322,36 @@ async fn probe_in_a_large_mesh_waits_for_a_slow_handshake() {
     sleep(4 * SECOND + SECOND / 2).await;
     assert_eq!(network.nodes[1].requests::<()>("CanI").len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn router_in_a_large_mesh_waits_for_one_handshake_and_then_asks_its_next_node() {
+    for (spread_ms, handshake_s, resumes_at_slow_node) in [(2_500, 11, true), (2_500, 600, false), (0, 11, false)] {
+        let network = Arc::new(Network {
+            handshake_times: [Duration::ZERO, handshake_s * SECOND],
+            ..Network::default()
+        });
+        let progress = WatchMessage {
+            token: "token".into(),
+            message: Some(watch_message::Message::Progress(Default::default())),
+            ..WatchMessage::default()
+        };
+        let headers = vec![("mesh-spread-ms", spread_ms.to_string())];
+        let silent = Reply::silent_watch(&progress).with_headers(headers);
+        let [first, slow] = &network.nodes;
+        first.says("WatchShards", [silent.clone()]);
+        slow.says("WatchShards", [silent]);
+        let _map = ShardMap::start(&client(&network, &[1, 2]), Default::default()).await;
+        let watches = |node: &Fake| node.requests::<()>("WatchShards").len();
+        let began = Instant::now();
+        while watches(first) + watches(slow) < 2 {
+            assert!(began.elapsed() < 25 * SECOND);
+            sleep(SECOND / 10).await;
+        }
+        assert_eq!(
+            watches(slow) == 1,
+            resumes_at_slow_node,
+            "{spread_ms} ms, {handshake_s} s"
+        );
+        assert_eq!(network.handshakes.load(Ordering::Relaxed), 2);
+    }
+}
