@@ -54,7 +54,8 @@ pub(crate) struct Counters {
 struct SampledMember {
     serving: Serving,
     counters: Weak<Counters>,
-    had_lease: bool,
+    /// The end of its lease at the last look, if it had one.
+    lease_until: Option<Instant>,
 }
 
 /// Counts lost leases and shards with two owners. The members run on the same thread, so a sample sees one instant.
@@ -64,11 +65,11 @@ async fn sample(members: Arc<Mutex<Vec<SampledMember>>>) {
         let (now, mut served) = (Instant::now(), HashSet::new());
         let mut members = members.lock().unwrap_or_else(PoisonError::into_inner);
         members.retain_mut(|member| {
-            let has_lease = member.serving.until().is_some_and(|until| until > now);
-            let has_expired = std::mem::replace(&mut member.had_lease, has_lease) && !has_lease;
-            if round > 0 && !has_expired {
+            if round > 0 && member.lease_until.is_some_and(|until| until > now) {
                 return true;
             }
+            let until = member.serving.until().filter(|until| *until > now);
+            let has_expired = std::mem::replace(&mut member.lease_until, until).is_some() && until.is_none();
             let Some(counters) = member.counters.upgrade() else {
                 return false;
             };
@@ -137,7 +138,7 @@ impl Clients for MeshClients {
         sampled.push(SampledMember {
             serving: member.serving(),
             counters: Arc::downgrade(&counters),
-            had_lease: false,
+            lease_until: None,
         });
         Ok((member, counters))
     }

@@ -124,6 +124,8 @@ impl<S: Side> Fleet<S> {
         command.args(["fleet-worker", service]).args(arguments.split(' '));
         command.args(self.lease_s.map(|lease| format!("--lease={lease}")));
         self.side.configure(&mut command, service, service == ROUTED)?;
+        // This program has the node's allocator settings, with which each burst of messages would clear huge pages anew.
+        command.env("MALLOC_CONF", "dirty_decay_ms:-1");
         Worker::start(command).await
     }
 
