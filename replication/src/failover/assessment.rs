@@ -42,7 +42,7 @@ impl Assessment {
     pub(super) fn check(&mut self, rule: &Rule, passed: bool, measured: impl ToString, limit: impl ToString) {
         let refusal = Rejection::ClusterNotReady {
             cluster: self.to.clone(),
-            rule: rule.name.to_owned(),
+            rule: rule.name.into(),
             measured: measured.to_string(),
             limit: limit.to_string(),
             next: rule.hint.replace("{id}", self.to.as_str()),

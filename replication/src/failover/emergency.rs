@@ -184,7 +184,7 @@ impl Failover {
             Role::Empty => Err(view.state().not_active(Inactivity::Empty)),
             Role::Active if self.ctx.raft.may_serve() => Err(Rejection::AlreadyActive { cluster }),
             Role::Active if !request.manual => Err(Rejection::ClusterNotReady {
-                rule: "the cluster is not the active one".to_owned(),
+                rule: "the cluster is not the active one".into(),
                 measured: "an active cluster that cannot confirm its role".to_owned(),
                 limit: "a passive or fenced one".to_owned(),
                 next: format!(

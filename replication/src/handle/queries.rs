@@ -62,7 +62,7 @@ impl Handle {
         if self.ctx.raft.confirm_leadership(deadline).await?.state().role() == Role::Active {
             return Ok(Err(Rejection::ClusterNotReady {
                 cluster: self.ctx.cluster_id().clone(),
-                rule: "a cluster that is seeded is not active".to_owned(),
+                rule: "a cluster that is seeded is not active".into(),
                 measured: "active".to_owned(),
                 limit: "passive or fenced".to_owned(),
                 next: "`mesh replication status` shows the passive clusters".to_owned(),

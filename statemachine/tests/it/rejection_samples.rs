@@ -359,7 +359,7 @@ fn of_regions(operation: &OperationId) -> Vec<Rejection> {
         },
         Rejection::ClusterNotReady {
             cluster: west(),
-            rule: text("no alarms"),
+            rule: "no alarms".into(),
             measured: text("1"),
             limit: text("0"),
             next: text("`mesh alarms list`"),

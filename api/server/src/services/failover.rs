@@ -183,7 +183,7 @@ impl Api {
 fn no_predecessor(active: &ClusterId) -> Rejection {
     Rejection::ClusterNotReady {
         cluster: active.clone(),
-        rule: "another cluster was active before".to_owned(),
+        rule: "another cluster was active before".into(),
         measured: "no failover".to_owned(),
         limit: "an earlier failover".to_owned(),
         next: "name the cluster that should take over: `mesh clusters promote ID --confirm ID`".to_owned(),

@@ -98,7 +98,7 @@ impl Api {
         if view.state().role() == Role::Active {
             let rejection = Rejection::ClusterNotReady {
                 cluster: id.clone(),
-                rule: "the cluster to reseed is not active".to_owned(),
+                rule: "the cluster to reseed is not active".into(),
                 measured: "active".to_owned(),
                 limit: "passive or fenced".to_owned(),
                 next: format!("fail over first: `mesh clusters demote {id} --confirm {id}`"),

@@ -153,7 +153,7 @@ pub(super) fn check_successor(view: &View<'_>, id: &ClusterId) -> Result<(), Rej
     view.check(check::CLUSTER_SEEDED, measured, "a copy", seeded, || {
         Rejection::ClusterNotReady {
             cluster: id.clone(),
-            rule: "the cluster is seeded".to_owned(),
+            rule: "the cluster is seeded".into(),
             measured: measured.to_owned(),
             limit: "a copy".to_owned(),
             next: "wait until `mesh replication watch` shows it streaming".to_owned(),

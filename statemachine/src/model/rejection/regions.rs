@@ -72,7 +72,7 @@ macro_rules! regions {
             /// The cluster.
             cluster: ClusterId,
             /// The condition that must hold.
-            rule: String,
+            rule: Box<str>,
             /// The measured value.
             measured: String,
             /// The required value.
