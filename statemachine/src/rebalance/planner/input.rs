@@ -150,7 +150,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Returns false if the plan is for a namespace or for peers of other pools.
+    /// Returns true if the peer is in a pool that the plan is for.
     pub fn is_in_scope(&self, peer: &PeerLoad) -> bool {
         self.has_pool(peer.pool)
     }
