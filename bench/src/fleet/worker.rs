@@ -24,6 +24,8 @@ use crate::{Error, Result};
 
 /// One thread makes the handshakes of all these clients. With more, it would delay the heartbeats of the others.
 const STARTS_IN_FLIGHT: usize = 16;
+/// A change reaches all routers at once. If all read it before any applied it, their copies would not fit the CPU's cache.
+const ROUTER_READS_IN_FLIGHT: usize = 8;
 /// The shortest time between two replacements of a rolling deploy.
 const DEPLOY_INTERVAL: Duration = Duration::from_millis(500);
 /// Real clients have machines of their own. At the servers' priority, ten workers would leave the leader a sixth of the CPU.
@@ -64,8 +66,11 @@ pub fn run(options: &Options) -> Result<()> {
         lines.try_for_each(|line| sender.blocking_send(line)).ok();
         std::process::exit(0)
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(Error::Runtime)?.block_on(async {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    if options.routers > 0 {
+        runtime.max_io_events_per_tick(ROUTER_READS_IN_FLIGHT);
+    }
+    runtime.enable_all().build().map_err(Error::Runtime)?.block_on(async {
         let Some(ca) = &options.etcd_ca else {
             let clients = MeshClients::new(&options.service, options.lease, options.run_dir.clone())?;
             return serve(&clients, options, orders).await;
