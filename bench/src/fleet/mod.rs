@@ -61,6 +61,9 @@ pub struct Options {
     /// Duration of each measurement of CPU time.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
+    /// Rounds of the part `writes`. A machine whose speed drifts needs more.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
+    rounds: u16,
     /// Crashes of the part `crash`.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     crashes: u16,
@@ -103,7 +106,7 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
 async fn measure(options: &Options, run: &mut Run<'_>) -> Result<()> {
     if options.has(Part::Writes) {
         (run.progress)("mesh: measuring writes");
-        writes::measure(options.members.into(), run).await?;
+        writes::measure(options.members.into(), options.rounds.into(), run).await?;
     }
     if options.has(Part::ReadOnly) {
         let mut fleet = Fleet::new(MeshSide::start(&options.transport).await?, options.lease);

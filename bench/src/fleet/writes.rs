@@ -18,12 +18,11 @@ use crate::{
     watchers::{open_all, watch_error},
 };
 
-const ROUNDS: usize = 3;
 const CLIENTS: usize = 64;
 const WATCHES_PER_CONNECTION: usize = 100;
 const NAMESPACE_SHARDS: usize = 1_000;
 
-pub(super) async fn measure(members: usize, run: &mut Run<'_>) -> Result<()> {
+pub(super) async fn measure(members: usize, round_count: usize, run: &mut Run<'_>) -> Result<()> {
     let mesh = Mesh::start()?;
     mesh.register(members).await?;
     let namespaces = (members * SHARDS_PER_MEMBER).div_ceil(NAMESPACE_SHARDS);
@@ -38,7 +37,7 @@ pub(super) async fn measure(members: usize, run: &mut Run<'_>) -> Result<()> {
     };
     let connections = members.div_ceil(WATCHES_PER_CONNECTION);
     let mut rounds = Vec::new();
-    for _ in 0..ROUNDS {
+    for _ in 0..round_count {
         let alone = load::measure(&target, &leader, &mesh.pids(), plan).await?;
         let open = |link, number| watch(link, &target, number % members);
         let watches = open_all(WATCHES_PER_CONNECTION, connections, &leader.0, &leader.1, open).await?;
@@ -52,12 +51,17 @@ pub(super) async fn measure(members: usize, run: &mut Run<'_>) -> Result<()> {
             return Err(Error::Invalid("cannot measure writes: a watch has ended".to_owned()));
         }
         watches.iter().for_each(JoinHandle::abort);
+        (run.progress)(&format!(
+            "mesh: a write takes {:.0} µs alone, and {:.0} µs beside the watches",
+            alone.cpu_us, beside.cpu_us
+        ));
         rounds.push((beside.cpu_us / alone.cpu_us, alone.cpu_us, beside.cpu_us));
     }
     rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let (_, alone_us, beside_us) = rounds[ROUNDS / 2];
+    let (_, alone_us, beside_us) = rounds[round_count / 2];
     let watches = connections * WATCHES_PER_CONNECTION;
-    let figure = format!("CPU per write beside {watches} member watches, to that without; median of {ROUNDS} rounds");
+    let figure =
+        format!("CPU per write beside {watches} member watches, to that without; median of {round_count} rounds");
     run.check_growth::<MeshSide>(&figure, beside_us, alone_us);
     Ok(())
 }
