@@ -23,7 +23,7 @@ mod connection;
 mod race;
 mod unsent;
 
-pub(crate) use connection::{Connection, ConnectionId, is_unprocessed};
+pub(crate) use connection::{Connection, ConnectionId, is_connection_lost, is_unprocessed};
 use race::{RaceTimeouts, Winner, race};
 
 /// Maximum number of pooled connections, including those to leaders from redirects.

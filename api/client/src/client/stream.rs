@@ -22,6 +22,7 @@ use crate::{
     CallOptions, Consistency, Endpoint, Error, Meta, Method, Result,
     credentials::Credentials,
     methods::{Rpc, SaveBackup},
+    pool::is_connection_lost,
 };
 
 /// Maximum silence on a stream. It is longer than a node waits for its disk.
@@ -69,6 +70,7 @@ impl<T: Wire> Stream<T> {
         self.credentials.check();
         match tokio::time::timeout(self.silence_max, self.messages.message()).await {
             Ok(Ok(message)) => Ok(message),
+            Ok(Err(status)) if is_connection_lost(&status) => Err(self.interrupted_error("the connection was lost")),
             Ok(Err(status)) => {
                 let error = Error::from_status(&status);
                 if error.is_remote() {

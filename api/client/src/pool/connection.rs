@@ -275,6 +275,12 @@ fn to_status(error: api_quic::Error) -> Status {
     status
 }
 
+/// Returns true if an HTTP/2 response ended because its socket failed. tonic calls that a protocol error.
+pub(crate) fn is_connection_lost(status: &Status) -> bool {
+    std::iter::successors(std::error::Error::source(status), |error| error.source())
+        .any(|error| error.downcast_ref().is_some_and(h2::Error::is_io))
+}
+
 /// Returns true if a request failed before the server did anything with it.
 pub(crate) fn is_unprocessed(status: &Status) -> bool {
     let Some(source) = std::error::Error::source(status) else {

@@ -10,6 +10,7 @@ mod goaway;
 mod heartbeat_stream;
 mod http3;
 mod large_mesh;
+mod lost_connection;
 mod regions;
 mod released;
 mod tls;
