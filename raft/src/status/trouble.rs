@@ -81,7 +81,9 @@ pub(crate) fn explain(view: &ClusterView) -> Trouble {
         None => String::new(),
     };
     Trouble {
-        reason: format!("{summary}, and none of them leads: an election is under way{since}"),
+        reason: format!(
+            "{summary}, but it hears no leader: an election is under way, or the leader cannot reach it{since}"
+        ),
         hint: "wait a few seconds; if this persists, query each voter with --endpoints to find broken links".to_owned(),
         error: None,
     }
