@@ -238,7 +238,7 @@ fn summary(status: &Status, transport: &str, display: DisplayOptions) -> Vec<(&'
     lines
 }
 
-/// `18: 17 active, 1 draining; 18 suspect`
+/// `18: 17 active, 1 draining; among them 18 suspect`
 fn peers(status: &Status) -> Text {
     let by_status = status.peers.unwrap_or_default();
     let by_status = [
@@ -262,7 +262,7 @@ fn peers(status: &Status) -> Text {
     let mut text = format_with_total(&by_status);
     let silent = format_counts(&silent);
     if !silent.is_empty() {
-        text = format!("{text}; {silent}");
+        text = format!("{text}; among them {silent}");
     }
     match late {
         0 => text.into(),
