@@ -319,8 +319,10 @@ fn is_loopback(address: SocketAddr) -> bool {
 }
 
 pub(crate) fn unauthenticated(detail: impl Into<String>) -> Error {
-    Error::new(Code::Unauthenticated, detail)
-        .hint("send `Authorization: Bearer <token>`, or connect with a client certificate that is bound to a subject")
+    Error::new(Code::Unauthenticated, detail).hint(
+        "use a token of this mesh (`mesh --token-file FILE`, or the header `Authorization: Bearer <token>`), \
+         or a client certificate that is bound to a subject",
+    )
 }
 
 #[cfg(test)]
