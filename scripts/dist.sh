@@ -43,8 +43,8 @@ build_node() {
 }
 
 step_clients() {
-    cargo_build --profile dist -p meshkit-cli -p meshkit-bench
-    install -D -t "$out" "$TARGET_DIR"/dist/{mesh,meshkit-bench}
+    cargo_build --profile dist -p meshkit-cli -p meshkit-bench -p meshkit-fleet
+    install -D -t "$out" "$TARGET_DIR"/dist/{mesh,meshkit-bench,meshkit-fleet}
 }
 
 # Links `mesh` again, for images without this machine's C library. A static glibc cannot safely load the name services
