@@ -322,21 +322,30 @@ fn old_connections_are_reset_at_once_after_a_restart() {
     };
     let (before, after) = (options(), options());
     wait(client.call::<GetStatus>(GetStatusRequest {}, before)).expect("connected");
-    let connection = wait(tls(&mesh).connect_quic(address(&mesh, node))).unwrap();
+    let (tls, address) = (tls(&mesh), address(&mesh, node));
+    let connect = |_| wait(tls.connect_quic(address)).unwrap();
+    let connections: Vec<_> = (0..200).map(connect).collect();
+    // The burst below may overflow the socket, and QUIC repeats data only after the handshake (RFC 9002 §6.2.1).
+    let is_confirmed = |connection: &quinn::Connection| connection.stats().frame_rx.handshake_done > 0;
+    wait_until(SOON, "all handshakes to end", || connections.iter().all(is_confirmed)).unwrap();
     mesh.kill(node).unwrap();
     mesh.restart(node).unwrap();
     mesh.wait_ready(node, SOON).unwrap();
 
-    // Data on the old connection gets a stateless reset.
+    // Data on an old connection gets a stateless reset, however many clients send at once.
     let asked = Instant::now();
-    let closed = wait(async {
-        if let Ok(mut stream) = connection.open_uni().await {
-            // Fails if the reset has already arrived.
-            let _ = stream.write_all(b"data after the restart").await;
+    wait(async {
+        for connection in &connections {
+            if let Ok(mut stream) = connection.open_uni().await {
+                // Fails if the reset has already arrived.
+                let _ = stream.write_all(b"data after the restart").await;
+            }
         }
-        tokio::time::timeout(SOON, connection.closed()).await
+        for connection in &connections {
+            let closed = tokio::time::timeout(SOON, connection.closed()).await;
+            assert!(matches!(closed, Ok(quinn::ConnectionError::Reset)), "{closed:?}");
+        }
     });
-    assert!(matches!(closed, Ok(quinn::ConnectionError::Reset)), "{closed:?}");
     assert!(asked.elapsed() < AT_ONCE, "told after {:?}", asked.elapsed());
 
     // The SDK reconnects by itself. An attempt without a response would take 4 s.

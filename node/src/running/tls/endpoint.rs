@@ -8,6 +8,7 @@
 //! stored, no other node computes the same tokens, and neither key reveals the private key.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_quic::quinn::EndpointConfig;
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
@@ -24,6 +25,9 @@ pub(super) fn settings(private_key: &[u8]) -> Result<EndpointConfig, String> {
     let ids = u64::from_be_bytes(derive_key(&secret, b"connection ids")?);
     let mut settings = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &resets)));
     settings.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
+    // After a restart all clients need a reset at once, and the default allows 50 a second. A reset cannot amplify
+    // traffic: only a packet with a valid connection id gets one, and the reset is smaller than that packet.
+    settings.min_reset_interval(Duration::ZERO);
     Ok(settings)
 }
 
