@@ -75,6 +75,8 @@ pub enum Scenario {
     TargetDestroyedThirdPromoted,
     /// The target fails right after an emergency promotion. The source reclaims the mesh without loss.
     SeizedTargetLost,
+    /// The source reclaims the mesh and fails. A third cluster is promoted before it has replicated the new epoch.
+    ReclaimedThirdPromoted,
     /// Three storms of overlapping faults and promotions, on the seed's layout.
     Storms,
     /// Operators follow every region's advice, in outages at each step of a failover, on the seed's layout.
@@ -90,7 +92,7 @@ impl Scenario {
             | Self::ProposedEntryLost
             | Self::HandedOverViaFollower => [3, 1, 0],
             Self::ReplicatedLeaderLost => [1, 3, 0],
-            Self::TargetDestroyedThirdPromoted => [1, 1, 1],
+            Self::TargetDestroyedThirdPromoted | Self::ReclaimedThirdPromoted => [1, 1, 1],
             _ => [1, 1, 0],
         })
     }
@@ -116,6 +118,7 @@ impl Scenario {
             Self::TargetDestroyed => target_destroyed(world, East),
             Self::TargetDestroyedThirdPromoted => target_destroyed(world, South),
             Self::SeizedTargetLost => seized_target_lost(world),
+            Self::ReclaimedThirdPromoted => reclaimed_third_promoted(world),
             Self::Storms => faults::play(world, vec![Fault::Storm; 3]),
             Self::Advice => advice::play(world, seed),
         }
@@ -319,4 +322,20 @@ fn seized_target_lost(world: &mut World) -> Result {
         world.observer.active() == East,
         "the abandoned promotion displaced east",
     )
+}
+
+fn reclaimed_third_promoted(world: &mut World) -> Result {
+    let epoch = |world: &World, region| world.observer.state(region).map(|state| state.mesh.epoch());
+    let old = epoch(world, East);
+    world.run_to(Step::Voted, West)?.abort();
+    world.power_off(&world.layout.nodes(West));
+    world.heal()?;
+    world.cut_link(East, South);
+    world.run_until(WRITE_TIMEOUT, "west to replicate the reclaim", |world| {
+        epoch(world, West) > old
+    })?;
+    world.isolate(East);
+    ensure(epoch(world, South) == old, "south already has the new epoch")?;
+    world.take_over(South)?;
+    world.settle()
 }

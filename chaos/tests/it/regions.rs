@@ -76,6 +76,11 @@ fn active_reclaims_the_mesh_after_an_abandoned_promotion() {
 }
 
 #[test]
+fn candidate_that_replicates_a_missed_epoch_during_the_poll_is_promoted() {
+    holds("--scenario", "reclaimed-third-promoted");
+}
+
+#[test]
 fn two_clusters_survive_storms_and_the_seed_replays_exactly() {
     // The output has a hash of the whole trace.
     assert_eq!(holds("--scenario", "storms"), holds("--scenario", "storms"));

@@ -204,10 +204,14 @@ impl Failover {
         deadline: Instant,
     ) -> Result<Result<Candidacy, Rejection>, Error> {
         let started = Instant::now();
+        let claim = || self.fencing.claim(self.ctx.raft.view().state());
+        let first_claim = claim();
         let mut poll = self.fencing.pre_vote(Bid::Seize, None, deadline).await?;
         // The replies of the first poll may be as old as the request.
         let mut polled = started;
-        if !request.dry_run && self.catch_up(&poll, deadline).await {
+        let has_fetched = !request.dry_run && self.catch_up(&poll, deadline).await;
+        // Replication continues during a poll. The voters may have refused for an epoch that has arrived since.
+        if has_fetched || claim() != first_claim {
             polled = Instant::now();
             poll = self.fencing.pre_vote(Bid::Seize, Some(&poll), deadline).await?;
         }
