@@ -15,6 +15,15 @@ pub struct Token {
     pub shard_epoch: u64,
 }
 
+impl Token {
+    /// Returns 40 digits that sort as the tokens do, as text or as an exact number: 20 for each epoch.
+    ///
+    /// A 64-bit integer or a float cannot hold them. `docs/fencing.md` has recipes for stores.
+    pub fn fence(&self) -> String {
+        format!("{:020}{:020}", self.mesh_epoch, self.shard_epoch)
+    }
+}
+
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.mesh_epoch, self.shard_epoch)
@@ -55,5 +64,19 @@ impl FromStr for Token {
             mesh_epoch,
             shard_epoch,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fences_sort_as_their_tokens_do() {
+        let fence = |mesh, shard| format!("{mesh}.{shard}").parse::<Token>().unwrap().fence();
+        let epochs = [0, 9, 10, 1 << 53, u64::MAX];
+        let fences = epochs.map(|mesh| epochs.map(|shard| fence(mesh, shard))).concat();
+        assert!(fences.is_sorted_by(|one, next| one < next && one.len() == next.len()));
+        assert_eq!(fence(1, 42), "0000000000000000000100000000000000000042");
     }
 }
