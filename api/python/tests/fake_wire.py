@@ -47,7 +47,7 @@ class FakeWire:
         self.joins: list[bytes] = []
         self.heartbeats: list[v1.HeartbeatRequest] = []
         self.acks: list[tuple[int, int, bool]] = []
-        self.has_left = self.is_closed = False
+        self.has_left = self.has_crashed = self.is_closed = False
         self._history: list[Update] = []
 
     def put(self, *shards: v1.Shard, removed: Sequence[int] = ()) -> None:
@@ -93,6 +93,9 @@ class FakeWire:
 
     async def leave(self, peer: str, timeout: float) -> None:
         self.has_left = True
+
+    async def report_crash(self, peer: str, timeout: float) -> None:
+        self.has_crashed = True
 
     async def close(self) -> None:
         self.is_closed = True

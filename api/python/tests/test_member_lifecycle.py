@@ -452,3 +452,40 @@ async def test_claim_that_is_never_released_ends_the_member_without_giving_the_s
     with pytest.raises(MeshError, match="cannot stop shard orders/8: a claim is still held after 30 s"):
         await member.wait(0)
     assert not wire.acks and not wire.has_left
+
+
+@pytest.mark.parametrize(
+    ("error", "is_crash"),
+    [
+        *((error, True) for error in (ValueError(), SystemExit(1), SystemExit("bad job"))),
+        *((error, False) for error in (KeyboardInterrupt(), asyncio.CancelledError(), SystemExit(), SystemExit(143))),
+    ],
+    ids=repr,
+)
+@virtual
+async def test_only_a_failure_inside_the_block_is_a_crash(wire: FakeWire, error: BaseException, is_crash: bool) -> None:
+    wire.put(owned(8))
+    with pytest.raises(type(error)):
+        async with await join():
+            raise error
+    assert (wire.has_crashed, wire.has_left) == (is_crash, not is_crash)
+    assert any(beat.condition == v1.Presence.HANDING_OVER for beat in wire.heartbeats) != is_crash
+
+
+@pytest.mark.parametrize("held_for", [20, 40])
+@virtual
+async def test_crash_keeps_the_lease_and_is_not_reported_while_a_claim_is_held(
+    wire: FakeWire, listener: Recorder, held_for: int
+) -> None:
+    wire.put(owned(8))
+    member = await join(listener)
+    with member.hold(KEY):
+        exiting = asyncio.create_task(member.__aexit__(ValueError, ValueError(), None))
+        await sleep(15)
+        wire.heartbeats.clear()
+        await sleep(held_for - 15)
+        assert {beat.condition for beat in wire.heartbeats} == {v1.Presence.BUSY}
+        assert not member.claim(KEY) and not wire.has_crashed
+    await exiting
+    assert wire.has_crashed == ("stop 8 leaving" in listener.calls) == (held_for == 20)
+    assert not wire.has_left

@@ -33,6 +33,19 @@ with Member.join(sys.argv[1], sys.argv[2], Listener(), timeout=90, **json.loads(
     sys.stdin.read()
 """
 
+# It raises once it owns the key, if the file exists.
+WORKER = """
+import contextlib, os, sys
+from meshkit import Member
+
+member = Member.join(sys.argv[1], sys.argv[2], timeout=90)
+print("joined", flush=True)
+with member if sys.argv[4] == "with" else contextlib.nullcontext():
+    while not member.wait(0.05):
+        if member.claim("job") and os.path.exists(sys.argv[3]):
+            raise ValueError("bad job")
+"""
+
 
 class Service:
     """A new service of the shared mesh, with its own folder of proof files."""
@@ -174,6 +187,18 @@ def test_shard_that_crashes_its_owners_waits_and_is_named(service: Service) -> N
     first.kill()
     service.wait_for_finding("CRASH_LOOP", f"{service.name}/0")
     assert sum(process.poll() is None for process in others) == 2
+
+
+@pytest.mark.parametrize("form", ["with", "bare"])
+def test_uncaught_exception_engages_the_crash_brake(service: Service, form: str) -> None:
+    service.create(1)
+    job, name = service.folder / "job", service.name
+    workers = [service.spawn(sys.executable, "-c", WORKER, name, f"{host}.{name}:1", job, form) for host in "abc"]
+    assert all(worker.stdout and worker.stdout.readline() for worker in workers)
+    job.touch()
+    service.wait_for_finding("CRASH_LOOP", f"{name}/0")
+    wait_for(lambda: [worker.poll() for worker in workers].count(1) == 2)
+    assert sum(worker.poll() is None for worker in workers) == 1
 
 
 def test_shard_that_cannot_start_harms_no_other_and_is_named(service: Service) -> None:

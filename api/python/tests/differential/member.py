@@ -89,6 +89,8 @@ class Script:
     async def leave(self, peer: str, timeout: float) -> None:
         self.calls.append("leave")
 
+    report_crash = leave
+
     async def close(self) -> None:
         pass
 

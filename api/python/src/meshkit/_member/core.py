@@ -32,6 +32,7 @@ class Phase(enum.Enum):
     HAND_OVER_ACCEPTED = enum.auto()
     HAND_OVER_UNSUPPORTED = enum.auto()
     LEAVING = enum.auto()
+    CRASHING = enum.auto()
 
 
 _HANDING_OVER = (Phase.HAND_OVER_REQUESTED, Phase.HAND_OVER_ACCEPTED)
@@ -40,6 +41,7 @@ _CONDITIONS = {
     Phase.HAND_OVER_ACCEPTED: v1.Presence.HANDING_OVER,
     Phase.HAND_OVER_UNSUPPORTED: v1.Presence.BUSY,
     Phase.LEAVING: v1.Presence.LEAVING,
+    Phase.CRASHING: v1.Presence.BUSY,
 }
 
 
@@ -177,6 +179,10 @@ class Core:
             self._enter(now, Phase.LEAVING)
         self._heartbeat_at = now
 
+    def crash(self, now: float) -> None:
+        """Stops all shards, but keeps the lease and asks for no move."""
+        self._enter(now, Phase.CRASHING)
+
     def settle(self, now: float) -> list[Action]:
         accepted = self.phase is Phase.HAND_OVER_ACCEPTED and self._view_reached(self._hand_over_position)
         if accepted and not self.shards.has_shards():
@@ -191,7 +197,7 @@ class Core:
             actions.append(RestartWatch(self._mesh, self._epoch))
         gate = Gate(
             epoch=self._epoch,
-            leaving=self.phase is Phase.LEAVING,
+            leaving=self.phase in (Phase.LEAVING, Phase.CRASHING),
             refused=self._refused,
             lease_epoch=self._lease.epoch if self._lease else None,
             lease_valid=self._has_lease(now),

@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import logging
 import math
+import signal
+import sys
 import threading
 import time
 import traceback
@@ -60,6 +62,19 @@ def _warn_of_gunicorn_preload() -> None:
                 "joining while gunicorn preloads the application: its master gets the shards, and no worker can serve"
                 " them; use meshkit.asgi.Middleware, or join in each worker with an endpoint of its own"
             )
+
+
+def _is_crash(error: object) -> bool:
+    """Returns false for Ctrl-C, a cancellation, and an exit whose code means success or a requested stop."""
+    if isinstance(error, SystemExit):
+        return error.code not in (None, 0, 128 + signal.SIGINT, 128 + signal.SIGTERM)
+    # A BaseExceptionGroup can hold both kinds.
+    return isinstance(error, Exception) or any(map(_is_crash, getattr(error, "exceptions", ())))
+
+
+def _uncaught_exception() -> object:
+    """Returns the exception that ends the interpreter, if any. An interactive one outlives its exceptions."""
+    return None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
 
 
 class _BaseMember:
@@ -179,13 +194,13 @@ class _BaseMember:
         if self._runner.shared.claims.is_held_by_caller():
             raise RuntimeError("cannot wait for a member inside `hold`: the member waits for the claim")
 
-    def _request_stop(self) -> bool:
+    def _request_stop(self, has_crashed: bool = False) -> bool:
         """Returns true if the caller can wait for the end. A forked child must not stop its parent's peer."""
         task = self._runner.task
         if task is None or task.done() or _loop.forked:
             return False
         with contextlib.suppress(RuntimeError):  # The loop has been closed.
-            task.get_loop().call_soon_threadsafe(self._runner.stop)
+            task.get_loop().call_soon_threadsafe(self._runner.stop, has_crashed)
         return not self._invoker.in_callback() and not self._runner.shared.claims.is_held_by_caller()
 
     def _outcome(self, ended: bool) -> bool:
@@ -195,7 +210,10 @@ class _BaseMember:
 
 
 class Member(_BaseMember):
-    """A peer of a service. The constructor joins as `join` does, and the end of a `with` block calls `stop`."""
+    """A peer of a service. The constructor joins as `join` does, and the end of a `with` block calls `stop`.
+
+    If an exception ends the block, the peer stops its shards and reports a crash instead of handing them over.
+    """
 
     _ALLOWS_ASYNC = False
 
@@ -234,6 +252,7 @@ class Member(_BaseMember):
         return self
 
     def __exit__(self, *exception: object) -> None:
+        self._request_stop(any(map(_is_crash, exception[1:2])))
         self.stop()
 
     def _created(self) -> None:
@@ -243,7 +262,7 @@ class Member(_BaseMember):
         _loop.run(self._join())
 
     async def _join(self) -> None:
-        unregister = _loop.at_exit(self._runner.exit)
+        unregister = _loop.at_exit(lambda: self._runner.exit(_is_crash(_uncaught_exception())))
 
         def ended(_: object) -> None:
             self._running.release()
@@ -302,6 +321,7 @@ class AsyncMember(_BaseMember):
         return self
 
     async def __aexit__(self, *exception: object) -> None:
+        self._request_stop(any(map(_is_crash, exception[1:2])))
         await self.stop()
 
     @staticmethod

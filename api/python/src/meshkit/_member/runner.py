@@ -48,7 +48,7 @@ class Runner:
         self._has_joined = False
         self._join_ended = asyncio.Event()
         self._stop_deadline: float | None = None
-        self._exiting = False
+        self._exiting = self._has_crashed = False
 
     def start(self) -> asyncio.Task[None]:
         self._invoker.open()
@@ -66,15 +66,17 @@ class Runner:
         if self.error and not self._has_joined:
             raise self.error
 
-    def stop(self) -> None:
+    def stop(self, has_crashed: bool = False) -> None:
+        """The first call decides between a hand-over and a crash."""
         if self._stop_deadline is None:
+            self._has_crashed = has_crashed
             self._stop_deadline = self._clock() + self._options.stop_within
         self.shared.changed.set()
 
-    async def exit(self) -> None:
+    async def exit(self, has_crashed: bool = False) -> None:
         """Leaves without a hand-over, because the program no longer serves requests."""
         self._exiting = True
-        self.stop()
+        self.stop(has_crashed)
         await self.wait()
 
     async def wait(self, timeout: float | None = None) -> bool:
@@ -185,6 +187,12 @@ class Runner:
         def interrupted() -> bool:
             return self._exiting or self._session is not session
 
+        if self._has_crashed:
+            _log.error("peer %s stops its shards and reports a crash: its program raised an exception", self.peer)
+            # Heartbeats go on, so that no shard moves while another thread holds a claim.
+            session.crash()
+            await self._until(lambda: interrupted() or core.shards.is_idle(), deadline)
+            return
         if not self.error:
             session.hand_over()
         if not await self._until(
@@ -212,8 +220,9 @@ class Runner:
                 len(callbacks.unstopped),
             )
         elif self.peer:
+            leave = self.shared.wire.report_crash if self._has_crashed else self.shared.wire.leave
             try:
-                await self.shared.wire.leave(self.peer, _FAREWELL_S)
+                await leave(self.peer, _FAREWELL_S)
             except MeshError as error:
                 # The secret ends with the first attempt that arrives, or has ended before.
                 if error.code not in ("unauthenticated", "not_found"):

@@ -92,6 +92,10 @@ class Session:
             self.core.leave(self._now())
             self._settle()
 
+    def crash(self) -> None:
+        self.core.crash(self._now())
+        self._settle()
+
     def _now(self) -> float:
         return (self._shared.claims.clock() - self._began) * 1000
 

@@ -9,6 +9,7 @@ from typing import Protocol
 
 from meshkit import v1
 from meshkit._client import AsyncClient
+from meshkit._clock import duration
 from meshkit._context import ContextLike
 from meshkit._errors import MeshError
 from meshkit._exit_proof.holder import Holder
@@ -39,6 +40,9 @@ class Wire(Protocol):
     async def leave(self, peer: str, timeout: float) -> None:
         """Call it only after all work on the peer's shards has ended."""
 
+    async def report_crash(self, peer: str, timeout: float) -> None:
+        """Replaces `leave` after an uncaught exception, so that the crash brake and the restart wait apply."""
+
     async def close(self) -> None: ...
 
 
@@ -46,6 +50,7 @@ class ClientWire:
     def __init__(self, context: ContextLike, options: Options) -> None:
         self._as_service = self._as_peer = AsyncClient(context)._with_role(Role.PEER)
         self._proof = Holder(self._as_service, options.restart_wait) if options.exit_proof else None
+        self._restart_wait = options.restart_wait
         # A peer with a short lease tries several nodes before it expires.
         self._heartbeat_attempt = min(_HEARTBEAT_ATTEMPT_S, (options.lease or math.inf) / 4)
         # The time that the last heartbeat took, whether it succeeded or not.
@@ -91,6 +96,14 @@ class ClientWire:
         finally:
             if self._proof:
                 self._proof.release()
+
+    async def report_crash(self, peer: str, timeout: float) -> None:
+        keep_for, reason = duration(self._restart_wait), "its program raised an exception"
+        request = v1.LeavePeerRequest(id=peer, crashed=True, keep_for=keep_for, reason=reason)
+        await self._as_peer.leave_peer(request, timeout=timeout)
+        # After a failed report the file stays, so that the sentinel tries again.
+        if self._proof:
+            self._proof.release()
 
     async def close(self) -> None:
         if self._proof:
