@@ -9,6 +9,7 @@
 #   - contract     schemathesis and an OpenAPI validator
 #   - lint         ruff and mypy, for scripts/lint-python.sh
 #   - python       openapi-python-client
+#   - recipes      the servers of samples/recipes, and their clients
 #   - sdk          the dependencies, build tools, type stubs, pytest and servers for api/python
 #   - typescript   openapi-typescript, openapi-fetch, the compiler and Biome
 #
@@ -22,9 +23,9 @@ missing() {
     exit 1
 }
 
-# install_pip SET MINOR: makes a virtual environment with Python 3.MINOR or later. installed.txt marks it as complete.
+# install_pip SET MINOR [LIST]: makes a virtual environment with Python 3.MINOR or later. installed.txt marks it as complete.
 install_pip() {
-    local list=$here/clients/$1.txt into=$cache/$1
+    local list=${3:-$here/clients/$1.txt} into=$cache/$1
     cmp -s "$list" "$into/installed.txt" && return
     command -v python3 >/dev/null || missing "cannot find python3"
     python3 -c "import sys; sys.exit(sys.version_info < (3, $2))" || missing "python3 is older than 3.$2"
@@ -78,7 +79,7 @@ if command -v flock >/dev/null; then
     exec 9>"$cache/lock"
     flock 9
 fi
-[[ $# -gt 0 ]] || set -- api console contract lint python sdk typescript
+[[ $# -gt 0 ]] || set -- api console contract lint python recipes sdk typescript
 for name in "$@"; do
     case $name in
     api)
@@ -89,11 +90,15 @@ for name in "$@"; do
     contract) install_pip contract 10 ;;
     lint) install_pip lint 10 ;;
     python) install_pip python 11 ;;
+    recipes)
+        install_npm recipes/npm "$here/../samples/recipes"
+        install_pip recipes/pip 11 "$here/../samples/recipes/requirements.txt"
+        ;;
     sdk)
         install_pip sdk 11
         download_wheels sdk
         ;;
     typescript) install_npm typescript "$here/clients/typescript" ;;
-    *) missing "there is no set '$name'; the sets are api, console, contract, lint, python, sdk and typescript" ;;
+    *) missing "there is no set '$name'; the sets are api, console, contract, lint, python, recipes, sdk and typescript" ;;
     esac
 done

@@ -1,0 +1,25 @@
+// Writes unique values until its input ends, and prints each outcome as a line of JSON. It never repeats a write.
+// Usage: node write.js RECIPE ADDRESS KEY...
+import { setTimeout as sleep } from "node:timers/promises";
+
+const [recipe, address, ...keys] = process.argv.slice(2);
+const { writers } = await import(`./${recipe}.js`);
+let writes = 0;
+
+async function keepWriting(key, client, write) {
+  while (!process.stdin.readableEnded) {
+    await sleep(Math.random() * 1000);
+    const outcome = { key, client, value: `v${writes++}`, start: Date.now() / 1000, error: null };
+    await write(outcome.value).catch((error) => {
+      outcome.error = `${error} ${error.cause ?? ""}`;
+    });
+    console.log(JSON.stringify({ ...outcome, end: Date.now() / 1000 }));
+  }
+}
+
+process.stdin.resume();
+const loops = keys.map(async (key, index) => {
+  await Promise.all((await writers(address, key, index)).map((write, client) => keepWriting(key, client, write)));
+});
+await Promise.all(loops);
+process.exit(0);

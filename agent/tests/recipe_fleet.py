@@ -1,0 +1,110 @@
+"""Runs a recipe of docs/recipes.md as printed, behind the HAProxy of docs/gateways.md. Only the addresses differ."""
+
+import csv
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from agents import HERE, HOST, Agent, Service, free_port, request
+from devmesh import ROOT, wait_for
+from meshkit import v1
+
+INSTALLED = Path(os.environ.get("MESHKIT_CACHE", Path.home() / ".cache/meshkit")) / "clients/recipes"
+INSTANCES = "abcdefg"
+
+
+def code_block(page: str, text: str) -> str:
+    """Returns the only code block of a page that contains the text."""
+    blocks: list[str] = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
+    (block,) = (block for block in blocks if text in block)
+    return block.replace("\\\n", "")
+
+
+def install(folder: Path) -> None:
+    """Copies the servers and their clients, and links their packages."""
+    assert (INSTALLED / "pip/installed.txt").exists(), "cannot find the servers: run scripts/clients.sh recipes"
+    shutil.copytree(ROOT / "samples/recipes", folder, ignore=shutil.ignore_patterns("node_modules", ".venv", "data"))
+    shutil.copytree(HERE / "recipe_clients", folder / "clients")
+    (folder / "node_modules").symlink_to(INSTALLED / "npm/node_modules")
+    (folder / ".venv").symlink_to(INSTALLED / "pip")
+
+
+def kill_servers(agent: Agent) -> None:
+    """Sends SIGKILL to the agent's descendants, except its own helpers."""
+    parents = {}
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            parents[int(stat.parent.name)] = int(stat.read_text().rpartition(")")[2].split()[1])
+    tree, killed = [agent.process.pid], 0
+    for pid in tree:
+        tree += [child for child, parent in parents.items() if parent == pid]
+        with suppress(FileNotFoundError, ProcessLookupError):
+            if Path(f"/proc/{pid}/exe").readlink().name.startswith(("node", "python")):
+                os.kill(pid, signal.SIGKILL)
+                killed += 1
+    assert killed, f"{agent.name} runs no server"
+
+
+class Deployment:
+    """The instances of one recipe, and their load balancer."""
+
+    def __init__(self, service: Service, recipe: str) -> None:
+        self.service, self.folder, self.port = service, service.folder / "app", free_port()
+        self.agents: list[Agent] = []
+        self._unused = [(name, free_port(), free_port()) for name in INSTANCES]
+        create, self._command = recipe.splitlines()
+        self.is_per_shard = "--per-shard" in self._command
+        install(self.folder)
+        service.prefix = ["env", "-C", str(self.folder)]
+        service.mesh.cli(*shlex.split(create)[1:])
+        self._balancer = self._start_balancer()
+
+    def _start_balancer(self) -> subprocess.Popen[bytes]:
+        text = code_block("gateways.md", "roundrobin").replace(":8000", f"{HOST}:{self.port}")
+        text = re.sub(r" +server \w 10\..*\n", "", text) + "    stats uri /haproxy\n"
+        for name, port, admin in self._unused:
+            text += f"    server {self.service.name}-{name} {HOST}:{port} port {admin}\n"
+        config = self.service.folder / "haproxy.cfg"
+        config.write_text(text)
+        with config.with_suffix(".log").open("w") as log:
+            balancer = self.service.stack.enter_context(subprocess.Popen(["haproxy", "-f", config], stderr=log))
+        self.service.stack.callback(balancer.kill)
+        return balancer
+
+    def start(self) -> Agent:
+        """Adds an instance, and waits until the load balancer uses it."""
+        name, port, admin = self._unused.pop(0)
+        # `spawn` adds --admin again.
+        command = self._command.replace("--admin 0.0.0.0:8090", "").replace("0.0.0.0:8080", f"{HOST}:{port}")
+        assert "0.0.0.0" not in command
+        words = shlex.split(re.sub(r"\b8081\b", str(free_port()), command))
+        agent = self.service.spawn(name, port, *words[1:], admin=f"{HOST}:{admin}")
+        agent.admin = admin
+        self.agents.append(agent)
+        wait_for(agent.is_ready)
+        wait_for(self.is_balanced)
+        return agent
+
+    def stop_oldest(self) -> None:
+        agent = self.agents.pop(0)
+        assert agent.stop() == 0, agent.log.read_text()[-3000:]
+
+    def is_balanced(self) -> bool:
+        """Returns true if the load balancer uses exactly the running instances."""
+        assert self._balancer.poll() is None, "HAProxy has exited"
+        with suppress(ConnectionError):
+            rows = csv.DictReader(request(self.port, "/haproxy;csv").body.decode().splitlines())
+            used = {row["svname"] for row in rows if row["status"].startswith("UP")} - {"BACKEND"}
+            return used == {agent.name for agent in self.agents}
+        return False
+
+    def keys_of(self, agent: Agent, keys: list[str]) -> set[str]:
+        def owner(key: str) -> str:
+            return self.service.admin.locate_shard(v1.LocateShardRequest(namespace=self.service.name, key=key)).owner
+
+        return {key for key in keys if owner(key) == agent.name}
