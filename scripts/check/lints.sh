@@ -28,11 +28,12 @@ step_python() {
     skip python "ruff, mypy or the package's dependencies could not be installed"
 }
 
-# The end-to-end tests check the types of these sources, which they generate.
+# The end-to-end tests check the types of the TypeScript sources, which they generate.
 step_typescript() {
     needs typescript
     cd scripts/clients/typescript || return
-    "$MESHKIT_CACHE/clients/typescript/node_modules/.bin/biome" check --error-on-warnings
+    "$MESHKIT_CACHE/clients/typescript/node_modules/.bin/biome" check --error-on-warnings \
+        . "$ROOT"/samples/recipes/*.js "$ROOT"/agent/tests/recipe_clients
 }
 
 # Format, lints and types of the web console. Fails if console/dist, which nodes embed, differs from a fresh build.
@@ -79,7 +80,7 @@ step_advisories() {
 step_lint() {
     RUSTC_WRAPPER=$ROOT/scripts/rustc-wrapper.sh on_huge_pages cargo clippy --locked --workspace --all-targets --color never 2>&1 |
         tee "$log/lint"
-    ! grep -A 8 '^warning' "$log/lint" >>"$log/failures"
+    ! grep -A 8 '^warning' "$log/lint" >>"$log/warnings"
 }
 
 # The two clippy variables make cargo reuse the crates that the step lint has checked.

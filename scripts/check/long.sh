@@ -19,7 +19,8 @@ first_seed() {
 # Sets `seed`, and says how to repeat the running step.
 choose_seed() {
     seed=$(first_seed)
-    echo "repeat: MESHKIT_LONG_SEED=$seed MESHKIT_LONG_SIZE=$size ./check $step"
+    printf 'repeat: '
+    echo "MESHKIT_LONG_SEED=$seed MESHKIT_LONG_SIZE=$size ./check $step" | tee "$log/$step.repeat"
 }
 
 # Prints a name for the working files: the commit, and a checksum of the uncommitted changes.
@@ -105,10 +106,33 @@ step_elastic() {
     resize_under_faults $((size * 100)) "$seed" kill-leader,kill-member
 }
 
+# Runs services with the habits of real servers under agents, on a store that checks no tokens.
+# The agent of 0.3.0 is the control: it must lose updates.
+step_habits() {
+    local out=$TARGET_DIR/live-habits failed=0 run
+    needs namespaces released sdk
+    choose_seed
+    rm -rf "$out"
+    run=("$PROGRAMS/meshkit-jepsen-style-tests" run --workloads habits --seed "$seed")
+    limited "${run[@]}" --seconds $((size * 18)) --out "$out/current" || failed=1
+    limited "${run[@]}" --seconds 60 --released-agents --out "$out/released" >/dev/null || true
+    if ! grep '^VIOLATION *no lost update' "$out/released/verdict.txt" | sed -n '1s/^VIOLATION/control  /p' | grep .; then
+        echo "check: the agent of 0.3.0 lost no update; see $out/released" >&2
+        failed=$((failed + 1))
+    fi
+    conclude $((failed > 0)) $((2 - failed)) "$failed"
+}
+
 # Restores the mesh from backups while shards split and merge, on built programs.
 step_restores() {
     choose_seed
     resize_under_faults $((size * 30)) "$seed" restore,kill-member
+}
+
+# Runs each recipe of docs/recipes.md as printed, and with a planted mistake.
+step_recipes() {
+    needs haproxy recipes
+    pytest_in agent/tests/recipes.py
 }
 
 # Sends generated requests to the REST API.

@@ -3,7 +3,7 @@
 # Steps run in subshells, so they report through files in $log.
 
 log=$(mktemp -d "${TMPDIR:-/tmp}/meshkit-check.XXXXXX")
-touch "$log/results" "$log/skips" "$log/failures"
+touch "$log/results" "$log/skips" "$log/warnings"
 lanes=()
 trap 'stop_trees "${lanes[@]}"; rm -rf "$log"' EXIT
 trap 'exit 130' INT TERM
@@ -25,6 +25,9 @@ count() { echo "$1 $2" >>"$log/$step.tests"; }
 # lists WHAT.
 skip() { printf '%s\t%s\t%s\n' "$step" "$1" "${2//$'\n'/ }" >>"$log/skips"; }
 
+# failure NAME COMMAND [CAUSE]: records a failed test for the summary, with the command that repeats it.
+failure() { printf 'FAILED %s%.200s\n    %s\n' "$1" "${3:+: $3}" "$2" >>"$log/$step.failed"; }
+
 # run STEP...: runs and times those of the steps that were chosen. A failure does not stop the later ones.
 run() {
     local step started code word passed failed
@@ -43,7 +46,10 @@ run() {
             passed=0
         fi
         ! grep -q "^$step"$'\t' "$log/skips" || word=$([[ $passed -eq 0 ]] && echo skipped || echo 'some skipped')
-        if [[ $code -ne 0 || $failed -gt 0 ]]; then word=FAILED failed=$((failed > 0 ? failed : 1)); fi
+        if [[ $code -ne 0 || $failed -gt 0 ]]; then
+            word=FAILED failed=$((failed > 0 ? failed : 1))
+            [[ -f $log/$step.failed ]] || failure "the step $step" "$(cat "$log/$step.repeat" 2>/dev/null || echo "./check $step")"
+        fi
         printf '%s\t%s\t%d\t%d\t%d\n' "$step" "$word" $((SECONDS - started)) "$passed" "$failed" >>"$log/results"
     done
 }
@@ -80,7 +86,7 @@ has_passed() { ! is_chosen "$1" || grep -q "^$1"$'\t'"ok" "$log/results"; }
 # summarize STEP...: prints the results, and fails if a step failed or gave no result, or if CI skipped something.
 summarize() {
     local name what word seconds good bad why passed=0 failed=0
-    cat "$log/failures"
+    cat "$log/warnings"
     printf '\n== summary\n'
     for name in "$@"; do
         is_chosen "$name" || continue
@@ -98,6 +104,7 @@ summarize() {
         fi
     done <"$log/skips" >"$log/verdicts"
     cat "$log/verdicts"
+    for name in "$@"; do [[ ! -f $log/$name.failed ]] || cat "$log/$name.failed"; done
     printf '%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$(grep -c '^skipped' "$log/verdicts")"
     [[ $failed -eq 0 ]]
 }

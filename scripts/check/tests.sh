@@ -2,6 +2,7 @@
 # The steps of ./check that build the programs and run the tests.
 
 PROGRAMS=$TARGET_DIR/debug
+PATH_WITHOUT_NEEDS=$PATH
 # These unit tests need Python, so they have a step of their own.
 SDK_COMPARISON=peer::tests::python::
 # Each of these end-to-end tests takes a core for over a minute, so `./check long` runs it.
@@ -17,7 +18,7 @@ step_compile() {
     on_huge_pages cargo test --locked --workspace --no-run
 }
 
-step_tidy() { cargo_test --test tidy; }
+step_tidy() { cargo_test --test tidy && tests/tidy/check_summary.sh; }
 step_test() { cargo_test --lib --bins --test it -- --skip "$SDK_COMPARISON"; }
 step_doctests() { cargo_test --doc; }
 step_simulation() { cargo_test --test simulation -- --skip long::; }
@@ -30,16 +31,30 @@ step_e2e() {
 
 # cargo_test ARGUMENT...: runs Rust tests, and counts them. An ignored test counts as skipped.
 cargo_test() {
-    local code=0 output=$log/$step.output passed failed name why
-    limited cargo test --locked --workspace --no-fail-fast "$@" 2>&1 | tee "$output" || code=$?
-    read -r passed failed < <(awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }' "$output")
+    local code=0 output=$log/$step.output passed failed name why target filter
+    limited cargo test --locked --workspace --no-fail-fast --color never "$@" 2>&1 | tee "$output" || code=$?
+    {
+        read -r passed failed
+        while IFS=$'\t' read -r name target why; do
+            # rustdoc splits a filter at spaces, so a doctest is chosen by its file.
+            [[ $target == --doc ]] && filter=${name%% *} || filter="--exact $name"
+            failure "$name" "$(test_variables)cargo test --workspace $target -- $filter" "$why"
+        done
+    } < <(awk -f scripts/check/cargo-results.awk "$output")
     while read -r name why; do
         [[ $why != needs\ * ]] || why=$(why_missing "${why#needs }")
         skip "$name" "${why:-ignored without a reason}"
     done < <(sed -nE 's/^test (.*) \.\.\. ignored,?/\1 /p' "$output")
-    # Repeats the failures above the summary, because long logs get cut.
-    awk '/^---- .* ----$/ { left = 40 } /^test result:/ { left = 0 } left-- > 0' "$output" >>"$log/failures"
     conclude "$code" "$passed" "$failed"
+}
+
+# Prints the variables that this run has set for its tests, as the start of a command.
+test_variables() {
+    local name
+    [[ $PATH == "$PATH_WITHOUT_NEEDS" ]] || printf "PATH=%q\$PATH " "${PATH%"$PATH_WITHOUT_NEEDS"}"
+    for name in MESHKIT_MISSING PROPTEST_RNG_SEED MESHKIT_TRACE{S,_SEED} MESHKIT_CONTRACT_{SEED,EXAMPLES}; do
+        [[ -z ${!name:-} ]] || printf '%s=%q ' "$name" "${!name}"
+    done
 }
 
 # limited COMMAND...: runs tests under a deadline.
@@ -58,11 +73,26 @@ conclude() {
 step_pytest() { pytest_in api/python; }
 
 # Runs `mesh agent` and `mesh proxy` with real services.
-step_agent() { pytest_in agent/tests; }
+step_agent() {
+    list_missing typescript isolation mounts released
+    pytest_in agent/tests
+}
+
+# Runs the recipes of docs/fencing.md against real stores.
+step_fencing() {
+    needs postgresql redis
+    pytest_in agent/tests/fencing.py
+}
 
 step_gateways() {
     needs nginx haproxy traefik typescript
     pytest_in agent/tests/gateways.py
+}
+
+# Takes Hocuspocus through a scale-out, a deploy, a scale-in and kills. `./check long` runs all recipes.
+step_hocuspocus() {
+    needs haproxy recipes
+    pytest_in 'agent/tests/recipes.py::test_recipe_keeps_acknowledged_writes_and_running_calls[documents]'
 }
 
 pytest_in() {
@@ -70,14 +100,20 @@ pytest_in() {
     count_pytest scripts/python.sh -m pytest "$1"
 }
 
-# count_pytest COMMAND...: runs a command that takes pytest's options, and counts its tests.
+# count_pytest COMMAND... TESTS: runs a command that takes pytest's options, and counts its tests.
 count_pytest() {
     local code=0 output=$log/$step.output where why
+    local -A failed_tests=()
     MESHKIT_BIN=$PROGRAMS limited "$@" -q -rpfEs --no-fold-skipped --basetemp "$log/$step-files" 2>&1 |
         tee "$output" || code=$?
     while read -r _ where why; do skip "$where" "$why"; done < <(grep '^SKIPPED ' "$output")
-    grep -E '^(FAILED|ERROR) [^ ]*\.py' "$output" >>"$log/failures" || true
-    conclude "$code" "$(grep -c '^PASSED ' "$output")" "$(grep -cE '^(FAILED|ERROR) [^ ]*\.py' "$output")"
+    # A test whose fixture fails too is listed twice.
+    while read -r _ why; do
+        where=${why%% - *} why=${why#"$where"}
+        [[ -n ${failed_tests[$where]:-} ]] || failure "$where" "$(test_variables)${*:1:$#-1} ${where@Q}" "${why# - }"
+        failed_tests[$where]=yes
+    done < <(grep -E '^(FAILED|ERROR) [^ ]*\.py' "$output")
+    conclude "$code" "$(grep -c '^PASSED ' "$output")" "${#failed_tests[@]}"
 }
 
 # Plays generated traces in the Rust and the Python SDK, and compares their decisions.
@@ -101,10 +137,13 @@ resize_under_faults() {
 
 # The tests of the web console, in Chromium.
 step_browser() {
-    local code=0 output=$log/browser.output passed failed skipped
+    local code=0 output=$log/browser.output passed failed skipped where name
     needs console chromium
     MESHKIT_BIN=$PROGRAMS TMPDIR=$log FORCE_COLOR=0 limited scripts/console.sh test 2>&1 | tee "$output" || code=$?
     read -r passed failed skipped < <(awk '/^  [0-9]+ [a-z]+/ { n[$2] = $1 } END { print n["passed"] + 0, n["failed"] + 0, n["skipped"] + 0 }' "$output")
+    while read -r _ _ where _ name; do
+        failure "${name%% ─*}" "scripts/console.sh test ${where%:*}"
+    done < <(sed -n '/^  [0-9]* failed$/,/^  [0-9]/ { /^    \[/p }' "$output")
     while ((skipped-- > 0)); do skip "a test of the console" "see the output of the step browser"; done
     conclude "$code" "$passed" "$failed"
 }
