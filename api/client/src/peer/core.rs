@@ -3,6 +3,7 @@
 //! Times are durations since the peer started, on a monotonic clock.
 
 mod affinity;
+mod deferral;
 mod hand_over;
 mod ranges;
 mod settle;
@@ -16,7 +17,7 @@ use std::{
 
 use proto::v1::shard::r#move::Step;
 
-use self::{hand_over::HandOver, ranges::ShardSet, standby::Following, view::ShardView};
+use self::{deferral::Deferral, hand_over::HandOver, ranges::ShardSet, standby::Following, view::ShardView};
 use super::{
     Shard,
     event::{Action, Event, Owner, ShardKey, StopReason},
@@ -130,6 +131,8 @@ pub struct Core {
     acks: BTreeMap<ShardKey, Ack>,
     following: BTreeMap<ShardKey, (Shard, Following)>,
     resizes: bool,
+    defers: bool,
+    deferred: BTreeMap<ShardKey, Deferral>,
     hand_over: Option<HandOver>,
     leaving: Option<Leaving>,
     /// The gate at the last evaluation of all shards.
@@ -200,6 +203,8 @@ impl Core {
             acks: BTreeMap::new(),
             following: BTreeMap::new(),
             resizes: false,
+            defers: false,
+            deferred: BTreeMap::new(),
             hand_over: None,
             leaving: None,
             gate: ServingGate::default(),

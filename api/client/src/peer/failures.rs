@@ -25,6 +25,12 @@ impl Failures {
         self.0.remove(shard);
     }
 
+    pub(super) fn remove_stop(&mut self, shard: &ShardKey) {
+        if let Some((_, Call::Stop, ..)) = self.0.get(shard) {
+            self.remove(shard);
+        }
+    }
+
     /// Returns the failures for a heartbeat, the latest first. Each is reported under the numbers that its keys have now.
     pub(super) fn report(&mut self, numbers_of: impl Fn(&Shard) -> Vec<u32>) -> Vec<ShardFailure> {
         self.0

@@ -31,6 +31,7 @@
 mod callbacks;
 mod claim;
 pub mod core;
+mod drain;
 pub mod event;
 mod failures;
 mod listener;
@@ -51,6 +52,7 @@ use self::callbacks::{Callbacks, Inline};
 use crate::{Client, Error, shards::Token};
 
 pub use claim::{Claim, Hold, ReadClaim};
+pub use drain::{Drain, DrainGuard};
 pub use event::{Condition, Owner, ShardKey, StopReason, Why};
 pub use failures::fail_stop;
 pub use listener::{Listener, Resizing};
@@ -162,6 +164,7 @@ pub struct Peer {
     id: String,
     wire: Arc<dyn Wire>,
     callbacks: Arc<dyn Callbacks>,
+    drain: Option<Arc<dyn Drain>>,
     serving: Serving,
     report: Arc<dyn Fn() -> Report + Send + Sync>,
     stop_within: Duration,
@@ -203,6 +206,7 @@ impl Peer {
             id: id.to_owned(),
             wire,
             callbacks: Arc::new(Inline(duty)),
+            drain: None,
             serving: Serving::default(),
             report: Arc::new(Report::default),
             stop_within: STOP_WITHIN,

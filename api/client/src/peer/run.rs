@@ -1,6 +1,7 @@
 //! The task that executes the core's actions.
 
 mod actions;
+mod drains;
 
 use std::{
     collections::HashMap,
@@ -95,12 +96,12 @@ pub(super) async fn run(
         tokio::select! {
             () = &mut stop, if signalled.is_none() => {
                 signalled = Some(Instant::now());
-                running.begin_stop();
+                running.begin_stop(Instant::now() + within);
             }
-            () = sleep_until(end.map(|end| end - within / 10)), if !leaving => {
+            () = sleep_until(end.map(|end| end - within / 10)), if !leaving && !running.drains.is_final => {
                 let shards = running.core.serving().len();
                 tracing::warn!(peer = running.peer.id, shards, "hand-over timed out: stopping the remaining shards");
-                running.handle_event(Event::Leave);
+                running.end_hand_over();
             }
             () = failure.wait_for(Option::is_some).map(drop), if !leaving => running.handle_event(Event::Leave),
             () = sleep_until(exit) => break,
@@ -111,6 +112,7 @@ pub(super) async fn run(
             },
             () = sleep_until(running.watch_retry_at) => running.restart_watch(running.core.known().clone()),
             done = running.tasks.join_next(), if !running.tasks.is_empty() => running.on_task_finished(done),
+            Some(done) = running.drains.tasks.join_next() => done.into_iter().for_each(|done| running.on_drained(done)),
             () = sleep_until(wake) => running.handle_event(Event::Tick),
         }
     }
@@ -144,6 +146,7 @@ struct PeerTask {
     started: LeaseInstant,
     /// Running tasks. Each returns its result as events.
     tasks: JoinSet<Vec<Event>>,
+    drains: drains::Drains,
     acks: Arc<Semaphore>,
     preparations: Arc<Semaphore>,
     /// A flag per preparation, set if it is abandoned while it waits for a permit.
@@ -167,10 +170,13 @@ impl PeerTask {
         Self {
             watch_events: start_watch(&peer, Known::default()),
             watch_retry_at: None,
-            core: Core::new(&peer.id).resizing(resizing != Resizing::Restart),
+            core: Core::new(&peer.id)
+                .resizing(resizing != Resizing::Restart)
+                .deferring(peer.drain.is_some()),
             resizing,
             started: LeaseInstant::now(),
             tasks: JoinSet::new(),
+            drains: drains::Drains::default(),
             acks: Arc::new(Semaphore::new(ACKS_MAX)),
             preparations: Arc::new(Semaphore::new(PREPARING_MAX)),
             preparing: HashMap::new(),
@@ -180,7 +186,10 @@ impl PeerTask {
         }
     }
 
-    fn begin_stop(&mut self) {
+    fn begin_stop(&mut self, deadline: Instant) {
+        if let Some(drain) = &self.peer.drain {
+            drain.on_hand_over(deadline);
+        }
         // A program that reports `Leaving` has given up its lease, and must not be made to serve again.
         let hands_over = self.peer.hands_over && (self.peer.report)().condition != Condition::Leaving;
         self.handle_event(if hands_over { Event::HandOver } else { Event::Leave });
@@ -220,7 +229,10 @@ impl PeerTask {
 
     fn on_task_finished(&mut self, result: Option<Result<Vec<Event>, tokio::task::JoinError>>) {
         match result {
-            Some(Ok(events)) => events.into_iter().for_each(|event| self.handle_event(event)),
+            Some(Ok(events)) => events.into_iter().for_each(|event| match event {
+                Event::Leave => self.end_hand_over(),
+                event => self.handle_event(event),
+            }),
             // Panics in the program's callbacks do not get here, because their tasks catch them.
             Some(Err(error)) => tracing::error!(peer = self.peer.id, %error, "peer task failed"),
             None => {}
@@ -242,6 +254,7 @@ impl PeerTask {
         for (action, holds) in actions.into_iter().zip(holds) {
             self.execute(action, holds);
         }
+        self.update_drains();
         if must_leave {
             self.handle_event(Event::Leave);
         }
@@ -277,6 +290,7 @@ impl PeerTask {
         let sent = self.started.elapsed();
         let response = self.peer.wire.heartbeat(request);
         let (peer, contact, serving) = (self.peer.id.clone(), self.contact.clone(), self.peer.serving.clone());
+        let drains = self.peer.drain.is_some();
         self.tasks.spawn(async move {
             let response = response.await;
             let unchanged = response.as_ref().ok().filter(|response| response.unchanged_until > 0);
@@ -286,8 +300,8 @@ impl PeerTask {
                 until: response.unchanged_until,
                 epoch: response.epoch,
             });
+            let has_ended = handing_over && response.as_ref().is_ok_and(|response| response.hand_over_ended);
             let outcome = match response {
-                Ok(response) if handing_over && response.hand_over_ended => Event::Leave,
                 Ok(response) => Event::Answered {
                     sent,
                     lease: duration(response.lease),
@@ -312,7 +326,12 @@ impl PeerTask {
                     }
                 }
             };
-            unchanged.into_iter().chain([outcome]).collect()
+            // Only a peer that still drains needs the lease of the last response.
+            let outcome = (drains || !has_ended).then_some(outcome);
+            [unchanged, outcome, has_ended.then_some(Event::Leave)]
+                .into_iter()
+                .flatten()
+                .collect()
         });
     }
 }

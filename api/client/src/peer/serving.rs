@@ -194,6 +194,11 @@ impl Serving {
         self.table.write().failures.add(shard, call, error);
     }
 
+    /// Ends the report of a failed stop, so that it does not cancel the shard's next move.
+    pub(super) fn forget_failed_stop(&self, shard: &ShardKey) {
+        self.table.write().failures.remove_stop(shard);
+    }
+
     /// Refuses all further claims.
     pub(super) fn close(&self) {
         self.table.write().is_closed = true;

@@ -1,5 +1,6 @@
 //! Tests of the peer's rules, one by one. Random scenarios with delays and losses are in [`story`].
 
+mod deferral;
 mod elastic;
 mod epochs;
 mod fake_mesh;

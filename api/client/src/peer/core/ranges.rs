@@ -108,6 +108,7 @@ impl Core {
             for (shard, _) in old {
                 self.serving.remove(&shard.key);
                 self.affinity.remove(&shard.key);
+                self.deferred.remove(&shard.key);
                 self.working.remove(&shard.key);
             }
             for (shard, token) in &new {

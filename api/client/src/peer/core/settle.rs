@@ -117,7 +117,7 @@ impl Core {
             let Some(token) = self.serving.get(shard).copied() else {
                 continue;
             };
-            if self.keeps_serving(gate, shard, token) {
+            if self.defer_stop(gate, shard, token) || self.keeps_serving(gate, shard, token) {
                 continue;
             }
             let reason = self.stop_reason(now, shard);

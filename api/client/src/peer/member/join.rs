@@ -17,7 +17,7 @@ use crate::{
     Client, Context, Error, Result,
     context::{Environment, Flags},
     exit_proof::Holder,
-    peer::{Duty, Listener, Report, STOP_WITHIN, Serving, listener::DutyListener, wire::PERIOD_MAX},
+    peer::{Drain, Duty, Listener, Report, STOP_WITHIN, Serving, listener::DutyListener, wire::PERIOD_MAX},
 };
 
 /// The default of [`Join::timeout`] and [`Join::callback_timeout`].
@@ -30,6 +30,7 @@ pub struct Join {
     client: Option<Client>,
     /// The callbacks, and the name of the trait that the program implements.
     duty: Option<(&'static str, Arc<dyn Listener>)>,
+    drain: Option<Arc<dyn Drain>>,
     report: Arc<dyn Fn() -> Report + Send + Sync>,
     timeout: Duration,
     callback_timeout: Duration,
@@ -52,6 +53,7 @@ impl Join {
             },
             client: None,
             duty: None,
+            drain: None,
             report: Arc::new(Report::default),
             timeout: TIMEOUT,
             callback_timeout: TIMEOUT,
@@ -76,6 +78,22 @@ impl Join {
     pub fn listener(mut self, listener: Arc<dyn Listener>) -> Self {
         self.duty = Some(("Listener", listener));
         self
+    }
+
+    /// Returns true if a [`Duty`] or a [`Listener`] was given.
+    pub fn has_listener(&self) -> bool {
+        self.duty.is_some()
+    }
+
+    /// Keeps serving a shard that must leave, until `drain` has finished its requests.
+    pub fn drain(mut self, drain: Arc<dyn Drain>) -> Self {
+        self.drain = Some(drain);
+        self
+    }
+
+    /// Asks for the shards of only one of the service's namespaces. A mesh below feature level 5 ignores that.
+    pub fn only_namespace(self, name: impl Into<String>) -> Self {
+        self.label("meshkit.namespace", name)
     }
 
     /// Uses this client instead of the context file and the `MESH_*` variables.
@@ -221,6 +239,7 @@ impl Join {
             registrar,
             request: self.request,
             duty: self.duty.map(isolate),
+            drain: self.drain,
             serving: serving.clone(),
             report: self.report,
             timeout: self.timeout,

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Error, Result, duration,
     peer::{
-        Peer, Report, Serving, Wire,
+        Drain, Peer, Report, Serving, Wire,
         callbacks::NoDuty,
         run::{self, Contact},
     },
@@ -31,6 +31,7 @@ pub(super) struct Supervisor {
     pub(super) registrar: Arc<dyn Registrar>,
     pub(super) request: JoinPeerRequest,
     pub(super) duty: Option<IsolatedDuty>,
+    pub(super) drain: Option<Arc<dyn Drain>>,
     pub(super) serving: Serving,
     pub(super) report: Arc<dyn Fn() -> Report + Send + Sync>,
     pub(super) timeout: Duration,
@@ -146,6 +147,7 @@ impl Supervisor {
                 Some(duty) => Arc::new(duty.clone()),
                 None => Arc::new(NoDuty),
             },
+            drain: self.drain.clone(),
             serving: self.serving.clone(),
             report: Arc::clone(&self.report),
             stop_within: self.stop_within,

@@ -5,6 +5,10 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use futures::{
+    FutureExt as _,
+    future::{join, join_all},
+};
 use proto::v1::{AcknowledgeMoveRequest, shard_failure::Call};
 use tokio::time::timeout;
 
@@ -79,12 +83,13 @@ impl PeerTask {
     /// Calls the program's stop once no claim is held.
     fn stop(&mut self, shard: Shard, token: Token, reason: StopReason, holds: Holds) {
         let callbacks = Arc::clone(&self.peer.callbacks);
-        let stopped = if holds.is_empty() || statemachine_rules::is_planted("unheld-claim") {
+        let drained = self.peer.drain.as_ref().map(|drain| drain.before_stop(&shard, reason));
+        let stopped = if (holds.is_empty() && drained.is_none()) || statemachine_rules::is_planted("unheld-claim") {
             callbacks.stop(&shard, token, reason)
         } else {
             let (released, shard) = (self.await_holds("stop", &shard, holds), shard.clone());
             Box::pin(async move {
-                released.await;
+                join(released, join_all(drained)).await;
                 callbacks.stop(&shard, token, reason).await
             })
         };
@@ -105,7 +110,13 @@ impl PeerTask {
         let Some((first, _)) = old.first().filter(|_| !is_swapped) else {
             return;
         };
-        let released = self.await_holds("resize", first, holds);
+        let drain = self.peer.drain.as_ref();
+        let drained = old
+            .iter()
+            .filter_map(|(shard, _)| Some(drain?.before_stop(shard, StopReason::Resized)));
+        let released = join(self.await_holds("resize", first, holds), join_all(drained))
+            .map(drop)
+            .boxed();
         let new = new.into_iter().map(|(shard, token)| {
             let readiness = serving.readiness(&shard.key);
             (shard, token, readiness)
