@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPMessage
 from itertools import cycle
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import pytest
 from devmesh import PATIENCE, ROOT, DevMesh, wait_for
 
-from meshkit import Client, shard_of, v1
+from meshkit import Client, Token, shard_of, v1
 
 UVICORN = "uvicorn --port 0"
 GUNICORN = "gunicorn --bind 127.0.0.1:0 --workers 2 --worker-class uvicorn_worker.UvicornWorker --no-control-socket"
@@ -227,7 +227,9 @@ def test_killed_worker_fails_only_its_running_request_which_is_not_repeated(
     assert "its process has exited" in shared.cli("audit", "list", "--target", f"peer/{owner}", "-o", "json")
 
 
-def test_move_waits_for_a_running_request_and_holds_new_ones(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
+def test_move_admits_requests_beside_a_slow_one_and_then_holds_them(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack
+) -> None:
     service, owner, other = start_pair(Service(shared, tmp_path, stack, 1))
     name, successor = service.owner_and_other()
     before = call(owner, "POST /count/a").json()["pid"]
@@ -235,25 +237,87 @@ def test_move_waits_for_a_running_request_and_holds_new_ones(shared: DevMesh, tm
     stack.callback((tmp_path / "release-a").touch)
     running = clients.submit(call, other, "PUT /block/a")
     wait_for(lambda: "block a" in service.events())
-    endpoint = service.peers()[name]
     service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=0, to=successor))
-    wait_for(lambda: call(endpoint, "GET /inspect/a", HOP).status == 421)
+    wait_for(lambda: service.shards()[0].moving.step == v1.Shard.Move.STOPPING)
+    assert {call(other, "POST /count/b").json()["pid"] for _ in range(20)} == {before}
+    stack.callback((tmp_path / "release-b").touch)
+    second = clients.submit(call, other, "PUT /block/b")
+    wait_for(lambda: "block b" in service.events())
+    (tmp_path / "release-a").touch()
+    assert running.result().status == 200
+    wait_for(lambda: wait([clients.submit(call, owner, "GET /inspect/a")], 0.5).not_done)
     sizes = (10, 200_000)
     held = [clients.submit(call, at, "POST /count/a", body=bytes(size)) for at in (owner, other) for size in sizes]
     assert service.shards()[0].owner == name
-    (tmp_path / "release-a").touch()
-    assert running.result().status == 200
+    (tmp_path / "release-b").touch()
+    assert second.result().status == 200
     replies = [reply.result().json() for reply in held]
     assert [reply["size"] for reply in replies] == [*sizes, *sizes]
     assert sorted(reply["count"] for reply in replies) == [2, 3, 4, 5]
     assert before not in {reply["pid"] for reply in replies}
 
 
+def start_late_savers(service: Service, count: int) -> list[Server]:
+    """Returns the servers of a service with one shard, the owner first."""
+    servers = [service.start(UVICORN, "asgi_late_app:app") for _ in range(count)]
+    (pid,) = {call(server.address(), "GET /inspect/a").json()["pid"] for server in servers}
+    return sorted(servers, key=lambda server: server.process.pid != pid)
+
+
+def test_stops_finish_running_calls_and_save_before_the_successor_loads(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack
+) -> None:
+    clients, service = stack.enter_context(ThreadPoolExecutor()), Service(shared, tmp_path, stack, 1)
+    servers = start_late_savers(service, 3)
+    owner, relay, last = (server.address() for server in servers)
+    slow, stream = (clients.submit(call, relay, request) for request in ("POST /early/a", "GET /early/b"))
+    wait_for(lambda: {"block a", "block b"} <= set(service.events()))
+    for server in servers[:2]:
+        server.process.terminate()
+    assert stream.result().body == b"first "
+    wait_for(lambda: is_closed(relay))
+    counts = [call(owner, "POST /count/c").json() for _ in range(25)]
+    (tmp_path / "release-a").touch()
+    while servers[0].process.poll() is None:
+        counts.append(call(last, "POST /count/c").json())
+        assert counts[-1] == len(counts) < 100_000
+    assert slow.result().body == b"first 1" and call(last, "POST /count/a").json() == 2
+    servers[2].process.terminate()
+    assert {server.process.wait(PATIENCE) for server in servers} == {-signal.SIGTERM}
+    assert int((tmp_path / "c").read_text()) == len(counts) and not service.peers()
+    assert not [server for server in servers if "ERROR" in server.log.read_text()]
+
+
+def test_long_poll_is_cancelled_or_cut_but_a_request_without_a_client_cancels_the_move(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack
+) -> None:
+    clients, service = stack.enter_context(ThreadPoolExecutor()), Service(shared, tmp_path, stack, 1)
+    entry = start_late_savers(service, 2)[1].address()
+    owner, successor = service.owner_and_other()
+    for method, path in [("PUT", "block"), ("GET", "poll")]:
+        with closing(HTTPConnection(entry)) as leaving:
+            leaving.request(method, f"/{path}/a")
+            wait_for(lambda: f"{path} a" in service.events())  # noqa: B023 - used at once
+    wait_for(lambda: "disconnect a" in service.events(), 30)
+    poll = clients.submit(call, entry, "GET /poll/b")
+    move = v1.MoveShardRequest(namespace=service.name, shard=0, to=successor)
+    service.admin.move_shard(move)
+    wait_for(lambda: not service.shards()[0].HasField("moving"))
+    assert "shards.cancel_move" in shared.cli("audit", "list", "--target", f"shard/{service.name}/0", "-o", "json")
+    assert service.shards()[0].owner == owner and not poll.done()
+    (tmp_path / "release-a").touch()
+    wait_for(lambda: service.name not in str(service.admin.get_status(v1.GetStatusRequest()).findings))
+    service.admin.move_shard(move)
+    wait_for(lambda: service.shards()[0].owner == successor)
+    assert poll.result().status == 503 and "disconnect b" in service.events()
+
+
 def test_forwarding_changes_only_its_own_headers(pair: Pair) -> None:
     kept = [("cookie", "a=b; c"), ("x-twice", "1"), ("x-twice", "2"), ("content-length", "0")]
-    forged = [(name, "9") for name in ("Mesh-Shard", "MESH-TOKEN", "Mesh_Token", "Mesh-Peer", "Mesh-Other")]
+    forged = [(name, "9") for name in ("Mesh-Shard", "MESH-TOKEN", "Mesh_Token", "Mesh-Peer", "Mesh-Fence")]
     target, token = "/inspect/%61%20b?x=%2f+&x", pair.service.shards()[0].token
     added = [("mesh-shard", "0"), ("mesh-token", f"{token.mesh_epoch}.{token.shard_epoch}")]
+    added.append(("mesh-fence", Token(token.mesh_epoch, token.shard_epoch).fence()))
     for address, client in [(pair.owner, []), (pair.other, [("x-forwarded-for", "127.0.0.1")])]:
         reply = call(address, f"GET {target}", *forged, *kept[:-1])
         assert reply.json()["target"] == target

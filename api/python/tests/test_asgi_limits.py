@@ -6,16 +6,17 @@ import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
-from devmesh import PATIENCE, DevMesh
+from devmesh import PATIENCE, DevMesh, vectors
 from fastapi import FastAPI
 
-from meshkit import Client, MeshError, v1
+from meshkit import Client, Listener, MeshError, aio, v1
 from meshkit.asgi import Middleware, _middleware
 from meshkit.asgi._keys import KeySources
-from meshkit.asgi._reads import ReadRules
 from meshkit.asgi._request import App, HttpError, Message, Receive, Request, Scope, Send, respond
+from meshkit.asgi._rules import RequestRules
 
 
 def scope_of(target: str, *headers: str) -> Scope:
@@ -29,37 +30,34 @@ async def stall() -> Message:
     return await asyncio.Future[Message]()
 
 
-@pytest.mark.parametrize(
-    ("sources", "scope", "expected"),
-    [
-        ("path:2", scope_of("/orders/42/items"), b"42"),
-        ("path:2", scope_of("/orders/a%2520+/x%2Fy"), b"a%20+"),
-        ("path:2", {**scope_of("/api/orders/42"), "root_path": "/api"}, b"42"),
-        ("path:2", scope_of("/orders/"), None),
-        ("path:2", scope_of("/orders//42"), "an empty one"),
-        ("path:2", scope_of("/orders/1/%2e./2"), "has a segment"),
-        ("path:2", scope_of("/orders%2f42/x"), "encoded slash"),
-        ("path:1", scope_of("/%ff"), "not UTF-8"),
-        ("path:1", scope_of("/" + "%61" * 4096), b"a" * 4096),
-        ("query:id", scope_of("/?xid=1&%69d=a+b%2B"), b"a b+"),
-        ("query:id", scope_of("/?id=&%69d=1"), "repeated"),
-        ("header:Customer", scope_of("/", "customer: %61"), b"a"),
-        ("header:Customer", scope_of("/", "customer: a", "customer: a"), "repeated"),
-        ("header:Customer", scope_of("/", "customer: " + "a" * 4097), "longer than 4096"),
-        ("cookie:id", scope_of("/", 'cookie: xid=1; id="a=b"'), b"a=b"),
-        ("cookie:id", scope_of("/", "cookie: id=1", "cookie: id=2"), "repeated"),
-        ("cookie:id", scope_of("/", r'cookie: id="\141"'), "backslash"),
-        ("query:id header:id path:1", scope_of("/b?id=", "id: a"), b"a"),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
-)
-def test_key_is_decoded_once_or_refused(sources: str, scope: Scope, expected: bytes | str | None) -> None:
-    keys, request = KeySources(sources.split()), Request(scope, stall)
-    if isinstance(expected, str):
-        with pytest.raises(HttpError, match=expected):
-            keys.find(request)
+REQUESTS = vectors("requests")
+
+
+def find_key(sources: str, scope: Scope) -> bytes | None:
+    return KeySources(sources.split()).find(Request(scope, stall))
+
+
+@pytest.mark.parametrize("case", REQUESTS["cases"], ids=lambda case: case["source"])
+def test_request_has_the_key_of_the_shared_vectors(case: dict[str, Any]) -> None:
+    scope = scope_of(case["target"], *map(": ".join, case.get("headers", ())))
+    if case.get("refused"):
+        with pytest.raises(HttpError, match="cannot read the key"):
+            find_key(case["source"], scope)
     else:
-        assert keys.find(request) == expected
+        key = bytes.fromhex(case["hex"]) if "hex" in case else case["key"] and case["key"].encode()
+        assert find_key(case["source"], scope) == key
+
+
+def test_length_of_a_key_is_limited_after_decoding() -> None:
+    longest = REQUESTS["keyBytesMax"]
+    assert find_key("path:1", scope_of("/" + "%61" * longest)) == b"a" * longest
+    with pytest.raises(HttpError, match="longer than"):
+        find_key("path:1", scope_of("/" + "a" * (longest + 1)))
+
+
+def test_first_source_with_a_key_wins_and_a_root_path_does_not_count() -> None:
+    assert find_key("query:id header:id path:1", scope_of("/b?id=", "id: a")) == b"a"
+    assert find_key("path:2", {**scope_of("/api/orders/42"), "root_path": "/api"}) == b"42"
 
 
 @pytest.mark.parametrize(
@@ -77,7 +75,7 @@ def test_key_is_decoded_once_or_refused(sources: str, scope: Scope, expected: by
     ],
 )
 def test_read_rule_matches_the_method_and_whole_path_segments(rules: str, target: str, expected: bool) -> None:
-    assert ReadRules(rules.split()).match(Request(scope_of(target), stall)) == expected
+    assert RequestRules("reads", rules.split()).match(Request(scope_of(target), stall)) == expected
 
 
 async def read_body(scope: Scope, receive: Receive, send: Send) -> None:
@@ -95,12 +93,15 @@ def wrap(service: str, app: App = read_body, **options: Any) -> Middleware:
 @pytest.mark.parametrize(
     "option",
     [
-        *({"key": key} for key in ["path:0", "id", "header:", "header:Mesh-Key", list[str]()]),
+        *({"key": key} for key in [*REQUESTS["invalidSources"], list[str]()]),
         *({"advertise": address} for address in ["", "http://a", "a:65536", "a:9-8"]),
         *({"reads": rule} for rule in ["", "get", "GET:pages", "GET:/pages?all"]),
         {"no_key": "any"},
         {"hold": float("inf")},
         {"linger": -1},
+        {"streams": "poll"},
+        {"settle": -1},
+        {"settle": 20},
     ],
     ids=str,
 )
@@ -173,6 +174,37 @@ def test_request_gets_503_after_the_hold_time_or_above_the_limit(
                 assert (response["status"], dict(response["headers"])[b"retry-after"]) == (503, b"1")
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(("has_listener", "is_named"), [(False, False), (True, False), (True, True)])
+def test_peer_names_its_namespace_unless_its_listener_may_serve_others(
+    service: str, has_listener: bool, is_named: bool
+) -> None:
+    listener, namespace = Listener() if has_listener else None, service if is_named else None
+
+    async def main() -> list[dict[str, str]]:
+        async with (
+            started(wrap(service, listener=listener, namespace=namespace, labels={"a": "b"})),
+            aio.Client() as admin,
+        ):
+            return [dict(peer.labels) async for peer in admin.iter_peers() if peer.service == service]
+
+    added = {} if has_listener and not is_named else {"meshkit.namespace": service}
+    assert asyncio.run(main()) == [{"a": "b", **added}]
+
+
+@pytest.mark.parametrize("step", ["startup", "shutdown"])
+def test_failure_of_the_applications_lifespan_reaches_the_server(service: str, step: str) -> None:
+    @asynccontextmanager
+    async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+        if step == "shutdown":
+            yield
+        raise ValueError(step)
+
+    receive, send = AsyncMock(), AsyncMock()
+    with pytest.raises(ValueError, match=step):
+        asyncio.run(wrap(service, FastAPI(lifespan=lifespan))({"type": "lifespan"}, receive, send))
+    assert send.call_args.args[0]["type"] == f"lifespan.{step}.failed"
 
 
 def test_only_requests_without_a_key_bypass_routing(service: str) -> None:

@@ -14,6 +14,7 @@ from meshkit._errors import MeshError
 from meshkit._member.actions import Prepare, Resize, Standby, Start
 from meshkit._member.call_order import CallOrder
 from meshkit._member.claims import ClaimTable, Releases
+from meshkit._member.drainer import Drainer
 from meshkit._member.failures import Failures
 from meshkit._member.invoker import Invoker
 from meshkit._member.model import StopReason
@@ -34,6 +35,7 @@ class Callbacks:
     ) -> None:
         self.tasks = Tasks(fail)
         self.failures = Failures(claims.clock)
+        self.drainer: Drainer | None = None
         # A listener without these methods has no state to divide, so a resize only swaps the claims.
         self.swaps = not any(map(invoker.has, ("start", "stop", "resize")))
         self.resizes = self.swaps or invoker.has("resize")
@@ -80,7 +82,8 @@ class Callbacks:
     def follow(self, order: Standby) -> None:
         """Follows the shard's owner, or stops following if there is none. A reader can be claimed afterwards."""
         shard = order.shard
-        released = set() if order.is_reader else self._claims.remove(shard.key)
+        ends_reading = not order.is_reader and shard.key in self._claims
+        released = self._claims.remove(shard.key) | self._drain(shard, None) if ends_reading else set()
 
         async def job() -> None:
             if released:
@@ -106,7 +109,7 @@ class Callbacks:
         self._order.enqueue([shard], lambda: self._start(order, unwanted))
 
     def stop(self, shard: Span, reason: StopReason, done: Callable[[bool], None]) -> None:
-        order, released = self._orders[shard], self._withdraw(shard)
+        order, released = self._orders[shard], self._withdraw(shard) | self._drain(shard, reason)
 
         async def job() -> None:
             await self._wait_for_holds("stop", shard, released)
@@ -123,6 +126,7 @@ class Callbacks:
         unwanted = [self._want(new, released if is_swap else set()) for new in order.new]
         if is_swap:
             return self._mark_started(*order.new)
+        released.update(future for old in order.old for future in self._drain(old.shard, StopReason.RESIZED))
         is_resized = False
 
         async def job() -> None:
@@ -168,6 +172,10 @@ class Callbacks:
         if unwanted := self._unwanted.pop(shard, None):
             unwanted.set_result(is_resized)
         return self._claims.remove(shard.key) | self._inherited.pop(shard, set())
+
+    def _drain(self, shard: Span, reason: StopReason | None) -> Releases:
+        drainer = self.drainer
+        return {drainer.on_withdrawn(shard, reason)} if drainer and drainer.namespace == shard.key[0] else set()
 
     def _is_started(self, shard: Span) -> bool:
         return shard in self.unstopped.overlapping(shard.extent)

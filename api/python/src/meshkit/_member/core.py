@@ -51,9 +51,9 @@ class _Lease(NamedTuple):
 
 
 class Core:
-    def __init__(self, peer: str, resizes: bool = False) -> None:
+    def __init__(self, peer: str, resizes: bool = False, deferring: str | None = None) -> None:
         """With `resizes`, a split or merge replaces served shards in one action. Otherwise they stop and start."""
-        self.shards = Reconciler()
+        self.shards = Reconciler(deferring)
         self._resizes = resizes
         self._may_resize = False
         self.phase = Phase.RUNNING

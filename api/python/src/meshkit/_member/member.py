@@ -191,7 +191,7 @@ class _BaseMember:
         self._check_usable()
         if self._invoker.in_callback():
             raise RuntimeError("cannot wait for a member in its own listener: the member waits for the callback")
-        if self._runner.shared.claims.is_held_by_caller():
+        if self._is_caller_serving():
             raise RuntimeError("cannot wait for a member inside `hold`: the member waits for the claim")
 
     def _request_stop(self, has_crashed: bool = False) -> bool:
@@ -201,7 +201,11 @@ class _BaseMember:
             return False
         with contextlib.suppress(RuntimeError):  # The loop has been closed.
             task.get_loop().call_soon_threadsafe(self._runner.stop, has_crashed)
-        return not self._invoker.in_callback() and not self._runner.shared.claims.is_held_by_caller()
+        return not self._invoker.in_callback() and not self._is_caller_serving()
+
+    def _is_caller_serving(self) -> bool:
+        drainer = self._runner.shared.callbacks.drainer
+        return self._runner.shared.claims.is_held_by_caller() or bool(drainer and drainer.is_serving_caller())
 
     def _outcome(self, ended: bool) -> bool:
         if ended and self._runner.error:

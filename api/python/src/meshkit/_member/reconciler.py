@@ -54,7 +54,11 @@ class _Delivery:
 class Reconciler:
     """Looks only at the shards that changed, unless the gate changed. It compares work on shards by range."""
 
-    def __init__(self) -> None:
+    def __init__(self, deferring: str | None = None) -> None:
+        """In the namespace `deferring`, a move stops a served shard only after `release`."""
+        self._deferring = deferring
+        self.deferred: dict[Span, int] = {}
+        self._released: set[Span] = set()
         self.gate = Gate()
         self.serving: dict[ShardKey, Start] = {}
         self._view: dict[ShardKey, ShardView] = {}
@@ -104,6 +108,11 @@ class Reconciler:
         self._view.clear()
         self._view_spans = RangeMap()
 
+    def release(self, shard: Span) -> None:
+        """Lets the next `reconcile` stop a deferred shard."""
+        self._changed.add(shard.key)
+        self._released.add(shard)
+
     def on_prepared(self, key: ShardKey, move: int, ready: bool) -> None:
         self._changed.add(key)
         if shard := self._preparing.pop(key):
@@ -138,6 +147,7 @@ class Reconciler:
             actions += self._resize(keys)
         for phase in (self._stop, self._start, self._prepare, partial(self._acknowledge, now), self._follow):
             actions += [action for key in keys for action in phase(key)]
+        self._released.clear()
         return actions
 
     def _wake_waiters_of(self, shard: Span) -> None:
@@ -183,6 +193,7 @@ class Reconciler:
             if has_same_ends and has_no_gap and all(map(self._may_succeed, new)):
                 for start in old:
                     del self.serving[start.shard.key]
+                    self.deferred.pop(start.shard, None)
                     self._working.pop(start.shard.key)
                 yield Resize(tuple(old), tuple(self._serve(self._view[shard.key]) for shard in new))
 
@@ -191,10 +202,21 @@ class Reconciler:
         return shard.is_elastic and not is_used and self.gate.is_open and self._view[shard.key].servable
 
     def _stop(self, key: ShardKey) -> Iterator[Action]:
-        start = self.serving.get(key)
-        if start and not self._keeps_serving(start):
+        if not (start := self.serving.get(key)):
+            return
+        self.deferred.pop(start.shard, None)
+        if (move := self._move_to_defer(start)) is not None:
+            self.deferred[start.shard] = move
+        elif not self._keeps_serving(start):
             del self.serving[key]
             yield Stop(start.shard, start.token, self._stop_reason(start))
+
+    def _move_to_defer(self, start: Start) -> int | None:
+        shard, view = start.shard, self._view.get(start.shard.key)
+        if not view or shard.key[0] != self._deferring or shard in self._released or not self.gate.is_open:
+            return None
+        is_unchanged = Start(view.shard, view.token_in(self.gate.epoch), view.affinity) == start
+        return view.move if is_unchanged and view.owned and view.step == STOPPING else None
 
     def _keeps_serving(self, start: Start) -> bool:
         gate, view = self.gate, self._view.get(start.shard.key)

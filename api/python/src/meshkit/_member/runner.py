@@ -182,7 +182,7 @@ class Runner:
         session, deadline, limit = self._session, self._stop_deadline, self._options.stop_within
         if session is None or deadline is None or not self._has_joined or self._exiting:
             return
-        core = session.core
+        core, drainer = session.core, self.shared.callbacks.drainer
 
         def interrupted() -> bool:
             return self._exiting or self._session is not session
@@ -193,12 +193,17 @@ class Runner:
             session.crash()
             await self._until(lambda: interrupted() or core.shards.is_idle(), deadline)
             return
+        if drainer:
+            drainer.on_stopping()
         if not self.error:
             session.hand_over()
         if not await self._until(
-            lambda: interrupted() or self.error or core.phase is Phase.LEAVING, deadline - limit / 10
+            lambda: interrupted() or self.error or session.has_hand_over_ended or core.phase is Phase.LEAVING,
+            deadline - limit / 10,
         ):
             _log.warning("hand-over of peer %s timed out: stopping %d shards", self.peer, len(core.shards.serving))
+        if drainer and not self.error and not interrupted() and not await drainer.drain_all():
+            return
         session.leave()
         grace_end = self._clock() + min(limit, _STOP_GRACE_S)
         if await self._until(

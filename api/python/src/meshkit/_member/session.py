@@ -30,6 +30,7 @@ from meshkit._member.callbacks import Callbacks
 from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Core, Phase
 from meshkit._member.model import Report, StopReason
+from meshkit._member.ranges import Span
 from meshkit._member.tasks import Tasks
 from meshkit._member.view import STOPPING, Position
 from meshkit._member.wire import Wire, is_transient
@@ -56,7 +57,11 @@ class SharedState:
 
 class Session:
     def __init__(self, peer: str, shared: SharedState) -> None:
-        self.core = Core(peer, shared.callbacks.resizes)
+        self._drainer = shared.callbacks.drainer
+        self.core = Core(peer, shared.callbacks.resizes, self._drainer.namespace if self._drainer else None)
+        self.has_hand_over_ended = False
+        # The deferred moves that heartbeats report as failed stops.
+        self._refused_moves: dict[Span, int] = {}
         self._peer = peer
         self._shared = shared
         self._began = shared.claims.clock()
@@ -79,6 +84,7 @@ class Session:
             return await self._refusal
         finally:
             self._shared.callbacks.release_all(StopReason.LEAVING)
+            self._announce_deferred({})
             if self._timer:
                 self._timer.cancel()
             await self._tasks.cancel()
@@ -106,6 +112,7 @@ class Session:
         # A preparation may take long, so a change of following does not queue behind it.
         for action in sorted(core.settle(self._now()), key=lambda action: isinstance(action, Prepare)):
             self._execute(action)
+        self._announce_deferred(core.shards.deferred)
         gate = core.shards.gate
         until = core.lease_until() if gate.is_open else None
         self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
@@ -116,6 +123,23 @@ class Session:
         if (wake_at := core.wake_at()) is not None:
             self._timer = asyncio.get_running_loop().call_later(max(wake_at - self._now(), 1) / 1000, self._settle)
         self._shared.changed.set()
+
+    def _announce_deferred(self, moves: dict[Span, int]) -> None:
+        if self._drainer:
+            for shard, _ in self._refused_moves.items() - moves.items():
+                del self._refused_moves[shard]
+                self._shared.callbacks.failures.remove(shard)
+            self._drainer.on_deferred(moves, self._end_deferral)
+
+    def _end_deferral(self, shard: Span, is_drained: bool) -> None:
+        if is_drained:
+            self.core.shards.release(shard)
+            self._settle()
+        else:
+            error = MeshError("deadline_exceeded", "a request outlasted the drain time")
+            _log.warning("cannot move shard %s: %s; raise `drain`, or name it in `streams`", shard, error.detail)
+            self._refused_moves[shard] = self.core.shards.deferred[shard]
+            self._shared.callbacks.failures.add(shard, v1.ShardFailure.STOP, error)
 
     def _execute(self, action: Action) -> None:
         callbacks = self._shared.callbacks
@@ -201,7 +225,9 @@ class Session:
             core.on_unchanged(self._now(), sent, after, response.unchanged_until)
             self._settle()
         now = self._now()
-        if handing_over and response.hand_over_ended:
+        self.has_hand_over_ended = handing_over and response.hand_over_ended
+        # With a drainer, the runner leaves after the drain.
+        if self.has_hand_over_ended and not self._drainer:
             core.leave(now)
         else:
             position = Position(response.epoch, response.view_revision)

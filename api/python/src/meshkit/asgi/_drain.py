@@ -1,41 +1,141 @@
-"""Keeps a stalled client or an endless response from blocking a move."""
+"""Connects the work table to the clock, the handlers and the peer."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+import logging
+import math
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from typing import TypeVar
 
+from meshkit._keys import HASHES
+from meshkit._member.drainer import EndDeferral
+from meshkit._member.model import Claim, StopReason
+from meshkit._member.ranges import Span
+from meshkit._tasks import Signal
+from meshkit.asgi._call import Call, Handler
+from meshkit.asgi._request import Request, Send
+from meshkit.asgi._work import FORWARDED, KEYLESS, Cause, Drain, Kind, Limits, Phase, Work, WorkTable
+
 T = TypeVar("T")
-_CHECK_S = 1
+_TICK_S = 0.02
+_log = logging.getLogger("meshkit")
 
 
-class DrainLimit:
-    """Fails a request's reads and writes once its shard has been stopping for `seconds`.
+class RequestDrainer:
+    """Implements the peer's `Drainer`."""
 
-    It does not cancel the application: its threads would work on after the claim was released.
-    """
+    def __init__(self, namespace: str, limits: Limits, listener_timeout: float) -> None:
+        self.namespace = namespace
+        self._limits = limits
+        # The peer ends if a stop waits for `listener_timeout`.
+        self._abort_after_max = max(limits.drain, listener_timeout * 0.9 - limits.settle)
+        self._table = WorkTable(limits)
+        self._loop = asyncio.get_running_loop()
+        self._calls: dict[Work, Call] = {}
+        self._moves: dict[tuple[Span, int], Drain] = {}
+        self._on_end: dict[Drain, Callable[[bool], None]] = {}
+        self._all_drained: asyncio.Future[bool] | None = None
+        self._keeps_shards = False
+        self._reopened = Signal()
+        self._timer: asyncio.Handle | None = None
 
-    def __init__(self, is_served: Callable[[], object], seconds: float) -> None:
-        self._waits: set[asyncio.Timeout] = set()
-        self._watcher = asyncio.create_task(self._watch(is_served, seconds))
+    def admit(self, hash: int, claim: Claim | None, kind: Kind) -> Work | None:
+        """Returns None if the request must wait. Otherwise the caller must `run` the work at once."""
+        return self._table.admit(self._loop.time(), hash, claim, kind)
 
-    async def _watch(self, is_served: Callable[[], object], seconds: float) -> None:
-        while is_served():
-            await asyncio.sleep(_CHECK_S)
-        await asyncio.sleep(seconds)
-        for wait in self._waits:
-            wait.reschedule(0)
+    async def run(self, work: Work, request: Request, send: Send, handler: Handler[T]) -> T | None:
+        def end(is_certain: bool) -> None:
+            del self._calls[work]
+            self._table.end(self._loop.time(), work, is_certain)
 
-    async def run(self, transfer: Callable[[], Awaitable[T]]) -> T:
-        if not self._watcher.done():
-            with suppress(TimeoutError):
-                async with asyncio.timeout(None) as wait:
-                    self._waits.add(wait)
-                    try:
-                        return await transfer()
-                    finally:
-                        self._waits.remove(wait)
-        raise ConnectionAbortedError("cannot continue the request: its shard has stopped, and the drain time is over")
+        self._calls[work] = Call(work, request, send)
+        return await self._calls[work].run(handler, end)
+
+    def is_restarting(self, hash: int) -> bool:
+        return self._table.is_held(hash, Cause.RESTART)
+
+    async def wait_for_turn(self, hash: int, seconds: float) -> None:
+        """Returns once another attempt to admit a request may succeed."""
+        await self._reopened.wait(seconds if self._table.is_held(hash) else _TICK_S)
+
+    def on_deferred(self, moves: Mapping[Span, int], end: EndDeferral) -> None:
+        moves = {} if self._keeps_shards else moves
+        for over in self._moves.keys() - moves.items():
+            self._remove(self._moves.pop(over))
+        for shard, move in moves.items() - self._moves.keys():
+            drain = self._moves[shard, move] = self._begin(*shard.public.range, Cause.MOVE)
+            self._on_end[drain] = partial(end, shard)
+
+    @contextmanager
+    def keeping_shards(self) -> Iterator[None]:
+        """Lets no move proceed until the peer's first event after the block."""
+        self._keeps_shards = True
+        while self._moves:
+            self._remove(self._moves.popitem()[1])
+        try:
+            yield
+        finally:
+            self._keeps_shards = False
+
+    def on_withdrawn(self, shard: Span, reason: StopReason | None) -> asyncio.Future[None]:
+        def end(_: bool) -> None:
+            self._remove(drain)
+            ended.set_result(None)
+
+        ended = asyncio.Future[None]()
+        restarts = reason in (StopReason.RESIZED, StopReason.TOKEN)
+        abort_after = self._abort_after_max if restarts or reason is None else self._limits.drain
+        drain = self._begin(*shard.public.range, Cause.RESTART if restarts else Cause.LOSS, abort_after)
+        self._on_end[drain] = end
+        self._reopened.notify()
+        return ended
+
+    def on_stopping(self) -> None:
+        self._table.begin_stop(self._loop.time())
+
+    async def drain_all(self, with_keyless: bool = False) -> bool:
+        if self._all_drained is None:
+            self.on_stopping()
+            self._all_drained = asyncio.Future()
+            drain = self._begin(KEYLESS if with_keyless else 0, HASHES, Cause.STOP)
+            self._on_end[drain] = self._all_drained.set_result
+        return await asyncio.shield(self._all_drained)
+
+    def is_serving_caller(self) -> bool:
+        task = asyncio.current_task(self._loop)
+        return any(call.task is task and work.hash >= 0 for work, call in self._calls.copy().items())
+
+    def cut_other_streams(self) -> None:
+        """Cuts forwarded streams and those without a key from now on. The server would wait for them forever."""
+        self._begin(FORWARDED, KEYLESS, Cause.EXIT)
 
     def close(self) -> None:
-        self._watcher.cancel()
+        if self._timer:
+            self._timer.cancel()
+
+    def _begin(self, first: int, last: int, cause: Cause, abort_after: float = math.inf) -> Drain:
+        self._schedule(0)
+        return self._table.begin_drain(self._loop.time(), first, last, cause, abort_after)
+
+    def _remove(self, drain: Drain) -> None:
+        self._table.remove_drain(drain)
+        self._on_end.pop(drain, None)
+        self._reopened.notify()
+
+    def _schedule(self, delay: float) -> None:
+        self.close()
+        self._timer = self._loop.call_later(delay, self._advance)
+
+    def _advance(self) -> None:
+        if not all(drain.has_ended() for drain in self._table.drains):
+            self._schedule(_TICK_S)
+        for changed in self._table.advance(self._loop.time()):
+            if isinstance(changed, Work):
+                if call := self._calls.get(changed):
+                    call.apply_measure()
+            elif on_end := self._on_end.pop(changed, None):
+                if (changed.cause, changed.phase) == (Cause.STOP, Phase.FAILED):
+                    _log.warning("a request outlasted the stop: the remaining shards move once the process has exited")
+                on_end(changed.phase is Phase.DONE)
+                self._reopened.notify()

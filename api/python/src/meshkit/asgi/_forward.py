@@ -12,7 +12,9 @@ from meshkit.asgi._request import NOT_OWNER, Header, HttpError, Request, Send
 
 _BUFFER_BYTES_MAX = 64 << 10
 _HEADER_BYTES_MAX = 64 << 10
-_CONNECT_S = 1
+CONNECT_S = 1
+# A request has this long to reach its handler, even if its client does not wait for the response.
+_DELIVERY_S = 1
 # Shorter than the owner's limit, so that the owner never closes a connection under a new request.
 _KEEP_ALIVE_S = 2
 _HOP_BY_HOP = frozenset(b"connection keep-alive proxy-connection te trailer transfer-encoding upgrade expect".split())
@@ -23,7 +25,7 @@ def open_session() -> aiohttp.ClientSession:
     """Returns a client that adds nothing to a request, and never repeats one."""
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEP_ALIVE_S),
-        timeout=aiohttp.ClientTimeout(connect=_CONNECT_S),
+        timeout=aiohttp.ClientTimeout(connect=CONNECT_S),
         cookie_jar=aiohttp.DummyCookieJar(),
         skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
         auto_decompress=False,
@@ -58,7 +60,7 @@ class Forwarder:
         self._request = request
         self._idle_timeout = idle_timeout
         self._timer: asyncio.Timeout | None = None
-        self._upload_began = self._response_began = False
+        self._upload_began = self._response_began = self._has_client_left = False
         self._body_read = asyncio.Event()
 
     async def forward(self, owner: Owner | Reader, send: Send) -> bool:
@@ -71,6 +73,7 @@ class Forwarder:
         if client := self._request.scope.get("client"):
             headers.append(("X-Forwarded-For", client[0]))
         body = await self._small_body()
+        watcher = asyncio.create_task(self._pass_disconnect_on())
         try:
             async with asyncio.timeout(self._idle_timeout) as self._timer:
                 for endpoint in owner.endpoints:
@@ -78,6 +81,8 @@ class Forwarder:
                         return True
             return False
         except (aiohttp.ClientError, OSError, ValueError) as error:
+            if self._has_client_left:
+                return True
             _log.warning("cannot forward a request to peer %s: %s: %s", owner.peer, type(error).__name__, error)
             if self._response_began:
                 # The server closes the connection, which tells the client that the response is incomplete.
@@ -86,6 +91,7 @@ class Forwarder:
                 return False
             raise HttpError(502, "cannot get a response from the key's owner: the outcome is unknown") from None
         finally:
+            watcher.cancel()
             self._timer = None
 
     async def _small_body(self) -> bytes | None:
@@ -125,7 +131,7 @@ class Forwarder:
             yield chunk
 
     def _extend_deadline(self) -> None:
-        if self._timer and not self._timer.expired():
+        if self._timer and not self._timer.expired() and not self._has_client_left:
             self._timer.reschedule(asyncio.get_running_loop().time() + self._idle_timeout)
 
     async def _exchange(self, endpoint: str, headers: list[tuple[str, str]], body: bytes | None, send: Send) -> bool:
@@ -153,23 +159,19 @@ class Forwarder:
         return False
 
     async def _relay(self, response: aiohttp.ClientResponse, headers: list[Header], send: Send) -> None:
-        watcher = asyncio.create_task(self._close_after_disconnect(response))
-        try:
-            self._response_began = True
-            await send({"type": "http.response.start", "status": response.status, "headers": headers})
-            async for chunk in response.content.iter_any():
-                self._extend_deadline()
-                await send({"type": "http.response.body", "body": chunk, "more_body": True})
-        except aiohttp.ClientError:
-            if not watcher.done():
-                raise
-        finally:
-            watcher.cancel()
+        self._response_began = True
+        await send({"type": "http.response.start", "status": response.status, "headers": headers})
+        async for chunk in response.content.iter_any():
+            self._extend_deadline()
+            await send({"type": "http.response.body", "body": chunk, "more_body": True})
         await send({"type": "http.response.body"})
 
-    async def _close_after_disconnect(self, response: aiohttp.ClientResponse) -> None:
-        """Ends an endless response: uvicorn's `send` does not fail once the client has gone."""
+    async def _pass_disconnect_on(self) -> None:
+        """Closes the connection to the owner once the client has gone, which ends a long poll or an endless response."""
         await self._body_read.wait()
-        while (await self._request.receive())["type"] != "http.disconnect":
-            pass
-        response.close()
+        await self._request.wait_for_disconnect()
+        if not self._response_began:
+            await asyncio.sleep(_DELIVERY_S)
+        self._has_client_left = True
+        if self._timer and not self._timer.expired():
+            self._timer.reschedule(0)

@@ -62,4 +62,4 @@ def _encoded_values(request: Request, kind: str, name: bytes) -> list[bytes]:
     values = [value.strip() for found, _, value in pairs if found.strip() == name]
     if any(b"\\" in value for value in values):
         raise HttpError(400, "cannot read the key: the cookie has a backslash")
-    return [value.strip(b'"') for value in values]
+    return [value[1:-1] if len(value) > 1 and value[:1] == value[-1:] == b'"' else value for value in values]

@@ -1,44 +1,78 @@
-"""Runs the peer between the application's startup and its shutdown."""
+"""Runs the peer after the application's startup, and lets it choose the moment of the application's shutdown."""
 
+import asyncio
+import contextvars
 import logging
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from traceback import format_exception_only
+from typing import Any
 
+from meshkit._tasks import cancel
 from meshkit.asgi._request import App, Message, Receive, Scope, Send
 
 _log = logging.getLogger("meshkit")
 
 
-async def run_lifespan(
-    app: App, peer: AbstractAsyncContextManager[None], scope: Scope, receive: Receive, send: Send
-) -> None:
-    has_responded = False
+class AppLifespan:
+    """Plays the server's part of the lifespan protocol."""
 
-    async def join_then_send(message: Message) -> None:
-        nonlocal has_responded
-        has_responded = True
-        if message["type"] == "lifespan.startup.complete":
-            try:
-                await stack.enter_async_context(peer)
-            except Exception as error:  # noqa: BLE001 - a server would take it for a lack of lifespan support, and start
-                message = {"type": "lifespan.startup.failed", "message": "".join(format_exception_only(error))}
-        await send(message)
+    def __init__(self, app: App, scope: Scope) -> None:
+        self.failure = asyncio.Future[BaseException]()
+        self.context = contextvars.copy_context()
+        self._events = asyncio.Queue[Message]()
+        self._replies: dict[str, asyncio.Future[Message]] = {}
+        self.task = asyncio.Task(self._run(app, scope), context=self.context)
 
-    async def receive_then_leave() -> Message:
-        message = await receive()
-        if message["type"] == "lifespan.shutdown":
-            await stack.aclose()
-        return message
+    async def signal(self, step: str) -> Message:
+        """Sends "startup" or "shutdown" once, and returns the application's reply."""
+        if step not in self._replies:
+            self._replies[step] = asyncio.Future()
+            self._events.put_nowait({"type": f"lifespan.{step}"})
+        reply = self._replies[step]
+        ends: list[asyncio.Future[Any]] = [reply, self.task]
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        return reply.result() if reply.done() else {"type": f"lifespan.{step}.complete"}
 
-    async with AsyncExitStack() as stack:
+    async def _send(self, message: Message) -> None:
+        self._replies.setdefault(message["type"].split(".")[1], asyncio.Future()).set_result(message)
+
+    async def _run(self, app: App, scope: Scope) -> None:
         try:
-            await app(scope, receive_then_leave, join_then_send)
-        except Exception as error:
-            if has_responded:
-                raise
-            _log.info("the application does not support the lifespan protocol: %r", error)
-        if not has_responded:
-            await join_then_send({"type": "lifespan.startup.complete"})
-            while (await receive_then_leave())["type"] != "lifespan.shutdown":
-                pass
-            await send({"type": "lifespan.shutdown.complete"})
+            await app(scope, self._events.get, self._send)
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - raised again in the server's task
+            if self._replies["startup"].done():
+                self.failure.set_result(error)
+            else:
+                _log.info("the application does not support the lifespan protocol: %r", error)
+
+
+async def run_lifespan(
+    app: App,
+    peer: Callable[[AppLifespan], AbstractAsyncContextManager[None]],
+    scope: Scope,
+    receive: Receive,
+    send: Send,
+) -> None:
+    await receive()
+    lifespan = AppLifespan(app, scope)
+    try:
+        reply = await lifespan.signal("startup")
+        if reply["type"] == "lifespan.startup.complete":
+            # The listener sees the variables that the startup has set.
+            for variable, value in lifespan.context.items():
+                variable.set(value)
+            async with AsyncExitStack() as stack:
+                try:
+                    await stack.enter_async_context(peer(lifespan))
+                except Exception as error:  # noqa: BLE001 - a server would take it for a lack of lifespan support
+                    text = "".join(format_exception_only(error))
+                    return await send({"type": "lifespan.startup.failed", "message": text})
+                await send(reply)
+                await receive()
+            reply = await lifespan.signal("shutdown")
+        await send(reply)
+    finally:
+        await cancel(lifespan.task)
+    if lifespan.failure.done():
+        raise lifespan.failure.result()

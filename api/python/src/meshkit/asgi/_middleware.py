@@ -1,14 +1,11 @@
-"""Decides whether to serve, forward, hold or refuse a request, and orders the start and the end of the peer."""
+"""Decides whether to serve, forward, hold or refuse a request, and starts the peer."""
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
-import signal
-import threading
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Literal, NamedTuple
@@ -17,25 +14,39 @@ from aiohttp import ClientSession
 
 from meshkit._backoff import Backoff
 from meshkit._context import ContextLike
-from meshkit._errors import MeshError, NoOwner, check_timeout, invalid
+from meshkit._errors import NoOwner, check_timeout, invalid
+from meshkit._keys import key_hash
 from meshkit._member.member import AsyncMember, JoinOptions
 from meshkit._member.model import Claim, ReadClaim
-from meshkit._router import AsyncRouter
-from meshkit.asgi._drain import DrainLimit
-from meshkit.asgi._forward import Forwarder, open_session
+from meshkit._member.options import Options
+from meshkit._router import AsyncRouter, Owner, Reader
+from meshkit.asgi._drain import RequestDrainer
+from meshkit.asgi._forward import CONNECT_S, Forwarder, open_session
 from meshkit.asgi._keys import KeySources
-from meshkit.asgi._lifespan import run_lifespan
-from meshkit.asgi._listener import PeerListener, stop_accepting
-from meshkit.asgi._reads import ReadRules
-from meshkit.asgi._request import NOT_OWNER, App, HttpError, Message, Receive, Request, Scope, Send, respond
+from meshkit.asgi._lifespan import AppLifespan, run_lifespan
+from meshkit.asgi._listener import PeerListener
+from meshkit.asgi._request import (
+    NOT_OWNER,
+    RETRY_AFTER,
+    App,
+    Header,
+    HttpError,
+    Message,
+    Receive,
+    Request,
+    Scope,
+    Send,
+    respond,
+)
+from meshkit.asgi._rules import RequestRules
+from meshkit.asgi._stop import WorkerStop
+from meshkit.asgi._work import FORWARDED, KEYLESS, Kind, Limits, Work
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 _HELD_MAX = 10_000
-# The time that other peers get to see the new map, if the server has closed its socket already.
-_LATE_LINGER_S = 1
-_RETRY_AFTER = (b"retry-after", b"1")
+_NAMESPACE_LABEL = "meshkit.namespace"
 _READER = (b"mesh-reader", b"1")
 _log = logging.getLogger("meshkit")
 
@@ -44,6 +55,8 @@ class _Peer(NamedTuple):
     member: AsyncMember
     router: AsyncRouter
     session: ClientSession
+    drainer: RequestDrainer
+    stop: WorkerStop
 
 
 class Middleware:
@@ -54,10 +67,12 @@ class Middleware:
         advertise: `HOST`, `HOST:PORT` or `HOST:FIRST-LAST`. Each worker listens there for other peers, on its own port.
         namespace: The namespace of the keys; by default the service's name.
         reads: `METHOD` or `METHOD:/PATH`, or a list: the requests that a shard's readers may serve. None by default.
+        streams: Rules like those of `reads`: the requests that a move or a stop may cut, such as long polls.
         no_key: A request without a key gets 400, or with "local" goes to this worker's application.
         ready_path: The path of the readiness check, or None.
         hold: Seconds for which a request waits for an owner.
-        drain: Seconds for which a running request may read and write after its shard has begun to stop.
+        drain: Seconds for which a running request may delay a move. The move is then cancelled.
+        settle: Seconds that must pass between a shard's last work and its stop, for delayed saves.
         linger: Seconds for which the worker keeps forwarding after its hand-over.
         idle_timeout: Seconds for which a forwarded request may make no progress.
         listener, context, options: As for `meshkit.aio.Member`.
@@ -72,10 +87,12 @@ class Middleware:
         advertise: str,
         namespace: str | None = None,
         reads: str | Sequence[str] = (),
+        streams: str | Sequence[str] = (),
         no_key: Literal["refuse", "local"] = "refuse",
         ready_path: str | None = "/readyz",
         hold: float = 10,
         drain: float = 10,
+        settle: float = 0,
         linger: float = 5,
         idle_timeout: float = 60,
         listener: object = None,
@@ -87,21 +104,31 @@ class Middleware:
         self.app = app
         self._service, self._namespace = service, namespace or service
         self._keys, self._no_key, self._ready_path = KeySources(key), no_key, ready_path and ready_path.encode()
-        self._reads = ReadRules(reads)
+        self._reads, self._streams = RequestRules("reads", reads), RequestRules("streams", streams)
         self._peer_listener = PeerListener(advertise)
         self._hold, self._drain = check_timeout(hold, "hold"), check_timeout(drain, "drain")
+        self._settle = 0 if settle == 0 else check_timeout(settle, "settle")
+        if settle and drain + settle >= options.get("listener_timeout", Options.listener_timeout):
+            raise invalid(f"cannot use settle={settle!r}", "keep the sum of drain and settle below listener_timeout")
         self._linger = 0 if linger == 0 else check_timeout(linger, "linger")
         self._idle_timeout = check_timeout(idle_timeout, "idle_timeout")
+        # A listener may serve the service's other namespaces.
+        if listener is None or namespace:
+            options["labels"] = {_NAMESPACE_LABEL: self._namespace, **(options.get("labels") or {})}
         self._listener, self._context, self._options = listener, context, options
         self._peer: _Peer | None = None
-        self._has_lifespan = self._is_ready = False
+        self._has_lifespan = False
         self._held = 0
+
+    @property
+    def _is_ready(self) -> bool:
+        return self._peer is not None and not self._peer.stop.requested.is_set()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
             self._has_lifespan = True
             # Starlette adds "app" to the scope on its way in.
-            return await run_lifespan(self.app, self._run_peer(scope, is_inner="app" in scope), scope, receive, send)
+            return await run_lifespan(self.app, partial(self._run_peer, scope, "app" in scope), scope, receive, send)
         if not self._has_lifespan:
             raise RuntimeError("cannot join without lifespan events: turn them on, and wrap the whole application")
 
@@ -125,7 +152,7 @@ class Middleware:
         if request.is_forwarded and not (peer and self._is_addressee(peer, request)):
             raise HttpError(421, "cannot serve the request: it is meant for another peer", NOT_OWNER)
         if peer is None:
-            raise HttpError(503, "not ready: the peer has not joined", _RETRY_AFTER)
+            raise HttpError(503, "not ready: the peer has not joined", RETRY_AFTER)
         if is_http and request.path == self._ready_path:
             return await respond(send, *((200, "ready") if self._is_ready else (503, "not ready: the peer is leaving")))
         if not request.path.startswith(b"/"):
@@ -135,8 +162,9 @@ class Middleware:
         if (key := self._keys.find(request)) is None:
             if self._no_key == "refuse":
                 raise HttpError(400, f"cannot route the request: it has no key in {self._keys}")
-            scope = {**request.scope, "headers": request.headers}
-            return await self.app(scope, request.receive, _without_refusal(send))
+            if not (work := peer.drainer.admit(KEYLESS, None, self._kind(request))):
+                raise HttpError(503, "cannot serve the request: the application has shut down", RETRY_AFTER)
+            return await self._call_app(peer, work, request, request.headers, send)
         if not is_http:
             raise HttpError(400, "cannot route a WebSocket: only those without a key are served")
         await self._route(peer, key, request, send)
@@ -148,32 +176,61 @@ class Middleware:
     async def _route(self, peer: _Peer, key: bytes, request: Request, send: Send) -> None:
         """Does not use `Router.call`, which repeats a running request if its key gets another owner."""
         forwarder = Forwarder(peer.session, self._namespace, request, self._idle_timeout)
-        follower, backoff, deadline = peer.router._follower, Backoff(0.02, 0.5), None
+        follower, backoff, held_for, hash = peer.router._follower, Backoff(0.02, 0.5), 0.0, key_hash(key)
+        # A peer that has forwarded the request must get the 503 before it gives up with an unknown outcome.
+        turn_deadline = monotonic() + self._idle_timeout * 0.9
         if self._reads.match(request) and await self._try_reader(peer, key, request, forwarder, send):
             return
         while True:
-            with peer.member.hold(key, namespace=self._namespace) as claim:
-                if claim:
-                    return await self._serve(peer.member, key, claim, request, send)
+            claim = peer.member.claim(key, namespace=self._namespace)
+            if claim and (work := peer.drainer.admit(hash, claim, self._kind(request))):
+                return await self._serve(peer, work, claim, request, send)
+            if claim or peer.drainer.is_restarting(hash):
+                with self._holding(left := turn_deadline - monotonic(), "its shard waits for a running request"):
+                    await peer.drainer.wait_for_turn(hash, left)
+                continue
             if request.is_forwarded:
                 raise HttpError(421, "cannot serve the request: this peer does not own its key", NOT_OWNER)
-            known = follower.map
+            known, began = follower.map, monotonic()
             try:
                 owner = peer.router.owner(key)
             except NoOwner as error:
                 obstacle = error.detail
             else:
-                if owner.peer != peer.member.id and await forwarder.forward(owner, send):
+                if owner.peer != peer.member.id and await self._forward(peer, owner, request, forwarder, send):
                     return
                 obstacle = f"shard {self._namespace}/{owner.shard} is moving, or its owner is unreachable"
-            deadline = deadline or monotonic() + self._hold
-            if monotonic() >= deadline or self._held >= _HELD_MAX:
-                raise HttpError(503, f"cannot hold the request any longer: {obstacle}", _RETRY_AFTER)
-            self._held += 1
-            try:
-                await follower.wait_for_change(known, min(backoff.next(), deadline - monotonic()))
-            finally:
-                self._held -= 1
+            # An attempt that took longer than a connect has waited at the owner, which does not count.
+            began = max(began, monotonic() - CONNECT_S) if held_for else monotonic()
+            with self._holding(left := self._hold - held_for, obstacle):
+                await follower.wait_for_change(known, min(backoff.next(), left))
+            held_for += monotonic() - began
+
+    @contextmanager
+    def _holding(self, time_left: float, obstacle: str) -> Iterator[None]:
+        if time_left <= 0 or self._held >= _HELD_MAX:
+            raise HttpError(503, f"cannot hold the request any longer: {obstacle}", RETRY_AFTER)
+        self._held += 1
+        try:
+            yield
+        finally:
+            self._held -= 1
+
+    def _kind(self, request: Request) -> Kind:
+        return Kind.STREAM if self._streams.match(request) else Kind.REQUEST
+
+    async def _forward(
+        self, peer: _Peer, to: Owner | Reader, request: Request, forwarder: Forwarder, send: Send
+    ) -> bool:
+        """Returns false if the request can be sent again. A cut one has had its response."""
+        work = peer.drainer.admit(FORWARDED, None, self._kind(request))
+        assert work, "no drain holds forwarded calls"
+        try:
+            is_sent = await peer.drainer.run(work, request, send, lambda _, relay: forwarder.forward(to, relay))
+        except HttpError:
+            if not work.measure:
+                raise
+        return bool(work.measure or is_sent)
 
     async def _try_reader(self, peer: _Peer, key: bytes, request: Request, forwarder: Forwarder, send: Send) -> bool:
         """Returns false if the read is left to the owner. A reader forwards too, so that one entry point still spreads."""
@@ -185,36 +242,37 @@ class Middleware:
             if reader.is_owner:
                 return False
             if reader.peer != peer.member.id:
-                return await forwarder.forward(reader, send)
-        if peer.member.claim(key, namespace=self._namespace):
-            return False
-        with peer.member.hold_read(key, namespace=self._namespace) as claim:
-            if claim:
-                await self._serve(peer.member, key, claim, request, send)
-            return claim is not None
+                return await self._forward(peer, reader, request, forwarder, send)
+        claim = peer.member.claim_read(key, namespace=self._namespace)
+        if claim and claim.is_reader and (work := peer.drainer.admit(claim.hash, None, self._kind(request))):
+            await self._serve(peer, work, claim, request, send)
+            return True
+        return False
 
-    async def _serve(
-        self, member: AsyncMember, key: bytes, claim: Claim | ReadClaim, request: Request, send: Send
-    ) -> None:
-        member.record(claim, read=self._reads.match(request))
-        headers = [*request.headers, (b"mesh-shard", b"%d" % claim.shard)]
-        if claim.shard.is_elastic:
-            headers.append((b"mesh-range", str(claim.shard.range).encode()))
-        is_owner = isinstance(claim, Claim)
-        headers.append((b"mesh-token", str(claim.token).encode()) if isinstance(claim, Claim) else _READER)
-        is_served = partial(member.claim if is_owner else member.claim_read, key, namespace=self._namespace)
-        with closing(DrainLimit(is_served, self._drain)) as limit:
+    async def _serve(self, peer: _Peer, work: Work, claim: Claim | ReadClaim, request: Request, send: Send) -> None:
+        peer.member.record(claim, read=self._reads.match(request))
+        shard = (work.claim or claim).shard
+        headers = [*request.headers, (b"mesh-shard", b"%d" % shard)]
+        if shard.is_elastic:
+            headers.append((b"mesh-range", str(shard.range).encode()))
+        if work.claim:
+            token = work.claim.token
+            headers += [(b"mesh-token", str(token).encode()), (b"mesh-fence", token.fence().encode())]
+        else:
+            headers.append(_READER)
+        await self._call_app(peer, work, request, headers, send)
+
+    async def _call_app(self, peer: _Peer, work: Work, request: Request, headers: list[Header], send: Send) -> None:
+        async def handle(receive: Receive, send: Send) -> None:
             if request.is_forwarded and request.values(b"expect"):
                 # The first read sends `100 Continue`. The server would omit that if the response began first.
-                request.read_ahead = await limit.run(request.receive)
-            await self.app(
-                {**request.scope, "headers": headers},
-                lambda: limit.run(request.receive),
-                _without_refusal(lambda message: limit.run(lambda: send(message))),
-            )
+                request.read_ahead = await receive()
+            await self.app({**request.scope, "headers": headers}, receive, _without_refusal(send))
+
+        await peer.drainer.run(work, request, send, handle)
 
     @asynccontextmanager
-    async def _run_peer(self, lifespan: Scope, is_inner: bool) -> AsyncIterator[None]:
+    async def _run_peer(self, lifespan: Scope, is_inner: bool, app: AppLifespan) -> AsyncIterator[None]:
         if is_inner:
             hint = "write `app = Middleware(app, ...)` instead of calling add_middleware"
             raise invalid("cannot run inside an application: forwarded requests would skip its outer layers", hint)
@@ -233,47 +291,15 @@ class Middleware:
             if name and not self._peer_listener.has_fixed_port:
                 # All workers have the same configuration.
                 options["name"] = f"{name}-{port}"
-            async with (
-                AsyncMember(
-                    self._service, self._listener, endpoint=f"{host}:{port}", context=self._context, **options
-                ) as member,
-                self._delay_sigterm(member),
-            ):
-                self._peer, self._is_ready = _Peer(member, router, session), True
-                yield
-
-    @asynccontextmanager
-    async def _delay_sigterm(self, member: AsyncMember) -> AsyncIterator[None]:
-        """Gives the server its SIGTERM only after the hand-over and the linger, and also if the peer has failed."""
-
-        def hand_over(*_: object) -> None:
-            self._is_ready = False
-            member.stop_nowait()
-
-        async def end_server() -> None:
-            with suppress(MeshError):  # The peer has logged it.
-                await member.wait()
-            self._is_ready = False
-            await asyncio.sleep(self._linger)
-            await stop_accepting(previous)
-            if previous is not None:
-                signal.signal(signal.SIGTERM, previous)
-                signal.raise_signal(signal.SIGTERM)
-
-        # Test clients run the application in another thread.
-        is_main = threading.current_thread() is threading.main_thread()
-        previous = signal.signal(signal.SIGTERM, hand_over) if is_main else None
-        ending = asyncio.create_task(end_server())
-        try:
-            yield
-        finally:
-            # The server stops for its own reason, such as Ctrl-C or a limit on requests. The peer's port is still open.
-            if ending.cancel():
-                if previous is not None:
-                    signal.signal(signal.SIGTERM, previous)
-                self._is_ready = False
-                await member.stop()
-                await asyncio.sleep(min(self._linger, _LATE_LINGER_S))
+            endpoint = f"{host}:{port}"
+            member = AsyncMember(self._service, self._listener, endpoint=endpoint, context=self._context, **options)
+            limits = Limits(self._drain, self._settle, member._options.stop_within)
+            with closing(RequestDrainer(self._namespace, limits, member._options.listener_timeout)) as drainer:
+                member._runner.shared.callbacks.drainer = drainer
+                stop = WorkerStop(member, drainer, app, self._linger, self._no_key == "local")
+                async with member, stop.delay_sigterm():
+                    self._peer = _Peer(member, router, session, drainer, stop)
+                    yield
 
 
 def _without_refusal(send: Send) -> Send:

@@ -11,6 +11,7 @@ App = Callable[[Scope, Receive, Send], Awaitable[None]]
 Header = tuple[bytes, bytes]
 
 NOT_OWNER = (b"mesh-refused", b"not_owner")
+RETRY_AFTER = (b"retry-after", b"1")
 # WSGI adapters do not distinguish these two.
 RESERVED_PREFIXES = (b"mesh-", b"mesh_")
 
@@ -50,3 +51,8 @@ class Request:
     async def receive(self) -> Message:
         message, self.read_ahead = self.read_ahead, None
         return message or await self._receive()
+
+    async def wait_for_disconnect(self) -> None:
+        """Call it only after the body was read. It leaves `read_ahead` for another attempt."""
+        while (await self._receive())["type"] != "http.disconnect":
+            pass

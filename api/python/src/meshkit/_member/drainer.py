@@ -1,0 +1,34 @@
+"""The interface to a server that tracks the work on its keys itself, instead of holding claims."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+from meshkit._member.model import StopReason
+from meshkit._member.ranges import Span
+
+EndDeferral = Callable[[Span, bool], None]
+"""With true, stops a deferred shard at once. With false, asks the leader to cancel its move."""
+
+
+class Drainer(Protocol):
+    """With a drainer, a move's stop is deferred: the shard stays served, under its token and its lease."""
+
+    namespace: str
+
+    def on_deferred(self, moves: Mapping[Span, int], end: EndDeferral) -> None:
+        """Receives all deferred moves after each event. It must not call `end` before it returns."""
+
+    def on_withdrawn(self, shard: Span, reason: StopReason | None) -> asyncio.Future[None]:
+        """Returns a future that resolves once the work on the shard's keys has ended. A reader has no `reason`."""
+
+    def on_stopping(self) -> None:
+        """Starts the time limit of the peer's stop."""
+
+    async def drain_all(self) -> bool:
+        """Ends all work, and admits no more. Returns false if some may go on until the process exits."""
+
+    def is_serving_caller(self) -> bool:
+        """Returns true if the current task works on a key."""

@@ -1,0 +1,238 @@
+"""Moves, splits and stops of `meshkit.asgi` with its default limits, against a scripted mesh in virtual time."""
+
+import asyncio
+import signal
+from asyncio import sleep
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, nullcontext
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+from fake_wire import KEY, STOPPING, FakeWire, outgoing, owned, ranged
+from fastapi import BackgroundTasks, FastAPI, Header
+from fastapi.responses import StreamingResponse
+from test_asgi_limits import scope_of, stall, started, wrap
+from test_member_lifecycle import HANGS, Recorder, clock, virtual
+
+from meshkit import key_hash, v1
+from meshkit.asgi._request import Message
+
+LAST = (1 << 64) - 1
+STOPPED = [(8, STOPPING, False)]
+
+
+@pytest.fixture
+def wire(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeWire]:
+    """The worker has no port and no map, so it serves only its own keys."""
+    fake, follower = FakeWire(), SimpleNamespace(map=None, wait_for_change=lambda *_: sleep(0.05))
+    router = SimpleNamespace(_follower=follower, owner=lambda _: SimpleNamespace(peer="a", shard=8))
+    monkeypatch.setattr("meshkit._member.member.ClientWire", lambda *_: fake)
+    monkeypatch.setattr("meshkit._router.AsyncRouter.connect", AsyncMock(return_value=nullcontext(router)))
+    monkeypatch.setattr("meshkit.asgi._listener.PeerListener.serve", lambda *_: nullcontext(("127.0.0.1", 1)))
+    for module in ("_middleware", "_stop"):
+        monkeypatch.setattr(f"meshkit.asgi.{module}.monotonic", lambda: clock().time())
+    previous = signal.getsignal(signal.SIGTERM)
+    yield fake
+    signal.signal(signal.SIGTERM, previous)
+
+
+class Worker:
+    def __init__(self, wire: FakeWire, **options: Any) -> None:
+        self.events: list[str] = []
+        signal.signal(signal.SIGTERM, lambda *_: self.events.append("server closed"))
+
+        @asynccontextmanager
+        async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+            yield
+            await sleep(0.5)
+            self.events.append("shutdown after release" if wire.acks or wire.has_left else "shutdown as owner")
+
+        api = FastAPI(lifespan=lifespan)
+
+        @api.api_route("/plain", methods=["GET", "POST"])
+        async def save(seconds: float, mesh_token: str = Header("")) -> str:
+            await sleep(seconds)
+            self.events += ["saved"] if seconds else []
+            return mesh_token
+
+        @api.api_route("/background", methods=["GET", "POST"])
+        async def background(seconds: float, tasks: BackgroundTasks) -> None:
+            tasks.add_task(save, seconds)
+
+        @api.api_route("/text/{kind}", methods=["GET", "POST"])
+        async def stream(kind: str, seconds: float, tasks: BackgroundTasks) -> StreamingResponse:
+            async def lines() -> AsyncIterator[str]:
+                yield "first"
+                await sleep(seconds)
+
+            tasks.add_task(save, 2)
+            return StreamingResponse(lines(), media_type=f"text/{kind}")
+
+        self.app = wrap("orders", api, key="query:key", linger=5, **options)
+
+    def call(self, request: str, seconds: float = 0, key: str = KEY) -> asyncio.Task[tuple[int, str, bool]]:
+        """Gives the status, the body, and whether the response is complete."""
+        method, path = request.split()
+        scope = {**scope_of(f"{path}?key={key}&seconds={seconds}"), "method": method, "path": path}
+        sent: list[Message] = []
+
+        async def run() -> tuple[int, str, bool]:
+            await self.app(scope, stall, AsyncMock(side_effect=sent.append))
+            body = b"".join(message.get("body", b"") for message in sent).decode().strip('"')
+            return (sent[0]["status"], body, not sent[-1].get("more_body")) if sent else (0, "", False)
+
+        return asyncio.create_task(run())
+
+    async def serve_at_once(self, seconds: int, key: str = KEY) -> None:
+        for _ in range(seconds):
+            reply = self.call("POST /plain", key=key)
+            await sleep(1)
+            assert reply.result()[0] == 200
+
+
+@asynccontextmanager
+async def working(wire: FakeWire, shard: v1.Shard | None = None, **options: Any) -> AsyncIterator[Worker]:
+    wire.put(shard or owned(8))
+    worker = Worker(wire, **options)
+    async with started(worker.app):
+        await sleep(0.5)
+        yield worker
+
+
+@pytest.mark.parametrize("settle", [0, 3])
+@pytest.mark.parametrize(
+    ("call", "seconds"),
+    [("POST /plain", 8), ("GET /background", 8), ("POST /text/event-stream", 6), ("GET /text/csv", 6)],
+)
+@virtual
+async def test_move_waits_for_the_handlers_end_and_serves_meanwhile(
+    wire: FakeWire, call: str, seconds: int, settle: int
+) -> None:
+    async with working(wire, settle=settle, streams="GET:/background") as worker:
+        slow = worker.call(call, seconds)
+        wire.put(outgoing(8))
+        await worker.serve_at_once(7)
+        await sleep(settle + 0.9)
+        assert not wire.acks
+        await sleep(0.3)
+        assert wire.acks == STOPPED and worker.events == ["saved"] and slow.result()[::2] == (200, True)
+
+
+@virtual
+async def test_request_beyond_the_drain_time_cancels_the_move_and_nothing_is_cut(wire: FakeWire) -> None:
+    async with working(wire, listener=(listener := Recorder())) as worker:
+        calls = [worker.call("POST /plain", 40), worker.call("GET /text/event-stream", 40)]
+        wire.put(outgoing(8))
+        await worker.serve_at_once(12)
+        assert [(one.shard, one.call) for one in wire.heartbeats[-1].failures] == [(8, v1.ShardFailure.STOP)]
+        wire.put(owned(8))
+        await worker.serve_at_once(2)
+        assert not wire.heartbeats[-1].failures and not any(call.done() for call in calls)
+        assert await asyncio.gather(*calls) == [(200, "1.1", True), (200, "first", True)]
+        assert listener.calls == ["start 8 1.1"] and not wire.acks
+
+
+@pytest.mark.parametrize(
+    ("call", "takes", "status", "is_complete"),
+    [("GET /text/event-stream", 3, 200, True), ("GET /text/csv", 12, 200, False), ("GET /plain", 2, 503, True)],
+)
+@virtual
+async def test_move_cuts_a_stream_and_waits_for_its_cleanup(
+    wire: FakeWire, call: str, takes: int, status: int, is_complete: bool
+) -> None:
+    async with working(wire, streams="GET:/plain") as worker:
+        stream = worker.call(call, HANGS)
+        wire.put(outgoing(8))
+        await sleep(takes - 0.1)
+        assert not wire.acks
+        await sleep(0.3)
+        assert wire.acks == STOPPED and stream.result()[::2] == (status, is_complete)
+        assert worker.events == ["saved"] * (status == 200)
+
+
+@virtual
+async def test_deferred_shard_stops_with_its_lease(wire: FakeWire) -> None:
+    async with working(wire, listener=(listener := Recorder()), drain=20) as worker:
+        slow = worker.call("POST /plain", 15)
+        wire.put(outgoing(8))
+        wire.errors["heartbeat"] = "unavailable"
+        await sleep(12)
+        wire.errors.clear()
+        refused = worker.call("POST /plain")
+        await sleep(2)
+        assert not wire.acks and not listener.calls[1:]
+        assert (await refused)[0] == 503 and slow.done() and listener.calls[1:] == ["stop 8 lease"]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "has_listener", "token"), [(0.8, False, "1.2"), (20, False, "1.1"), (20, True, "1.2")]
+)
+@virtual
+async def test_split_never_runs_a_key_under_two_tokens(
+    wire: FakeWire, seconds: float, has_listener: bool, token: str
+) -> None:
+    async with working(wire, ranged(0, 0, LAST), listener=Recorder() if has_listener else None) as worker:
+        first = worker.call("POST /plain", seconds)
+        wire.put(ranged(1, 0, 5, 2), ranged(2, 6, LAST, 2), removed=[0])
+        await sleep(0.2)
+        assert (await worker.call("POST /plain"))[1] == token and first.done() == (token == "1.2")
+        assert [(await first)[1], (await worker.call("POST /plain"))[1]] == ["1.1", "1.2"]
+
+
+@virtual
+async def test_move_after_a_split_waits_only_for_its_own_keys(wire: FakeWire) -> None:
+    async with working(wire, ranged(0, 0, LAST)) as worker:
+        slow, hash = worker.call("POST /plain", 5), key_hash(KEY)
+        halves = [(1, 0, hash, 2), (2, hash + 1, LAST, 2)]
+        wire.put(*(ranged(*half) for half in halves), removed=[0])
+        wire.put(*(ranged(*half, status="MOVING", moving=outgoing(0).moving) for half in halves))
+        await slow
+        assert [ack[0] for ack in wire.acks] == [2]
+        await sleep(0.1)
+        assert [ack[0] for ack in wire.acks] == [2, 1]
+
+
+@pytest.mark.parametrize("has_listener", [False, True])
+@pytest.mark.parametrize("is_last_peer", [False, True])
+@virtual
+async def test_stop_with_a_request_of_25_seconds_is_clean(
+    wire: FakeWire, is_last_peer: bool, has_listener: bool
+) -> None:
+    wire.response.hand_over_ended = is_last_peer
+    async with working(wire, listener=Recorder() if has_listener else None) as worker:
+        slow = worker.call("POST /plain", 25)
+        await sleep(0.01)
+        signal.raise_signal(signal.SIGTERM)
+        wire.put(owned(8) if is_last_peer else outgoing(8))
+        await worker.serve_at_once(24)
+        assert await slow == (200, "1.1", True) and not wire.acks and not wire.has_left
+        wire.response.hand_over_ended = True
+        await sleep(2)
+        assert wire.has_left and "server closed" in worker.events and not any(one.failures for one in wire.heartbeats)
+    assert ("shutdown after release" if has_listener else "shutdown as owner") in worker.events
+
+
+@pytest.mark.parametrize("has_listener", [False, True])
+@virtual
+async def test_handler_that_outlasts_the_stop_keeps_its_shard_until_the_exit(
+    wire: FakeWire, has_listener: bool
+) -> None:
+    async with working(wire, listener=Recorder() if has_listener else None) as worker:
+        endless = worker.call("POST /plain", HANGS)
+        signal.raise_signal(signal.SIGTERM)
+        wire.put(outgoing(8))
+        await sleep(30)
+        assert endless.done() and "server closed" in worker.events
+    assert "shutdown as owner" in worker.events and not wire.acks and not wire.has_left
+
+
+@virtual
+async def test_requests_without_a_key_end_before_the_applications_shutdown(wire: FakeWire) -> None:
+    async with working(wire, no_key="local") as worker:
+        calls = [worker.call("POST /plain", 9, key=""), worker.call("GET /text/event-stream", HANGS, key="")]
+        signal.raise_signal(signal.SIGTERM)
+        await worker.serve_at_once(5, key="")
+        await asyncio.gather(*calls)
+    assert worker.events == ["server closed", "saved", "saved", "shutdown as owner"] and wire.has_left
