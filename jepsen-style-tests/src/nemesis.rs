@@ -94,6 +94,9 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
+    /// The faults during which no running peer loses its lease.
+    pub const KILLS_AND_ELECTIONS: [Self; 4] = [Self::KillLeader, Self::KillFollower, Self::KillMember, Self::Transfer];
+
     /// Returns true if it strikes the member processes of a workload.
     pub fn needs_members(self) -> bool {
         matches!(self, Self::KillMember | Self::PauseMember | Self::CutMember)
@@ -154,7 +157,7 @@ pub struct Nemesis<'a> {
     /// The processes.
     pub testbed: &'a mut Testbed,
     /// The running workloads.
-    pub workloads: &'a mut Vec<Box<dyn Workload>>,
+    pub workloads: &'a mut [Box<dyn Workload>],
     /// The run's cluster, clock and runtime.
     pub setup: &'a Setup,
     /// The nemesis's own client.

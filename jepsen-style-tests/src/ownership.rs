@@ -8,10 +8,14 @@
 //!
 //! In the elastic workload, the operator also splits and merges shards. The SDKs' peers then serve such counters too, and
 //! routers call them.
+//!
+//! In the habits workload, agents with default flags run services that behave like real servers. Their shards split and
+//! merge, and their store checks no tokens.
 
 pub mod check;
 mod counters;
 mod fleet;
+mod habits;
 mod mover;
 mod peer;
 mod resizer;
@@ -30,14 +34,14 @@ use std::{
 };
 
 use api_client::{Client, shards::shard_of};
-use harness::{Mesh, Running};
+use harness::{Mesh, Programs, Running};
 use proto::v1::CreateNamespaceRequest;
 use tokio::{sync::watch, task::JoinSet};
 
 use self::{
     check::Expectations,
     counters::Counters,
-    fleet::{Fleet, Launcher, Peer},
+    fleet::{Fleet, Launcher, MODES, Peer},
     mover::Operator,
     resizer::Resizes,
     store::{Store, Write},
@@ -84,7 +88,7 @@ pub fn missing() -> Option<String> {
 /// # Errors
 /// A namespace cannot be created, or a peer does not start.
 pub fn start_peers(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
-    start("ownership", setup, mesh, fleet::sdk_peers(), None, None)
+    start("ownership", setup, mesh, fleet::sdk_peers(), None, Vec::new())
 }
 
 /// Starts the agents workload.
@@ -92,9 +96,26 @@ pub fn start_peers(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
 /// # Errors
 /// A namespace cannot be created, or the store or an agent does not start.
 pub fn start_agents(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
-    let agents = fleet::agents(setup, mesh)?;
+    let agents = fleet::agents(setup, mesh, &MODES, "mesh")?;
     let counters = Counters::through_agents(setup, &agents)?;
-    start("agents", setup, mesh, agents, Some(counters), None)
+    start("agents", setup, mesh, agents, Some(counters), Vec::new())
+}
+
+/// Starts the habits workload, with today's agent or with that of the latest release.
+///
+/// # Errors
+/// A namespace cannot be created, or the store or an agent does not start.
+pub fn start_habits(setup: &Setup, mesh: &Mesh, is_released: bool) -> Result<Box<dyn Workload>> {
+    let (mut modes, mut program) = (habits::draw(setup.seed), "mesh");
+    if is_released {
+        setup.programs.check_released()?;
+        habits::limit_to_0_3_0(&mut modes);
+        program = Programs::RELEASED_MESH;
+    }
+    let agents = fleet::agents(setup, mesh, &modes, program)?;
+    let resizes = Vec::from_iter(modes.iter().map(|mode| Arc::new(Resizes::of_agents(mode.service))));
+    let counters = Counters::without_fencing(setup, &agents, modes)?;
+    start("habits", setup, mesh, agents, Some(counters), resizes)
 }
 
 /// Starts the elastic workload, which has to make this many splits and merges.
@@ -110,7 +131,7 @@ pub fn start_elastic(setup: &Setup, mesh: &Mesh, resizes: u32) -> Result<Box<dyn
         mesh,
         peers,
         Some(counters),
-        Some(Arc::new(Resizes::new(resizes))),
+        vec![Arc::new(Resizes::of_sdks(resizes))],
     )
 }
 
@@ -121,14 +142,18 @@ fn start(
     mesh: &Mesh,
     peers: Vec<Peer>,
     counters: Option<Counters>,
-    resizes: Option<Arc<Resizes>>,
+    resizes: Vec<Arc<Resizes>>,
 ) -> Result<Box<dyn Workload>> {
     let client = setup.runtime.block_on(async { setup.cluster.client_at(0) })?;
     let services: BTreeSet<_> = peers.iter().map(|peer| peer.service).collect();
     let mut tokens = BTreeMap::new();
     for &service in &services {
         let replicas = u32::from(service == peers[0].service);
-        tokens.insert(service, create_service(setup, mesh, &client, service, replicas)?);
+        let shards = if resizes.is_empty() { SHARDS } else { 0 };
+        tokens.insert(
+            service,
+            create_service(setup, mesh, &client, service, shards, replicas)?,
+        );
     }
     let path = setup.out.join(format!("{name}.jsonl"));
     let store = Store::create(&path, setup.recorder.now_us())?;
@@ -140,6 +165,7 @@ fn start(
             .map_err(|error| harness::Error::new(format!("cannot find this program: {error}")))?,
         python: fleet::python().map_err(harness::Error::new)?,
         store: path,
+        starts: 0,
     };
     let fleet = Fleet::start(launcher, peers.clone())?;
     let (client, clients) = watch::channel(client);
@@ -149,7 +175,7 @@ fn start(
     };
     let mut tasks = JoinSet::new();
     tasks.spawn_on(operator.clone().move_shards(peers, setup.seed), &setup.runtime);
-    if let Some(resizes) = &resizes {
+    for resizes in &resizes {
         tasks.spawn_on(
             operator.clone().resize_shards(Arc::clone(resizes), setup.seed),
             &setup.runtime,
@@ -159,7 +185,7 @@ fn start(
         name,
         counters,
         resizes,
-        keys: services.into_iter().flat_map(keys).collect(),
+        keys: services.iter().copied().flat_map(keys).collect(),
         store: RefCell::new(store),
         fleet,
         operator: tasks,
@@ -168,18 +194,25 @@ fn start(
         faults: 0,
     };
     workload.wait_owners(workload.fleet.names(|_| true))?;
-    if let Some(counters) = workload.counters.as_mut().filter(|_| workload.resizes.is_some()) {
+    if let Some(counters) = workload.counters.as_mut().filter(|_| services.contains(ELASTIC)) {
         counters.start_router(setup)?;
     }
     Ok(Box::new(workload))
 }
 
-/// Creates a service's exclusive namespace. Returns the file of its token.
-fn create_service(setup: &Setup, mesh: &Mesh, client: &Client, service: &str, replicas: u32) -> Result<PathBuf> {
+/// Creates a service's exclusive namespace, which is elastic if `shards` is 0. Returns the file of its token.
+fn create_service(
+    setup: &Setup,
+    mesh: &Mesh,
+    client: &Client,
+    service: &str,
+    shards: u32,
+    replicas: u32,
+) -> Result<PathBuf> {
     let creating = client.create_namespace(CreateNamespaceRequest {
         id: service.to_owned(),
         service: service.to_owned(),
-        shards: if service == ELASTIC { 0 } else { SHARDS },
+        shards,
         replicas,
         reason: "the ownership workload".to_owned(),
         ..CreateNamespaceRequest::default()
@@ -203,10 +236,10 @@ fn keys(service: &str) -> impl Iterator<Item = String> {
 
 struct Ownership {
     name: &'static str,
-    /// The clients and the store of the agents and the elastic workload.
+    /// The clients and the store, if the peers serve counters.
     counters: Option<Counters>,
-    /// The splits and merges of the elastic workload.
-    resizes: Option<Arc<Resizes>>,
+    /// The splits and merges of each elastic namespace.
+    resizes: Vec<Arc<Resizes>>,
     keys: Vec<String>,
     store: RefCell<Store>,
     fleet: Fleet,
@@ -279,13 +312,7 @@ fn in_time(has_happened: bool, what: &str, within: Duration) -> Result<()> {
 
 impl Workload for Ownership {
     fn wait_progress(&mut self, within: Duration) -> Result<()> {
-        // After a failed stop, a leader of the latest release waits 60 s for the move's step to time out.
-        let is_upgrading = self.fleet.launcher.setup.is_upgrading.load(Ordering::Relaxed);
-        let within = if is_upgrading {
-            within
-        } else {
-            within.min(SERVED_WITHIN)
-        };
+        let within = within.min(SERVED_WITHIN);
         in_time(self.wait_served(None, within)?, "every key to be served", within)?;
         self.faults += 1;
         if self.faults.is_multiple_of(REDEPLOY_AFTER) {
@@ -302,7 +329,7 @@ impl Workload for Ownership {
     }
 
     fn needs_more_faults(&self) -> bool {
-        self.resizes.as_ref().is_some_and(|resizes| resizes.is_pending())
+        self.resizes.iter().any(|resizes| resizes.is_pending())
     }
 
     fn set_quiet(&mut self, is_quiet: bool) {
@@ -318,7 +345,7 @@ impl Workload for Ownership {
     }
 
     fn finish(mut self: Box<Self>, record: &mut Record) -> Result<()> {
-        let counters = self.counters.take();
+        let mut counters = self.counters.take();
         // A short run may need more moves. The check reports what is still missing.
         let covered = self.wait(None, SERVED_WITHIN, |_| {
             counters.as_ref().is_none_or(Counters::is_covered)
@@ -342,7 +369,14 @@ impl Workload for Ownership {
                 "{name}: {exits} peers exited by themselves, and were restarted"
             ));
         }
-        self.resizes.iter().for_each(|resizes| resizes.report(record));
+        self.resizes.iter().for_each(|resizes| resizes.report(name, record));
+        let mut stopped = Ok(());
+        if let Some(counters) = counters.as_mut().filter(|_| self.fleet.peers[0].habits().is_some()) {
+            // Some services save only when they stop.
+            counters.stop_clients();
+            stopped = self.fleet.stop();
+            counters.excuse_unsaved(&self.fleet.killed_unsaved);
+        }
         match counters {
             Some(counters) => counters.finish(record)?,
             None => record.requests.extend(writes.iter().map(|write| Request {
@@ -352,7 +386,7 @@ impl Workload for Ownership {
                 outcome: Outcome::Served,
             })),
         }
-        covered.and(waited).map(drop)
+        covered.and(waited).and(stopped)
     }
 }
 

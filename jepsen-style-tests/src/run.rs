@@ -6,7 +6,7 @@ mod workloads;
 
 use std::{
     path::PathBuf,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -47,6 +47,8 @@ pub struct Plan {
     pub load: Load,
     /// The number of splits and merges that the elastic workload has to make. The faults go on until then.
     pub resizes: u32,
+    /// True if the habits workload runs the agent of the latest release.
+    pub released_agents: bool,
     /// Nodes.
     pub nodes: u16,
     /// Seed for the order of faults and the clients' choices. Runs are not repeatable, because they depend on timing.
@@ -115,11 +117,12 @@ fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan 
         &plan.workloads[..]
     }
     .to_vec();
-    workloads.retain(|kind| can_run(kind.to_string(), all_kinds, kind.missing()));
-    let mut nemeses = if all_faults {
-        Fault::value_variants()
-    } else {
-        &plan.nemeses[..]
+    workloads.retain(|kind| !all_kinds || *kind != Kind::Habits);
+    workloads.retain(|kind| can_run(kind.to_string(), all_kinds, kind.missing(plan)));
+    let mut nemeses = match all_faults {
+        true if plan.workloads.contains(&Kind::Habits) => &Fault::KILLS_AND_ELECTIONS,
+        true => Fault::value_variants(),
+        false => &plan.nemeses[..],
     }
     .to_vec();
     nemeses.retain(|fault| !all_faults || *fault != Fault::Restore);
@@ -149,9 +152,11 @@ fn missing_workload(fault: Fault, workloads: &[Kind]) -> Option<&'static str> {
     (fault.needs_members() && !has_members).then_some("needs the ownership, the agents or the elastic workload")
 }
 
-/// Returns the reason why a restore cannot be part of this run, if the fault is one.
+/// Returns the reason why a fault cannot be part of this run, if there is one.
 fn conflict(fault: Fault, plan: &Plan, workloads: &[Kind]) -> Option<&'static str> {
-    if fault != Fault::Restore {
+    if workloads.contains(&Kind::Habits) && !Fault::KILLS_AND_ELECTIONS.contains(&fault) {
+        Some("needs a store that checks tokens, which the habits workload lacks")
+    } else if fault != Fault::Restore {
         None
     } else if workloads.iter().any(|kind| !kind.has_members()) {
         Some("loses writes, which the registers and watches workloads do not allow")
@@ -190,12 +195,13 @@ fn run_on(plan: &Plan, testbed: &mut Testbed, record: &mut Record, progress: &mu
         scratch: testbed.mesh().scratch().to_owned(),
         seed: plan.seed,
         first_member_slot: testbed.first_member_slot(),
-        is_upgrading: Arc::new(plan.nemeses.contains(&Fault::Upgrade).into()),
     };
     let client = runtime.block_on(async { setup.cluster.client_at(1) })?;
     let leaders = leaders::observe(&setup, &client);
-    let kinds = plan.workloads.iter().filter(|kind| !kind.awaits_upgrade(plan));
-    let workloads = kinds.map(|kind| kind.start(&setup, testbed.mesh(), plan));
+    let workloads = plan
+        .workloads
+        .iter()
+        .map(|kind| kind.start(&setup, testbed.mesh(), plan));
     let mut workloads = workloads.collect::<Result<Vec<_>>>()?;
     let nemesis = Nemesis {
         testbed,
@@ -244,13 +250,6 @@ fn inject_faults(plan: &Plan, mut nemesis: Nemesis<'_>, progress: &mut impl FnMu
             }
             if let Err(error) = nemesis.wait_recovered() {
                 return Ok(Some(Violation::new("recovery", format!("after {fault}: {error}"))));
-            }
-            // The upgrade is the first fault.
-            nemesis.setup.is_upgrading.store(false, Ordering::Relaxed);
-            let kinds = plan.workloads.iter();
-            for kind in kinds.filter(|kind| fault == Fault::Upgrade && kind.awaits_upgrade(plan)) {
-                let workload = kind.start(nemesis.setup, nemesis.testbed.mesh(), plan)?;
-                nemesis.workloads.push(workload);
             }
             sleep(QUIET_TIME);
         }
@@ -324,6 +323,7 @@ mod tests {
                     pause: Duration::ZERO,
                 },
                 resizes: 0,
+                released_agents: false,
                 nodes: 3,
                 seed: 0,
                 out: PathBuf::new(),

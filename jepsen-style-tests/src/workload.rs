@@ -7,7 +7,7 @@ use std::{
     ffi::OsStr,
     path::{Path, PathBuf},
     process::Command,
-    sync::{Arc, atomic::AtomicBool},
+    sync::Arc,
     time::Duration,
 };
 
@@ -38,8 +38,6 @@ pub struct Setup {
     pub seed: u64,
     /// The network slot of host 0, if the run has namespaces. The other hosts' slots follow it.
     pub first_member_slot: Option<u64>,
-    /// True until the mesh has recovered from the upgrade, if the run has one.
-    pub is_upgrading: Arc<AtomicBool>,
 }
 
 impl Setup {

@@ -1,39 +1,54 @@
-"""The service of the agents workload: counters with a write-through cache. It uses no SDK.
+"""The service of the agents and the habits workload: counters with a cache. It uses no SDK.
 
-Usage: counter_service.py PORT KEEPS SOCKET CLAIMS PEER LEASE
+Usage: counter_service.py PORT KEEPS SOCKET CLAIMS PEER LEASE AGENT [HABIT...]
 
 KEEPS is the life of a cached value: `never`, `per-token`, or `always` unless a hook drops it.
 SOCKET is the counters' store. Each request is also appended to the file CLAIMS, as `ownership_peer.py` does.
+AGENT is the number of the agent's start. The habits are:
+
+- `early-headers`: sends the headers and a first line before its work, which sometimes takes seconds.
+- `key-locks`: locks the key's cache entry, loads, works and saves. Otherwise it works first, and then takes one lock.
+- `saves-after-delay`: saves shortly after it has responded, and at SIGTERM.
+- `saves-at-stop`: saves only in the hook `/stop` and at SIGTERM.
+- `long-polls`: keeps `GET /poll` open until its connection closes.
+- `failing-hooks`: fails some hooks.
 """
 
 import json
 import os
 import random
+import signal
 import socket
 import sys
 import threading
 import time
 from contextlib import suppress
+from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
-from typing import NamedTuple
 
-PORT, KEEPS, SOCKET, CLAIMS, PEER, LEASE = sys.argv[1:]
-# The parent is the keeper. Under `--cache restart`, several processes of one agent use one token in turn.
-AGENT = int(Path(f"/proc/{os.getppid()}/stat").read_text().rsplit(")")[-1].split()[1])
+PORT, KEEPS, SOCKET, CLAIMS, PEER, LEASE, AGENT, *HABITS = sys.argv[1:]
 # Most requests outlast a hand-over that does not wait for them.
 REQUEST_S_MAX = 0.4
+# A slow request outlasts the second after which an agent may cut a stream.
+SLOW_S = 2.5
+SLOW_ONE_IN = 16
+SAVE_DELAY_S = 0.4
 FAILS_ONE_IN = 40
 
 
-class Cached(NamedTuple):
+@dataclass
+class Entry:
+    key: str
     shard: int
     token: list[int]
-    value: int
+    value: int | None = None
+    # The number and the value of each update that the store lacks.
+    unsaved: list[tuple[int, int]] = field(default_factory=list)
+    lock: threading.Lock = field(default_factory=threading.Lock)
 
 
-cache: dict[str, Cached] = {}
-lock = threading.Lock()
+cache: dict[str, Entry] = {}
+lock = threading.RLock()
 claims = os.open(CLAIMS, os.O_WRONLY | os.O_APPEND)
 
 
@@ -41,24 +56,72 @@ def now_us() -> int:
     return time.monotonic_ns() // 1000
 
 
-def call_store(key: str, token: list[int], **change: int | str) -> int | None:
-    """Reads a counter, or writes it if there is a change. Returns its value, or None if the token is refused."""
+def call_store(**message: object) -> int | None:
+    """Returns the counter's value after a read or a change, or None if the token is refused."""
     with socket.socket(socket.AF_UNIX) as store:
         store.connect(SOCKET)
-        store.sendall(json.dumps({"key": key, "token": token, "change": change or None}).encode() + b"\n")
+        store.sendall(json.dumps(message).encode() + b"\n")
         value: int | None = json.loads(store.recv(64))
         return value
 
 
-def increment(key: str, shard: int, token: list[int], update: int) -> int | None:
+def find_entry(key: str, shard: int, token: list[int]) -> Entry:
     with lock:
-        cached = cache.pop(key, None)
-        is_kept = cached and {"never": False, "per-token": cached.token == token, "always": True}[KEEPS]
-        value = cached.value if cached and is_kept else call_store(key, token)
-        if value is None or call_store(key, token, update=update, value=value + 1, peer=PEER, process=AGENT) is None:
-            return None
-        cache[key] = Cached(shard, token, value + 1)
-        return value + 1
+        if key not in cache or (KEEPS == "per-token" and cache[key].token != token):
+            cache[key] = Entry(key, shard, token)
+        entry = cache[key]
+        entry.shard, entry.token = shard, token
+        return entry
+
+
+def load(entry: Entry) -> int | None:
+    with lock:
+        if entry.value is None or (KEEPS == "never" and not entry.unsaved):
+            entry.value = call_store(key=entry.key, token=entry.token)
+        return entry.value
+
+
+def save(entry: Entry) -> None:
+    with lock:
+        while entry.unsaved:
+            update, value = entry.unsaved.pop(0)
+            change = {"update": update, "value": value, "peer": PEER, "process": int(AGENT)}
+            entry.value = call_store(key=entry.key, token=entry.token, change=change)
+
+
+def increment(entry: Entry, update: int, work_s: float) -> int | None:
+    """Returns the new value, or None if the store has refused the token."""
+    value = load(entry)
+    if value is None:
+        return None
+    time.sleep(work_s)
+    with lock:
+        entry.value = value + 1
+        entry.unsaved.append((update, entry.value))
+        if "saves-after-delay" in HABITS:
+            threading.Timer(SAVE_DELAY_S, save, [entry]).start()
+        elif "saves-at-stop" not in HABITS:
+            save(entry)
+        return entry.value
+
+
+def work(key: str, shard: int, token: list[int], update: int) -> int | None:
+    is_slow = "early-headers" in HABITS and random.randrange(SLOW_ONE_IN) == 0
+    work_s = SLOW_S if is_slow else random.uniform(0, REQUEST_S_MAX)
+    if "key-locks" in HABITS:
+        entry = find_entry(key, shard, token)
+        with entry.lock:
+            return increment(entry, update, work_s)
+    time.sleep(work_s)
+    with lock:
+        return increment(find_entry(key, shard, token), update, 0)
+
+
+def save_and_exit(*_: object) -> None:
+    with lock:
+        for entry in cache.values():
+            save(entry)
+        os._exit(0)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -79,10 +142,18 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
+    def send_chunk(self, text: str) -> None:
+        """Ignores a client that has left, so the work goes on."""
+        with suppress(ConnectionError):
+            self.wfile.write(f"{len(text):x}\r\n{text}\r\n".encode())
+
     def do_GET(self) -> None:
-        """Serves the health check. It fails without the store, so no agent outlives the runner."""
-        call_store("", [0, 0])
-        self.reply(200)
+        if self.path == "/poll" and "long-polls" in HABITS:
+            self.rfile.read()
+        else:
+            # The health check fails without the store, so no agent outlives the runner.
+            call_store(key="", token=[0, 0])
+            self.reply(200)
 
     def do_POST(self) -> None:
         if self.path.startswith("/hooks/"):
@@ -92,28 +163,39 @@ class Handler(BaseHTTPRequestHandler):
 
     def serve_hook(self) -> None:
         shard = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["shard"]
-        if random.randrange(FAILS_ONE_IN) == 0:
+        if "failing-hooks" in HABITS and random.randrange(FAILS_ONE_IN) == 0:
             self.reply(500)
             return
         if self.path in ("/hooks/start", "/hooks/stop"):
             with lock:
-                for key in [key for key, cached in cache.items() if cached.shard == shard]:
-                    del cache[key]
+                for key in [key for key, entry in cache.items() if entry.shard == shard]:
+                    save(cache.pop(key))
         self.reply(200)
 
     def serve_update(self) -> None:
         # The agent has claimed the key between the client's time and this one.
         times = {"asked_us": int(self.headers["Sent-Us"]), "granted_us": now_us()}
         key, token = self.headers["Key"], [int(epoch) for epoch in self.headers["Mesh-Token"].split(".")]
-        time.sleep(random.uniform(0, REQUEST_S_MAX))
-        value = increment(key, int(self.headers["Mesh-Shard"]), token, int(self.headers["Update"]))
-        claim = {"peer": PEER, "process": AGENT, "lease_s": int(LEASE), "key": key, "token": token}
+        update = int(self.headers["Update"])
+        call_store(update=update, process=int(AGENT))
+        if "early-headers" in HABITS:
+            self.send_response(200)
+            self.send_header("Transfer-Encoding", "chunked")
+            self.end_headers()
+            self.send_chunk("\n")
+        value = work(key, int(self.headers["Mesh-Shard"]), token, update)
+        claim = {"peer": PEER, "process": int(AGENT), "lease_s": int(LEASE), "key": key, "token": token}
         os.write(claims, json.dumps({**claim, **times, "written_us": now_us()}).encode() + b"\n")
-        self.reply(409 if value is None else 200, value)
+        if "early-headers" in HABITS:
+            self.send_chunk(f"{value}\n")
+            self.send_chunk("")
+        else:
+            self.reply(409 if value is None else 200, value)
 
 
 class Server(ThreadingHTTPServer):
     request_queue_size = 128
 
 
+signal.signal(signal.SIGTERM, save_and_exit)
 Server(("127.0.0.1", int(PORT)), Handler).serve_forever()

@@ -1,12 +1,20 @@
-//! The counters of two workloads: clients that increment them through agents or a router, and a store that fences per key.
+//! The counters of three workloads: clients that increment them through agents or a router, and their store.
 //!
 //! The store listens on a Unix socket. So no fault of the network delays it, and a frozen service holds no lock in it.
 
 mod check;
 mod routed;
 pub(super) mod server;
+mod unfenced;
 
-use std::{collections::BTreeMap, convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    io,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -57,7 +65,9 @@ enum Reply {
     Status(u16),
     /// The client could not connect.
     NotSent,
-    /// The response is outstanding or incomplete, or the client has left.
+    /// The connection ended before the response did.
+    Cut,
+    /// The response is outstanding, or the client has left.
     Unknown,
 }
 
@@ -68,18 +78,40 @@ impl Reply {
             Self::Value(_) => Some(Outcome::Served),
             // The service responds with 409 if the store has refused its token.
             Self::NotSent | Self::Status(409 | 503) => Some(Outcome::Failed),
-            Self::Unknown | Self::Status(502 | 504) => Some(Outcome::Unknown),
+            Self::Cut | Self::Unknown | Self::Status(502 | 504) => Some(Outcome::Unknown),
             Self::Status(_) => None,
         }
     }
 
     fn parse(response: &str) -> Option<Self> {
         let (head, body) = response.split_once("\r\n\r\n")?;
+        let body = match head.contains("transfer-encoding: chunked") {
+            // Sizes and chunks alternate, and no chunk has this separator.
+            true => body
+                .strip_suffix("\r\n0\r\n\r\n")?
+                .split("\r\n")
+                .skip(1)
+                .step_by(2)
+                .collect(),
+            false => body.to_owned(),
+        };
         match head.split(' ').nth(1)?.parse().ok()? {
-            200 => body.strip_suffix('\n')?.parse().ok().map(Self::Value),
+            200 => body.strip_suffix('\n')?.trim().parse().ok().map(Self::Value),
             status => Some(Self::Status(status)),
         }
     }
+}
+
+/// A line from a service to the store.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+enum Message {
+    Call(Call),
+    /// An update has reached the service of an agent.
+    Arrival {
+        update: usize,
+        process: u32,
+    },
 }
 
 /// A service's call to the store. Without a change, it is a read.
@@ -95,7 +127,7 @@ struct Change {
     /// The index of the client's update.
     update: usize,
     value: u64,
-    /// The agent's name and process id.
+    /// The peer's name and process.
     peer: String,
     process: u32,
     #[serde(default)]
@@ -138,6 +170,14 @@ struct History {
     counters: BTreeMap<String, Counter>,
     /// The finished calls of a router. Each of their attempts is an update.
     calls: Vec<routed::RoutedCall>,
+    /// True if the store accepts every token.
+    is_unfenced: bool,
+    /// The agent whose service received each update.
+    arrivals: BTreeMap<usize, u32>,
+    /// The agents that were killed while their services could have unsaved updates.
+    killed_unsaved: BTreeSet<u32>,
+    /// The keys on which an agent has ended a long poll.
+    cut_polls: BTreeSet<String>,
 }
 
 impl History {
@@ -146,11 +186,11 @@ impl History {
     /// A read raises the token too. Otherwise the former owner could write between its successor's read and write.
     fn apply(&mut self, Call { key, token, change }: Call, at_us: u64) -> Option<u64> {
         let counter = self.counters.entry(key).or_default();
-        if token < counter.highest_token {
+        if token < counter.highest_token && !self.is_unfenced {
             counter.refusals += 1;
             return None;
         }
-        counter.highest_token = token;
+        counter.highest_token = counter.highest_token.max(token);
         let commit = change.map(|change| Commit { at_us, token, change });
         counter.commits.extend(commit);
         Some(counter.commits.last().map_or(0, |commit| commit.change.value))
@@ -168,7 +208,8 @@ struct Journal {
 pub(super) struct Counters {
     journal: Journal,
     path: PathBuf,
-    tasks: JoinSet<Infallible>,
+    _store: JoinSet<Infallible>,
+    clients: JoinSet<Infallible>,
     check: Box<Check>,
     /// The name of an update in the report.
     kind: &'static str,
@@ -186,33 +227,39 @@ impl Counters {
         };
         let socket = fleet::socket(setup, workload);
         let listener = UnixListener::bind(&socket).map_err(Error::file(&socket))?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(journal.clone().serve_store(listener));
+        let mut store = JoinSet::new();
+        store.spawn(journal.clone().serve_store(listener));
         Ok(Self {
             journal,
             path: setup.out.join(format!("{workload}-counters.json")),
-            tasks,
+            _store: store,
+            clients: JoinSet::new(),
             check,
             kind,
         })
     }
 
-    /// Starts the store, and one client for each agent and each key of its service.
+    /// Starts the store and the clients of the agents workload.
     pub(super) fn through_agents(setup: &Setup, peers: &[Peer]) -> Result<Self> {
-        let check = |history: &History, record: &mut Record| check::check(history, &MODES, record);
+        let check = |history: &History, record: &mut Record| check::check("agents", history, &MODES, record);
         let mut counters = Self::start(setup, "agents", "update through an agent", Box::new(check))?;
+        counters.start_clients(setup, peers, PATIENCE);
+        Ok(counters)
+    }
+
+    /// Starts one client for each agent and each key of its service.
+    fn start_clients(&mut self, setup: &Setup, peers: &[Peer], patience: Duration) {
         for peer in peers {
             if let Program::Agent { listen, .. } = &peer.program {
                 for key in super::keys(peer.service) {
-                    let client = counters
+                    let client = self
                         .journal
                         .clone()
-                        .run_client(key, peer.name.clone(), listen.clone());
-                    counters.tasks.spawn_on(client, &setup.runtime);
+                        .run_client(key, peer.name.clone(), listen.clone(), patience);
+                    self.clients.spawn_on(client, &setup.runtime);
                 }
             }
         }
-        Ok(counters)
     }
 
     /// Returns true if the run has done enough to count.
@@ -251,18 +298,23 @@ impl Journal {
     async fn serve_call(self, mut stream: UnixStream) -> io::Result<()> {
         let mut line = String::new();
         BufReader::new(&mut stream).read_line(&mut line).await?;
-        let call = serde_json::from_str(&line)?;
-        let value = self.history.lock().apply(call, self.clock.now_us());
+        let value = match serde_json::from_str(&line)? {
+            Message::Call(call) => self.history.lock().apply(call, self.clock.now_us()),
+            Message::Arrival { update, process } => {
+                self.history.lock().arrivals.insert(update, process);
+                None
+            }
+        };
         stream.write_all(&serde_json::to_vec(&value)?).await
     }
 
     /// Sends one update after another, and never repeats one.
-    async fn run_client(self, key: String, entry: String, address: String) -> Infallible {
+    async fn run_client(self, key: String, entry: String, address: String, patience: Duration) -> Infallible {
         loop {
             sleep(Duration::from_millis(rand::random_range(0..PAUSE_MS_MAX))).await;
             let patience = match rand::random_ratio(1, LEAVES_ONE_IN) {
                 true => Duration::from_millis(rand::random_range(0..IMPATIENCE_MS_MAX)),
-                false => PATIENCE,
+                false => patience,
             };
             self.update(&key, &entry, &address, patience).await;
         }
@@ -282,23 +334,22 @@ impl Journal {
             });
             updates.len() - 1
         };
-        let reply = timeout(patience, send_update(address, key, index)).await;
+        let headers = format!("Key: {key}\r\nUpdate: {index}\r\nSent-Us: {}", machine_time_us());
+        let reply = timeout(patience, send(address, "POST /increment", &headers)).await;
         let update = &mut self.history.lock().updates[index];
         update.ended_us = self.clock.now_us();
-        update.reply = reply.ok().flatten().unwrap_or(Reply::Unknown);
+        update.reply = reply.map_or(Reply::Unknown, |reply| reply.unwrap_or(Reply::Cut));
         update.reply
     }
 }
 
 /// Returns `None` if the response is incomplete.
-async fn send_update(address: &str, key: &str, update: usize) -> Option<Reply> {
+async fn send(address: &str, method_and_path: &str, headers: &str) -> Option<Reply> {
     let Ok(mut stream) = TcpStream::connect(address).await else {
         return Some(Reply::NotSent);
     };
     let request = format!(
-        "POST /increment HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: 0\r\n\
-         Key: {key}\r\nUpdate: {update}\r\nSent-Us: {}\r\n\r\n",
-        machine_time_us()
+        "{method_and_path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: 0\r\n{headers}\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut response = String::new();

@@ -1,8 +1,9 @@
 //! The peers' processes, and their supervisor.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
+    os::unix::process::ExitStatusExt as _,
     path::PathBuf,
     process::{ChildStdin, Command, Stdio},
     time::Duration,
@@ -10,7 +11,10 @@ use std::{
 
 use harness::{Mesh, Running, Signal};
 
-use super::ELASTIC;
+use super::{
+    ELASTIC,
+    habits::{Habits, PER_SHARD, Saves},
+};
 use crate::{
     Error, Result,
     workload::{MEMBER_HOSTS, Setup},
@@ -46,14 +50,21 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mode {
     pub(super) service: &'static str,
-    /// The agent's `--cache`.
+    /// The agent's `--cache`, or [`PER_SHARD`].
     pub(super) cache: &'static str,
     /// The life of a value in the service's cache.
     pub(super) keeps: &'static str,
+    /// Set in the habits workload.
+    pub(super) habits: Option<Habits>,
 }
 
-const fn mode(service: &'static str, cache: &'static str, keeps: &'static str) -> Mode {
-    Mode { service, cache, keeps }
+pub(super) const fn mode(service: &'static str, cache: &'static str, keeps: &'static str) -> Mode {
+    Mode {
+        service,
+        cache,
+        keeps,
+        habits: None,
+    }
 }
 
 /// A service that caches although its agent is told otherwise. It must lose updates.
@@ -74,6 +85,8 @@ pub(super) enum Program {
     /// `mesh agent` with the counter service.
     Agent {
         mode: Mode,
+        /// The program `mesh`.
+        path: PathBuf,
         /// The agent's address for clients and other agents.
         listen: String,
         /// The service's address.
@@ -115,6 +128,13 @@ impl Peer {
             server: None,
         }
     }
+
+    pub(super) fn habits(&self) -> Option<Habits> {
+        match self.program {
+            Program::Agent { mode, .. } => mode.habits,
+            Program::Rust | Program::Python => None,
+        }
+    }
 }
 
 pub(super) fn sdk_peers() -> Vec<Peer> {
@@ -125,13 +145,19 @@ pub(super) fn sdk_peers() -> Vec<Peer> {
 }
 
 /// Returns the agents. They share their hosts, so that each fault strikes every mode.
-pub(super) fn agents(setup: &Setup, mesh: &Mesh) -> Result<Vec<Peer>> {
+pub(super) fn agents(setup: &Setup, mesh: &Mesh, modes: &[Mode], program: &str) -> Result<Vec<Peer>> {
     let mut agents = Vec::new();
     for host in SDK_PEERS.len()..FIRST_ELASTIC_HOST {
-        for mode in MODES {
+        for &mode in modes {
             let [port, upstream] = harness::free_addresses()?;
             let listen = address_on(host, port, setup, mesh)?;
-            agents.push(Peer::new(mode.service, host, Program::Agent { mode, listen, upstream }));
+            let agent = Program::Agent {
+                mode,
+                path: setup.programs.path(program),
+                listen,
+                upstream,
+            };
+            agents.push(Peer::new(mode.service, host, agent));
         }
     }
     Ok(agents)
@@ -196,18 +222,23 @@ pub(super) struct Launcher {
     pub(super) store: PathBuf,
     /// The store of the counters.
     pub(super) socket: PathBuf,
+    /// Number of processes started so far.
+    pub(super) starts: u32,
 }
 
 /// A peer's current process.
 struct Process {
     running: Running,
+    /// The number of this start. All services of an agent write under it, because they use its tokens in turn.
+    number: u32,
     /// An SDK's peer hands over and exits once this is closed, so it never outlives the runner.
     input: Option<ChildStdin>,
 }
 
 impl Launcher {
     fn command(&self, peer: &Peer) -> Command {
-        let [lease, restart_wait] = TERMS[peer.host % TERMS.len()].map(|seconds| seconds.to_string());
+        let terms = peer.habits().map_or(peer.host % TERMS.len(), |_| 0);
+        let [lease, restart_wait] = TERMS[terms].map(|seconds| seconds.to_string());
         let scripts = harness::root().join("jepsen-style-tests/src/ownership");
         let mut command;
         match &peer.program {
@@ -220,21 +251,35 @@ impl Launcher {
                 command.arg(scripts.join("ownership_peer.py"));
                 command.env("PYTHONPATH", harness::root().join("api/python/src"));
             }
-            Program::Agent { mode, listen, upstream } => {
-                let flags = format!(
-                    "agent --service {} --listen {listen} --upstream {upstream} --key header:Key --cache {} \
-                     --health http:/health --lease {lease}s --restart-wait {restart_wait}s --linger 500ms \
-                     --start-timeout 20s",
-                    peer.service, mode.cache
-                );
-                command = self.setup.member_command(peer.host, self.setup.programs.path("mesh"));
-                command.args(flags.split(' '));
+            Program::Agent {
+                mode,
+                path,
+                listen,
+                upstream,
+            } => {
+                let (service, habits) = (peer.service, mode.habits.unwrap_or_default());
+                let (state, port) = match mode.cache {
+                    PER_SHARD => ("--per-shard".to_owned(), "{port}"),
+                    cache => (format!("--upstream {upstream} --cache {cache}"), split(upstream).1),
+                };
+                command = self.setup.member_command(peer.host, path);
+                let flags = format!("agent --service {service} --listen {listen} --key header:Key {state}");
+                command.args(flags.split(' ')).args(habits.flags());
                 command.args((mode.cache == "hooks").then(|| format!("--hooks=http://{upstream}/hooks")));
+                if mode.habits.is_none() {
+                    command.args([format!("--lease={lease}s"), format!("--restart-wait={restart_wait}s")]);
+                    command.args(["--health=http:/health", "--linger=500ms", "--start-timeout=20s"]);
+                }
                 // With these flags, Python finds only its standard library.
-                command.arg("--").arg(&self.python).args(["-I", "-S"]);
-                command.arg(scripts.join("counter_service.py"));
-                command.args([split(upstream).1, mode.keeps]);
+                command
+                    .arg("--")
+                    .args(habits.wrapper)
+                    .arg(&self.python)
+                    .args(["-I", "-S"]);
+                command.arg(scripts.join("counter_service.py")).args([port, mode.keeps]);
                 command.args([&self.socket, &self.store]).args([&peer.name, &lease]);
+                command.arg(self.starts.to_string()).args(habits.arguments());
+                command.args(mode.habits.is_none().then_some("failing-hooks"));
                 return command;
             }
         }
@@ -247,7 +292,8 @@ impl Launcher {
         command
     }
 
-    fn start(&self, peer: &Peer) -> Result<Process> {
+    fn start(&mut self, peer: &Peer) -> Result<Process> {
+        self.starts += 1;
         let (Peer { service, name, .. }, setup, mut command) = (peer, &self.setup, self.command(peer));
         let path = setup.out.join(format!("{name}.log"));
         let log = File::options().create(true).append(true).open(&path);
@@ -268,7 +314,11 @@ impl Launcher {
             .stderr(log);
         let mut running = Running::start(command)?;
         let input = Some(running.pipes()?.0);
-        Ok(Process { running, input })
+        Ok(Process {
+            running,
+            number: self.starts,
+            input,
+        })
     }
 }
 
@@ -280,16 +330,19 @@ pub(super) struct Fleet {
     processes: Vec<Process>,
     /// Number of processes that exited by themselves, such as after a join that timed out.
     pub(super) exits: usize,
+    /// The numbers of the agents that a nemesis has killed, if their services delay saves.
+    pub(super) killed_unsaved: BTreeSet<u32>,
 }
 
 impl Fleet {
-    pub(super) fn start(launcher: Launcher, peers: Vec<Peer>) -> Result<Self> {
+    pub(super) fn start(mut launcher: Launcher, peers: Vec<Peer>) -> Result<Self> {
         let processes = peers.iter().map(|peer| launcher.start(peer));
         Ok(Self {
             processes: processes.collect::<Result<_>>()?,
             launcher,
             peers,
             exits: 0,
+            killed_unsaved: BTreeSet::new(),
         })
     }
 
@@ -315,7 +368,10 @@ impl Fleet {
     pub(super) fn restart(&mut self, host: usize) -> Result<()> {
         for (peer, process) in self.peers.iter().zip(&mut self.processes) {
             if peer.host == host {
-                process.running.wait(STOP_TIMEOUT)?;
+                let was_killed = process.running.wait(STOP_TIMEOUT)?.signal() == Some(Signal::KILL.as_raw());
+                if was_killed && peer.habits().is_some_and(|habits| habits.saves != Saves::AtOnce) {
+                    self.killed_unsaved.insert(process.number);
+                }
                 *process = self.launcher.start(peer)?;
             }
         }
@@ -324,6 +380,20 @@ impl Fleet {
 
     /// Lets a host's peers hand their shards over and leave, and then starts them again.
     pub(super) fn redeploy(&mut self, host: usize) -> Result<()> {
+        self.ask_to_stop(host)?;
+        self.restart(host)
+    }
+
+    /// Stops all peers gracefully, at the same time.
+    pub(super) fn stop(&mut self) -> Result<()> {
+        self.hosts().into_iter().try_for_each(|host| self.ask_to_stop(host))?;
+        for process in &mut self.processes {
+            process.running.wait(STOP_TIMEOUT)?;
+        }
+        Ok(())
+    }
+
+    fn ask_to_stop(&mut self, host: usize) -> Result<()> {
         for (peer, process) in self.peers.iter().zip(&mut self.processes) {
             if peer.host == host && process.running.exit_status()?.is_none() {
                 match peer.program {
@@ -332,7 +402,7 @@ impl Fleet {
                 }
             }
         }
-        self.restart(host)
+        Ok(())
     }
 
     /// Restarts every peer that has exited, unless its host is `except`.

@@ -22,6 +22,9 @@ use super::fleet::Peer;
 /// The mean time between two requests for a move to one peer.
 const PERIOD: Duration = Duration::from_millis(2_400);
 
+/// The period for services with habits, whose moves take seconds. A shard cannot split while it moves.
+const HABITS_PERIOD: Duration = Duration::from_secs(7);
+
 #[derive(Clone)]
 pub(super) struct Operator {
     pub(super) clients: watch::Receiver<Client>,
@@ -33,8 +36,9 @@ impl Operator {
     /// Asks again and again for the shard of a random key to move to a random peer of its service.
     pub(super) async fn move_shards(self, peers: Vec<Peer>, seed: u64) -> Infallible {
         let mut rng = StdRng::seed_from_u64(seed);
+        let period = peers[0].habits().map_or(PERIOD, |_| HABITS_PERIOD);
         loop {
-            tokio::time::sleep(PERIOD / peers.len() as u32).await;
+            tokio::time::sleep(period / peers.len() as u32).await;
             let to = &peers[rng.random_range(0..peers.len())];
             let request = LocateShardRequest {
                 namespace: to.service.to_owned(),

@@ -1,4 +1,4 @@
-//! The operator's splits and merges in the elastic workload.
+//! The operator's splits and merges in the elastic and the habits workload.
 
 use std::{
     convert::Infallible,
@@ -19,14 +19,20 @@ use crate::record::Record;
 /// The pause between two requests. It is shorter than most holds, so many a resize meets the one before it.
 const PAUSE: Duration = Duration::from_millis(40);
 
+/// The pause for a service with habits, whose resizes can take seconds, and the number of resizes that it needs.
+const HABITS_PAUSE: Duration = Duration::from_secs(1);
+const HABITS_REQUIRED: u32 = 10;
+
 /// No shard is split if the namespace has this many.
 const SHARDS_MAX: usize = 100;
 
-/// The time for which the faults go on for each required resize, at most.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The faults go on for at most this many pauses for each required resize.
+const PATIENCE: u32 = 25;
 
-/// The acknowledged splits and merges, and the number that the run needs.
+/// The acknowledged splits and merges of a service, and the number that the run needs.
 pub(super) struct Resizes {
+    service: &'static str,
+    pause: Duration,
     splits: AtomicU32,
     merges: AtomicU32,
     required: u32,
@@ -34,12 +40,22 @@ pub(super) struct Resizes {
 }
 
 impl Resizes {
-    pub(super) fn new(required: u32) -> Self {
+    pub(super) fn of_sdks(required: u32) -> Self {
+        Self::new(ELASTIC, PAUSE, required)
+    }
+
+    pub(super) fn of_agents(service: &'static str) -> Self {
+        Self::new(service, HABITS_PAUSE, HABITS_REQUIRED)
+    }
+
+    fn new(service: &'static str, pause: Duration, required: u32) -> Self {
         Self {
+            service,
+            pause,
             splits: AtomicU32::new(0),
             merges: AtomicU32::new(0),
             required,
-            deadline: Instant::now() + PATIENCE * required,
+            deadline: Instant::now() + pause * PATIENCE * required,
         }
     }
 
@@ -53,9 +69,10 @@ impl Resizes {
         !self.is_enough() && Instant::now() < self.deadline
     }
 
-    pub(super) fn report(&self, record: &mut Record) {
+    pub(super) fn report(&self, workload: &str, record: &mut Record) {
         let (splits, merges, required) = (self.splits.load(Relaxed), self.merges.load(Relaxed), self.required);
-        let line = format!("elastic: {splits} splits and {merges} merges of shards with a key");
+        let service = self.service;
+        let line = format!("{workload}, service `{service}`: {splits} splits and {merges} merges of shards with a key");
         match self.is_enough() {
             true => record.checked.push(line),
             false => record
@@ -68,9 +85,12 @@ impl Resizes {
 impl Operator {
     /// Asks again and again for the shard of a random key to split, or to merge with a neighbour.
     pub(super) async fn resize_shards(self, resizes: Arc<Resizes>, seed: u64) -> Infallible {
-        let (mut rng, keys) = (StdRng::seed_from_u64(!seed), Vec::from_iter(super::keys(ELASTIC)));
+        let (mut rng, keys) = (
+            StdRng::seed_from_u64(!seed),
+            Vec::from_iter(super::keys(resizes.service)),
+        );
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(resizes.pause).await;
             let key = &keys[rng.random_range(0..keys.len())];
             if let Some(count) = self.resize(key, &resizes, &mut rng).await {
                 count.fetch_add(1, Relaxed);
@@ -80,7 +100,7 @@ impl Operator {
 
     /// Returns the counter of the resize that was made. Many are refused, for example during a move.
     async fn resize<'a>(&self, key: &str, resizes: &'a Resizes, rng: &mut StdRng) -> Option<&'a AtomicU32> {
-        let (namespace, key) = (ELASTIC.to_owned(), key.to_owned());
+        let (namespace, key) = (resizes.service.to_owned(), key.to_owned());
         let listing = ListShardsRequest {
             namespace: namespace.clone(),
             limit: 2 * SHARDS_MAX as u32,

@@ -19,7 +19,7 @@ use crate::{Error, Result};
 pub struct Write {
     /// The peer's name, which its next process uses again.
     pub peer: String,
-    /// The id of the peer's process. For a service, that is its agent.
+    /// The id of the peer's process. For a service, it is the number of its agent's start.
     pub process: u32,
     /// The lease that the peer asked for, in seconds.
     pub lease_s: u64,

@@ -7,9 +7,7 @@ use harness::Mesh;
 
 use super::Plan;
 use crate::{
-    Result,
-    nemesis::Fault,
-    ownership, register_clients, watches,
+    Result, ownership, register_clients, watches,
     workload::{Setup, Workload},
 };
 
@@ -26,6 +24,9 @@ pub enum Kind {
     Agents,
     /// Routers call Rust and Python peers while shards split and merge. Every key must have one owner, and keep its entry.
     Elastic,
+    /// Agents with default flags run services with the habits of real servers, on a store that checks no tokens. It runs
+    /// only if it is named.
+    Habits,
 }
 
 impl fmt::Display for Kind {
@@ -36,10 +37,12 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Returns the reason why it cannot run on this machine, if there is one.
-    pub(super) fn missing(self) -> Option<String> {
+    pub(super) fn missing(self, plan: &Plan) -> Option<String> {
         match self {
             Self::Registers | Self::Watches => None,
             Self::Ownership | Self::Agents | Self::Elastic => ownership::missing(),
+            // Only a PID namespace ends its agents if the runner is killed.
+            Self::Habits => plan.no_namespaces.clone().or_else(ownership::missing),
         }
     }
 
@@ -47,13 +50,8 @@ impl Kind {
     pub(super) fn has_members(self) -> bool {
         match self {
             Self::Registers | Self::Watches => false,
-            Self::Ownership | Self::Agents | Self::Elastic => true,
+            Self::Ownership | Self::Agents | Self::Elastic | Self::Habits => true,
         }
-    }
-
-    /// Returns true if it starts only after the upgrade, because the latest release lacks its feature.
-    pub(super) fn awaits_upgrade(self, plan: &Plan) -> bool {
-        self == Self::Elastic && plan.nemeses.contains(&Fault::Upgrade)
     }
 
     pub(super) fn start(self, setup: &Setup, mesh: &Mesh, plan: &Plan) -> Result<Box<dyn Workload>> {
@@ -63,6 +61,7 @@ impl Kind {
             Self::Ownership => ownership::start_peers(setup, mesh),
             Self::Agents => ownership::start_agents(setup, mesh),
             Self::Elastic => ownership::start_elastic(setup, mesh, plan.resizes),
+            Self::Habits => ownership::start_habits(setup, mesh, plan.released_agents),
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Tally {
     forwarded: usize,
     failed: usize,
     unknown: usize,
-    /// Commits that the final values do not include.
+    /// Commits and acknowledged updates that the final values do not include.
     pub(super) lost: u64,
     /// Number of times that a key came back to an agent after another had changed it.
     returns: usize,
@@ -30,7 +30,7 @@ pub(super) struct Tally {
 }
 
 /// Adds each service's figures, violations and unmet coverage to the record.
-pub(super) fn check(history: &History, modes: &[Mode], record: &mut Record) {
+pub(super) fn check(workload: &str, history: &History, modes: &[Mode], record: &mut Record) {
     for mode in modes {
         let (service, is_control) = (mode.service, *mode == CONTROL);
         let (tally, mut violations) = check_service(history, service);
@@ -42,10 +42,12 @@ pub(super) fn check(history: &History, modes: &[Mode], record: &mut Record) {
             (is_control && tally.lost == 0, "lost no update"),
         ];
         for (_, gap) in gaps.iter().filter(|(is_open, _)| *is_open) {
-            record.missing.push(format!("agents: the service `{service}` {gap}"));
+            record
+                .missing
+                .push(format!("{workload}: the service `{service}` {gap}"));
         }
         record.checked.push(format!(
-            "agents, service `{service}`: {} updates lost; {} acknowledged, {} of them forwarded; {} failed, {} unknown; \
+            "{workload}, service `{service}`: {} updates lost; {} acknowledged, {} of them forwarded; {} failed, {} unknown; \
              {} returns of a key; the store refused {} calls",
             tally.lost, tally.acknowledged, tally.forwarded, tally.failed, tally.unknown, tally.returns, tally.refusals,
         ));
@@ -67,7 +69,7 @@ pub(super) fn check_service(history: &History, service: &str) -> (Tally, Vec<Vio
             applied.entry((commit.change.update, key)).or_default().push(commit);
         }
     }
-    let updates = history.updates.iter().enumerate();
+    let (updates, mut unsaved) = (history.updates.iter().enumerate(), Vec::new());
     for (index, update) in updates.filter(|(_, update)| is_own(&update.key)) {
         let commits = applied.remove(&(index, &update.key)).unwrap_or_default();
         match update.reply.outcome() {
@@ -78,7 +80,17 @@ pub(super) fn check_service(history: &History, service: &str) -> (Tally, Vec<Vio
             Some(Outcome::Failed) => tally.failed += 1,
             Some(Outcome::Unknown) | None => tally.unknown += 1,
         }
-        violations.extend(mismatch(index, update, &commits));
+        let is_unsaved = commits.is_empty() && update.reply.outcome() == Some(Outcome::Served);
+        match history.arrivals.get(&index).filter(|_| is_unsaved) {
+            Some(process) if history.killed_unsaved.contains(process) => {}
+            Some(process) => unsaved.push((index, update, process)),
+            None => violations.extend(mismatch(index, update, &commits)),
+        }
+    }
+    tally.lost += unsaved.len() as u64;
+    if let Some(&(index, update, process)) = unsaved.first() {
+        let problem = format!("was acknowledged by process {process}, but never saved");
+        violations.push(violation(NO_LOST_UPDATE, &problem, index, update, &[]));
     }
     (tally, violations)
 }
@@ -107,6 +119,16 @@ fn mismatch(index: usize, update: &Update, commits: &[&Commit]) -> Option<Violat
         (Some(Outcome::Failed | Outcome::Unknown), _) => return None,
         (None, _) => ("truthful responses", "got an undocumented status"),
     };
+    Some(violation(guarantee, problem, index, update, commits))
+}
+
+pub(super) fn violation(
+    guarantee: &str,
+    problem: &str,
+    index: usize,
+    update: &Update,
+    commits: &[&Commit],
+) -> Violation {
     let call = Span {
         lane: format!("client of {}", update.entry),
         from_us: update.began_us,
@@ -114,10 +136,10 @@ fn mismatch(index: usize, update: &Update, commits: &[&Commit]) -> Option<Violat
         label: format!("sends update {index}"),
         detail: format!("{:?}", update.reply),
     };
-    Some(Violation {
+    Violation {
         history: [call].into_iter().chain(commits.iter().copied().map(step)).collect(),
         ..Violation::new(guarantee, format!("update {index} of {} {problem}", update.key))
-    })
+    }
 }
 
 /// Counts the tenures of agents that had served the key before. Only these can meet stale memory.

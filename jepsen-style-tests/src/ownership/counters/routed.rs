@@ -28,14 +28,6 @@ const PAUSE_MS_MAX: u64 = 300;
 /// The time limit of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The faults that excuse nothing. Others can outlast a call, or make a peer take a snapshot, which restarts its shards.
-const KILLS_AND_ELECTIONS: [Fault; 4] = [
-    Fault::KillLeader,
-    Fault::KillFollower,
-    Fault::KillMember,
-    Fault::Transfer,
-];
-
 /// One `Router::call`, with all its attempts.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct RoutedCall {
@@ -62,7 +54,7 @@ impl Counters {
         })?;
         for key in keys(ELASTIC) {
             let client = self.journal.clone().run_caller(router.clone(), key);
-            self.tasks.spawn_on(client, &setup.runtime);
+            self.clients.spawn_on(client, &setup.runtime);
         }
         Ok(())
     }
@@ -107,12 +99,15 @@ fn check(history: &History, peers: &[(String, bool)], record: &mut Record) {
     }
 }
 
-/// Returns true if another fault than a kill or an election overlaps this time.
+/// Returns true if another fault than a kill or an election overlaps this time. It can outlast a call, or make a peer
+/// take a snapshot, which restarts its shards.
 fn is_excused(record: &Record, from_us: u64, until_us: u64) -> bool {
     let mut faults = record.faults.iter();
     faults.any(|fault| {
         (fault.from_us <= until_us && from_us <= fault.until_us)
-            && KILLS_AND_ELECTIONS.iter().all(|kind| kind.to_string() != fault.lane)
+            && Fault::KILLS_AND_ELECTIONS
+                .iter()
+                .all(|kind| kind.to_string() != fault.lane)
     })
 }
 

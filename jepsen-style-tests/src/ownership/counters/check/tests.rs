@@ -45,7 +45,7 @@ const STALE: [(u32, u64); 4] = [(0, 1), (1, 2), (1, 3), (0, 2)];
 fn checked(mode: Mode, steps: &[(u32, u64)], plant: impl FnOnce(&mut History)) -> Record {
     let (mut history, mut record) = (history(mode, steps), Record::default());
     plant(&mut history);
-    check(&history, &[mode], &mut record);
+    check("agents", &history, &[mode], &mut record);
     record
 }
 
@@ -149,6 +149,42 @@ fn store_refuses_the_former_owner_once_its_successor_has_read() {
     assert_eq!(call(history, 0, 0, Some((0, 2))), None);
     assert_eq!(call(history, 0, 0, None), None);
     assert_eq!(call(history, 1, 1, None), Some(1));
+}
+
+#[test]
+fn unfenced_store_accepts_the_former_owner() {
+    let record = checked(HONEST, &CORRECT, |history| {
+        history.is_unfenced = true;
+        call(history, 1, 2, Some((9, 4)));
+    });
+    assert_eq!(
+        problems(&record),
+        ["no lost update: agent-1 wrote 4 to none/0/0, which was 4"]
+    );
+}
+
+#[test]
+fn unsaved_update_is_lost_unless_its_own_agent_was_killed() {
+    let after_kill_of = |agent| {
+        problems(&checked(HONEST, &CORRECT, |history| {
+            history
+                .counters
+                .values_mut()
+                .for_each(|counter| counter.commits.truncate(3));
+            history.arrivals.insert(3, 0);
+            history.killed_unsaved.insert(agent);
+        }))
+    };
+    assert!(after_kill_of(0).is_empty());
+    let problem = "no lost update: update 3 of none/0/0 was acknowledged by process 0, but never saved";
+    assert_eq!(after_kill_of(1), [problem]);
+}
+
+#[test]
+fn chunked_response_is_an_acknowledgement_only_with_its_last_chunk() {
+    let cut = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\n\n\r\n3\r\n12\n\r\n";
+    assert_eq!(Reply::parse(cut), None);
+    assert_eq!(Reply::parse(&format!("{cut}0\r\n\r\n")), Some(Reply::Value(12)));
 }
 
 #[test]
