@@ -23,7 +23,9 @@ impl FromStr for KeySource {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.trim().split_once(':').filter(|(_, name)| !name.is_empty()) {
             Some(("header", name)) => match name.parse::<HeaderName>() {
-                Ok(name) if name.as_str().starts_with("mesh-") => Err("headers that begin with Mesh- are the agent's"),
+                Ok(name) if matches!(name.as_str().get(..5), Some("mesh-" | "mesh_")) => {
+                    Err("headers that begin with Mesh- are the agent's")
+                }
                 name => name.map(Self::Header).map_err(|_| "that is not a header's name"),
             },
             Some(("path", number)) => match number.parse() {
@@ -67,16 +69,25 @@ impl KeySource {
                 let lists = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes);
                 let pairs = lists.flat_map(|list| pairs(list, b';'));
                 let named = pairs.filter(|(other, _)| *other == name.as_bytes());
-                self.only(named.map(|(_, value)| decode(unquote(value))))?
+                let value = self.only(named.map(|(_, value)| value))?;
+                // Python's servers read `"\141"` as `a`, and others do not.
+                if value.is_some_and(|value| value.contains(&b'\\')) {
+                    return Err(format!("{self} has a backslash, so the key is ambiguous"));
+                }
+                value.map(|value| decode(unquote(value)))
             }
         };
         match key.filter(|key| !key.is_empty()) {
             Some(key) if key.len() > KEY_BYTES_MAX => Err(format!("the key in {self} is over {KEY_BYTES_MAX} bytes")),
+            // Many servers read every invalid byte as U+FFFD, so that two keys would name one thing.
+            Some(key) if matches!(self, Self::Path(_) | Self::Query(_)) && std::str::from_utf8(&key).is_err() => {
+                Err(format!("the key in {self} is not UTF-8"))
+            }
             key => Ok(key),
         }
     }
 
-    fn only(&self, mut values: impl Iterator<Item = Vec<u8>>) -> Result<Option<Vec<u8>>, String> {
+    fn only<T>(&self, mut values: impl Iterator<Item = T>) -> Result<Option<T>, String> {
         match (values.next(), values.next()) {
             (first, None) => Ok(first),
             (_, Some(_)) => Err(format!("{self} is repeated, so the key is ambiguous")),
@@ -119,49 +130,46 @@ fn segment(path: &str, number: usize) -> Result<Option<Vec<u8>>, String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
-    fn find(source: &str, target: &str, headers: &[(&'static str, &str)]) -> Result<Option<String>, String> {
-        let headers = headers
-            .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
-        let key = source
-            .parse::<KeySource>()
-            .unwrap()
-            .find(&target.parse().unwrap(), &headers.collect())?;
-        Ok(key.map(|key| String::from_utf8(key).unwrap()))
+    fn vectors() -> Value {
+        serde_json::from_str(include_str!("../../api/vectors/requests.json")).unwrap()
+    }
+
+    fn parse<T: FromStr<Err: fmt::Debug>>(text: &Value) -> T {
+        text.as_str().unwrap().parse().unwrap()
     }
 
     #[test]
-    fn keys_are_decoded_once() {
-        for (source, target, headers, key) in [
-            ("path:2", "/orders/a%20b%2541+/it%2Fems/", &[][..], Some("a b%41+")),
-            ("path:2", "/orders", &[], None),
-            ("path:2", "/orders/", &[], None),
-            ("query:id", "/?x=1&%69d=a+b%2B", &[], Some("a b+")),
-            ("query:id", "/?id=&idx=1", &[], None),
-            ("header:Customer", "/", &[("customer", "%C3%A9")], Some("é")),
-            ("cookie:s", "/", &[("cookie", "a=1; s=\"x=y\"")], Some("x=y")),
-        ] {
-            assert_eq!(find(source, target, headers), Ok(key.map(str::to_owned)), "{target}");
+    fn requests_have_the_keys_of_the_shared_vectors() {
+        for case in vectors()["cases"].as_array().unwrap() {
+            let pairs = case["headers"].as_array().into_iter().flatten();
+            let headers: HeaderMap = pairs.map(|pair| (parse(&pair[0]), parse(&pair[1]))).collect();
+            let key = match case["hex"].as_str() {
+                Some(hex) => (0..hex.len())
+                    .step_by(2)
+                    .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).ok())
+                    .collect(),
+                None => case["key"].as_str().map(Vec::from),
+            };
+            let found = parse::<KeySource>(&case["source"]).find(&parse(&case["target"]), &headers);
+            assert_eq!(found.ok(), case["refused"].is_null().then_some(key), "{case}");
         }
     }
 
     #[test]
-    fn ambiguous_and_huge_keys_are_refused() {
-        let huge = format!("/{}", "k".repeat(KEY_BYTES_MAX + 1));
-        for (source, target, headers) in [
-            ("path:2", "/orders/1/../2", &[][..]),
-            ("path:2", "/orders/1/%2e%2E/2", &[]),
-            ("path:2", "//orders/1", &[]),
-            ("path:2", "/orders/1%2Fitems", &[]),
-            ("path:2", "/orders//1", &[]),
-            ("path:1", &huge, &[]),
-            ("query:id", "/?id=1&i%64=1", &[]),
-            ("header:customer", "/", &[("customer", "1"), ("customer", "2")]),
-            ("cookie:s", "/", &[("cookie", "s=1"), ("cookie", "s=2")]),
-        ] {
-            assert!(find(source, target, headers).is_err(), "{target}");
+    fn invalid_sources_and_huge_keys_are_refused() {
+        let vectors = vectors();
+        for source in vectors["invalidSources"].as_array().unwrap() {
+            assert!(source.as_str().unwrap().parse::<KeySource>().is_err(), "{source}");
+        }
+        assert_eq!(vectors["keyBytesMax"], KEY_BYTES_MAX);
+        for length in [KEY_BYTES_MAX, KEY_BYTES_MAX + 1] {
+            let target = format!("/{}", "%61".repeat(length)).parse().unwrap();
+            let found = KeySource::Path(1).find(&target, &HeaderMap::new());
+            assert_eq!(found.is_ok(), length == KEY_BYTES_MAX);
         }
     }
 }
