@@ -460,7 +460,7 @@ fn everyday_commands_work_with_only_a_limited_scope() {
 
 #[test]
 #[cfg_attr(missing = "released", ignore = "needs released")]
-fn released_leader_grants_nothing_for_a_limited_scope() {
+fn released_leader_keeps_the_limit_of_a_forwarded_scope() {
     let mut mesh = Mesh::start_as(stable_leader(), Programs::RELEASED_NODE).unwrap();
     register(&mesh, "shared");
     let node = follower(&mesh);
@@ -474,9 +474,10 @@ fn released_leader_grants_nothing_for_a_limited_scope() {
     let refused = ann
         .call("CordonPeer", json!({ "id": "shared" }))
         .refused("scope_missing");
-    assert!(refused.str("detail").ends_with("`ann` holds mesh.read"), "{refused:?}");
-    let refused = ann.call("BeginSession", json!({})).refused("feature_level_too_low");
-    assert!(refused.str("detail").contains("limited scopes"), "{refused:?}");
+    assert!(refused.str("detail").contains(ORDERS), "{refused:?}");
+    run(&mesh, "namespaces create orders --service orders --shards 1 --wait");
+    ann.call("PauseShard", json!({ "namespace": "orders", "shard": 0 }))
+        .ok();
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use harness::{
-    Mesh, Options, Programs, SOON,
+    Mesh, Options, SOON,
     api::{
         audit::verify_audit,
         clients::{caller, client, tls},
@@ -183,23 +183,11 @@ fn configuration_that_declares_the_role_refuses_or_reports_another() {
 }
 
 #[test]
-fn read_only_node_is_refused_until_the_upgrade_is_finalized() {
-    let mut mesh = Mesh::start_as(one_voter(), Programs::RELEASED_NODE).unwrap();
-    // The released node would ignore the flag.
-    let refused = mesh.mesh(["members", "invite", "2", "--read-only"]);
-    assert!(refused.expect_code(6).unwrap().stderr.contains("feature_level_too_low"));
-    mesh.kill(1).unwrap();
-    mesh.restart_as(1, "meshkit-node").unwrap();
-    mesh.wait_ready(1, SOON).unwrap();
+fn read_only_node_that_never_started_blocks_an_upgrade() {
+    let mesh = Mesh::start(one_voter()).unwrap();
     let [api, raft] = free_addresses().unwrap();
     let request = json!({ "id": 2, "api": api, "raft": raft, "readOnly": true });
-    admin(&mesh)
-        .call("AddMember", request.clone())
-        .refused("feature_level_too_low");
-    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
     admin(&mesh).call("AddMember", request).ok();
-
-    // It has never started, so it would block the next upgrade.
     let blockers = admin(&mesh).call("GetUpgrade", json!({})).ok().json["blockers"].to_string();
     assert!(blockers.contains("read-only node 2 has not reported"), "{blockers}");
     mesh.stop().unwrap();

@@ -32,9 +32,9 @@ fn start(program: &str, nodes: u16) -> Mesh {
     Mesh::start_as(options, program).unwrap()
 }
 
-/// Runs a shell command in which `$NODE` is a node program, and `$CONFIG` and `$DATA` are those of node 1.
-fn shell(mesh: &Mesh, program: &str, command: &str) -> Output {
-    let (node, program) = (mesh.node(1).unwrap(), mesh.programs().path(program));
+/// Runs a shell command in which `$NODE` is the node program, and `$CONFIG` and `$DATA` are those of node 1.
+fn shell(mesh: &Mesh, command: &str) -> Output {
+    let (node, program) = (mesh.node(1).unwrap(), mesh.programs().path(NODE));
     let variables = [("NODE", &program), ("CONFIG", &node.config), ("DATA", &node.data)];
     sh_in_dev(
         mesh,
@@ -44,11 +44,11 @@ fn shell(mesh: &Mesh, program: &str, command: &str) -> Output {
 }
 
 fn run(mesh: &Mesh, command: &str) -> Output {
-    shell(mesh, NODE, command).ok().unwrap()
+    shell(mesh, command).ok().unwrap()
 }
 
 /// Replaces the data of the stopped node 1 with a backup. The new cluster has the addresses of the old one.
-fn restore(mesh: &Mesh, program: &str, backup: &str, flags: &str) -> Output {
+fn restore(mesh: &Mesh, backup: &str, flags: &str) -> Output {
     let (config, name) = (&mesh.node(1).unwrap().config, unique("restored"));
     let text = fs::read_to_string(config).unwrap();
     let cluster = text.lines().find(|line| line.starts_with("cluster = ")).unwrap();
@@ -59,7 +59,7 @@ fn restore(mesh: &Mesh, program: &str, backup: &str, flags: &str) -> Output {
             --out "${{CONFIG%.toml}}" --force
         "$NODE" restore --config "$CONFIG" --backup {backup} --confirm {name} {flags}"#
     );
-    shell(mesh, program, &command)
+    shell(mesh, &command)
 }
 
 /// Starts node 1, and returns the mesh's epoch.
@@ -75,8 +75,8 @@ fn status(mesh: &Mesh, field: &str) -> u64 {
 }
 
 /// Restores one backup twice under a running member and router. Returns their token before and after each restore.
-fn tokens_across_two_restores(program: &str, flags: &str) -> Vec<Token> {
-    let mut mesh = start(program, 1);
+fn tokens_across_two_restores(flags: &str) -> Vec<Token> {
+    let mut mesh = start(NODE, 1);
     run(
         &mesh,
         "mesh config set presence.lease=3s presence.suspect_after=2s presence.drift=200ms --yes",
@@ -106,8 +106,8 @@ fn tokens_across_two_restores(program: &str, flags: &str) -> Vec<Token> {
         }
         agreed_token(&mesh, status(&mesh, "revision"));
         mesh.kill(1).unwrap();
-        restore(&mesh, program, "mesh.backup", flags).ok().unwrap();
-        resume(&mut mesh, program);
+        restore(&mesh, "mesh.backup", flags).ok().unwrap();
+        resume(&mut mesh, NODE);
         tokens.push(agreed_token(&mesh, 0));
     }
     tokens
@@ -115,15 +115,14 @@ fn tokens_across_two_restores(program: &str, flags: &str) -> Vec<Token> {
 
 #[test]
 fn tokens_rise_if_one_backup_is_restored_twice() {
-    let tokens = tokens_across_two_restores(NODE, "--longest-lease 3s");
+    let tokens = tokens_across_two_restores("--longest-lease 3s");
     assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
 }
 
 #[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
 fn clients_follow_another_history_of_the_same_epoch() {
-    // Release 0.2.0 gives both restores one epoch.
-    tokens_across_two_restores(Programs::RELEASED_NODE, "");
+    let tokens = tokens_across_two_restores(&format!("--longest-lease 3s --epoch-above {}", 1_u64 << 50));
+    assert_eq!(tokens[1].mesh_epoch, tokens[2].mesh_epoch);
 }
 
 #[test]
@@ -134,21 +133,21 @@ fn older_backup_of_the_released_program_gets_a_higher_epoch_and_obeys_the_floor(
     for (save, restored) in [("older", "older"), ("newer", "newer"), ("unused", "older")] {
         run(&mesh, &format!("mesh backup save {save}.backup"));
         mesh.kill(1).unwrap();
-        restore(&mesh, NODE, &format!("{restored}.backup"), "").ok().unwrap();
+        restore(&mesh, &format!("{restored}.backup"), "").ok().unwrap();
         epochs.push(resume(&mut mesh, Programs::RELEASED_NODE));
     }
     assert!(epochs.is_sorted_by(|earlier, later| earlier < later), "{epochs:?}");
 
     mesh.kill(1).unwrap();
     let floor = 1_u64 << 50;
-    let ahead = restore(&mesh, NODE, "older.backup", &format!("--epoch-above {floor}"));
+    let ahead = restore(&mesh, "older.backup", &format!("--epoch-above {floor}"));
     assert!(ahead.ok().unwrap().stdout.contains("ahead of this machine's clock"));
     assert_eq!(resume(&mut mesh, NODE), floor + 1);
     run(&mesh, "mesh backup save ahead.backup");
     mesh.kill(1).unwrap();
     // The clock is no floor for this mesh any more. A number that JSON would round is none either.
     for flags in ["", "--epoch-above 9007199254740993"] {
-        let refused = restore(&mesh, NODE, "ahead.backup", flags).expect_code(2).unwrap();
+        let refused = restore(&mesh, "ahead.backup", flags).expect_code(2).unwrap();
         assert!(refused.stderr.contains("--epoch-above"), "{refused:?}");
     }
 }
@@ -182,7 +181,7 @@ fn restored_mesh_waits_for_a_lease_that_was_raised_after_the_backup() {
     let old_lease_end = Instant::now() + raised;
 
     mesh.kill(1).unwrap();
-    let restored = restore(&mesh, NODE, "mesh.backup", "").ok().unwrap();
+    let restored = restore(&mesh, "mesh.backup", "").ok().unwrap();
     resume(&mut mesh, NODE);
     let end = old_lease_end.max(Instant::now() + past_known_pause);
     register(&mesh, "new");
@@ -201,7 +200,7 @@ fn restored_mesh_waits_for_a_lease_that_was_raised_after_the_backup() {
     }
 
     mesh.kill(1).unwrap();
-    let refused = restore(&mesh, NODE, "mesh.backup", "--longest-lease 9s").expect_code(2);
+    let refused = restore(&mesh, "mesh.backup", "--longest-lease 9s").expect_code(2);
     assert!(refused.unwrap().stderr.contains("`presence.lease` was 10 s"));
 }
 
