@@ -2,92 +2,74 @@
 //!
 //! It exits only after all the command's descendants have, and holds the agent's exit proof until then.
 //! Its input is a socket, on which the agent sends [`Order`]s. The end of that input kills the command.
+//! If the keeper itself is killed, the kernel kills the descendants ([`tether`]), and the agent waits for them ([`supervisor`]).
+
+mod delivery;
+mod kernel;
+pub(super) mod order;
+mod procfs;
+mod proof;
+pub(super) mod supervisor;
+mod tether;
 
 use std::{
-    fs,
-    io::{self, IoSlice, IoSliceMut},
-    mem::MaybeUninit,
-    os::fd::{AsFd as _, BorrowedFd, OwnedFd},
-    process::{Command, Stdio},
+    io,
+    os::{fd::AsFd as _, unix::net},
+    panic,
+    process::{Command, abort},
     time::Duration,
 };
 
 use api_client::{Error, Result};
+use libc::{
+    SIGALRM, SIGHUP, SIGINT, SIGIO, SIGKILL, SIGPROF, SIGPWR, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGWINCH,
+};
 use rustix::{
     io::Errno,
-    net::{
-        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
-        recvmsg, sendmsg,
-        sockopt::{Timeout, set_socket_timeout},
-    },
-    process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, wait},
-    time::{ClockId, clock_gettime},
+    process::{self, Pid, WaitOptions, WaitStatus, getpid, set_child_subreaper, set_parent_process_death_signal, wait},
 };
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    io::Interest,
+    net::UnixStream,
+    signal::unix::{Signal, SignalKind, signal},
+    time::{sleep, timeout},
+};
 
-/// The interval between checks of the deadline. A timer would not count a suspend.
-const CHECK_EVERY: Duration = Duration::from_millis(20);
-/// The exit code of a keeper whose deadline had passed before it began: that of `SIGKILL`.
+pub use self::supervisor::supervise;
+use self::{
+    delivery::Termination,
+    kernel::{KillTimer, send_signal},
+    order::{Order, boot_time_ms},
+    procfs::{Process, Tree},
+    proof::ProofShare,
+};
+
+/// The interval between searches for orphans during a stop.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The kernel kills a keeper that has not acted this long after its deadline, because it was stopped or suspended.
+const OVERDUE_MS: u64 = 100;
+/// The exit codes that stand for `SIGKILL` and `SIGTERM`.
 const KILLED: u8 = 137;
+const TERMINATED: u8 = 143;
 
-/// A message from the agent.
-#[derive(Clone, Copy)]
-pub(super) enum Order {
-    /// Send `SIGTERM` to the command.
-    Terminate,
-    /// Kill the command at this [`boot_time_ms`]. The first such order starts it.
-    RunUntil(u64),
-}
-
-impl Order {
-    /// Sends the order. The keeper keeps `file` open until it exits.
-    pub fn send(self, socket: BorrowedFd<'_>, file: Option<BorrowedFd<'_>>) -> io::Result<()> {
-        let number = match self {
-            Self::Terminate => 0,
-            Self::RunUntil(time_ms) => time_ms.max(1),
-        };
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let (mut files, bytes) = (SendAncillaryBuffer::new(&mut space), number.to_be_bytes());
-        if file.is_some() {
-            files.push(SendAncillaryMessage::ScmRights(file.as_slice()));
-        }
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        Ok(sendmsg(socket, &[IoSlice::new(&bytes)], &mut files, flags).map(drop)?)
-    }
-
-    /// Reads an order from standard input; `None` if none has come in time.
-    fn receive(kept: &mut Vec<OwnedFd>) -> io::Result<Option<Self>> {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let (mut files, mut bytes) = (RecvAncillaryBuffer::new(&mut space), [0; 8]);
-        let buffers = &mut [IoSliceMut::new(&mut bytes)];
-        match recvmsg(io::stdin().as_fd(), buffers, &mut files, RecvFlags::CMSG_CLOEXEC) {
-            Err(Errno::AGAIN | Errno::INTR) => return Ok(None),
-            Ok(message) if message.bytes == 8 => {}
-            Ok(_) | Err(_) => return Err(io::ErrorKind::UnexpectedEof.into()),
-        }
-        for message in files.drain() {
-            if let RecvAncillaryMessage::ScmRights(files) = message {
-                kept.extend(files);
-            }
-        }
-        Ok(Some(match u64::from_be_bytes(bytes) {
-            0 => Self::Terminate,
-            time_ms => Self::RunUntil(time_ms),
-        }))
-    }
-}
-
-/// Returns the time since the machine's boot, suspends included.
-pub(super) fn boot_time_ms() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
-    time.tv_sec.unsigned_abs() * 1_000 + time.tv_nsec.unsigned_abs() / 1_000_000
+struct Keeper {
+    orders: UnixStream,
+    exits: Signal,
+    timer: KillTimer,
+    proof: Option<ProofShare>,
+    /// The command's process, until it is reaped.
+    command: Option<Pid>,
+    code: u8,
+    /// The highest exit code of the servers that have outlived their wrapper in a stop.
+    server_code: Option<u8>,
+    termination: Option<Termination>,
 }
 
 /// Runs a command for an agent, and returns its exit code as a shell would.
 ///
 /// # Errors
 /// Standard input is not an agent's socket, or the command cannot be started.
-pub fn run(command: &[String]) -> Result<u8> {
+pub async fn run(command: &[String]) -> Result<u8> {
     let (program, arguments) = command
         .split_first()
         .map_or(("", &[][..]), |(first, rest)| (first, rest));
@@ -95,68 +77,133 @@ pub fn run(command: &[String]) -> Result<u8> {
         let hint = "check the command after `--`, and that it is executable";
         Error::invalid(format!("cannot run `{program}`: {error}"), hint)
     };
-    // A supervisor may signal all processes at once. Only the agent decides when the command stops.
-    let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
-    let _handlers = kinds.map(signal);
-    let mut kept = Vec::new();
-    let first = Order::receive(&mut kept).map_err(failed)?;
-    let Some(Order::RunUntil(deadline_ms)) = first.filter(|order| !is_over(*order)) else {
-        return Ok(KILLED);
-    };
-    let start = || {
+    tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(io::stderr)
+        .try_init()
+        .ok();
+    // The agent takes any exit code to mean that no descendant is left.
+    panic::set_hook(Box::new(|panic| {
+        tracing::error!(%panic, "the keeper has failed");
+        abort();
+    }));
+    let mut keeper = Keeper::new().map_err(failed)?;
+    let result = keeper.obey(Command::new(program).args(arguments)).await;
+    keeper.kill_descendants().await;
+    if let Some(proof) = keeper.proof {
+        proof.release();
+    }
+    let server_code = keeper.server_code.filter(|_| keeper.code == TERMINATED);
+    result.map(|()| server_code.unwrap_or(keeper.code)).map_err(failed)
+}
+
+impl Keeper {
+    fn new() -> io::Result<Self> {
+        // A supervisor may signal all processes at once. Only the agent decides what the command gets.
+        for number in forwarded_signals().chain([SIGTERM, SIGINT]) {
+            drop(signal(number.into())?);
+        }
         set_child_subreaper(Some(getpid()))?;
-        set_socket_timeout(io::stdin().as_fd(), Timeout::Recv, Some(CHECK_EVERY))?;
-        Command::new(program).args(arguments).stdin(Stdio::null()).spawn()
-    };
-    let child = Pid::from_child(&start().map_err(failed)?);
-    std::thread::spawn(move || {
-        obey(child, deadline_ms, &mut kept);
-        kill_children();
-        // The proof stays locked until this process exits.
-        std::mem::forget(kept);
-    });
-    let mut code = None;
-    loop {
-        match wait(WaitOptions::empty()) {
-            Ok(Some((pid, status))) if pid == child => code = Some(exit_code(status)),
-            Ok(_) | Err(Errno::INTR) => {}
-            Err(_) => return Ok(code.unwrap_or(KILLED)),
+        // A stopped keeper would not see the end of its input.
+        set_parent_process_death_signal(Some(process::Signal::CONT))?;
+        tether::start()?;
+        let input = net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        input.set_nonblocking(true)?;
+        Ok(Self {
+            orders: UnixStream::from_std(input)?,
+            exits: signal(SignalKind::child())?,
+            timer: KillTimer::new()?,
+            proof: None,
+            command: None,
+            code: KILLED,
+            server_code: None,
+            termination: None,
+        })
+    }
+
+    /// Follows the agent's orders until all remaining descendants must be killed.
+    async fn obey(&mut self, command: &mut Command) -> io::Result<()> {
+        let (mut unstarted, mut deadline_ms) = (Some(command), u64::MAX);
+        loop {
+            let left = Duration::from_millis(deadline_ms.saturating_sub(boot_time_ms()));
+            let order = self
+                .orders
+                .async_io(Interest::READABLE, || Order::receive(self.orders.as_fd()));
+            tokio::select! {
+                biased;
+                order = order => match (order, self.command) {
+                    (Ok((Order::RunUntil(time_ms), _)), _) => {
+                        deadline_ms = time_ms;
+                        // An order that has waited may be followed by a renewal.
+                        self.timer.set(time_ms.max(boot_time_ms()).checked_add(OVERDUE_MS));
+                        if let Some(command) = unstarted.take_if(|_| boot_time_ms() < time_ms) {
+                            let child = command.stdin(delivery::foreground_input()?).spawn()?;
+                            self.command = Some(Pid::from_child(&child));
+                        }
+                    }
+                    (Ok((Order::Hold { mark }, file)), _) => self.proof = file.map(|file| ProofShare { file, mark }),
+                    (Ok((Order::Forward(number), _)), Some(command)) => delivery::forward(command, number),
+                    (Ok((Order::Terminate { grace_ms }, _)), Some(command)) if self.termination.is_none() => {
+                        self.termination = Some(Termination::new(command, boot_time_ms() + grace_ms / 2));
+                    }
+                    (Ok((Order::Terminate { .. }, _)), _) if unstarted.is_some() => return Ok(()),
+                    (Ok((Order::Forward(_) | Order::Terminate { .. }, _)), _) => {}
+                    (Err(_), _) => return Ok(()),
+                },
+                () = sleep(left) => return Ok(()),
+                _ = self.exits.recv(), if unstarted.is_none() => {
+                    // During a stop, a server keeps its grace after its wrapper has exited.
+                    if !self.reap() || self.command.is_none() && self.termination.is_none() {
+                        return Ok(());
+                    }
+                }
+                () = sleep(CHECK_EVERY), if self.termination.is_some() => {}
+            }
+            if let Some(termination) = &mut self.termination {
+                termination.advance(boot_time_ms());
+            }
         }
-        // The children of a killed process become this one's, and are found in the next round.
-        if code.is_some() {
-            kill_children();
+    }
+
+    /// Reaps children, and notes the exit code. Returns false if no descendant is left.
+    fn reap(&mut self) -> bool {
+        reap(|id, status| {
+            if self.command.take_if(|command| *command == id).is_some() {
+                self.code = exit_code(status);
+            } else if self.termination.as_ref().is_some_and(|stop| stop.is_server(id)) {
+                self.server_code = self.server_code.max(Some(exit_code(status)));
+            }
+        })
+    }
+
+    async fn kill_descendants(&mut self) {
+        while self.reap() {
+            for process in Tree::read().descendants(getpid()) {
+                send_signal(process.id, SIGKILL);
+            }
+            self.timer.set(None);
+            timeout(CHECK_EVERY, self.exits.recv()).await.ok();
         }
     }
 }
 
-fn is_over(order: Order) -> bool {
-    matches!(order, Order::RunUntil(time_ms) if time_ms <= boot_time_ms())
+/// Lists the signals that the agent passes on. One that is ignored at the start, as under `nohup`, stays ignored.
+fn forwarded_signals() -> impl Iterator<Item = i32> {
+    let own = Process::read(getpid());
+    let named = [
+        SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGWINCH, SIGIO, SIGPWR,
+    ];
+    let all = named.into_iter().chain(libc::SIGRTMIN()..=libc::SIGRTMAX());
+    all.filter(move |number| !own.as_ref().is_some_and(|own| own.ignores(*number)))
 }
 
-/// Follows the agent's orders until the command must be killed.
-fn obey(child: Pid, mut deadline_ms: u64, kept: &mut Vec<OwnedFd>) {
+/// Reaps all children that have exited. Returns false if no child is left.
+fn reap(mut on_exit: impl FnMut(Pid, WaitStatus)) -> bool {
     loop {
-        match Order::receive(kept) {
-            Ok(Some(Order::Terminate)) => drop(kill_process(child, Signal::TERM)),
-            Ok(Some(Order::RunUntil(time_ms))) => deadline_ms = time_ms,
-            Ok(None) if boot_time_ms() < deadline_ms => {}
-            Ok(None) | Err(_) => return,
-        }
-    }
-}
-
-fn kill_children() {
-    let own = getpid().as_raw_nonzero().to_string();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let pid = entry.file_name().to_str().and_then(|name| name.parse().ok());
-        let Some(pid) = pid.and_then(Pid::from_raw) else {
-            continue;
-        };
-        // The parent's id is the second field after the name, which is in brackets and may hold any bytes.
-        let stat = fs::read(entry.path().join("stat")).unwrap_or_default();
-        let fields = stat.rsplit(|byte| *byte == b')').next().unwrap_or_default();
-        if fields.split(|byte| *byte == b' ').nth(2) == Some(own.as_bytes()) {
-            kill_process(pid, Signal::KILL).ok();
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((id, status))) => on_exit(id, status),
+            Ok(None) => return true,
+            Err(error) => return error != Errno::CHILD,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One proof file. It is written once, by one process, and its name is never used again.
+//! One proof file. Its JSON is written once, by one process, and its name is never used again.
 
 use std::{
     fs::{self, File, OpenOptions},

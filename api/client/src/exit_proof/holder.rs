@@ -150,9 +150,12 @@ fn warn(error: &io::Error) {
 
 /// Starts a sentinel if none has the folder's lock. It inherits the lock as its input, so no second one starts meanwhile.
 fn check_sentinel(folder: &Path, child: &mut Option<Child>) -> io::Result<()> {
-    if let Some(status) = child.as_mut().map(Child::try_wait).transpose()?.flatten() {
+    if let Some(ended) = child.as_mut().and_then(|child| child.try_wait().transpose()) {
         *child = None;
-        if status.code().is_some_and(|code| code != 0) {
+        // The status is lost in a program that reaps all its children, as the agent does.
+        if let Ok(status) = ended
+            && status.code().is_some_and(|code| code != 0)
+        {
             return Err(io::Error::other(format!("it ended with {status}")));
         }
     }

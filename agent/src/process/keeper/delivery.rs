@@ -1,0 +1,154 @@
+//! Chooses the processes that get a signal.
+//!
+//! A signal to the command alone stops at a wrapper such as `sh -c`. A signal to all processes reaches a server twice if
+//! its wrapper forwards it, and ends workers before their master has drained them.
+
+use std::{
+    collections::{HashMap, HashSet},
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use libc::{SIGCONT, SIGTERM};
+use rustix::process::{Pid, getpid};
+
+use super::{
+    kernel::send_signal,
+    procfs::{Process, Tree},
+};
+
+const SHELLS: [&str; 7] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"];
+/// These pass few signals on, and only to their shell. They exit when that does.
+const RUNNERS: [&str; 3] = ["npm", "pnpm", "yarn"];
+
+/// Opens the command's input. It is writable, unlike the `/dev/null` that a shell opens for a background job.
+pub(super) fn foreground_input() -> io::Result<File> {
+    File::options().read(true).write(true).open("/dev/null")
+}
+
+fn is_in_foreground(process: &Process) -> bool {
+    fs::symlink_metadata(format!("/proc/{}/fd/0", process.id)).is_ok_and(|link| link.mode() & 0o200 != 0)
+}
+
+fn is_shell(process: &Process) -> bool {
+    fs::read_link(format!("/proc/{}/exe", process.id)).is_ok_and(|path| SHELLS.iter().any(|name| path.ends_with(name)))
+}
+
+fn is_runner(process: &Process) -> bool {
+    let line = process.command_line();
+    let mut names = line
+        .split(['\0', ' '])
+        .filter_map(|word| Path::new(word).file_stem()?.to_str());
+    names
+        .find(|name| *name != "node")
+        .is_some_and(|name| RUNNERS.contains(&name))
+}
+
+/// Lists the processes at or below `process` that must get a signal, parents first. None gets it from another one.
+fn recipients(tree: &Tree, process: &Process, signal: i32) -> Vec<Pid> {
+    let (handles, is_runner) = (process.handles(signal), is_runner(process));
+    let is_wrapper = is_shell(process) || signal == SIGTERM && process.ignores(signal);
+    // A shell's trap may signal background jobs, but it runs only after the foreground job has ended.
+    let is_unreached = |child: &&Process| is_runner || is_wrapper && (!handles || is_in_foreground(child));
+    let unreached = tree.children(process.id).iter().filter(is_unreached);
+    let mut found = Vec::from_iter(unreached.flat_map(|child| recipients(tree, child, signal)));
+    // At a stop, a shell must not go on to its next command.
+    if !is_runner && (handles || signal == SIGTERM && !found.is_empty()) {
+        found.insert(0, process.id);
+    }
+    found
+}
+
+/// Returns the recipients of a signal for `process`. If none handles it, the process itself gets it.
+fn resolve(tree: &Tree, process: &Process, signal: i32) -> Vec<Pid> {
+    let found = recipients(tree, process, signal);
+    if found.is_empty() { vec![process.id] } else { found }
+}
+
+/// Passes a signal on to the command, or to the servers below its wrappers.
+pub(super) fn forward(command: Pid, signal: i32) {
+    let found = Process::read(command).map(|command| resolve(&Tree::read(), &command, signal));
+    found.into_iter().flatten().for_each(|id| send_signal(id, signal));
+}
+
+/// The time at which a process gets `SIGTERM`, once the keeper is its parent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// The command, or a server whose wrappers had no handler and so have forwarded nothing.
+    Now,
+    /// After half of the grace. A wrapper may have forwarded the signal, and a second one could cut its last save.
+    Late,
+    /// After all others have exited. They may need it, as a server needs the `tee` of its log.
+    Last,
+    Done,
+}
+
+/// A graceful stop, in which the keeper sends each process at most one `SIGTERM`.
+pub(super) struct Termination {
+    turns: HashMap<Pid, Turn>,
+    /// The processes that had a handler when the stop began.
+    servers: Vec<Pid>,
+    late_ms: u64,
+}
+
+impl Termination {
+    pub fn new(command: Pid, late_ms: u64) -> Self {
+        let tree = Tree::read();
+        let (mut turns, mut servers) = (HashMap::from([(command, Turn::Now)]), Vec::new());
+        let mut below_handler = HashSet::new();
+        for parent in tree.descendants(getpid()) {
+            let mut turn = Turn::Now;
+            if below_handler.contains(&parent.id) || parent.handles(SIGTERM) && !is_runner(parent) {
+                below_handler.extend(tree.children(parent.id).iter().map(|child| child.id));
+                turn = Turn::Late;
+            }
+            for child in tree.children(parent.id).iter().filter(|child| child.handles(SIGTERM)) {
+                turns.insert(child.id, turn);
+                servers.push(child.id);
+            }
+        }
+        Self {
+            turns,
+            servers,
+            late_ms,
+        }
+    }
+
+    pub fn is_server(&self, id: Pid) -> bool {
+        self.servers.contains(&id)
+    }
+
+    fn turn(&self, process: &Process) -> Turn {
+        self.turns.get(&process.id).copied().unwrap_or(Turn::Last)
+    }
+
+    /// Signals the keeper's children whose turn has come. Orphans become such children without notice.
+    pub fn advance(&mut self, now_ms: u64) {
+        let (tree, is_late) = (Tree::read(), now_ms >= self.late_ms);
+        let children = tree.children(getpid());
+        let others_have_exited = children.iter().all(|child| self.turn(child) == Turn::Last);
+        for child in children {
+            let is_due = match self.turn(child) {
+                Turn::Now => true,
+                Turn::Late => is_late,
+                Turn::Last => others_have_exited || is_late && child.handles(SIGTERM),
+                Turn::Done => false,
+            };
+            if is_due {
+                self.terminate(&tree, child);
+            }
+        }
+    }
+
+    fn terminate(&mut self, tree: &Tree, process: &Process) {
+        for id in resolve(tree, process, SIGTERM) {
+            if self.turns.insert(id, Turn::Done) != Some(Turn::Done) {
+                send_signal(id, SIGTERM);
+                send_signal(id, SIGCONT);
+            }
+        }
+        self.turns.insert(process.id, Turn::Done);
+    }
+}

@@ -1,0 +1,211 @@
+//! The agent as the parent of its keepers: it reaps all children, passes signals on, and finishes a dead keeper's job.
+
+use std::{
+    env,
+    fs::File,
+    io::{self, IsTerminal as _},
+    os::fd::{AsFd as _, OwnedFd},
+    process::Command,
+    sync::{Arc, LazyLock, Weak},
+};
+
+use api_client::{Error, Result};
+use parking_lot::Mutex;
+use rustix::process::{Pid, WaitStatus, getpid, getppid, set_child_subreaper};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    sync::watch,
+    time::timeout,
+};
+
+use super::{
+    CHECK_EVERY, exit_code, forwarded_signals,
+    kernel::send_signal,
+    order::Order,
+    procfs::{self, Process, Tree},
+    proof::ProofShare,
+    reap, tether,
+};
+
+/// Programs for a container's process 1 that exit when their child does.
+const INITS: [&str; 6] = [
+    "catatonit",
+    "docker-init",
+    "dumb-init",
+    "podman-init",
+    "tini",
+    "tini-static",
+];
+
+/// True if the agent is the main process of a container or a systemd unit, whose other processes are killed with it.
+static IS_CONTAINED: LazyLock<bool> = LazyLock::new(|| {
+    let init = getppid().filter(|parent| parent.is_init()).and_then(Process::read);
+    getpid().is_init()
+        || init.is_some_and(|init| INITS.contains(&&*init.name))
+        || env::var("SYSTEMD_EXEC_PID").is_ok_and(|id| id == getpid().to_string())
+});
+
+/// The keepers whose descendants may live.
+static KEEPERS: Mutex<Vec<Entry>> = Mutex::new(Vec::new());
+
+struct Entry {
+    id: Pid,
+    start_ticks: u64,
+    socket: Weak<OwnedFd>,
+    proof: Option<ProofShare>,
+    /// The keeper's status, once it is reaped.
+    status: Option<WaitStatus>,
+    exit: watch::Sender<Option<u8>>,
+}
+
+impl Entry {
+    /// A keeper exits by itself only after its descendants have.
+    fn was_killed(&self) -> bool {
+        self.status.is_some_and(WaitStatus::signaled)
+    }
+
+    fn runs_on(&self, socket: &Arc<OwnedFd>) -> bool {
+        self.status.is_none() && self.socket.as_ptr() == Arc::as_ptr(socket)
+    }
+}
+
+/// Takes over this process's children and signals. Call it once, just before `run_agent`.
+///
+/// # Errors
+/// `/proc` is missing or belongs to another PID namespace.
+pub fn supervise() -> Result<()> {
+    let start = || {
+        procfs::check()?;
+        set_child_subreaper(Some(getpid()))?;
+        // A terminal's new size is not meant for the service, and it stops Apache.
+        for number in forwarded_signals().filter(|number| *number != libc::SIGWINCH || !io::stderr().is_terminal()) {
+            tokio::spawn(forward(signal(number.into())?, number));
+        }
+        signal(SignalKind::child())
+    };
+    let exits = start().map_err(|error| {
+        Error::invalid(
+            format!("cannot supervise a command: {error}"),
+            "mount /proc, as `unshare --mount-proc` does",
+        )
+    })?;
+    // The task begins after the agent has set up its log.
+    tokio::spawn(async {
+        if !*IS_CONTAINED && let Err(error) = tether::probe() {
+            tracing::warn!(
+                %error,
+                "cannot intercept new process groups: if agent and keeper are killed together, a process that has just \
+                 detached can SURVIVE BESIDE ITS SUCCESSOR; run the agent under `setpriv --no-new-privs` on Linux 5.7 or \
+                 later, or as the main process of a container or a systemd unit"
+            );
+        }
+        reap_children(exits).await;
+    });
+    Ok(())
+}
+
+/// Starts a keeper. The receiver gets its exit code once all its descendants have ended.
+pub(in crate::process) fn spawn(
+    keeper: &mut Command,
+    socket: &Arc<OwnedFd>,
+) -> io::Result<watch::Receiver<Option<u8>>> {
+    // The lock keeps the keeper from being reaped before it is listed.
+    let mut keepers = KEEPERS.lock();
+    let (id, (exit, receiver)) = (Pid::from_child(&keeper.spawn()?), watch::channel(None));
+    keepers.push(Entry {
+        id,
+        start_ticks: Process::read(id).map_or(0, |keeper| keeper.start_ticks),
+        socket: Arc::downgrade(socket),
+        proof: None,
+        status: None,
+        exit,
+    });
+    Ok(receiver)
+}
+
+/// Makes the exit proof wait for a keeper's descendants.
+pub(in crate::process) fn share_proof(socket: &Arc<OwnedFd>, file: &File) -> io::Result<()> {
+    let mut keepers = KEEPERS.lock();
+    let taken = Vec::from_iter(keepers.iter().filter_map(|keeper| keeper.proof.as_ref()?.mark));
+    let Some(keeper) = keepers
+        .iter_mut()
+        .find(|keeper| keeper.runs_on(socket) && keeper.proof.is_none())
+    else {
+        return Ok(());
+    };
+    let share = keeper.proof.insert(ProofShare {
+        file: file.try_clone()?,
+        mark: None,
+    });
+    // In a container, agent and keepers always die together, and the next agent relies on the proof.
+    let marked = if *IS_CONTAINED { Ok(()) } else { share.set_mark(&taken) };
+    Order::Hold { mark: share.mark }
+        .send(socket.as_fd(), Some(file))
+        .and(marked)
+}
+
+/// Lets a keeper continue if a signal has stopped it.
+pub(in crate::process) fn wake(socket: &Arc<OwnedFd>) {
+    if let Some(keeper) = KEEPERS.lock().iter().find(|keeper| keeper.runs_on(socket)) {
+        send_signal(keeper.id, libc::SIGCONT);
+    }
+}
+
+async fn forward(mut signals: Signal, number: i32) {
+    while signals.recv().await.is_some() {
+        for socket in KEEPERS.lock().iter().filter_map(|keeper| keeper.socket.upgrade()) {
+            Order::Forward(number).send(socket.as_fd(), None).ok();
+        }
+    }
+}
+
+async fn reap_children(mut exits: Signal) {
+    loop {
+        match report_exits() {
+            true => exits.recv().await,
+            false => timeout(CHECK_EVERY, exits.recv()).await.ok().flatten(),
+        };
+    }
+}
+
+/// Reaps children, and reports the keepers that have ended. Returns false if a report waits for descendants.
+fn report_exits() -> bool {
+    let mut keepers = KEEPERS.lock();
+    reap(|id, status| {
+        if let Some(keeper) = keepers
+            .iter_mut()
+            .find(|keeper| keeper.id == id && keeper.status.is_none())
+        {
+            keeper.status = Some(status);
+        }
+    });
+    let killed = keepers.iter().filter(|keeper| keeper.was_killed());
+    let since = killed.map(|keeper| keeper.start_ticks).min();
+    let has_orphans = since.is_some_and(|since| kill_orphans(&keepers, since));
+    for keeper in keepers.extract_if(.., |keeper| {
+        keeper.status.is_some() && !(has_orphans && keeper.was_killed())
+    }) {
+        if let Some(proof) = keeper.proof {
+            proof.release();
+        }
+        keeper.exit.send_replace(keeper.status.map(exit_code));
+    }
+    !has_orphans
+}
+
+/// Kills the children that this process has adopted from a keeper that began at `since_ticks`. Returns false if none is left.
+fn kill_orphans(keepers: &[Entry], since_ticks: u64) -> bool {
+    let (tree, Some(agent)) = (Tree::read(), Process::read(getpid())) else {
+        return true;
+    };
+    // A job of the script that has become the agent is older, or shares the agent's group.
+    let orphans = Vec::from_iter(tree.children(agent.id).iter().filter(|child| {
+        let is_keeper = keepers
+            .iter()
+            .any(|keeper| keeper.id == child.id && keeper.status.is_none());
+        let is_sentinel = child.command_line().contains("mesh\0sentinel\0--until-idle\0");
+        !is_keeper && !is_sentinel && child.group != agent.group && child.start_ticks >= since_ticks
+    }));
+    orphans.iter().for_each(|orphan| send_signal(orphan.id, libc::SIGKILL));
+    !orphans.is_empty()
+}
