@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from agents import HOST, Agent, Service, free_port
 from devmesh import ROOT, DevMesh, run, wait_for
-from meshkit import Token
+from meshkit import Token, v1
 from test_restore import restore
 from users import UNPRIVILEGED
 
@@ -91,6 +91,7 @@ def owners(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
         def start(name: str) -> Agent:
             agent = service.spawn(name, 0, "agent", "--service", service.name, "--per-shard", "--", *command)
             wait_for(agent.is_ready)
+            wait_for(lambda: service.admin.get_peer(v1.GetPeerRequest(id=agent.name)).health == v1.Peer.ALIVE)
             return agent
 
         def next_token() -> Token:
@@ -104,7 +105,7 @@ def owners(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
             previous.stop()
         owner.stop()
         restore(mesh, folder / "backup", "second")
-        start("last")
+        stack.callback(start("last").stop)
         assert next_token().shard_epoch < 10
     return seen
 
