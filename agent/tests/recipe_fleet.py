@@ -35,19 +35,20 @@ def install(folder: Path) -> None:
 
 
 def kill_servers(agent: Agent) -> None:
-    """Sends SIGKILL to the agent's descendants, except its own helpers."""
+    """Sends SIGKILL to the agent's descendants, except its own helpers, and waits until they have ended."""
     parents = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):
             parents[int(stat.parent.name)] = int(stat.read_text().rpartition(")")[2].split()[1])
-    tree, killed = [agent.process.pid], 0
+    tree, killed = [agent.process.pid], []
     for pid in tree:
         tree += [child for child, parent in parents.items() if parent == pid]
         with suppress(FileNotFoundError, ProcessLookupError):
             if Path(f"/proc/{pid}/exe").readlink().name.startswith(("node", "python")):
                 os.kill(pid, signal.SIGKILL)
-                killed += 1
+                killed.append(pid)
     assert killed, f"{agent.name} runs no server"
+    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in killed))
 
 
 class Deployment:

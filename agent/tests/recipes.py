@@ -95,9 +95,9 @@ class Trial:
         """Waits for the rebalancer, which takes a minute to fill a new instance."""
         wait_for(lambda: self.fleet.keys_of(agent, KEYS), 60 + PATIENCE)
 
-    def crash(self, kill: Callable[[Agent], None]) -> None:
-        """Kills the instance with the most keys, or a part of it."""
-        agent = max(self.fleet.agents, key=lambda one: len(self.fleet.keys_of(one, KEYS)))
+    def crash(self, agent: Agent, kill: Callable[[Agent], None]) -> None:
+        """Kills an agent or its servers, once it has keys."""
+        self.wait_for_keys(agent)
         keys, start = self.fleet.keys_of(agent, KEYS), time.time()
         kill(agent)
         # With a process for each shard, the agent outlives its servers.
@@ -153,10 +153,10 @@ def test_recipe_keeps_acknowledged_writes_and_running_calls(service: Service, na
             trial.wait_for_keys(fleet.agents[0])
             fleet.stop_oldest()
         with trial.stage("kill -9 of an agent"):
-            trial.crash(kill_agent)
+            trial.crash(fleet.agents[0], kill_agent)
         with trial.stage("kill -9 of a server"):
-            fleet.start()
-            trial.crash(kill_servers)
+            # A crash of the instance that has just taken over would start the crash brake.
+            trial.crash(fleet.start(), kill_servers)
         found = trial.finish()
         assert not found, "\n".join([f"{len(found)} violations", *found[:20]])
 
