@@ -3,9 +3,10 @@
 
 Run it once for each release, after scripts/released.sh, which builds that release's programs. They write everything here: a
 mesh is created, every command is applied once and refused once, and the resulting files are kept. A second mesh has two
-regions and a witness. Tests only read the files. This script refuses to replace an existing folder.
+regions and a witness, and a third has running peers. Tests only read the files.
+This script refuses to replace an existing folder.
 
-  scripts/fixtures.py            takes about five minutes; needs Python 3.10, cargo and git
+  scripts/fixtures.py            takes about five minutes; needs Python 3.10, cargo, git and openssl
 """
 
 import contextlib
@@ -25,12 +26,11 @@ import urllib.parse
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "fixtures"))
 
+import fleet
 import regions
 import services
-from driver import (CLUSTER, PROGRAMS, ROOT, TARGET, Caller, Node, credentials, directory, mesh, packed, run, say, until)
+from driver import (CLUSTER, PROGRAMS, ROOT, TARGET, UNFLUSHED, Caller, Node, credentials, directory, mesh, packed, run, say, until)
 
-# The state is flushed only at shutdown, so a killed node has every command only in its log.
-UNFLUSHED = {"MESHKIT_STORAGE__STATE_FLUSH_INTERVAL_MS": "3600000", "MESHKIT_STORAGE__STATE_FLUSH_BYTES": "4294967296"}
 # More than any disk has free, so the node reports a full disk.
 FULL = {"MESHKIT_STORAGE__DISK_SOFT_BYTES": str(1 << 40)}
 # The actions that the first mesh's trail must contain. mesh.init is in the compacted history.
@@ -297,6 +297,10 @@ def contract(out, home, sources):
     packed(out, "help.txt", (sources / "cli/tests/golden/help.txt").read_bytes())
     packed(out, "error_codes.txt", (sources / "api/server/tests/golden/error_codes.txt").read_bytes())
     packed(out, "openapi.json", (sources / "api/server/tests/golden/openapi.json").read_bytes())
+    packed(out, "metrics.md", "".join(line for page in ("metrics", "agent") for line in open(sources / f"docs/{page}.md")
+                                      if line.startswith("| `meshkit_")))
+    for name in ("values.schema.json", "values.yaml"):
+        packed(out, name, (sources / "deploy/helm/meshkit" / name).read_bytes())
     packed(out, "node.default.toml", run(PROGRAMS / "meshkit-node", "config", "print-default"))
     packed(out, "settings.json", mesh(home, "config", "list", "-o", "json"))
 
@@ -313,10 +317,13 @@ def build_programs(sources, commit):
     with contextlib.suppress(FileNotFoundError):
         shutil.copy(ROOT / ".cargo/local.toml", sources / ".cargo")
     environment = {**os.environ, "CARGO_BUILD_BUILD_DIR": str(TARGET.resolve()), "CARGO_TARGET_DIR": str(sources / "target"),
-                   "CARGO_INCREMENTAL": "0"}
-    cargo = ["cargo", "build", "--locked", "--release", "--workspace", "--bin", "peer", "--bin", "sdk"]
+                   "CARGO_INCREMENTAL": "0", "RUSTC_WORKSPACE_WRAPPER": ""}
+    cargo = ["cargo", "build", "--locked", "--workspace", "--bin", "peer", "--bin", "sdk"]
+    # With the settings of scripts/released.sh.
+    for member in re.findall(r'^name = "(meshkit-.*)"', (sources / "Cargo.lock").read_text(), re.M):
+        cargo += ["--config", f"profile.dev.package.{member}.opt-level=0"]
     subprocess.run(cargo, cwd=sources, env=environment, check=True)
-    return sources / "target/release"
+    return sources / "target/debug"
 
 
 def alarm(call, node):
@@ -376,6 +383,7 @@ def main():
         try:
             make(home, made, sources, programs, one)
             regions.make(pathlib.Path(folder) / "regions", made)
+            fleet.make(pathlib.Path(folder) / "fleet", made, sources, programs)
         finally:
             if one.process and one.process.poll() is None:
                 one.process.kill()

@@ -8,8 +8,8 @@ set -euo pipefail
 # shellcheck source=scripts/setup.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/setup.sh"
 
-version=0.2.0
-commit=af786037ffd16dd6c032f8c75b516c891dfdc3f8
+version=0.3.0
+commit=91c7fcdb97af29e26bf2f3899420aabd0beae7cd
 programs=(meshkit-node mesh)
 kept=$MESHKIT_CACHE/meshkit-$version-${commit:0:7}-$(uname -m)
 
@@ -37,8 +37,6 @@ build() {
     # With other build settings, cargo would compile the shared external crates again, and then once more for this tree.
     { cat "$ROOT/.cargo/config.toml" && sed -n '/^\[profile\.dev/,/^$/p' "$ROOT/Cargo.toml"; } >"$sources/.cargo/config.toml"
     [[ ! -f $ROOT/.cargo/local.toml ]] || cp "$ROOT/.cargo/local.toml" "$sources/.cargo/"
-    # This tree's jemalloc has that feature too.
-    options+=(--features tikv-jemallocator/disable_cache_oblivious)
     for program in "${programs[@]}"; do options+=(--bin "$program"); done
     while read -r member; do
         options+=(--config "profile.dev.package.$member.opt-level=0")

@@ -223,7 +223,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: backup
-          image: "meshkit:0.3.0"
+          image: "meshkit:0.4.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -354,7 +354,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: controller
-          image: "meshkit:0.3.0"
+          image: "meshkit:0.4.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -478,7 +478,7 @@ spec:
             matchLabels: {app: meshkit}
       initContainers:
         - name: prepare
-          image: "meshkit:0.3.0"
+          image: "meshkit:0.4.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -503,7 +503,7 @@ spec:
             - {name: data, mountPath: /var/lib/meshkit}
       containers:
         - name: node
-          image: "meshkit:0.3.0"
+          image: "meshkit:0.4.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,4 +1,4 @@
-"""The package of release 0.2.0 and its files, against today's package and today's nodes."""
+"""The package of each release and its files, against today's package and today's nodes."""
 
 import gzip
 import json
@@ -13,7 +13,8 @@ from devmesh import PATIENCE, ROOT, DevMesh, run, wait_for
 
 from meshkit import Client, Context, Member, Router, Token, v1
 
-FIXTURES = ROOT / "tests/released/0.2.0"
+FIXTURES = ROOT / "tests/released"
+VERSIONS = ["0.2.0", "0.3.0"]
 INTERFACE = Path(__file__).with_name("interface.py")
 
 # A program for release 0.2.0. It prints a line for each event, and for each key on its input.
@@ -38,11 +39,17 @@ with meshkit.Member.join("orders", "127.0.0.1:9001", Printer(), timeout=90, **op
 """
 
 
+@pytest.fixture(scope="module", params=VERSIONS)
+def files(request: pytest.FixtureRequest) -> Path:
+    """The folder of a release's files."""
+    return FIXTURES / str(request.param)
+
+
 @pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def released(files: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder that holds the released package."""
     folder = tmp_path_factory.mktemp("released")
-    run("tar", "-xzf", FIXTURES / "python.tar.gz", "-C", folder)
+    run("tar", "-xzf", files / "python.tar.gz", "-C", folder)
     return folder
 
 
@@ -118,12 +125,22 @@ def test_released_member_serves_and_trades_a_shard_with_todays(released: Path, t
                 old.kill()
 
 
-def test_router_starts_from_the_released_cache_file(tmp_path: Path) -> None:
+def test_router_starts_from_the_released_cache_file(files: Path, tmp_path: Path) -> None:
     """The mesh that wrote the file does not run."""
-    run("tar", "-xzf", FIXTURES / "home.tar.gz", "-C", tmp_path)
+    run("tar", "-xzf", files / "home.tar.gz", "-C", tmp_path)
     cache = tmp_path / "carts.map"
-    cache.write_bytes(gzip.decompress((FIXTURES / "python.map.gz").read_bytes()))
+    cache.write_bytes(gzip.decompress((files / "python.map.gz").read_bytes()))
     context = Context(("https://127.0.0.1:1",), ca=tmp_path / "ca.crt", token="unused")
     with Router.connect("carts", context=context, cache=cache, timeout=1) as router:
         owner = router.owner("customer-17")
         assert (owner.peer, owner.endpoints, owner.believed) == ("cart-1", ("cart-1.example:8080",), True)
+
+
+@pytest.mark.parametrize("version", VERSIONS[1:])
+def test_router_finds_ranges_and_readers_in_the_released_cache_file(version: str, tmp_path: Path) -> None:
+    run("tar", "-xzf", FIXTURES / version / "fleet.tar.gz", "-C", tmp_path, "ca.crt", "python.map")
+    hot = json.loads(gzip.decompress((FIXTURES / version / "fleet.json.gz").read_bytes()))["hot"]
+    context = Context(("https://127.0.0.1:1",), ca=tmp_path / "ca.crt", token="unused")
+    with Router.connect("pages", context=context, cache=tmp_path / "python.map", timeout=1) as router:
+        assert router.owner("home").peer == hot["owner"]
+        assert {router.reader("home").peer for _ in range(200)} == {hot["owner"], *hot["readers"]}

@@ -22,17 +22,23 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Golden files that a release has frozen.
-const RELEASED: [&str; 11] = [
+const RELEASED: [&str; 17] = [
     "level-1.txt",
     "level-2.txt",
     "level-3.txt",
     "level-3-joining.txt",
     "level-3-regions.txt",
     "level-3-revocations.txt",
+    "level-4-elastic.txt",
+    "level-4-limited-scopes.txt",
+    "level-4-read-only.txt",
+    "level-4-recovery.txt",
     "texts-level-1.txt",
     "texts-level-2.txt",
     "texts-level-3.txt",
     "texts-level-3-rejections.txt",
+    "texts-level-4.txt",
+    "texts-level-4-rejections.txt",
     "texts-rejections.txt",
 ];
 

@@ -11,13 +11,18 @@ use statemachine::{
 
 /// Returns at least one sample of every rejection. Add samples of new rejections here.
 pub fn all() -> Vec<Rejection> {
+    of_level_4()
+}
+
+/// Returns the samples of feature level 4, in the order of `texts-level-4-rejections.txt`.
+pub fn of_level_4() -> Vec<Rejection> {
     let namespace = NamespaceId::new("orders").unwrap();
     let peer = PeerId::new("p1").unwrap();
     let shard = |index| ShardId {
         namespace: namespace.clone(),
         index,
     };
-    let of_level_4 = [
+    let added = [
         Rejection::ClientTooOld {
             service: "shop".parse().unwrap(),
         },
@@ -43,7 +48,7 @@ pub fn all() -> Vec<Rejection> {
         },
         Rejection::ShardHasReaders { shard: shard(1) },
     ];
-    of_level_3().into_iter().chain(of_level_4).collect()
+    of_level_3().into_iter().chain(added).collect()
 }
 
 /// Returns the samples of feature level 3, in the order of `texts-level-3-rejections.txt`.

@@ -112,6 +112,11 @@ fn texts_of_level_3_are_those_of_the_second_release() {
     golden("texts-level-3.txt", &all_scenarios(3));
 }
 
+#[test]
+fn texts_of_level_4_are_those_of_the_third_release() {
+    golden("texts-level-4.txt", &all_scenarios(4));
+}
+
 fn all_scenarios(level: u32) -> String {
     let mut script = Script::at_level(level);
     mesh::every_level(&mut script);

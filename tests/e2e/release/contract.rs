@@ -19,6 +19,8 @@ for_each_release!(
     configuration_keys_contain_the_released_ones,
 );
 
+for_each_release!(from THIRD: metrics_contain_the_released_ones, chart_values_contain_the_released_ones);
+
 /// Fails with all incompatibilities at once.
 #[track_caller]
 fn nothing(broken: Vec<String>) {
@@ -102,8 +104,8 @@ fn protobuf_contains_the_released_one(release: Release) {
     contains(&protobuf(proto::pool()), &protobuf(&released));
 }
 
-/// Compares two parts of OpenAPI documents, and records each place at which `today` lacks or narrows something of
-/// `released`.
+/// Compares two parts of OpenAPI documents or JSON schemas. Records each place at which `today` lacks or narrows
+/// something of `released`.
 fn narrower(today: &Value, released: &Value, place: &str, broken: &mut Vec<String>) {
     /// Documentation fields, which may change.
     const PROSE: [&str; 5] = ["description", "summary", "info", "example", "examples"];
@@ -239,6 +241,9 @@ fn flags(help: &str) -> BTreeSet<String> {
             lines.insert(format!("{command} {flag}"));
         } else if let Some((choice, _)) = line.strip_prefix("- ").and_then(|line| line.split_once(':')) {
             lines.insert(format!("{command} {flag}: {choice}"));
+        } else if let Some(choices) = line.strip_prefix("[possible values: ") {
+            let choices = choices.split([',', ' ', ']']).filter(|choice| !choice.is_empty());
+            lines.extend(choices.map(|choice| format!("{command} {flag}: {choice}")));
         }
     }
     lines
@@ -336,5 +341,51 @@ fn configuration_keys_contain_the_released_ones(release: Release) {
         .iter()
         .filter(|(key, (required, _))| *required && !released.contains_key(*key));
     broken.extend(demanded.map(|(key, _)| format!("{key} is new and required")));
+    nothing(broken);
+}
+
+/// Returns one line for each metric in a page's tables, with its type, and one for each of its labels.
+fn metrics(page: &str) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for row in page.lines().filter(|line| line.starts_with("| `meshkit_")) {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let labels = cells[3].split([',', ' ']).filter(|label| !label.is_empty());
+        lines.extend(labels.map(|label| format!("{} has the label {label}", cells[1])));
+        lines.insert(format!("{} is a {}", cells[1], cells[2]));
+    }
+    lines
+}
+
+fn metrics_contain_the_released_ones(release: Release) {
+    let released = metrics(&release.text("metrics.md"));
+    assert!(released.contains("`meshkit_agent_requests_total` has the label outcome"));
+    contains(
+        &metrics(&["docs/metrics.md", "docs/agent.md"].map(today).concat()),
+        &released,
+    );
+}
+
+/// Returns one line for each default in a chart's `values.yaml`, with its whole path.
+fn defaults(values: &str) -> BTreeSet<String> {
+    let (mut path, mut lines) = (Vec::new(), BTreeSet::new());
+    for line in values.lines().filter_map(|line| line.split('#').next()) {
+        if let Some((key, value)) = line.trim().split_once(':') {
+            path.truncate((line.len() - line.trim_start().len()) / 2);
+            path.push(key);
+            lines.insert(format!("{}:{value}", path.join(".")));
+        }
+    }
+    lines
+}
+
+/// `helm upgrade` must accept a release's values, and would apply a changed default to a running mesh.
+fn chart_values_contain_the_released_ones(release: Release) {
+    let both = |name: &str| [today(&format!("deploy/helm/meshkit/{name}")), release.text(name)];
+    let [today, released] = both("values.yaml").map(|text| defaults(&text));
+    assert!(released.contains("backup.storage.size: 20Gi"), "{released:?}");
+    contains(&today, &released);
+    let [today, released] = both("values.schema.json").map(|text| serde_json::from_str(&text).unwrap());
+    let mut broken = Vec::new();
+    narrower(&today, &released, "", &mut broken);
     nothing(broken);
 }

@@ -1,12 +1,12 @@
-//! The clients of the latest release meet an elastic namespace: they are refused, or see only the fixed shards.
+//! The clients of release 0.2.0 meet an elastic namespace: they are refused, or see only the fixed shards.
 
 use harness::{
-    Mesh, Programs,
+    Mesh,
     presets::mesh_of_one,
     third_party::{client_command, clients, ended_well},
 };
 
-use super::LATEST;
+use super::SECOND;
 
 /// A program for the released Python package. Its time limits are longer than that of the test's command.
 const PROGRAM: &str = r#"
@@ -33,37 +33,9 @@ fn run(mesh: &Mesh, line: &str) -> String {
 }
 
 #[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
-fn released_mesh_watches_only_fixed_shards() {
-    let mesh = mesh_of_one();
-    let released = |line: &str| mesh.run_as(Programs::RELEASED_MESH, "admin", line.split(' '));
-    run(&mesh, "namespaces create carts --service shop --shards 2 --wait");
-    run(&mesh, "shards pause carts/1");
-    released("audit verify").ok().unwrap();
-    run(&mesh, "namespaces create orders --service shop --wait");
-
-    let refused = released("shards watch --namespace orders").expect_code(6).unwrap();
-    let is_clear = refused.stderr.contains("client_too_old") && refused.stderr.contains("release 0.3.0");
-    assert!(is_clear, "{refused:?}");
-    let watched = released("shards watch --snapshot --for 1s").ok().unwrap().stdout;
-    let counts = ["shard/carts/", "shard/orders/"].map(|prefix| watched.matches(prefix).count());
-    assert_eq!(counts, [2, 0], "{watched}");
-
-    // Reads work, and have no count from which a program could compute a shard.
-    let json = |line: &str| released(&format!("{line} -o json")).ok().unwrap().json().unwrap();
-    assert_eq!(json("namespaces get orders")["shards"], 0);
-    let located = json("shards locate orders customer-17");
-    assert_eq!(
-        ["shard", "shardCount"].map(|field| located[field].as_u64()),
-        [Some(11), Some(0)]
-    );
-    mesh.stop().unwrap();
-}
-
-#[test]
 #[cfg_attr(missing = "sdk", ignore = "needs sdk")]
 fn released_python_package_fails_at_once_or_gets_only_fixed_shards() {
-    let (clients, package) = (clients("sdk"), LATEST.folder(&["python"]));
+    let (clients, package) = (clients("sdk"), SECOND.folder(&["python"]));
     let mesh = mesh_of_one();
     for namespace in [
         "orders --service orders",

@@ -4,10 +4,12 @@
 mod checksums;
 mod contract;
 mod elastic;
+mod layer;
 mod stored_files;
 mod upgrade;
 
 use std::{
+    collections::BTreeMap,
     fs,
     io::Read as _,
     path::{Path, PathBuf},
@@ -15,6 +17,10 @@ use std::{
 
 use harness::{Output, Programs, root};
 use serde_json::Value;
+use statemachine::{
+    backup::{Decoder, Part},
+    rows::Table,
+};
 use tempfile::TempDir;
 
 /// A release, and its files.
@@ -30,29 +36,48 @@ pub const FIRST: Release = Release {
     level: 2,
 };
 
-/// The release whose programs `scripts/released.sh` builds.
-pub const LATEST: Release = Release {
+pub const SECOND: Release = Release {
     version: "0.2.0",
     level: 3,
 };
 
-/// Defines one test per release for each of these functions, which take a [`Release`].
-macro_rules! for_each_release {
-    ($($(#[$attribute:meta])* $test:ident),* $(,)?) => {$(
-        mod $test {
-            #[test]
-            $(#[$attribute])*
-            fn release_0_1_0() {
-                super::$test($crate::release::FIRST);
-            }
+pub const THIRD: Release = Release {
+    version: "0.3.0",
+    level: 4,
+};
 
-            #[test]
-            $(#[$attribute])*
-            fn release_0_2_0() {
-                super::$test($crate::release::LATEST);
-            }
+/// The release whose programs `scripts/released.sh` builds.
+pub const LATEST: Release = THIRD;
+
+/// Defines one test per release for each of these functions, which take a [`Release`].
+/// `from SECOND:` leaves out the earlier releases.
+macro_rules! for_each_release {
+    (@FIRST $($test:tt)*) => {
+        $crate::release::for_each_release!(@one release_0_1_0 FIRST $($test)*);
+        $crate::release::for_each_release!(@SECOND $($test)*);
+    };
+    (@SECOND $($test:tt)*) => {
+        $crate::release::for_each_release!(@one release_0_2_0 SECOND $($test)*);
+        $crate::release::for_each_release!(@THIRD $($test)*);
+    };
+    (@THIRD $($test:tt)*) => {
+        $crate::release::for_each_release!(@one release_0_3_0 THIRD $($test)*);
+    };
+    (@one $name:ident $release:ident $(#[$attribute:meta])* $test:ident) => {
+        #[test]
+        $(#[$attribute])*
+        fn $name() {
+            super::$test($crate::release::$release);
+        }
+    };
+    (from $first:ident: $($(#[$attribute:meta])* $test:ident),* $(,)?) => {$(
+        mod $test {
+            $crate::release::for_each_release!(@$first $(#[$attribute])* $test);
         }
     )*};
+    ($($tests:tt)*) => {
+        $crate::release::for_each_release!(from FIRST: $($tests)*);
+    };
 }
 pub(crate) use for_each_release;
 
@@ -148,4 +173,19 @@ pub fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
         assert!(wanted[0].is_object(), "{line}: {wanted}");
         assert!(includes(&found["items"], wanted), "{line}: {found}\nnot {wanted}");
     }
+}
+
+/// Returns the history rows of a backup by key. Each has a revision's canonical bytes, chain hash and digest.
+fn history(backup: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut decoder = Decoder::new();
+    decoder.push(backup);
+    let mut history = BTreeMap::new();
+    while let Some(part) = decoder.next_part().unwrap() {
+        if let Part::Rows(rows) = part {
+            let rows = rows.into_iter().filter(|row| row.table() == Some(Table::History));
+            history.extend(rows.map(|row| (row.key, row.value)));
+        }
+    }
+    decoder.finish().unwrap();
+    history
 }

@@ -2,6 +2,8 @@
 //! audit export, tokens, cursors, a shard map, configuration and keys. The release's own programs made the files
 //! (`scripts/fixtures.py`).
 
+mod fixed_addresses;
+mod fleet;
 mod regions;
 
 use std::{
@@ -25,12 +27,13 @@ use rustix::process::Signal;
 use serde_json::Value;
 use statemachine::{
     self as sm, ClusterId, FEATURE_LEVEL,
-    backup::{Decoder, Encoder, Header, Part, Row, TABLES},
+    backup::{Encoder, Header, Row, TABLES},
     record::{Overrides, PeerSpec},
-    rows::Table,
 };
 
-use super::{FIRST, LATEST, RELEASED_MESH_ID, Release, for_each_release, includes, lists_are_kept, signed};
+use super::{
+    FIRST, LATEST, RELEASED_MESH_ID, Release, SECOND, for_each_release, history, includes, lists_are_kept, signed,
+};
 
 const CLUSTER: &str = "main";
 
@@ -42,6 +45,8 @@ for_each_release!(
     an_export_of_the_trail_is_verified,
     configuration_files_are_read,
 );
+
+for_each_release!(from SECOND: plans_policies_joined_peers_and_revocations_are_kept);
 
 /// Opens the released one-node mesh with the data of `state`, on free ports. Does not start the node.
 fn released(release: Release, state: &str) -> Mesh {
@@ -91,21 +96,6 @@ fn start(mesh: &mut Mesh) {
 fn stop(mesh: &mut Mesh) {
     mesh.signal(1, Signal::TERM).unwrap();
     mesh.wait_for_exit(1, SOON).unwrap();
-}
-
-/// Returns the history rows of a backup by key. Each has a revision's canonical bytes, chain hash and digest.
-fn history(backup: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let mut decoder = Decoder::new();
-    decoder.push(backup);
-    let mut history = BTreeMap::new();
-    while let Some(part) = decoder.next_part().unwrap() {
-        if let Part::Rows(rows) = part {
-            let rows = rows.into_iter().filter(|row| row.table() == Some(Table::History));
-            history.extend(rows.map(|row| (row.key, row.value)));
-        }
-    }
-    decoder.finish().unwrap();
-    history
 }
 
 /// Asserts that every revision of the release's backup, including its digest, is bit-identical in this mesh.
@@ -286,17 +276,38 @@ fn a_stopped_nodes_directory_is_opened(release: Release) {
 }
 
 /// The node has them only in its log. They are compared before and after the upgrade is finalized.
-#[test]
-fn plans_policies_joined_peers_and_revocations_are_kept() {
-    let mut mesh = released(LATEST, "killed");
+fn plans_policies_joined_peers_and_revocations_are_kept(release: Release) {
+    let mut mesh = released(release, "killed");
     start(&mut mesh);
-    let lists = serde_json::from_str(&LATEST.text("lists.json")).unwrap();
+    let lists = serde_json::from_str(&release.text("lists.json")).unwrap();
     lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
     mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
     stop(&mut mesh);
     start(&mut mesh);
     lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
     verify_audit(&mesh);
+    mesh.stop().unwrap();
+}
+
+#[test]
+fn read_only_nodes_and_limited_sessions_are_refused_at_level_3() {
+    let mut mesh = released(SECOND, "killed");
+    start(&mut mesh);
+    let admin = caller(&mesh, 1, Wire::H2, "admin");
+    let ann = admin
+        .clone()
+        .bearer(&signed(mesh.scratch(), "ann", "mesh.operate:service/carts"));
+    let [api, raft] = free_addresses().unwrap();
+    let member = serde_json::json!({ "id": 2, "api": api, "raft": raft, "readOnly": true });
+    admin.call("AddMember", member.clone()).refused("feature_level_too_low");
+    let refused = ann
+        .call("BeginSession", serde_json::json!({}))
+        .refused("feature_level_too_low");
+    assert!(refused.str("detail").contains("limited scopes"), "{refused:?}");
+    let refused = mesh.mesh(["members", "invite", "2", "--read-only"]);
+    assert!(refused.expect_code(6).unwrap().stderr.contains("feature_level_too_low"));
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    admin.call("AddMember", member).ok();
     mesh.stop().unwrap();
 }
 

@@ -42,6 +42,7 @@ macro_rules! calls {
 }
 
 mod second;
+mod third;
 
 async fn calls(client: &Client) -> Result<()> {
     calls! { client:

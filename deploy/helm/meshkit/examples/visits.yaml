@@ -42,7 +42,7 @@ spec:
       # The agent must be the service's parent, so it runs in the service's container. The static `mesh` fits any image.
       initContainers:
         - name: copy-mesh
-          image: meshkit:0.3.0
+          image: meshkit:0.4.0
           command: [cp, /usr/lib/meshkit/static/mesh, /meshkit/mesh]
           securityContext:
             allowPrivilegeEscalation: false

@@ -38,3 +38,12 @@ fn sentence_of_every_rejection_at_level_3_is_that_of_the_second_release() {
     }
     golden("texts-level-3-rejections.txt", &text);
 }
+
+#[test]
+fn sentence_of_every_rejection_at_level_4_is_that_of_the_third_release() {
+    let mut text = String::new();
+    for rejection in rejection_samples::of_level_4() {
+        writeln!(text, "{}: {}", rejection.code(), rejection.detail_at(4)).unwrap();
+    }
+    golden("texts-level-4-rejections.txt", &text);
+}
