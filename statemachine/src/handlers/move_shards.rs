@@ -398,6 +398,9 @@ pub(super) fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> O
             Some(_) | None => "not a peer of the namespace's service",
         });
     }
+    if target.is_dedicated_elsewhere(&namespace.id, view.mesh.feature_level()) {
+        return Some("dedicated to another namespace");
+    }
     let peer_filter = PeerFilter::of(view.mesh, &shard.id.namespace)?;
     (!peer_filter.matches(target)).then_some("not selected by the namespace")
 }

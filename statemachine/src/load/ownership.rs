@@ -33,7 +33,7 @@ pub(super) struct Resize {
 /// The changes that one update found.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// True if a peer or a namespace changed.
+    /// True if a peer, a namespace or the feature level changed.
     pub records: bool,
     /// True if a shard is new or gone, or has another owner or number of readers.
     pub owners: bool,
@@ -119,7 +119,8 @@ impl Ownership {
     pub fn update(&mut self, mesh: &MeshState) -> Changes {
         let earlier = std::mem::replace(&mut self.mesh, mesh.clone());
         let mut changes = Changes {
-            records: mesh.peers_or_namespaces_changed_since(&earlier),
+            records: mesh.peers_or_namespaces_changed_since(&earlier)
+                || mesh.feature_level() != earlier.feature_level(),
             ..Changes::default()
         };
         if changes.records {

@@ -102,7 +102,14 @@ fn shards_to_place(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
         .flat_map(|namespace| mesh.under_replicated(namespace));
     mesh.unowned_shards()
         .chain(lost)
+        .chain(mesh.misplaced_shards())
         .chain(under_replicated.map(|shard| &shard.id))
+}
+
+/// Returns true if a shard's owner or replica may stay on the peer.
+fn may_keep(mesh: &MeshState, shard: &Shard, peer: &PeerId) -> bool {
+    let is_misplaced = |peer: &Peer| peer.is_dedicated_elsewhere(&shard.id.namespace, mesh.feature_level());
+    may_keep_shards(mesh, peer) && !mesh.peer(peer).is_some_and(is_misplaced)
 }
 
 /// Returns false for a namespace that is being created or deleted. Its operation takes care of its shards.
@@ -305,7 +312,7 @@ fn placement_need(
     scheduler: &mut MoveScheduler<'_>,
     round: &mut Round,
 ) -> Option<Need> {
-    let may_keep_shards = |peer: &PeerId| may_keep_shards(mesh, peer);
+    let may_keep_shards = |peer: &PeerId| may_keep(mesh, shard, peer);
     let troubles = &scheduler.avoid.shards;
     let is_unstarted = troubles.reported(&shard.id) == Some(ShardCall::Start);
     let stays = !is_unstarted
@@ -417,7 +424,7 @@ fn place(
                 begin_move(mesh, shard, &candidates.all.ids[to], scheduler, round);
             }
             Need::Copies => {
-                let copies = layout.copies(shard, namespace.spec.replicas, |peer| may_keep_shards(mesh, peer));
+                let copies = layout.copies(shard, namespace.spec.replicas, |peer| may_keep(mesh, shard, peer));
                 if round.copies.len() < ROUND_MAX && copies != shard.replicas {
                     round.copies.push((shard.id.clone(), shard.meta.version, copies));
                 }

@@ -51,6 +51,16 @@ impl ByPeer {
         next.is_some_and(|shard| shard.namespace == *namespace)
     }
 
+    /// Returns a peer's shards of all other namespaces. Walks its shards only if it has such a one.
+    pub(super) fn shards_outside(&self, peer: &PeerId, namespace: &str) -> impl Iterator<Item = &ShardId> {
+        let is_outside = move |shard: &ShardId| shard.namespace.as_str() != namespace;
+        let mixed = self
+            .0
+            .get(peer)
+            .filter(|shards| shards.get_min().into_iter().chain(shards.get_max()).any(is_outside));
+        mixed.into_iter().flatten().filter(move |shard| is_outside(shard))
+    }
+
     /// Returns a peer's shards, from the one after `after`.
     pub(super) fn shards_of(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &ShardId> {
         let range = (

@@ -1,13 +1,13 @@
 //! Index of joined peers by service, so that joining, placing and forgetting scan no other service.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{MeshState, Row};
+use super::{MeshState, Row, peer_filter::DEDICATION_LEVEL};
 use crate::{
     Hash, PeerId, ServiceId,
-    record::{Health, Namespace, NamespacePhase, Peer, PeerStatus},
+    record::{Health, Namespace, NamespacePhase, Peer, PeerStatus, ShardId},
 };
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -27,6 +27,8 @@ struct Service {
     suspects: u64,
     /// Ordered by the mesh time of death.
     dead: OrdSet<(u64, PeerId)>,
+    /// The peers that serve only one namespace, by that namespace.
+    dedicated: OrdMap<String, OrdSet<PeerId>>,
 }
 
 impl Services {
@@ -38,6 +40,10 @@ impl Services {
         service.suspects += u64::from(peer.health == Health::Suspect);
         if peer.health == Health::Dead {
             service.dead.insert((peer.health_since_ms, peer.id.clone()));
+        }
+        if let Some(namespace) = peer.dedication() {
+            let peers = service.dedicated.entry(namespace.to_owned()).or_default();
+            peers.insert(peer.id.clone());
         }
         if joined.fenced_through.is_some() {
             self.unfenced.insert(peer.id.clone());
@@ -54,6 +60,14 @@ impl Services {
         service.peers.remove(&peer.id);
         service.suspects -= u64::from(peer.health == Health::Suspect);
         service.dead.remove(&(peer.health_since_ms, peer.id.clone()));
+        if let Some(namespace) = peer.dedication()
+            && let Some(peers) = service.dedicated.get_mut(namespace)
+        {
+            peers.remove(&peer.id);
+            if peers.is_empty() {
+                service.dedicated.remove(namespace);
+            }
+        }
         if service.peers.is_empty() {
             self.all.remove(id);
         }
@@ -130,6 +144,32 @@ impl MeshState {
         all.filter(|peer| namespace.allows_service_of(peer))
             .chain(joined)
             .map(|peer| &**peer)
+    }
+
+    /// Returns the dedicated peers of a namespace's service, by the namespace that they serve.
+    fn dedicated_peers(&self, namespace: &Namespace) -> Option<&OrdMap<String, OrdSet<PeerId>>> {
+        let service = self.services.all.get(namespace.service_name())?;
+        (self.feature_level() >= DEDICATION_LEVEL).then_some(&service.dedicated)
+    }
+
+    /// Returns true if a peer serves only this namespace.
+    pub(super) fn has_dedicated_peers(&self, namespace: &Namespace) -> bool {
+        self.dedicated_peers(namespace)
+            .is_some_and(|peers| peers.contains_key(namespace.id.as_str()))
+    }
+
+    /// Returns the shards whose owner or replica is dedicated to another namespace. May contain duplicates.
+    ///
+    /// The peer inherited them with its name, or got them at an earlier feature level. The search skips a service whose
+    /// peers are dedicated to its only namespace.
+    pub(crate) fn misplaced_shards(&self) -> impl Iterator<Item = &ShardId> {
+        let mixed = self.namespaces_after(None).filter_map(|namespace| {
+            let peers = self.dedicated_peers(namespace)?;
+            let has_others = peers.len() > usize::from(peers.contains_key(namespace.id.as_str()));
+            has_others.then(|| (namespace.service_name(), peers))
+        });
+        let groups = mixed.collect::<BTreeMap<_, _>>().into_values().flatten();
+        groups.flat_map(move |(own, peers)| peers.iter().flat_map(move |peer| self.held_outside(peer, own)))
     }
 
     /// Returns the peers of each service that has a suspect peer.

@@ -229,6 +229,18 @@ impl MeshState {
         roles.iter().any(|role| role.has_any_in(peer, namespace))
     }
 
+    /// Returns the shards of all other namespaces that a peer owns or holds a replica of.
+    pub(in crate::state) fn held_outside<'a>(
+        &'a self,
+        peer: &'a PeerId,
+        namespace: &'a str,
+    ) -> impl Iterator<Item = &'a ShardId> {
+        let roles = [&self.shards.owned, &self.shards.replicated];
+        roles
+            .into_iter()
+            .flat_map(move |role| role.shards_outside(peer, namespace))
+    }
+
     /// Returns the shards that are moving to a peer, in order.
     pub fn moving_to(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
         self.shards.moving.shards_of(peer, None)

@@ -1,5 +1,6 @@
 //! Peers that register themselves.
 
+mod dedicated;
 mod indexes;
 mod lifecycle;
 mod limited;
