@@ -1,0 +1,166 @@
+"""Agents of the latest release beside today's. The two take each role in turn, so both keep one contract."""
+
+import json
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from agents import Agent, Service, request
+from devmesh import PROGRAMS, DevMesh, wait_for
+from meshkit import v1
+
+RELEASED = PROGRAMS / "released"
+HOOKS = ("--cache", "hooks", "--hooks", "http://127.0.0.1:{port}/hooks")
+METRICS = ('requests_total{outcome="local"}', "request_duration_seconds_count")
+
+pytestmark = pytest.mark.skipif("released" in os.environ.get("MESHKIT_MISSING", "").split(","), reason="needs released")
+
+
+@pytest.fixture(params=[(RELEASED, PROGRAMS), (PROGRAMS, RELEASED)], ids=["upgrade", "rollback"])
+def releases(request: pytest.FixtureRequest) -> list[Path]:
+    """The programs of the first agent and of the second."""
+    assert RELEASED.exists(), "run scripts/released.sh"
+    return list(request.param)
+
+
+def start(service: Service, programs: Path, name: str, *flags: str | Path, cache: str = "none") -> Agent:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("agents.PROGRAMS", programs)
+        agent = service.start(name, *flags, cache=cache)
+    wait_for(lambda: service.admin.get_peer(v1.GetPeerRequest(id=agent.name)).health == v1.Peer.ALIVE)
+    return agent
+
+
+def create_elastic(service: Service) -> None:
+    service.mesh.cli("namespaces", "create", service.name, "--service", service.name, "--rebalance", "off", "--wait")
+
+
+def locate(service: Service) -> dict[str, Any]:
+    """Returns the shard of the key `k`, as the hook /start gets it."""
+    shard = service.admin.locate_shard(v1.LocateShardRequest(namespace=service.name, key="k"))
+    return {
+        "namespace": service.name,
+        "shard": shard.shard,
+        "range": {"first": shard.range.first, "last": shard.range.last},
+        "token": f"{shard.token.mesh_epoch}.{shard.token.shard_epoch}",
+    }
+
+
+def has(items: list[dict[str, Any]], **wanted: Any) -> bool:
+    """Returns true if an item has these fields. A later release may add others."""
+    return any(wanted.items() <= item.items() for item in items)
+
+
+def hooks(service: Service, name: str) -> list[dict[str, Any]]:
+    return [call for call in map(json.loads, service.lines("hooks")) if call["hook"] == name]
+
+
+def test_headers_hooks_shards_file_and_metrics_are_those_of_the_release(service: Service, releases: list[Path]) -> None:
+    create_elastic(service)
+    path = service.folder / "shards.json"
+    owner = start(service, releases[0], "a", *HOOKS, "--resize-hook", "--shards-file", path)
+    wait_for(lambda: len(hooks(service, "start")) == 16)
+    other = start(service, releases[1], "b", *HOOKS)
+    parent = locate(service)
+    for agent in (owner, other):
+        headers = request(agent.port, "/echo/k").json()["headers"]
+        assert (headers["mesh-shard"], headers["mesh-token"]) == (str(parent["shard"]), parent["token"])
+        assert headers["mesh-range"] == "{first}-{last}".format(**parent["range"])
+        assert headers["x-forwarded-for"].startswith("127.")
+    hop = {"Mesh-Hop": "1", "Mesh-Namespace": service.name, "Mesh-Peer": owner.name}
+    refused = request(other.port, "/echo/k", None, *hop.items())
+    assert (refused.status, refused.headers["mesh-refused"]) == (421, "not_owner")
+    assert has(json.loads(path.read_text())["shards"], **parent)
+    assert all(owner.metric(series) > 0 for series in METRICS)
+    assert other.metric('requests_total{outcome="forwarded"}') == 1
+
+    service.admin.split_shard(v1.SplitShardRequest(namespace=service.name, shard=parent["shard"], key="k"))
+    (resize,), child = wait_for(lambda: hooks(service, "resize")), locate(service)
+    assert has(resize["old"], **parent) and has(resize["new"], **child)
+
+    service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=child["shard"], to=other.name))
+    wait_for(lambda: len(hooks(service, "start")) == 17)
+    (prepare,) = hooks(service, "prepare")
+    endpoints = list(service.admin.get_peer(v1.GetPeerRequest(id=owner.name)).endpoints)
+    assert has([prepare], namespace=service.name, shard=child["shard"], range=child["range"])
+    assert has([prepare["owner"]], id=owner.name, endpoints=endpoints)
+    assert has(hooks(service, "stop"), why="moving", **child)
+    assert has(hooks(service, "start"), **locate(service))
+
+
+def test_moves_and_a_replacement_lose_no_request_and_no_update(service: Service, releases: list[Path]) -> None:
+    service.create(1)
+    first = start(service, releases[0], "a", "--cache", "token", cache="token")
+    service.wait_for_owners(first)
+    second = start(service, releases[1], "b", "--cache", "token", cache="token")
+    values: list[int] = []
+    done = threading.Event()
+
+    def count() -> None:
+        while not done.is_set():
+            values.append(request(second.port, "/count/k", b"").json()["value"])
+
+    def serves(owner: Agent) -> None:
+        service.wait_for_owners(owner)
+        goal = len(values) + 20
+        wait_for(lambda: len(values) >= goal or any(client.done() for client in clients))
+
+    with ThreadPoolExecutor() as threads:
+        clients = [threads.submit(count) for _ in range(3)]
+        try:
+            serves(first)
+            for owner in (second, first):
+                service.move(owner)
+                serves(owner)
+            first.stop()
+            serves(second)
+        finally:
+            done.set()
+        for client in clients:
+            client.result()
+    assert sorted(values) == list(range(1, len(values) + 1))
+
+
+def test_process_of_a_shard_gets_its_variables_and_succeeds_a_killed_one(
+    service: Service, releases: list[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service.create(1)
+    script = "echo {shard} $MESH_NAMESPACE $MESH_SHARD $MESH_FENCING_TOKEN >>$0; exec sleep 600"
+    command = ("agent", "--service", service.name, "--per-shard", "--", "sh", "-c", script, service.folder / "starts")
+    monkeypatch.setattr("agents.PROGRAMS", releases[0])
+    first = service.spawn("a", 0, *command)
+    wait_for(lambda: service.lines("starts"))
+    monkeypatch.setattr("agents.PROGRAMS", releases[1])
+    wait_for(service.spawn("b", 0, *command).is_ready)
+    first.process.kill()
+    wait_for(lambda: len(service.lines("starts")) == 2)
+    assert service.lines("starts") == [f"0 {service.name} 0 {service.token(owner)}" for owner in (1, 2)]
+
+
+def test_agents_of_two_namespaces_join_a_released_node_and_serve_all_keys_once_finalized(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("devmesh.PROGRAMS", RELEASED)
+            mesh = stack.enter_context(DevMesh(tmp_path))
+        service, names = Service(mesh, tmp_path, stack), ("carts", "orders")
+
+        def owners() -> set[tuple[str, str]]:
+            return {(shard.namespace, shard.owner) for shard in service.admin.iter_shards(v1.ListShardsRequest())}
+
+        for name in names:
+            mesh.cli("namespaces", "create", name, "--service", service.name, "--shards", "4", "--wait")
+        carts = service.start("a", "--namespace", "carts")
+        # Feature level 4 ignores the agent's label.
+        wait_for(lambda: owners() == {(name, carts.name) for name in names})
+        orders = service.start("b", "--namespace", "orders")
+        mesh.kill()
+        mesh.nodes[0]["command"][0] = PROGRAMS / "meshkit-node"
+        mesh.start()
+        wait_for(lambda: not service.admin.get_upgrade(v1.GetUpgradeRequest()).blockers)
+        mesh.cli("upgrade", "finalize", "--yes")
+        wait_for(lambda: owners() == {("carts", carts.name), ("orders", orders.name)})
+        assert {request(agent.port, f"/echo/{key}").status for agent in (carts, orders) for key in range(32)} == {200}
