@@ -326,7 +326,7 @@ spec:
                 "secret": "meshkit-node-3"
               }
             ],
-            "checksum": "b09075d9bad8e9b34de19bfd1c0c0258c7058832ad2f975e49aca22018da9cb4",
+            "checksum": "65c4761f9d70639ec438d6a4b0df5e8321a6f98623096e3b6139a6021e79c930",
             "clientNamespaces": [
               "meshkit"
             ],
@@ -400,7 +400,7 @@ metadata:
     app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
   annotations:
-    meshkit/checksum: "b09075d9bad8e9b34de19bfd1c0c0258c7058832ad2f975e49aca22018da9cb4"
+    meshkit/checksum: "65c4761f9d70639ec438d6a4b0df5e8321a6f98623096e3b6139a6021e79c930"
 spec:
   serviceName: meshkit
   replicas: 3
