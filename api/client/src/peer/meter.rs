@@ -5,7 +5,10 @@ pub(super) mod lane;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -40,6 +43,9 @@ pub(super) struct Meters {
     /// The samples of the heaviest elastic shards. Each has its own lane, so a hot shard cannot crowd out the others.
     lanes: Vec<Lane>,
     ranges_reported_at: Mutex<Option<Instant>>,
+    sampled_at: Mutex<Option<Instant>>,
+    /// While this has a clone, no time passes for the rates.
+    pub(super) pause: Arc<()>,
 }
 
 struct Meter {
@@ -91,8 +97,10 @@ impl Rate {
     }
 
     /// Returns the recent cost per second in thousandths, so that many light shards still add up.
-    fn sample(&self, now: Instant) -> u128 {
+    /// The time `paused` does not count.
+    fn sample(&self, now: Instant, paused: Duration) -> u128 {
         let [previous, current] = &mut *self.periods.lock();
+        [previous.start, current.start] = [previous.start, current.start].map(|start| now.min(start + paused));
         current.cost = current.cost.saturating_add(self.pending.swap(0, Ordering::Relaxed));
         if now.duration_since(current.start) >= PERIOD {
             *previous = std::mem::replace(current, Period { start: now, cost: 0 });
@@ -141,12 +149,18 @@ impl Meters {
     ///
     /// Before the first cost, only the server of an elastic shard reports: while an owner does not, no key gets readers.
     pub(super) fn fill(&self, request: &mut HeartbeatRequest, now: Instant, epoch_of: impl Fn(&ShardKey) -> u64) {
+        let paused_since = self
+            .sampled_at
+            .lock()
+            .replace(now)
+            .filter(|_| Arc::strong_count(&self.pause) > 1);
+        let paused = paused_since.map_or(Duration::ZERO, |since| now - since);
         // Idle shards are sampled too: their periods must advance.
         let readings = self.shards.iter().map(|(shard, meter)| Reading {
             shard,
             meter,
-            load: meter.load.sample(now),
-            reads: meter.reads.as_ref().map(|reads| reads.sample(now)),
+            load: meter.load.sample(now, paused),
+            reads: meter.reads.as_ref().map(|reads| reads.sample(now, paused)),
         });
         // Idle elastic shards are listed, because the leader takes an unlisted one for as heavy as the lightest listed one.
         let mut readings: Vec<_> = readings.filter(|one| one.load > 0 || one.reads.is_some()).collect();

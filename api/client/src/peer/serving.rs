@@ -123,6 +123,12 @@ impl Serving {
         self.table.read().record(&claim.shard.namespace, claim.hash, cost, true);
     }
 
+    /// Keeps the reported load at its present level until the result is dropped. A peer that holds all requests would look idle.
+    #[must_use]
+    pub fn pause_load(&self) -> impl Send + use<> {
+        Arc::clone(&self.table.read().meters.pause)
+    }
+
     /// Reports why the work of a started shard keeps failing, or with `None` that it no longer does.
     /// The mesh treats that as a failed start: `mesh status` names it, and the shard moves to another peer.
     pub fn report_failure(&self, shard: &ShardKey, why: Option<&str>) {

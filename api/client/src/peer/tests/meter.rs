@@ -91,3 +91,14 @@ fn light_shards_add_up_and_huge_costs_stay_within_the_leaders_limit() {
     (0..200).for_each(|shard| meters.record(&key_of(shard / 2), 1 << 63, None, false));
     assert_eq!(beat(&meters, start + s(2)).load, (1 << 53) - 1);
 }
+
+#[test]
+fn load_keeps_its_level_during_a_pause_and_falls_afterwards() {
+    let (meters, start) = meters(1);
+    meters.record(&key(), 200, None, false);
+    assert_eq!(beat(&meters, start + s(2)).load, 100);
+    let pause = std::sync::Arc::clone(&meters.pause);
+    assert!((3..=20).all(|second| beat(&meters, start + s(second)).load == 100));
+    drop(pause);
+    assert_eq!(beat(&meters, start + s(22)).load, 50);
+}
