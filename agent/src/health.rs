@@ -1,21 +1,109 @@
-//! The health checks of `--health`.
+//! The health checks of `--health`. A service that completes requests is alive, even if it is too busy for a check.
 
-use std::{str::FromStr, time::Duration};
+use std::{
+    str::FromStr,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
+use clap::Args;
 use http::{Method, Request, Version, header::CONTENT_TYPE, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Limited};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
-use crate::http::{
-    client::{Client, SendError},
-    replay::Attempt,
+use crate::{
+    duration::{duration, positive_duration},
+    http::{
+        client::{Client, SendError},
+        replay::Attempt,
+    },
 };
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const SILENCE_STEPS: u32 = 30;
 /// An empty `HealthCheckRequest`, and a `HealthCheckResponse` with `SERVING`, each with gRPC's prefix.
 const GRPC_REQUEST: &[u8] = &[0, 0, 0, 0, 0];
 const GRPC_SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HealthOptions {
+    /// The health check: tcp, http:PATH or grpc
+    #[arg(long, value_name = "CHECK", default_value = "tcp")]
+    pub health: Check,
+    /// The time between two health checks
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = positive_duration)]
+    health_interval: Duration,
+    /// End the command after this many failed checks in a row
+    #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u32).range(1..))]
+    health_failures: u32,
+    /// Kill the command if it answers no check and no request for this long
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = positive_duration)]
+    health_timeout: Duration,
+    /// The longest wait for the command to become healthy
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    pub start_timeout: Duration,
+}
+
+/// Set whenever a process sends a part of a response.
+#[derive(Default)]
+pub(crate) struct Progress(AtomicBool);
+
+impl Progress {
+    pub fn note(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The reason why a running process is unhealthy.
+#[derive(Clone)]
+pub(crate) struct Sickness {
+    pub why: String,
+    /// False if it is pointless to wait for its requests.
+    pub responds: bool,
+}
+
+impl HealthOptions {
+    /// Waits until a process fails its checks, or answers nothing.
+    pub async fn watch(&self, client: &Client, address: &str, progress: &Progress) -> Sickness {
+        // Some servers never close a connection, so their silence under the TCP check proves nothing.
+        let can_answer = AtomicBool::new(!matches!(self.health, Check::Tcp));
+        let failing = async {
+            let mut failures = 0;
+            loop {
+                match timeout(self.health_timeout / 2, self.health.probe(client, address)).await {
+                    Ok(Ok(())) => {
+                        failures = 0;
+                        can_answer.store(true, Ordering::Relaxed);
+                        progress.note();
+                    }
+                    Ok(Err(why)) if failures + 1 == self.health_failures => return why,
+                    Ok(Err(_)) => failures += 1,
+                    Err(_) => {}
+                }
+                sleep(self.health_interval.min(self.health_timeout / 4)).await;
+            }
+        };
+        // It counts steps, so that a pause of the whole machine does not count against the process.
+        let silent = async {
+            let mut steps = 0;
+            while steps < SILENCE_STEPS {
+                sleep(self.health_timeout / SILENCE_STEPS).await;
+                let is_silent = !progress.0.swap(false, Ordering::Relaxed) && can_answer.load(Ordering::Relaxed);
+                steps = if is_silent { steps + 1 } else { 0 };
+            }
+            format!("it has answered no check and no request for {:?}", self.health_timeout)
+        };
+        tokio::select! {
+            why = failing => Sickness { why, responds: true },
+            why = silent => Sickness { why, responds: false },
+        }
+    }
+}
 
 #[derive(Debug, Clone)]
 pub(crate) enum Check {
@@ -47,14 +135,20 @@ impl Check {
         checked.unwrap_or_else(|_| Err(format!("{address} has not responded within {CHECK_TIMEOUT:?}")))
     }
 
+    /// Waits for an answer of the process itself. The kernel accepts connections for a frozen one too, but never closes them.
+    async fn probe(&self, client: &Client, address: &str) -> Result<(), String> {
+        let Self::Tcp = self else {
+            return self.ask(client, address).await;
+        };
+        let mut stream = connect(address).await?;
+        stream.shutdown().await.ok();
+        stream.read_u8().await.ok();
+        Ok(())
+    }
+
     async fn ask(&self, client: &Client, address: &str) -> Result<(), String> {
         let request = match self {
-            Self::Tcp => {
-                let connected = TcpStream::connect(address).await;
-                return connected
-                    .map(drop)
-                    .map_err(|error| format!("cannot connect to {address}: {error}"));
-            }
+            Self::Tcp => return connect(address).await.map(drop),
             Self::Http(path) => Request::get(path.clone()).body(Attempt::default()),
             Self::Grpc => Request::builder()
                 .method(Method::POST)
@@ -70,6 +164,11 @@ impl Check {
             false => Err(format!("the gRPC health service at {address} does not report SERVING")),
         }
     }
+}
+
+async fn connect(address: &str) -> Result<TcpStream, String> {
+    let connected = TcpStream::connect(address).await;
+    connected.map_err(|error| format!("cannot connect to {address}: {error}"))
 }
 
 /// Sends a request of the agent's own. Returns the body of a response with a status of 2xx, if that is short.

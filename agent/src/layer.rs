@@ -20,22 +20,30 @@ use std::{
 
 use api_client::{
     Error, Result,
-    peer::{Join, Member},
+    peer::{Drain, DrainGuard, Join, Member, Shard, StopReason},
 };
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tower::{Layer, Service};
 
 pub use crate::http::{ByteBody, replay::Attempt as RequestBody, reply::Body as ResponseBody};
 use crate::{
     admin::readiness,
+    custody::{Custody, KEYS, Limits, Purpose},
     http::tls::TlsOptions,
     metrics::Metrics,
     options::Rules,
-    routing::{Call, Failure, Namespace, Outcome, Relay, Serve, running::Running},
+    routing::{
+        Call, Failure, Namespace, Outcome, Relay, Serve,
+        exchange::{Detachable, Exchange},
+        running::Running,
+    },
     signals::Signals,
 };
+
+/// Longer time limits count as this one, so that no sum of times overflows.
+const LIMIT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// The settings of a [`ShardLayer`].
 #[derive(Debug, Clone)]
@@ -45,6 +53,8 @@ pub struct Options {
     pub keys: Vec<String>,
     /// The requests that a hot key's readers may serve: `METHOD` or `METHOD:/PATH`. By default, there are none.
     pub reads: Vec<String>,
+    /// The requests that a move may cut, such as long polls, in the form of `reads`. Event streams need no rule.
+    pub streams: Vec<String>,
     /// The namespace of the keys. By default, it has the service's name.
     pub namespace: Option<String>,
     /// True if a request without a key is served here. By default, it gets 400.
@@ -53,8 +63,11 @@ pub struct Options {
     pub ready_path: Option<String>,
     /// The longest wait for a key's owner: 10 s.
     pub hold: Duration,
-    /// The time for a running request once its shard stops: 10 s. Its handler is then dropped.
+    /// The time for which a move waits for a request: 10 s. The move is then cancelled.
+    /// A peer that leaves waits for [`Join::stop_within`] instead, and then drops the handler.
     pub drain: Duration,
+    /// The time from a shard's last request to its stop, for delayed saves: 0 s.
+    pub settle: Duration,
     /// The time for which requests are still forwarded after the hand-over: 5 s.
     pub linger: Duration,
     /// The longest wait for the start of a response: 60 s.
@@ -69,11 +82,13 @@ impl Options {
         Self {
             keys: vec![place.into()],
             reads: Vec::new(),
+            streams: Vec::new(),
             namespace: None,
             serves_keyless: false,
             ready_path: Some("/readyz".to_owned()),
             hold: Duration::from_secs(10),
             drain: Duration::from_secs(10),
+            settle: Duration::ZERO,
             linger: Duration::from_secs(5),
             response_timeout: Duration::from_secs(60),
             tls_ca: None,
@@ -85,17 +100,18 @@ impl Options {
             let invalid = |hint| Error::invalid(format!("`{place}` is not a key's place"), hint);
             place.parse().map_err(invalid)
         };
-        let parse_read = |rule: &String| {
-            let invalid = |hint| Error::invalid(format!("`{rule}` is not a rule for reads"), hint);
+        let parse_rule = |rule: &String| {
+            let invalid = |hint| Error::invalid(format!("`{rule}` is not a rule for reads or streams"), hint);
             rule.parse().map_err(invalid)
         };
         Ok(Rules {
             keys: self.keys.iter().map(parse).collect::<Result<_>>()?,
-            reads: self.reads.iter().map(parse_read).collect::<Result<_>>()?,
+            reads: self.reads.iter().map(parse_rule).collect::<Result<_>>()?,
+            streams: self.streams.iter().map(parse_rule).collect::<Result<_>>()?,
             takes_keyless: self.serves_keyless,
-            hold: self.hold,
+            hold: self.hold.min(LIMIT_MAX),
             drain: self.drain,
-            response_timeout: self.response_timeout,
+            response_timeout: self.response_timeout.min(LIMIT_MAX),
         })
     }
 }
@@ -128,9 +144,20 @@ impl ShardLayer {
         let (rules, peers) = (options.rules()?, crate::http::client::Client::new(&tls)?);
         let (service, client) = join.target()?;
         let namespace = Namespace::connect(&client, service, options.namespace.as_deref().unwrap_or(service)).await?;
+        let limits = Limits {
+            drain: options.drain.min(LIMIT_MAX),
+            settle: options.settle.min(LIMIT_MAX),
+            exits_first: false,
+        };
+        let custody = Custody::new(&namespace.name, namespace.is_exclusive, limits);
+        // A listener may serve the service's other namespaces.
+        if options.namespace.is_some() || !join.has_listener() {
+            join = join.only_namespace(&namespace.name);
+        }
+        let join = join.drain(Arc::new(Handlers(Arc::clone(&custody))));
         let (member, metrics) = (join.await?, Arc::new(Metrics::new()));
         Ok(Self(Arc::new(Shared {
-            relay: Relay::of_peer(rules, namespace, member.clone(), peers, Arc::clone(&metrics)),
+            relay: Relay::of_peer(rules, namespace, member.clone(), custody, peers, Arc::clone(&metrics)),
             member,
             metrics,
             options,
@@ -157,7 +184,7 @@ impl ShardLayer {
         let stopped = self.0.member.stop().await;
         self.0.relay.begin_leaving();
         sleep(self.0.options.linger).await;
-        self.0.relay.closing.cancel();
+        self.0.relay.close_streams().await;
         stopped
     }
 
@@ -172,6 +199,41 @@ impl ShardLayer {
         if let Err(error) = leave.await {
             tracing::error!(%error, "the peer has failed");
         }
+    }
+}
+
+/// Drains the handlers in this process. Those that are overdue when their shard must stop are dropped.
+struct Handlers(Arc<Custody>);
+
+impl Drain for Handlers {
+    fn before_move(&self, shard: &Shard) -> BoxFuture<'static, std::result::Result<DrainGuard, String>> {
+        Box::pin(Arc::clone(&self.0).before_move(shard.clone()))
+    }
+
+    fn before_stop(&self, shard: &Shard, _: StopReason) -> BoxFuture<'static, ()> {
+        let (custody, scope) = (Arc::clone(&self.0), self.0.scope(shard));
+        let drained = Arc::clone(&custody).before_stop(shard.clone());
+        Box::pin(async move {
+            drained.await;
+            if let Some(scope) = scope {
+                custody.cut_all(&scope).await;
+            }
+        })
+    }
+
+    fn on_hand_over(&self, deadline: Instant) {
+        self.0.on_hand_over(deadline);
+    }
+
+    fn before_leave(&self) -> BoxFuture<'static, DrainGuard> {
+        let custody = Arc::clone(&self.0);
+        Box::pin(async move {
+            let gate = custody.add_gate(KEYS, Purpose::Move);
+            gate.verdict().await;
+            custody.cut_all(&KEYS).await;
+            custody.on_exit(&KEYS);
+            Box::new(gate) as DrainGuard
+        })
     }
 }
 
@@ -227,22 +289,26 @@ struct Handler<S: Service<Request<RequestBody>>> {
 
 impl<S, B> Serve for Handler<S>
 where
-    S: Service<Request<RequestBody>, Response = Response<B>, Error: Send, Future: Send> + Send,
+    S: Service<Request<RequestBody>, Response = Response<B>, Error: Send, Future: Send> + Clone + Send + 'static,
     B: ByteBody,
 {
-    async fn serve(&mut self, mut running: Running, call: &mut Call) -> Outcome {
+    async fn serve(&mut self, running: Running, call: &mut Call) -> Outcome {
         let (mut head, body) = call.attempt()?;
         (head.version, head.extensions) = (call.head.version, std::mem::take(&mut call.extensions));
         running.announce(&mut head.headers);
         running.attach(&mut head.extensions);
-        let response = async {
-            poll_fn(|cx| self.inner.poll_ready(cx)).await?;
-            self.inner.call(Request::from_parts(head, body)).await
-        };
-        let response = running.wait_for(pin!(response), call.grace()).await?.map_err(|error| {
+        let (mut exchange, mut inner) = (Exchange::new(running, call, None), self.inner.clone());
+        let served = Detachable::new(call, async move {
+            let response = async move {
+                poll_fn(|cx| inner.poll_ready(cx)).await?;
+                inner.call(Request::from_parts(head, body)).await
+            };
+            let response = exchange.wait_for(pin!(response)).await?.inspect_err(|_| exchange.end());
+            Ok::<_, Failure>(response.map(|response| exchange.pass(response)))
+        });
+        served.await?.map_err(|error| {
             self.error = Some(error);
             Failure::Broken("the service has failed".to_owned())
-        })?;
-        Ok(running.pass(response))
+        })
     }
 }

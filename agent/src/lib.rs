@@ -1,10 +1,12 @@
 //! `mesh agent` and `mesh proxy`: shards, routing and hand-over for a service without an SDK. See `docs/agent.md`.
 //!
 //! The rules of ownership are the Rust SDK's. This crate adds the service's processes (`process`), the way of a request
-//! (`routing`), and the protocols (`http`). [`layer`] takes the same way inside a Rust server.
+//! (`routing`), the work on each key (`custody`), and the protocols (`http`). [`layer`] takes the same way inside a Rust server.
 //! Nothing here fences the service's writes: only its store can.
 
 mod admin;
+mod custody;
+mod duration;
 mod health;
 mod http;
 mod key;
@@ -13,12 +15,12 @@ mod lifecycle;
 mod metrics;
 mod options;
 mod process;
-mod reads;
 mod routing;
+mod rule;
 mod signals;
 
 pub use self::{
     lifecycle::{run_agent, run_proxy},
     options::{AgentOptions, ProxyOptions},
-    process::keeper::run as run_keeper,
+    process::keeper::{run as run_keeper, supervise},
 };

@@ -6,12 +6,12 @@ use std::{
     net::{SocketAddr, UdpSocket},
     sync::Arc,
     thread,
-    time::Duration,
+    time::SystemTime,
 };
 
 use api_client::{
     Client, Error, Peer, Result, Router,
-    peer::{self, Member},
+    peer::{self, Drain, Member},
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
@@ -22,26 +22,25 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     admin::Admin,
-    health::Check,
+    custody::{Custody, Limits},
+    health::{Check, Sickness},
     http::{
         self,
         listener::{Listener, Server},
         sockets::Socket,
     },
-    options::{AgentOptions, NoKey, ProxyOptions, RoutingOptions},
+    options::{AgentOptions, MARGIN, NoKey, ProxyOptions, RoutingOptions},
     process::{
+        departure::Departure,
         duty::ServiceDuty,
-        per_shard::{Joined, PerShard},
-        service::{Ending, Service},
+        per_shard::PerShard,
+        ports::Port,
+        service::Service,
+        upstream::{Ending, Upstreams},
     },
     routing::{Namespace, Relay},
     signals::Signals,
 };
-
-/// Added to the time limits that the flags give, for the agent's own work.
-const MARGIN: Duration = Duration::from_secs(5);
-/// The time for the last frames of forwarded WebSockets.
-const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Sets up the log, the signals and the listener of `--admin`.
 fn set_up(options: &RoutingOptions) -> Result<(Signals, Arc<Admin>)> {
@@ -87,7 +86,7 @@ fn start_runtime(name: &str) -> io::Result<Handle> {
     Ok(handle)
 }
 
-fn serve(listener: Listener, relay: &Arc<Relay>, service: Option<Arc<Service>>) -> Server {
+fn serve(listener: Listener, relay: &Arc<Relay>, service: Option<Arc<dyn Upstreams>>) -> Server {
     tracing::info!(address = %listener.address, "accepting requests");
     let relay = Arc::clone(relay);
     listener.serve(Socket::incoming, move |request, client| {
@@ -100,8 +99,7 @@ fn serve(listener: Listener, relay: &Arc<Relay>, service: Option<Arc<Service>>) 
 async fn linger(server: &Server, relay: &Relay, options: &RoutingOptions) {
     relay.begin_leaving();
     sleep(options.linger).await;
-    relay.closing.cancel();
-    tokio::join!(server.close(options.drain), sleep(CLOSE_PAUSE));
+    tokio::join!(server.close(options.stop_timeout()), relay.close_streams());
 }
 
 /// Runs `mesh proxy` until it gets a signal.
@@ -143,160 +141,207 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
 /// A flag is wrong, the service does not become healthy, or the peer cannot join or fails.
 pub async fn run_agent(client: Client, options: AgentOptions) -> Result<u8> {
     let (mut signals, admin) = set_up(&options.routing)?;
-    let Some(address) = options.listen else {
-        return run_per_shard(&client, &options, &mut signals, &admin).await;
-    };
-    let (routing, service) = (&options.routing, Service::new(&options));
-    let started = signals
-        .or(start(&client, &options, bind(address, routing)?, &service, &admin))
-        .await;
-    let (member, relay, server) = match started {
-        Some(Ok(started)) => started,
-        Some(Err(error)) => {
-            service.stop(routing.drain).await;
-            return Err(error);
-        }
-        None => return Ok(service.stop(routing.drain).await),
-    };
-    admin.set_ready(true);
-    let hand_over = async {
-        signals.next().await;
-        admin.set_ready(false);
-        tracing::info!("handing the shards over");
-        signals.or(member.stop()).await.unwrap_or(Ok(()))
-    };
-    let outcome = tokio::select! {
-        biased;
-        ending = service.ending() => Err(ending),
-        handed_over = hand_over => Ok(handed_over),
-        Err(error) = member.wait() => Ok(Err(error)),
-    };
-    admin.set_ready(false);
-    let result = match outcome {
-        Ok(Ok(())) => {
-            signals.or(linger(&server, &relay, routing)).await;
-            let code = service.stop(routing.drain).await;
-            member.abort().await;
-            return Ok(code);
-        }
-        Ok(Err(error)) => Err(error),
-        Err(Ending::Exited(code)) => {
-            tracing::error!(code, "the service has exited: giving its shards up");
-            Ok(code)
-        }
-        Err(Ending::Unhealthy(why)) => {
-            tracing::error!(why, "the service is unhealthy: handing its shards over, and killing it");
-            timeout(routing.drain, member.stop()).await.ok();
-            Ok(1)
-        }
-    };
-    // Only the end of all its processes frees the shards.
-    service.stop(Duration::ZERO).await;
-    member.abort().await;
-    signals.or(linger(&server, &relay, routing)).await;
-    result
-}
-
-/// Starts the service, joins for it, and accepts requests.
-async fn start(
-    client: &Client,
-    options: &AgentOptions,
-    listener: Listener,
-    service: &Arc<Service>,
-    admin: &Admin,
-) -> Result<(Member, Arc<Relay>, Server)> {
-    let (routing, namespace) = (&options.routing, options.namespace.as_ref().unwrap_or(&options.service));
-    if routing.tls.tls_cert.is_some() != routing.tls.tls_ca.is_some() {
-        let detail = "cannot forward requests: agents need TLS both on their listeners and between them";
-        return Err(Error::invalid(
-            detail,
-            "give --tls-cert, --tls-key and --tls-ca together",
-        ));
-    }
-    let (rules, agents) = (routing.rules(options.no_key)?, http::client::Client::new(&routing.tls)?);
-    let found = Namespace::connect(client, &options.service, namespace).await?;
-    if found.is_exclusive && options.cache.is_none() {
-        let detail = format!(
-            "cannot serve {namespace}: --cache is missing, and a service that remembers a shard can lose updates"
-        );
-        let hint = "give --cache none if it keeps nothing between requests, or else token, hooks or restart";
-        return Err(Error::invalid(detail, hint));
-    }
-    let duty = Arc::new(ServiceDuty::new(options, Arc::clone(service))?);
-    service.start().await?;
-    let own = own_address(client, listener.address)?;
-    if let Some(upstream) = options.upstream.filter(|_| !own.ip().is_loopback()) {
-        let exposed = SocketAddr::new(own.ip(), upstream.port()).to_string();
-        if Check::Tcp.run(&service.client, &exposed).await.is_ok() {
-            tracing::warn!(
-                exposed,
-                "clients can bypass the agent: make the service listen only on loopback"
-            );
-        }
-    }
-    let member = join(client, options, own.to_string(), duty).await?;
-    if let Some(proof) = member.exit_proof() {
-        service.share_proof(proof);
-    }
-    let relay = Arc::new(Relay::of_peer(
-        rules,
-        found,
-        member.clone(),
-        agents,
-        Arc::clone(&admin.metrics),
-    ));
-    admin.relay.set(Arc::clone(&relay)).ok();
-    let server = serve(listener, &relay, Some(Arc::clone(service)));
-    Ok((member, relay, server))
-}
-
-async fn run_per_shard(client: &Client, options: &AgentOptions, signals: &mut Signals, admin: &Admin) -> Result<u8> {
-    let duty = PerShard::new(options);
-    let start = async {
-        let Namespace { is_exclusive, .. } = Namespace::connect(client, &options.service, &options.service).await?;
-        // No request comes here, but the peer's name derives from its endpoint. This port is free, and stays so.
-        let listener = Listener::bind("--advertise", ([0, 0, 0, 0], 0).into(), None)?;
-        let own = own_address(client, listener.address)?;
-        let member = join(client, options, own.to_string(), duty.clone()).await?;
-        Ok::<_, Error>((Joined { member, is_exclusive }, listener))
-    };
-    let Some((joined, _listener)) = signals.or(start).await.transpose()? else {
+    let listener = options
+        .listen
+        .map(|address| bind(address, &options.routing))
+        .transpose()?;
+    let connect = Namespace::connect(&client, &options.service, options.namespace());
+    let Some(namespace) = signals.or(connect).await.transpose()? else {
         return Ok(0);
     };
-    let member = joined.member.clone();
-    duty.joined.send_replace(Some(joined));
-    admin.set_ready(true);
-    let failed = signals.or(member.wait()).await;
-    admin.set_ready(false);
-    let result = match failed {
-        Some(result) => result,
-        None => signals.or(member.stop()).await.unwrap_or(Ok(())),
+    options.check(namespace.is_exclusive, namespace.is_elastic)?;
+    let limits = Limits {
+        drain: options.routing.drain,
+        settle: options.settle,
+        exits_first: options.exits_first(),
     };
-    duty.kill_all().await;
-    result.map(|()| 0)
+    let agent = Agent {
+        peers: http::client::Client::new(&options.routing.tls)?,
+        custody: Custody::new(&namespace.name, namespace.is_exclusive, limits),
+        options: Arc::new(options),
+        client,
+        namespace,
+        admin,
+    };
+    match listener {
+        Some(listener) if !agent.options.per_shard => agent.run_service(listener, &mut signals).await,
+        listener => agent.run_per_shard(listener, &mut signals).await,
+    }
 }
 
-async fn join(client: &Client, options: &AgentOptions, own: String, duty: Arc<dyn peer::Listener>) -> Result<Member> {
-    let drain = options.routing.drain;
-    let mut join = Peer::join(&options.service, options.advertise.clone().unwrap_or(own))
-        .client(client.clone())
-        .listener(duty)
-        .zone(options.zone.clone().unwrap_or_default())
-        .restart_wait(options.restart_wait)
-        .stop_within(peer::STOP_WITHIN.max(drain + MARGIN))
-        .callback_timeout(2 * drain + options.start_timeout + options.hook_timeout + MARGIN);
-    if let Some(lease) = options.lease {
-        join = join.lease(lease);
+struct Agent {
+    options: Arc<AgentOptions>,
+    client: Client,
+    /// The client for forwarded requests.
+    peers: http::client::Client,
+    namespace: Namespace,
+    custody: Arc<Custody>,
+    admin: Arc<Admin>,
+}
+
+impl Agent {
+    async fn run_service(&self, listener: Listener, signals: &mut Signals) -> Result<u8> {
+        let (routing, service) = (&self.options.routing, Service::new(&self.options, &self.custody));
+        let member = match signals.or(self.start_service(&service, listener.address)).await {
+            Some(Ok(member)) => member,
+            Some(Err(error)) => {
+                service.stop().await;
+                return Err(error);
+            }
+            None => return Ok(service.stop().await),
+        };
+        let (relay, server) = self.accept(listener, &member, service.clone())?;
+        let outcome = tokio::select! {
+            biased;
+            ending = service.ending() => Err(ending),
+            handed_over = self.serve_and_hand_over(&member, signals) => Ok(handed_over),
+        };
+        self.admin.set_ready(false);
+        let result = match outcome {
+            Ok(Ok(())) => {
+                signals.or(linger(&server, &relay, routing)).await;
+                let code = service.stop().await;
+                member.abort().await;
+                return Ok(code);
+            }
+            Ok(Err(error)) => Err(error),
+            Err(Ending::Exited(code)) => {
+                tracing::error!(code, "the service has exited: giving its shards up");
+                Ok(code)
+            }
+            Err(Ending::Sick(Sickness { why, responds })) => {
+                tracing::error!(why, "the service is unhealthy: handing its shards over, and killing it");
+                if responds {
+                    timeout(routing.drain, member.stop()).await.ok();
+                }
+                Ok(1)
+            }
+        };
+        // Only the end of all its processes frees the shards.
+        service.kill().await;
+        member.abort().await;
+        signals.or(linger(&server, &relay, routing)).await;
+        result
     }
-    if let Some(weight) = options.weight {
-        join = join.weight(weight);
+
+    /// Starts the service, and joins for it.
+    async fn start_service(&self, service: &Arc<Service>, listener: SocketAddr) -> Result<Member> {
+        let duty = ServiceDuty::new(&self.options, Arc::clone(service))?;
+        service.start().await?;
+        let own = own_address(&self.client, listener)?;
+        if let Some(upstream) = self.options.upstream.filter(|_| !own.ip().is_loopback()) {
+            let exposed = SocketAddr::new(own.ip(), upstream.port()).to_string();
+            if Check::Tcp.run(&service.upstream.client, &exposed).await.is_ok() {
+                tracing::warn!(
+                    exposed,
+                    "clients can bypass the agent: make the service listen only on loopback"
+                );
+            }
+        }
+        let departure = Departure::new(&self.options, Arc::clone(service), self.namespace.router.clone());
+        let member = self.join(own, Arc::new(duty), Arc::new(departure)).await?;
+        if let Some(proof) = member.exit_proof() {
+            service.share_proof(proof);
+        }
+        tokio::spawn(Arc::clone(service).replace_when_stale());
+        Ok(member)
     }
-    if let Some(folder) = &options.state_dir {
-        join = join.run_dir(folder);
+
+    async fn run_per_shard(&self, listener: Option<Listener>, signals: &mut Signals) -> Result<u8> {
+        let processes = PerShard::new(&self.options, &self.custody);
+        let (address, _port) = match &listener {
+            Some(listener) => (listener.address, None),
+            None => self
+                .reserve_endpoint()
+                .map(|port| (([0, 0, 0, 0], port.number).into(), Some(port)))?,
+        };
+        let join = self.join(
+            own_address(&self.client, address)?,
+            processes.clone(),
+            processes.clone(),
+        );
+        let Some(member) = signals.or(join).await.transpose()? else {
+            return Ok(0);
+        };
+        processes.member.set(member.clone()).ok();
+        let routed = listener
+            .map(|listener| self.accept(listener, &member, processes.clone()))
+            .transpose()?;
+        let result = self.serve_and_hand_over(&member, signals).await;
+        processes.kill_all().await;
+        if let Some((relay, server)) = routed {
+            signals.or(linger(&server, &relay, &self.options.routing)).await;
+        }
+        result.map(|()| 0)
     }
-    let member = join.await?;
-    tracing::info!(peer = member.id(), service = options.service, "joined");
-    Ok(member)
+
+    /// Returns a port for a peer without requests, whose name derives from it. Under `--restart-wait`, a successor gets it again.
+    fn reserve_endpoint(&self) -> Result<Port> {
+        let seed = match self.options.restart_wait.is_zero() {
+            true => format!("{:?}", SystemTime::now()),
+            false => self.namespace.name.clone(),
+        };
+        Port::reserve(&seed).map_err(|error| Error::invalid(format!("cannot choose an endpoint: {error}"), ""))
+    }
+
+    fn accept(
+        &self,
+        listener: Listener,
+        member: &Member,
+        upstreams: Arc<dyn Upstreams>,
+    ) -> Result<(Arc<Relay>, Server)> {
+        let relay = Arc::new(Relay::of_peer(
+            self.options.routing.rules(self.options.no_key)?,
+            self.namespace.clone(),
+            member.clone(),
+            Arc::clone(&self.custody),
+            self.peers.clone(),
+            Arc::clone(&self.admin.metrics),
+        ));
+        self.admin.relay.set(Arc::clone(&relay)).ok();
+        let server = serve(listener, &relay, Some(upstreams));
+        Ok((relay, server))
+    }
+
+    /// Serves until a signal comes or the peer fails. A second signal ends the hand-over.
+    async fn serve_and_hand_over(&self, member: &Member, signals: &mut Signals) -> Result<()> {
+        self.admin.set_ready(true);
+        let failed = signals.or(member.wait()).await;
+        self.admin.set_ready(false);
+        if let Some(result) = failed {
+            return result;
+        }
+        tracing::info!("handing the shards over");
+        signals.or(member.stop()).await.unwrap_or(Ok(()))
+    }
+
+    async fn join(&self, own: SocketAddr, duty: Arc<dyn peer::Listener>, drain: Arc<dyn Drain>) -> Result<Member> {
+        let options = &self.options;
+        let restart = 3 * options.routing.drain + options.settle + options.health.start_timeout;
+        let mut join = Peer::join(&options.service, options.advertise.clone().unwrap_or(own.to_string()))
+            .client(self.client.clone())
+            .listener(duty)
+            .drain(drain)
+            .zone(options.zone.clone().unwrap_or_default())
+            .restart_wait(options.restart_wait)
+            .stop_within(options.routing.stop_timeout())
+            .callback_timeout(restart + options.hook_timeout + MARGIN);
+        if !options.takes_all_namespaces() {
+            join = join.only_namespace(options.namespace());
+        }
+        if let Some(lease) = options.lease {
+            join = join.lease(lease);
+        }
+        if let Some(weight) = options.weight {
+            join = join.weight(weight);
+        }
+        if let Some(folder) = &options.state_dir {
+            join = join.run_dir(folder);
+        }
+        let member = join.await?;
+        tracing::info!(peer = member.id(), service = options.service, "joined");
+        Ok(member)
+    }
 }
 
 /// Returns a listener's address. If that is a wildcard, it takes this machine's address on the way to the mesh.

@@ -2,14 +2,24 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use api_client::{Error, Result};
+use api_client::{
+    Error, Result,
+    peer::{STOP_WITHIN, Shard},
+};
 use clap::{Args, ValueEnum};
 use http::Uri;
 
-use crate::{health::Check, http::tls::TlsOptions, key::KeySource, reads::ReadRule};
+use crate::{
+    duration::{duration, positive_duration},
+    health::HealthOptions,
+    http::tls::TlsOptions,
+    key::KeySource,
+    rule::RequestRule,
+};
 
-/// The longest value of any duration.
-const DURATION_MAX: Duration = Duration::from_secs(3_600);
+/// Added to the time limits that the flags give, for the agent's own work.
+pub(crate) const MARGIN: Duration = Duration::from_secs(5);
+const NUMBERS_CHANGE: &str = "the command has {shard}, but the numbers of an elastic namespace change at each split";
 
 /// Arguments of `mesh agent`.
 #[derive(Debug, Args)]
@@ -17,11 +27,11 @@ pub struct AgentOptions {
     /// The service to join
     #[arg(long, value_name = "NAME")]
     pub(crate) service: String,
-    /// The namespace of the requests' keys [default: the service's name]
+    /// The namespace to serve [default: the service's name]
     #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
-    /// Run one process for each owned shard, and route no requests; {shard} in the command becomes its number
-    #[arg(long, conflicts_with_all = ["listen", "upstream", "key", "reads", "cache", "hooks", "namespace"])]
+    /// Run one process for each owned shard; the command may have {shard} and {namespace}, and with --listen it needs {port}
+    #[arg(long, conflicts_with_all = ["upstream", "reads", "cache", "hooks"])]
     pub(crate) per_shard: bool,
     /// The address for clients and other agents, such as 0.0.0.0:8080
     #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard")]
@@ -47,12 +57,11 @@ pub struct AgentOptions {
     /// Keep the owned shards in this JSON file
     #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, conflicts_with = "per_shard")]
     pub(crate) shards_file: Option<PathBuf>,
-    /// The health check: tcp, http:PATH or grpc
-    #[arg(long, value_name = "CHECK", default_value = "tcp")]
-    pub(crate) health: Check,
-    /// The longest wait for the command to become healthy
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
-    pub(crate) start_timeout: Duration,
+    /// Keep a shard this long after its last request or stream, for a service that saves after a delay
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    pub(crate) settle: Duration,
+    #[command(flatten)]
+    pub(crate) health: HealthOptions,
     /// Send a request without a key to the local service, or refuse it with 400
     #[arg(long, value_name = "HOW", value_enum, default_value = "refuse")]
     pub(crate) no_key: NoKey,
@@ -99,16 +108,22 @@ pub(crate) struct RoutingOptions {
     key: Vec<PathBuf>,
     /// Requests that a hot key's readers may serve: METHOD or METHOD:/PATH; repeatable [default: none]
     #[arg(long, value_name = "RULE")]
-    reads: Vec<ReadRule>,
+    reads: Vec<RequestRule>,
+    /// Requests that a move may cut, such as long polls: METHOD or METHOD:/PATH; repeatable [default: none]
+    #[arg(long, value_name = "RULE")]
+    streams: Vec<RequestRule>,
     /// The address for /readyz, /livez, /metrics and /locate
     #[arg(long, value_name = "ADDRESS")]
     pub admin: Option<SocketAddr>,
     /// The longest wait for a key's owner
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub hold: Duration,
-    /// The longest wait for running requests, and for a process after SIGTERM
+    /// The longest wait for running requests at a move, and for a process after SIGTERM
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub drain: Duration,
+    /// The longest wait for running requests after SIGTERM [default: 25s, or 5s more than --drain]
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
+    stop_timeout: Option<Duration>,
     /// The time for which requests are still forwarded after SIGTERM and the hand-over
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     pub linger: Duration,
@@ -122,7 +137,8 @@ pub(crate) struct RoutingOptions {
 /// The keys' places, the reads, and the time limits.
 pub(crate) struct Rules {
     pub keys: Vec<KeySource>,
-    pub reads: Vec<ReadRule>,
+    pub reads: Vec<RequestRule>,
+    pub streams: Vec<RequestRule>,
     /// True if a request without a key is served here.
     pub takes_keyless: bool,
     pub hold: Duration,
@@ -130,7 +146,101 @@ pub(crate) struct Rules {
     pub response_timeout: Duration,
 }
 
+impl AgentOptions {
+    pub(crate) fn namespace(&self) -> &str {
+        self.namespace.as_ref().unwrap_or(&self.service)
+    }
+
+    fn has_placeholder(&self, name: &str) -> bool {
+        self.per_shard && self.command.iter().any(|word| word.contains(name))
+    }
+
+    /// Returns true if the service is told when a shard comes or goes, and so may load it without a request.
+    pub(crate) fn announces_shards(&self) -> bool {
+        self.hooks.is_some() || self.shards_file.is_some()
+    }
+
+    /// Returns true if the command learns of each shard's namespace, and so may serve all of the service's.
+    pub(crate) fn takes_all_namespaces(&self) -> bool {
+        self.namespace.is_none()
+            && match self.listen {
+                Some(_) => self.announces_shards(),
+                None => self.has_placeholder("{namespace}") || !self.has_placeholder("{shard}"),
+            }
+    }
+
+    /// Returns true if a process exits before any shard that it has served leaves.
+    pub(crate) fn exits_first(&self) -> bool {
+        self.per_shard || (self.cache == Some(Cache::Restart) && !self.announces_shards())
+    }
+
+    /// Returns true if the service keeps values in memory, and no hook lets it save them.
+    pub(crate) fn may_save_at_exit(&self) -> bool {
+        matches!(self.cache, Some(Cache::Restart | Cache::Token)) && self.hooks.is_none()
+    }
+
+    /// Refuses flags that contradict each other or the namespace.
+    pub(crate) fn check(&self, is_exclusive: bool, is_elastic: bool) -> Result<()> {
+        let (tls, is_routed) = (&self.routing.tls, self.listen.is_some());
+        let (why, hint) = if is_routed && tls.tls_cert.is_some() != tls.tls_ca.is_some() {
+            (
+                "agents need TLS both on their listeners and between them",
+                "give --tls-cert, --tls-key and --tls-ca together",
+            )
+        } else if !self.per_shard && is_exclusive && self.cache.is_none() {
+            (
+                "--cache is missing, and a service that remembers a shard can lose updates",
+                "give --cache none if it keeps nothing between requests, or else token, hooks or restart",
+            )
+        } else if self.per_shard && is_routed && !self.has_placeholder("{port}") {
+            (
+                "the command has no {port}",
+                "give each process its port, as in `-- env PORT={port} npm start`",
+            )
+        } else if self.per_shard && is_routed && self.no_key == NoKey::Local {
+            (
+                "a request without a key has no process under --per-shard",
+                "remove --no-key",
+            )
+        } else if !is_routed && !self.routing.key.is_empty() {
+            (
+                "--key has no effect without --listen",
+                "add --listen to route requests to the shards' processes",
+            )
+        } else if is_elastic && self.has_placeholder("{shard}") {
+            (
+                NUMBERS_CHANGE,
+                "create the namespace with --shards, or let the command read MESH_RANGE",
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid(
+            format!("cannot serve {}: {why}", self.namespace()),
+            hint,
+        ))
+    }
+
+    /// Refuses a shard that the command would not serve.
+    pub(crate) fn check_shard(&self, shard: &Shard) -> std::result::Result<(), String> {
+        if *shard.key.namespace != *self.namespace() && !self.takes_all_namespaces() {
+            return Err(format!(
+                "this agent serves only {}; placement knows that from feature level 5",
+                self.namespace()
+            ));
+        }
+        match shard.is_elastic() && self.has_placeholder("{shard}") {
+            true => Err(NUMBERS_CHANGE.to_owned()),
+            false => Ok(()),
+        }
+    }
+}
+
 impl RoutingOptions {
+    pub fn stop_timeout(&self) -> Duration {
+        self.stop_timeout.unwrap_or(STOP_WITHIN.max(self.drain + MARGIN))
+    }
+
     pub fn rules(&self, no_key: NoKey) -> Result<Rules> {
         let keys = Vec::from_iter(self.key.iter().filter_map(|text| text.to_str()?.parse().ok()));
         if keys.is_empty() {
@@ -140,6 +250,7 @@ impl RoutingOptions {
         Ok(Rules {
             keys,
             reads: self.reads.clone(),
+            streams: self.streams.clone(),
             takes_keyless: no_key == NoKey::Local,
             hold: self.hold,
             drain: self.drain,
@@ -156,7 +267,7 @@ pub(crate) enum Cache {
     Token,
     /// It drops a shard in the hooks /stop and /start
     Hooks,
-    /// The agent restarts it before it serves a shard for the second time
+    /// The agent restarts it before a shard that it has served leaves
     Restart,
 }
 
@@ -164,14 +275,6 @@ pub(crate) enum Cache {
 pub(crate) enum NoKey {
     Refuse,
     Local,
-}
-
-fn duration(text: &str) -> std::result::Result<Duration, String> {
-    match api_input::duration::parse(text) {
-        Ok(duration) if duration <= DURATION_MAX => Ok(duration),
-        Ok(_) => Err("give at most 1h".to_owned()),
-        Err(error) => Err(error.to_string()),
-    }
 }
 
 fn hooks_url(text: &str) -> std::result::Result<Uri, &'static str> {

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from http.client import HTTPConnection
-from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +19,7 @@ from meshkit import Client, v1
 HERE = Path(__file__).parent
 # Each test run has loopback addresses of its own.
 HOST = f"127.{os.getpid() >> 8 & 255 | 1}.{os.getpid() & 255}.1"
-_ports = count(20_000)
+_ports = iter(range(20_000, 32_000))
 
 
 def free_port() -> int:
@@ -80,6 +79,16 @@ class Agent:
     def stop(self) -> int:
         self.process.terminate()
         return self.process.wait(PATIENCE)
+
+
+def count(agent: Agent, key: str = "k") -> int:
+    """Adds 1 to a counter of `plain_service.py`, and returns its value."""
+    return int(request(agent.port, f"/count/{key}", b"").json()["value"])
+
+
+def describe_token(token: str) -> dict[str, str]:
+    """Returns a token's fields in a hook."""
+    return {"token": token, "fence": "".join(epoch.zfill(20) for epoch in token.split("."))}
 
 
 class Service:
@@ -156,6 +165,9 @@ class Service:
 
     def move(self, to: Agent) -> None:
         self.admin.move_shard(v1.MoveShardRequest(namespace=self.name, shard=0, to=to.name))
+
+    def wait_for_stopping(self) -> None:
+        wait_for(lambda: self.shards()[0].moving.step == v1.Shard.Move.STOPPING)
 
     def lines(self, name: str) -> list[str]:
         path = self.folder / name

@@ -1,11 +1,12 @@
 """An HTTP service that knows nothing of MeshKit. Usage: plain_service.py PORT FOLDER CACHE
 
-Its counters are files in FOLDER. CACHE is `none`, `naive`, `token` or `hooks`.
+Its counters are files in FOLDER. CACHE is `none`, `naive`, `token`, `hooks`, or `exit`, which saves only at SIGTERM.
 """
 
 import hashlib
 import json
 import os
+import signal
 import sys
 import threading
 import time
@@ -24,6 +25,22 @@ cached: dict[str, tuple[str, str, int]] = {}
 def note(name: str, line: str) -> None:
     with (FOLDER / name).open("a") as log:
         log.write(f"{line}\n")
+
+
+def count_slowly(key: str) -> None:
+    path = FOLDER / f"count-{key}"
+    value = int(path.read_text()) if path.exists() else 0
+    note("slow", key)
+    time.sleep(3)
+    path.write_text(str(value + 1))
+
+
+def save_and_exit(*_: object) -> None:
+    time.sleep(0.3)
+    for key, (_shard, _token, value) in cached.items():
+        (FOLDER / f"count-{key}").write_text(str(value))
+    note("saves", str(os.getpid()))
+    os._exit(0)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -72,11 +89,44 @@ class Handler(BaseHTTPRequestHandler):
             value = cached[key][2] + 1
             # A second owner would read the old value now.
             time.sleep(0.002)
-            draft = path.with_suffix(f".{os.getpid()}")
-            draft.write_text(str(value))
-            draft.rename(path)
+            if CACHE != "exit":
+                draft = path.with_suffix(f".{os.getpid()}")
+                draft.write_text(str(value))
+                draft.rename(path)
             cached[key] = (shard, token, value)
         self.reply(value=value)
+
+    def begin_chunks(self, kind: str) -> None:
+        self.send_response(200)
+        self.send_header("Content-Type", kind)
+        self.send_header("Transfer-Encoding", "chunked")
+        self.end_headers()
+        self.wfile.write(b"7\r\nloaded\n\r\n")
+
+    def serve_early(self, key: str) -> None:
+        self.begin_chunks("text/plain")
+        count_slowly(key)
+        self.wfile.write(b"6\r\nsaved\n\r\n0\r\n\r\n")
+
+    def serve_later(self, key: str) -> None:
+        threading.Thread(target=count_slowly, args=[key]).start()
+        self.reply()
+
+    def serve_poll(self, _: str) -> None:
+        note("polls", "open")
+        self.rfile.read()
+        note("polls", "closed")
+
+    def serve_events(self, key: str) -> None:
+        self.begin_chunks("text/event-stream")
+        self.serve_poll(key)
+
+    def serve_overlap(self, _: str) -> None:
+        note("tokens", self.headers["Mesh-Fence"])
+        with lock:
+            time.sleep(0.01)
+        note("tokens", self.headers["Mesh-Fence"])
+        self.reply()
 
     def serve_echo(self, _: str) -> None:
         digest, left = hashlib.sha256(), int(self.headers.get("Content-Length", 0))
@@ -104,7 +154,7 @@ class Handler(BaseHTTPRequestHandler):
         note("crashes", key)
         os._exit(7)
 
-    def serve_socket(self, _: str) -> None:
+    def serve_socket(self, key: str) -> None:
         """Sends each short frame back."""
         self.send_response(101)
         self.send_header("Connection", "Upgrade")
@@ -113,11 +163,16 @@ class Handler(BaseHTTPRequestHandler):
         self.close_connection = True
         while len(header := self.rfile.read(6)) == 6:
             # The tests' mask is zero.
-            self.wfile.write(bytes([header[0], header[1] & 127]) + self.rfile.read(header[1] & 127))
+            message = self.rfile.read(header[1] & 127)
+            if message == b"slow":
+                count_slowly(key)
+            self.wfile.write(bytes([header[0], len(message)]) + message)
 
 
 class Server(ThreadingHTTPServer):
     request_queue_size = 1024
 
 
+if CACHE == "exit":
+    signal.signal(signal.SIGTERM, save_and_exit)
 Server(("127.0.0.1", PORT), Handler).serve_forever()

@@ -135,6 +135,7 @@ def undisturbed_neighbour(service: Service) -> Iterator[None]:
     yield
     assert request(agent.port, "/pages/home").body.startswith(b"visit 2 ")
     assert [shard.token for shard in neighbour.shards()] == tokens
+    agent.stop()
 
 
 @pytest.mark.parametrize("name", STORES)

@@ -4,7 +4,7 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from agents import Service, is_running, request
+from agents import Service, describe_token, is_running, request
 from devmesh import PATIENCE, wait_for
 from meshkit import v1
 
@@ -33,7 +33,7 @@ def describe(shard: v1.Shard) -> dict[str, Any]:
         "namespace": shard.namespace,
         "shard": shard.shard,
         "range": {"first": shard.range.first, "last": shard.range.last},
-        "token": f"{shard.token.mesh_epoch}.{shard.token.shard_epoch}",
+        **describe_token(f"{shard.token.mesh_epoch}.{shard.token.shard_epoch}"),
     }
 
 
@@ -91,15 +91,15 @@ def test_slow_request_does_not_delay_a_split_and_keeps_the_new_shard_from_moving
         slow = threads.submit(request, owner.port, "/gated/k")
         try:
             wait_for(lambda: service.lines("gated"))
-            child = isolate(service)[1][1]
-            token = describe(child)["token"]
-            wait_for(lambda: request(other.port, "/echo/k").json()["headers"]["mesh-token"] == token)
+            parent, (_, child, _) = isolate(service)
             service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=child.shard, to=other.name))
             service.wait_for_finding("requests still run after --drain: 1")
             assert locate(service).owner == owner.name
+            assert request(other.port, "/echo/k").json()["headers"]["mesh-token"] == describe(parent)["token"]
         finally:
             (service.folder / "gate").touch()
         assert slow.result().status == 200
+    assert request(other.port, "/echo/k").json()["headers"]["mesh-token"] == describe(child)["token"]
 
 
 def test_split_replaces_the_process_of_a_shard_by_one_for_each_range(service: Service) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import grpc
 import pytest
-from agents import HOST, Service
+from agents import HERE, HOST, Service
 from devmesh import PATIENCE, ROOT
 
 COMMAND = [sys.executable, str(ROOT / "samples/greeter/greeter.py"), "{port}"]
@@ -39,3 +39,19 @@ def test_calls_streams_and_trailers_pass_and_a_stream_ends_with_its_shard(servic
         assert ended.value.code() == grpc.StatusCode.UNAVAILABLE
         assert greet(b"Bo", metadata=KEY, timeout=PATIENCE) == b"Hello, Bo"
     service.wait_for_owners(agents[1])
+
+
+@pytest.mark.parametrize("client", ["awaited", "cancelled"])
+def test_move_waits_for_a_call_that_works_after_its_first_message(service: Service, client: str) -> None:
+    command = [sys.executable, str(HERE / "slow_grpc_service.py"), "{port}", str(service.folder)]
+    _, other = service.pair("--key", "header:customer", "--drain", "6s", command=command)
+    with grpc.insecure_channel(f"{HOST}:{other.port}") as channel:
+        work: Any = channel.unary_stream("/Slow/Work")
+        replies = work(b"", metadata=KEY)
+        assert next(replies) == b"loaded"
+        if client == "cancelled":
+            replies.cancel()
+        service.move(other)
+        service.wait_for_owners(other)
+        assert service.lines("saved") == [client]
+        assert client == "cancelled" or list(replies) == [b"saved"]

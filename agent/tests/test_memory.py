@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
 
 import pytest
-from agents import Service, request
+from agents import Service, describe_token, request
 from devmesh import wait_for
 
 HOOKS = ("--hooks", "http://127.0.0.1:{port}/hooks")
@@ -77,15 +77,15 @@ def test_hooks_and_the_shards_file_follow_a_move(service: Service) -> None:
     assert {(call.pop("namespace"), call.pop("shard")) for call in calls} == {(service.name, 0)}
     assert calls[1].pop("owner")["id"] == first.name
     assert calls == [
-        {"hook": "start", "token": service.token(1)},
+        {"hook": "start", **describe_token(service.token(1))},
         {"hook": "prepare"},
-        {"hook": "stop", "token": service.token(1), "why": "moving"},
-        {"hook": "start", "token": service.token(2)},
+        {"hook": "stop", **describe_token(service.token(1)), "why": "moving"},
+        {"hook": "start", **describe_token(service.token(2))},
     ]
     files = sorted(service.folder.glob("shards-*.json"))
     assert [json.loads(file.read_text())["shards"] for file in files] == [
         [],
-        [{"namespace": service.name, "shard": 0, "token": service.token(2)}],
+        [{"namespace": service.name, "shard": 0, **describe_token(service.token(2))}],
     ]
 
 

@@ -3,10 +3,11 @@
 import os
 import signal
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from agents import HERE, HOST, Agent, Service, free_port, is_running, request
+from agents import HERE, HOST, Agent, Service, count, free_port, is_running, request
 from devmesh import PATIENCE, ROOT, wait_for
 
 # It appends its shard, its token and its process id to a file, and has a child that leaves its session.
@@ -124,7 +125,7 @@ def test_each_shard_has_one_process_which_is_restarted_if_it_exits(service: Serv
 def test_shard_whose_process_keeps_exiting_is_named_and_moves(service: Service, script: str) -> None:
     service.create(1)
     per_shard(service, "a", command=("sh", "-c", script))
-    service.wait_for_finding("the command exited again, with code 3")
+    service.wait_for_finding("the command failed again: it exited with code 3")
     service.wait_for_owners(per_shard(service, "b"))
     assert workers(service, 1)[0][2] == service.token(2)
 
@@ -139,3 +140,74 @@ def test_consumer_sample_handles_each_job_once(service: Service) -> None:
     agent = per_shard(service, "a", command=(sys.executable, ROOT / "samples/consumer/consumer.py", queue / "{shard}"))
     wait_for(lambda: not any(job.exists() for job in jobs))
     assert agent.log.read_text().count("handled") == len(jobs)
+
+
+def routed(service: Service, name: str) -> Agent:
+    port, command = free_port(), (sys.executable, HERE / "plain_service.py", "{port}", service.folder, "exit")
+    agent = per_shard(service, name, "--listen", f"{HOST}:{port}", "--key", "path:2", "--linger", "0s", command=command)
+    return replace(agent, port=port)
+
+
+def test_routed_process_of_each_shard_saves_before_its_shard_moves(service: Service) -> None:
+    service.create(4)
+    first, keys = routed(service, "a"), [f"k{number}" for number in range(20)]
+    assert len({request(first.port, f"/count/{key}", b"").json()["pid"] for key in keys}) == 4
+    second = routed(service, "b")
+    service.wait_for_owners(first, second)
+    assert {count(first, key) for key in keys} == {2}
+    assert first.stop() == 0
+    assert {count(second, key) for key in keys} == {3}
+    assert request(second.port, "/crash/k0").status == 502
+    wait_for(lambda: "it exited with code 7" in second.log.read_text())
+    request(second.port, "/echo/k0").json()
+
+
+def test_placeholders_that_cannot_work_are_refused(service: Service) -> None:
+    service.mesh.cli("namespaces", "create", service.name, "--service", service.name, "--wait")
+    start = ("agent", "--service", service.name, "--per-shard")
+    assert_fails(service.spawn("a", 0, *start, "--", "echo", "queue/{shard}"), "change at each split")
+    routing = ("--listen", f"{HOST}:{free_port()}", "--key", "path:1")
+    assert_fails(service.spawn("b", 0, *start, *routing, "--", "true"), "has no {port}")
+
+
+def test_agents_of_one_service_get_only_the_shards_of_their_namespaces(service: Service) -> None:
+    second = f"{service.name}-web"
+    service.create(4)
+    service.mesh.cli("namespaces", "create", second, "--service", service.name, "--shards", "4", "--wait")
+    consumer, server = per_shard(service, "a"), service.start("b", "--namespace", second)
+    assert {request(server.port, f"/echo/{key}").status for key in range(32)} == {200}
+    service.wait_for_owners(consumer)
+    assert sorted(worker[0] for worker in workers(service, 4)) == ["0", "1", "2", "3"]
+
+
+def test_successor_without_a_given_name_gets_the_shards_that_wait_for_it(service: Service) -> None:
+    service.create(1)
+    service.prefix = ["env", "-u", "MESH_PEER_NAME"]
+    first = per_shard(service, "a", "--restart-wait", "10m")
+    workers(service, 1)
+    name = service.shards()[0].owner
+    first.process.kill()
+    first.process.wait(PATIENCE)
+    per_shard(service, "b", "--restart-wait", "10m")
+    workers(service, 2)
+    assert service.shards()[0].owner == name
+
+
+def test_frozen_service_loses_its_shards_under_the_default_check(service: Service) -> None:
+    owner, other = service.pair("--health-timeout", "3s")
+    pid = request(owner.port, "/echo/k").json()["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    assert (owner.process.wait(PATIENCE), is_running(pid)) == (1, False)
+    assert "it has answered no check and no request" in owner.log.read_text()
+    request(other.port, "/echo/k").json()
+
+
+def test_service_that_completes_requests_lives_although_its_checks_wait(service: Service) -> None:
+    service.create(1)
+    (service.folder / "gate").touch()
+    agent = service.start("a", "--health", "http:/gated/check", "--health-timeout", "3s")
+    count(agent)
+    (service.folder / "gate").unlink()
+    checks = len(service.lines("gated"))
+    wait_for(lambda: count(agent) and len(service.lines("gated")) >= checks + 4)
+    assert agent.is_ready()

@@ -10,7 +10,7 @@ from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
 import pytest
-from agents import HOST, Agent, Service, request
+from agents import HOST, Agent, Service, describe_token, request
 from devmesh import PATIENCE, wait_for
 from meshkit import Router
 
@@ -57,6 +57,7 @@ def test_forged_headers_never_reach_the_service_or_choose_a_target(service: Serv
         assert {name: value for name, value in headers.items() if "mesh" in name} == {
             "mesh-shard": "0",
             "mesh-token": service.token(1),
+            "mesh-fence": describe_token(service.token(1))["fence"],
         }
         assert headers["host"] == f"{HOST}:{entry.port}"
         assert "," not in headers["x-forwarded-for"]
@@ -109,13 +110,10 @@ def test_large_bodies_stream_through_in_bounded_memory(service: Service) -> None
 
 
 def test_request_is_held_during_a_move_and_sent_again_with_its_body(service: Service) -> None:
-    owner, other = service.pair()
+    owner, other = service.pair("--hooks", "http://127.0.0.1:{port}/hooks")
     first, body = request(owner.port, "/echo/k").json()["pid"], os.urandom(60_000)
     with ThreadPoolExecutor() as threads:
-        # This client leaves, but the service is still working on its request.
-        with closing(HTTPConnection(HOST, owner.port)) as impatient:
-            impatient.request("GET", "/gated/k")
-            wait_for(lambda: service.lines("gated"))
+        (service.folder / "hang-stop").touch()
         service.move(other)
         wait_for(lambda: request(owner.port, "/echo/k", None, ("Mesh-Hop", "1")).status == 421)
         held = threads.submit(request, other.port, "/echo/k", body)
@@ -123,7 +121,7 @@ def test_request_is_held_during_a_move_and_sent_again_with_its_body(service: Ser
             lambda: other.metric("waiting_requests") == 1 and owner.metric('requests_total{outcome="redirected"}') > 2
         )
         assert service.shards()[0].owner == owner.name
-        (service.folder / "gate").touch()
+        (service.folder / "hang-stop").unlink()
         reply = held.result().json()
     assert (reply["sha256"], reply["headers"]["mesh-token"]) == (hashlib.sha256(body).hexdigest(), service.token(2))
     assert reply["pid"] != first

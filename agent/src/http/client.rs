@@ -61,26 +61,40 @@ pub(crate) struct Client {
 
 impl Client {
     /// Returns a client for the agent's own requests. They work even if clients have used up all sockets.
+    /// The caller limits their time: a full listen queue shows a busy service, and not a failed one.
     pub fn own() -> Self {
-        Self::with(None, None, Socket::own)
+        Self::with(None, None, Socket::own, Duration::MAX)
     }
 
     pub fn plain() -> Self {
-        Self::with(None, None, Socket::outgoing)
+        Self::with(None, None, Socket::outgoing, CONNECT_TIMEOUT)
     }
 
     /// Returns a client that uses TLS if the options name an authority.
     pub fn new(tls: &TlsOptions) -> api_client::Result<Self> {
-        Ok(Self::with(tls.client("http/1.1")?, tls.client("h2")?, Socket::outgoing))
+        Ok(Self::with(
+            tls.client("http/1.1")?,
+            tls.client("h2")?,
+            Socket::outgoing,
+            CONNECT_TIMEOUT,
+        ))
     }
 
-    fn with(http1: Option<TlsClient>, http2: Option<TlsClient>, take: Take) -> Self {
+    fn with(http1: Option<TlsClient>, http2: Option<TlsClient>, take: Take, within: Duration) -> Self {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
         Self {
-            http1: Connector { tls: http1, take },
+            http1: Connector {
+                tls: http1,
+                take,
+                within,
+            },
             idle: Pool::default(),
-            http2: builder.http2_only(true).build(Connector { tls: http2, take }),
+            http2: builder.http2_only(true).build(Connector {
+                tls: http2,
+                take,
+                within,
+            }),
         }
     }
 
@@ -145,6 +159,7 @@ fn uri_of(address: &str, target: &str) -> Result<Uri, SendError> {
 struct Connector {
     tls: Option<TlsClient>,
     take: Take,
+    within: Duration,
 }
 
 impl tower::Service<Uri> for Connector {
@@ -157,7 +172,7 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let Self { tls, take } = self.clone();
+        let Self { tls, take, within } = self.clone();
         let connect = async move {
             let socket = take().ok_or_else(|| io::Error::other("the limit of open files is reached"))?;
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -170,6 +185,6 @@ impl tower::Service<Uri> for Connector {
             let stream = connector.connect(name.map_err(io::Error::other)?, stream).await?;
             Ok(socket.carry(Either::Right(Box::new(stream))))
         };
-        Box::pin(async { timeout(CONNECT_TIMEOUT, connect).await? })
+        Box::pin(async move { timeout(within, connect).await? })
     }
 }

@@ -10,9 +10,11 @@ use http::{
 
 pub(crate) const SHARD: HeaderName = HeaderName::from_static("mesh-shard");
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("mesh-token");
+pub(crate) const FENCE: HeaderName = HeaderName::from_static("mesh-fence");
 pub(crate) const RANGE: HeaderName = HeaderName::from_static("mesh-range");
 pub(crate) const READER: HeaderName = HeaderName::from_static("mesh-reader");
 pub(crate) const HOP: HeaderName = HeaderName::from_static("mesh-hop");
+pub(crate) const BACKLOG: HeaderName = HeaderName::from_static("mesh-backlog");
 pub(crate) const NAMESPACE: HeaderName = HeaderName::from_static("mesh-namespace");
 pub(crate) const PEER: HeaderName = HeaderName::from_static("mesh-peer");
 pub(crate) const OWNER: HeaderName = HeaderName::from_static("mesh-owner");
@@ -36,6 +38,17 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
     kind.starts_with(b"application/grpc") && !kind.starts_with(b"application/grpc-web")
+}
+
+/// Returns true for `CANCELLED` and `DEADLINE_EXCEEDED`, which a gRPC server may send while its handler still runs.
+pub(crate) fn is_grpc_cancellation(fields: &HeaderMap) -> bool {
+    fields.get("grpc-status").is_some_and(|code| code == "1" || code == "4")
+}
+
+pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
+    headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
 }
 
 pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {

@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod headers;
 pub(crate) mod listener;
+pub(crate) mod pipe;
 mod pool;
 pub(crate) mod replay;
 pub(crate) mod reply;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
-type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
+pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// The body of a request or response of any server or client.
 pub trait ByteBody: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static {}

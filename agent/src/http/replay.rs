@@ -79,6 +79,13 @@ impl Upload {
         })
     }
 
+    /// Gives the running attempt no more of the body.
+    pub fn detach(&self) {
+        if let Some(state) = &self.0 {
+            state.lock().attempt += 1;
+        }
+    }
+
     /// Reads the body to its end, unless it is too large to be sent again.
     pub async fn discard(&self) {
         if let Some(body) = self.attempt() {

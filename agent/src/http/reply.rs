@@ -6,15 +6,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Response, StatusCode,
     header::{CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS},
 };
 use http_body::{Body as _, Frame, SizeHint};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use tokio::sync::oneshot;
 
-use super::{BoxBody, BoxError, ByteBody, boxed, headers};
+use super::{BoxBody, BoxError, ByteBody, boxed, headers, pipe::Pipe};
 
 const GRPC_INVALID_ARGUMENT: u8 = 3;
 const GRPC_DEADLINE_EXCEEDED: u8 = 4;
@@ -35,23 +35,30 @@ pub struct Body {
 struct Passed {
     source: BoxBody,
     is_grpc: bool,
-    /// A message ends the body early. The sender learns of the body's end when this is dropped.
-    cut: Option<oneshot::Receiver<()>>,
+    /// Ends the body early.
+    cut: Option<BoxFuture<'static, ()>>,
 }
 
 impl Body {
-    /// Returns a handle that ends the body early; `None` if all of it has arrived, as most short ones have.
-    pub(crate) fn cutter(&mut self) -> Option<oneshot::Sender<()>> {
+    /// Takes the source out, and returns it with a pipe that replaces it. `None` if all has arrived, as most short bodies have.
+    pub(crate) fn divert(&mut self) -> Option<(BoxBody, Pipe)> {
         if self.size_hint().exact().is_some()
             && let Poll::Ready(piece) = Pin::new(&mut *self).poll_frame(&mut Context::from_waker(Waker::noop()))
         {
-            self.rest.take_if(|rest| piece.is_none() || rest.source.is_end_stream());
+            self.rest.take_if(|_| piece.is_none());
             self.first = piece;
         }
-        let rest = self.rest.as_mut()?;
-        let (cutter, cut) = oneshot::channel();
-        rest.cut = Some(cut);
-        Some(cutter)
+        self.rest.take_if(|rest| rest.source.is_end_stream());
+        let source = &mut self.rest.as_mut()?.source;
+        let (pipe, body) = Pipe::new(source.size_hint().exact());
+        Some((std::mem::replace(source, boxed(body)), pipe))
+    }
+
+    /// Ends a forwarded body once `cut` resolves.
+    pub(crate) fn cut_at(&mut self, cut: impl Future<Output = ()> + Send + 'static) {
+        if let Some(rest) = &mut self.rest {
+            rest.cut = Some(Box::pin(cut));
+        }
     }
 }
 
@@ -65,7 +72,7 @@ impl http_body::Body for Body {
             return Poll::Ready(this.first.take());
         };
         let why = match cut.as_mut().map(|cut| Pin::new(cut).poll(cx)) {
-            Some(Poll::Ready(_)) => "the key's shard has stopped here".to_owned(),
+            Some(Poll::Ready(())) => "the forwarding peer is stopping".to_owned(),
             Some(Poll::Pending) | None => match std::task::ready!(Pin::new(source).poll_frame(cx)) {
                 Some(Err(error)) => format!("the response broke off: {}", super::root_cause(&*error)),
                 piece => return Poll::Ready(piece),

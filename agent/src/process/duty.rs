@@ -13,27 +13,31 @@ use api_client::{
     shards::Token,
 };
 use bytes::Bytes;
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{
+    FutureExt as _, TryFutureExt as _,
+    future::{BoxFuture, ready},
+};
 use http::{Request, Uri, header::CONTENT_TYPE};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{runtime::Handle, time::timeout};
 
-use super::{memory::Memory, service::Service};
+use super::{
+    memory::{Mark, Memory},
+    service::Service,
+};
 use crate::{
+    custody::{Purpose, describe_overdue},
     health,
-    options::{AgentOptions, Cache},
+    options::AgentOptions,
 };
 
 pub(crate) struct ServiceDuty {
+    options: Arc<AgentOptions>,
     hooks: Hooks,
     resizing: Resizing,
     /// The shards file, and the started shards that it lists.
     file: Option<(PathBuf, Mutex<BTreeMap<Shard, Token>>)>,
-    /// Present under `--cache restart`.
-    memory: Option<Mutex<Memory>>,
-    /// Held during a restart, so that other starts wait for it.
-    restarting: Mutex<()>,
     /// The shards of which this peer is a reader.
     reading: Mutex<BTreeSet<Shard>>,
 }
@@ -54,7 +58,12 @@ impl Hooks {
             .header(CONTENT_TYPE, "application/json")
             .body(Bytes::from(body.to_string()).into());
         let address = url.authority().map_or("", |authority| authority.as_str());
-        match timeout(self.timeout, health::call(&self.service.client, address, request)).await {
+        match timeout(
+            self.timeout,
+            health::call(&self.service.upstream.client, address, request),
+        )
+        .await
+        {
             Ok(called) => called
                 .map(drop)
                 .map_err(|why| format!("the hook /{name} failed: {why}")),
@@ -81,7 +90,7 @@ fn describe(shard: &Shard, mut fields: Value) -> Value {
 }
 
 fn describe_owned(shard: &Shard, token: Token) -> Value {
-    describe(shard, json!({ "token": token.to_string() }))
+    describe(shard, json!({ "token": token.to_string(), "fence": token.fence() }))
 }
 
 fn describe_owner(owner: Option<&Owner>) -> Value {
@@ -89,7 +98,7 @@ fn describe_owner(owner: Option<&Owner>) -> Value {
 }
 
 impl ServiceDuty {
-    pub fn new(options: &AgentOptions, service: Arc<Service>) -> api_client::Result<Self> {
+    pub fn new(options: &Arc<AgentOptions>, service: Arc<Service>) -> api_client::Result<Self> {
         let resizing = match (&options.hooks, &options.shards_file) {
             (Some(_), _) if !options.resize_hook => Resizing::Restart,
             (None, None) => Resizing::Swap,
@@ -103,8 +112,7 @@ impl ServiceDuty {
             },
             resizing,
             file: options.shards_file.clone().map(|path| (path, Mutex::default())),
-            memory: (options.cache == Some(Cache::Restart)).then(Mutex::default),
-            restarting: Mutex::default(),
+            options: Arc::clone(options),
             reading: Mutex::default(),
         };
         let written = duty.change_file(|_| {});
@@ -128,21 +136,30 @@ impl ServiceDuty {
     }
 
     /// Restarts the service if another owner may have changed a key of the shard that it remembers.
-    fn forget_stale(&self, shard: &Shard, token: Token) -> Result<(), String> {
-        let Some(memory) = &self.memory else { return Ok(()) };
-        let _restarting = self.restarting.lock();
+    async fn forget_stale(&self, shard: &Shard, token: Token) -> Result<(), String> {
+        let (service, custody) = (&self.hooks.service, &self.hooks.service.custody);
+        let Some(memory) = &service.memory else { return Ok(()) };
+        let _starting = custody
+            .scope(shard)
+            .map(|scope| custody.add_gate(scope, Purpose::Start));
+        // Hooks need a running process.
+        let _restarting = match custody.limits.exits_first && !memory.lock().is_stale(shard, token) {
+            true => None,
+            false => Some(service.restarting.lock().await),
+        };
         if memory.lock().is_stale(shard, token) {
             tracing::info!(%shard, "restarting the service, which has served this shard before");
-            let restarted = Handle::current().block_on(self.hooks.service.restart());
-            restarted.map_err(|error| error.detail().to_owned())?;
-            memory.lock().forget();
+            service
+                .replace_process()
+                .await
+                .map_err(|error| error.detail().to_owned())?;
         }
-        memory.lock().serve(shard, Some(token));
+        memory.lock().serve(shard, service.idle_mark);
         Ok(())
     }
 
     fn change_memory(&self, change: impl FnOnce(&mut Memory)) {
-        if let Some(memory) = &self.memory {
+        if let Some(memory) = &self.hooks.service.memory {
             change(&mut memory.lock());
         }
     }
@@ -158,7 +175,11 @@ fn write_shards(path: &Path, shards: &BTreeMap<Shard, Token>) -> io::Result<()> 
 impl Listener for ServiceDuty {
     fn prepare(&self, shard: &Shard, owner: Option<&Owner>) -> BoxFuture<'static, Result<(), String>> {
         let body = describe(shard, describe_owner(owner));
-        self.hooks.clone().post("prepare", body).boxed()
+        let (checked, posted) = (
+            self.options.check_shard(shard),
+            self.hooks.clone().post("prepare", body),
+        );
+        ready(checked).and_then(|()| posted).boxed()
     }
 
     fn abandon(&self, shard: &Shard) {
@@ -166,18 +187,20 @@ impl Listener for ServiceDuty {
     }
 
     fn start(&self, shard: &Shard, token: Token) -> Result<(), String> {
+        self.options.check_shard(shard)?;
         self.reading.lock().remove(shard);
-        self.forget_stale(shard, token)?;
+        Handle::current().block_on(self.forget_stale(shard, token))?;
         self.change_file(|started| _ = started.insert(shard.clone(), token))?;
         Handle::current().block_on(self.hooks.clone().post("start", describe_owned(shard, token)))
     }
 
     fn stop(&self, shard: &Shard, token: Token, reason: StopReason) -> BoxFuture<'static, ()> {
-        let overdue = self.hooks.service.count_overdue(shard);
+        self.change_memory(|memory| memory.stop(shard, Some(token)));
+        let custody = &self.hooks.service.custody;
+        let overdue = custody.scope(shard).map_or(0, |scope| custody.count_requests(&scope));
         if overdue > 0 {
-            fail_stop(format!("requests still run after --drain: {overdue}"));
+            fail_stop(describe_overdue(overdue));
         }
-        self.change_memory(|memory| memory.stop(shard));
         self.change_file_or_warn(|started| _ = started.remove(shard));
         let mut body = describe_owned(shard, token);
         body["why"] = json!(reason.as_str());
@@ -190,14 +213,14 @@ impl Listener for ServiceDuty {
             return self.unfollow(shard);
         }
         self.reading.lock().insert(shard.clone());
-        self.change_memory(|memory| memory.serve(shard, None));
+        self.change_memory(|memory| memory.serve(shard, Mark::Read));
         self.hooks.notify("follow", shard, describe_owner(Some(owner)));
     }
 
     fn unfollow(&self, shard: &Shard) {
         let was_reader = self.reading.lock().remove(shard);
         if was_reader {
-            self.change_memory(|memory| memory.stop(shard));
+            self.change_memory(|memory| memory.stop(shard, None));
             self.hooks.notify("unfollow", shard, json!({}));
         }
     }

@@ -1,191 +1,144 @@
-//! One process for each owned shard, which never outlives the lease.
+//! One process for each owned shard. It has exited before its shard leaves.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, num::NonZero, sync::Arc, thread::available_parallelism, time::Duration};
 
 use api_client::{
-    peer::{Listener, Member, Shard, StopReason},
+    peer::{Claim, Drain, DrainGuard, Listener, Member, Owner, Shard, StopReason},
     shards::Token,
 };
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, join_all, ready},
+};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
-    sync::{oneshot, watch},
-    task::JoinHandle,
-    time::{Instant, sleep, timeout},
+    sync::{Semaphore, SetOnce, watch},
+    time::Instant,
 };
 
-use super::child::Child;
-use crate::options::AgentOptions;
+use super::{
+    shard_process::{Routes, ShardProcess},
+    upstream::{Upstream, Upstreams},
+};
+use crate::{
+    custody::{Custody, KEYS, Purpose},
+    options::AgentOptions,
+};
 
-/// A process that exits twice without running for this long is failing, and the mesh tries its shard elsewhere.
-const STABLE_AFTER: Duration = Duration::from_secs(15);
-/// The first and the longest pause before a process that has exited is started again.
-const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(16);
-/// The interval at which a keeper is told the end of the lease.
-const RENEW_EVERY: Duration = Duration::from_millis(100);
-
-/// The task that keeps a shard's process running. A message stops it, with this time between `SIGTERM` and `SIGKILL`.
-type Supervisor = (oneshot::Sender<Duration>, JoinHandle<()>);
+/// Stops a shard's process, with this time between `SIGTERM` and `SIGKILL`. It closes once the process has exited.
+type Stopper = watch::Sender<Duration>;
 
 pub(crate) struct PerShard {
-    command: Vec<String>,
-    drain: Duration,
+    options: Arc<AgentOptions>,
+    custody: Arc<Custody>,
+    /// Present if the processes take requests.
+    routes: Option<Arc<Routes>>,
     /// Shards may start before the join has returned.
-    pub joined: watch::Sender<Option<Joined>>,
-    running: Mutex<BTreeMap<Shard, Supervisor>>,
+    pub member: SetOnce<Member>,
+    running: Arc<Mutex<BTreeMap<Shard, Stopper>>>,
 }
 
-/// The peer, and the namespaces whose shards go on without a lease.
-#[derive(Clone)]
-pub(crate) struct Joined {
-    pub member: Member,
-    pub is_exclusive: bool,
+async fn stop_processes(stoppers: Vec<Stopper>, grace: Duration) {
+    stoppers.iter().for_each(|stopper| _ = stopper.send(grace));
+    join_all(stoppers.iter().map(Stopper::closed)).await;
 }
 
-/// The command of one shard.
-struct Launcher {
-    joined: Joined,
-    shard: Shard,
-    command: Vec<String>,
-    token: Token,
+/// Returns true if the next owner waits for the stop.
+fn is_planned(reason: StopReason) -> bool {
+    matches!(reason, StopReason::Moving | StopReason::Leaving | StopReason::Resized)
 }
 
 impl PerShard {
-    pub fn new(options: &AgentOptions) -> Arc<Self> {
+    pub fn new(options: &Arc<AgentOptions>, custody: &Arc<Custody>) -> Arc<Self> {
+        let routes = options.listen.map(|_| Routes {
+            custody: Arc::clone(custody),
+            health: options.health.clone(),
+            starts: Semaphore::new(available_parallelism().map_or(1, NonZero::get)),
+            ready: Mutex::default(),
+        });
         Arc::new(Self {
-            command: options.command.clone(),
-            drain: options.routing.drain,
-            joined: watch::Sender::new(None),
-            running: Mutex::default(),
+            options: Arc::clone(options),
+            custody: Arc::clone(custody),
+            routes: routes.map(Arc::new),
+            member: SetOnce::new(),
+            running: Arc::default(),
         })
     }
 
     /// Kills all processes, and waits for their end.
     pub async fn kill_all(&self) {
-        let running = std::mem::take(&mut *self.running.lock());
-        futures::future::join_all(running.into_values().map(|(_, task)| task)).await;
-    }
-
-    async fn launch(&self, shard: &Shard, token: Token) -> Result<Supervisor, String> {
-        let joined = self
-            .joined
-            .subscribe()
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|joined| joined.clone());
-        let number = shard.key.shard.to_string();
-        let launcher = Launcher {
-            joined: joined.ok_or("the agent is stopping")?,
-            shard: shard.clone(),
-            command: Vec::from_iter(self.command.iter().map(|word| word.replace("{shard}", &number))),
-            token,
-        };
-        let child = launcher
-            .start()
-            .map_err(|error| format!("cannot start the command: {error}"))?;
-        let (stop, grace) = oneshot::channel();
-        Ok((stop, tokio::spawn(launcher.supervise(child, grace))))
+        let all = Vec::from_iter(self.running.lock().values().cloned());
+        stop_processes(all, Duration::ZERO).await;
     }
 }
 
-impl Launcher {
-    /// Returns the time at which the process must be dead; `None` if there is none.
-    fn deadline(&self) -> Option<Instant> {
-        let Joined { member, is_exclusive } = &self.joined;
-        // Only the ownership of the service's own namespace is known.
-        let needs_lease = *is_exclusive || *self.shard.key.namespace != *member.service();
-        needs_lease.then(|| member.serving().until().unwrap_or_else(Instant::now))
-    }
-
-    fn start(&self) -> io::Result<Child> {
-        let mut variables = vec![
-            ("MESH_NAMESPACE", self.shard.key.namespace.to_string()),
-            ("MESH_SHARD", self.shard.key.shard.to_string()),
-            ("MESH_FENCING_TOKEN", self.token.to_string()),
-        ];
-        if self.shard.is_elastic() {
-            variables.push(("MESH_RANGE", self.shard.range.to_string()));
-        }
-        let child = Child::new(&self.command, &variables)?;
-        child.run_until(self.deadline(), self.joined.member.exit_proof().as_ref())?;
-        Ok(child)
-    }
-
-    /// Passes each renewal of the lease on to the keeper. Returns the process's exit code.
-    async fn renew_until_exit(&self, child: &Child) -> u8 {
-        let mut told = None;
-        loop {
-            if let Ok(code) = timeout(RENEW_EVERY, child.exited()).await {
-                return code;
-            }
-            // A peer that leaves forgets its lease, which still holds.
-            let later = self
-                .deadline()
-                .filter(|deadline| *deadline > Instant::now() + RENEW_EVERY);
-            if later > told.map(|told| told + RENEW_EVERY) && child.run_until(later, None).is_ok() {
-                told = later;
-            }
-        }
-    }
-
-    async fn supervise(self, mut child: Child, mut stop: oneshot::Receiver<Duration>) {
-        let (mut delay, serving) = (RESTART_DELAY_MIN, self.joined.member.serving());
-        loop {
-            let until_exit = async {
-                if timeout(STABLE_AFTER, self.renew_until_exit(&child)).await.is_err() {
-                    delay = RESTART_DELAY_MIN;
-                    serving.report_failure(&self.shard.key, None);
-                }
-                self.renew_until_exit(&child).await
-            };
-            let code = tokio::select! {
-                biased;
-                grace = &mut stop => {
-                    tokio::join!(child.stop(grace.unwrap_or_default()), self.renew_until_exit(&child));
-                    return;
-                }
-                code = until_exit => code,
-            };
-            if delay > RESTART_DELAY_MIN {
-                let why = format!("the command exited again, with code {code}");
-                serving.report_failure(&self.shard.key, Some(&why));
-            }
-            tracing::warn!(shard = %self.shard, code, ?delay, "the shard's process has exited: starting it again");
-            tokio::select! {
-                biased;
-                _ = &mut stop => return,
-                () = sleep(delay) => delay = RESTART_DELAY_MAX.min(2 * delay),
-            }
-            // The shard's stop may be on its way.
-            if serving.token(&self.shard.key) == Some(self.token) {
-                match self.start() {
-                    Ok(next) => child = next,
-                    Err(error) => tracing::error!(shard = %self.shard, %error, "cannot start the command"),
-                }
-            }
-        }
+impl Upstreams for PerShard {
+    fn for_key(&self, key: Option<(&Claim, u64)>) -> Option<Arc<Upstream>> {
+        self.routes.as_ref()?.ready.lock().get(&key?.0.shard.shard).cloned()
     }
 }
 
 impl Listener for PerShard {
+    fn prepare(&self, shard: &Shard, _: Option<&Owner>) -> BoxFuture<'static, Result<(), String>> {
+        ready(self.options.check_shard(shard)).boxed()
+    }
+
     fn start(&self, shard: &Shard, token: Token) -> Result<(), String> {
-        let supervisor = Handle::current().block_on(self.launch(shard, token))?;
-        self.running.lock().insert(shard.clone(), supervisor);
+        self.options.check_shard(shard)?;
+        let process = ShardProcess {
+            member: Handle::current().block_on(self.member.wait()).clone(),
+            // Only the ownership of the agent's own namespace is known.
+            needs_lease: self.custody.is_exclusive || self.custody.scope(shard).is_none(),
+            shard: shard.clone(),
+            token,
+            command: self.options.command.clone(),
+            routes: self.routes.clone(),
+        };
+        let (stopper, stop) = watch::channel(Duration::ZERO);
+        self.running.lock().insert(shard.clone(), stopper);
+        process.spawn(stop);
         Ok(())
     }
 
     fn stop(&self, shard: &Shard, _: Token, reason: StopReason) -> BoxFuture<'static, ()> {
-        let Some((stop, task)) = self.running.lock().remove(shard) else {
-            return async {}.boxed();
+        let grace = if is_planned(reason) {
+            self.options.routing.drain
+        } else {
+            Duration::ZERO
         };
-        let grace = match reason {
-            StopReason::Moving | StopReason::Leaving | StopReason::Resized => self.drain,
-            _ => Duration::ZERO,
-        };
-        stop.send(grace).ok();
-        task.map(drop).boxed()
+        let (running, shard) = (Arc::clone(&self.running), shard.clone());
+        let stopper = Vec::from_iter(running.lock().get(&shard).cloned());
+        stop_processes(stopper, grace)
+            .map(move |()| drop(running.lock().remove(&shard)))
+            .boxed()
+    }
+}
+
+impl Drain for PerShard {
+    fn before_move(&self, shard: &Shard) -> BoxFuture<'static, Result<DrainGuard, String>> {
+        Arc::clone(&self.custody).before_move(shard.clone()).boxed()
+    }
+
+    fn before_stop(&self, shard: &Shard, reason: StopReason) -> BoxFuture<'static, ()> {
+        match is_planned(reason) {
+            true => Arc::clone(&self.custody).before_stop(shard.clone()).boxed(),
+            false => ready(()).boxed(),
+        }
+    }
+
+    fn on_hand_over(&self, deadline: Instant) {
+        self.custody.on_hand_over(deadline);
+    }
+
+    fn before_leave(&self) -> BoxFuture<'static, DrainGuard> {
+        let (running, grace) = (Arc::clone(&self.running), self.options.routing.drain);
+        let gate = self.custody.add_gate(KEYS, Purpose::Move);
+        Box::pin(async move {
+            gate.verdict().await;
+            let all = Vec::from_iter(running.lock().values().cloned());
+            stop_processes(all, grace).await;
+            Box::new(gate) as DrainGuard
+        })
     }
 }

@@ -1,50 +1,45 @@
 //! The one process of a service that takes requests.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{fs::File, future::pending, sync::Arc, time::Duration};
 
 use api_client::{
     Error, Result,
-    peer::{Claim, Shard, ShardKey},
-    shards::HashRange,
+    peer::{Claim, Shard},
 };
+use futures::FutureExt as _;
 use parking_lot::Mutex;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
-    time::{Instant, sleep_until, timeout},
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    child::Child,
+    memory::{Mark, Memory},
+    upstream::{Ending, Upstream, Upstreams},
+};
+use crate::{
+    custody::{ALL, Custody, Purpose},
+    health::{Check, Sickness},
+    options::{AgentOptions, Cache},
 };
 
-use super::child::Child;
-use crate::{health::Check, http::client::Client, options::AgentOptions};
-
-/// Maximum number of requests that the service works on, including those whose client has left.
-const RUNNING_MAX: u32 = 30_000;
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-const CHECK_AT_START_EVERY: Duration = Duration::from_millis(25);
-/// The service is unhealthy after this many failed checks in a row.
-const FAILURES_MAX: u32 = 3;
-
-/// The shard of a request's claim, with its range if it is elastic.
-type ClaimedShard = (ShardKey, Option<HashRange>);
+const STALE_CHECK_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Service {
-    pub address: String,
-    /// The client for health checks and hooks.
-    pub client: Client,
-    pub requests: Client,
+    pub upstream: Arc<Upstream>,
+    pub(super) custody: Arc<Custody>,
+    /// Present under `--cache restart`.
+    pub(super) memory: Option<Mutex<Memory>>,
+    /// The mark of a shard without requests.
+    pub(super) idle_mark: Mark,
+    /// True if the service saves in the hook `/stop`, and so has nothing stale to save later.
+    has_hooks: bool,
     command: Vec<String>,
-    check: Check,
-    start_timeout: Duration,
-    drain: Duration,
     /// The latest process, also while it starts.
     child: Mutex<Option<Child>>,
     state: watch::Sender<State>,
-    running: Arc<Semaphore>,
-    overdue: Mutex<BTreeMap<ClaimedShard, Weak<()>>>,
+    /// Held from the end of one process until the next is healthy.
+    pub(super) restarting: Arc<tokio::sync::Mutex<()>>,
+    /// Held from `SIGTERM` to the exit. Many servers take a second signal as the order not to save.
+    terminating: tokio::sync::Mutex<()>,
     /// The exit proof for later processes. It cannot be reported while this is open.
     proof: Mutex<Option<File>>,
 }
@@ -58,39 +53,41 @@ enum State {
     Stopped,
 }
 
-/// The reason why a service cannot go on.
-pub(crate) enum Ending {
-    Exited(u8),
-    Unhealthy(String),
-}
-
-/// Marks a request as running beyond `--drain`, until it is dropped.
-pub(crate) struct Overdue {
-    _count: Arc<()>,
+impl Upstreams for Service {
+    fn for_key(&self, key: Option<(&Claim, u64)>) -> Option<Arc<Upstream>> {
+        if let Some((memory, (claim, hash))) = self.memory.as_ref().zip(key) {
+            memory.lock().touch(&claim.shard.namespace, hash, claim.range);
+        }
+        (*self.state.borrow() == State::Ready).then(|| Arc::clone(&self.upstream))
+    }
 }
 
 impl Service {
-    pub fn new(options: &AgentOptions) -> Arc<Self> {
+    pub fn new(options: &AgentOptions, custody: &Arc<Custody>) -> Arc<Self> {
+        let address = options.upstream.map(|address| address.to_string());
         Arc::new(Self {
-            address: options.upstream.map(|address| address.to_string()).unwrap_or_default(),
-            client: Client::own(),
-            requests: Client::plain(),
+            upstream: Upstream::new(address.unwrap_or_default(), &options.health),
+            custody: Arc::clone(custody),
+            memory: (options.cache == Some(Cache::Restart)).then(Mutex::default),
+            idle_mark: if options.announces_shards() {
+                Mark::Used
+            } else {
+                Mark::Unused
+            },
+            has_hooks: options.hooks.is_some(),
             command: options.command.clone(),
-            check: options.health.clone(),
-            start_timeout: options.start_timeout,
-            drain: options.routing.drain,
             child: Mutex::default(),
             state: watch::Sender::new(State::Starting),
-            running: Arc::new(Semaphore::new(RUNNING_MAX as usize)),
-            overdue: Mutex::default(),
+            restarting: Arc::default(),
+            terminating: tokio::sync::Mutex::default(),
             proof: Mutex::default(),
         })
     }
 
     /// Starts the command, and waits until it is healthy.
     pub async fn start(&self) -> Result<()> {
-        let (address, program) = (&self.address, &self.command[0]);
-        if Check::Tcp.run(&self.client, address).await.is_ok() {
+        let (address, program) = (&self.upstream.address, &self.command[0]);
+        if Check::Tcp.run(&self.upstream.client, address).await.is_ok() {
             let detail = format!("cannot start `{program}`: another process listens on {address}");
             return Err(Error::invalid(
                 detail,
@@ -102,24 +99,13 @@ impl Service {
             Error::invalid(format!("cannot start `{program}`: {why}"), hint)
         };
         let child = Child::new(&self.command, &[]).map_err(|error| unstarted(error.to_string()))?;
-        *self.child.lock() = Some(child.clone());
-        if *self.state.borrow() == State::Stopped {
-            return Err(unstarted("the agent is stopping".to_owned()));
+        match &mut *self.child.lock() {
+            _ if self.is_stopped() => return Err(unstarted("the agent is stopping".to_owned())),
+            latest => *latest = Some(child.clone()),
         }
         let started = child.run_until(None, self.proof.lock().as_ref());
         started.map_err(|error| unstarted(error.to_string()))?;
-        let deadline = Instant::now() + self.start_timeout;
-        while let Err(why) = self.check.run(&self.client, address).await {
-            if let Ok(code) = timeout(CHECK_AT_START_EVERY, child.exited()).await {
-                return Err(unstarted(format!("it exited with code {code} before it was healthy")));
-            }
-            if Instant::now() >= deadline {
-                return Err(unstarted(format!(
-                    "it is not healthy after {:?}: {why}",
-                    self.start_timeout
-                )));
-            }
-        }
+        self.upstream.started(&child).await.map_err(unstarted)?;
         self.change_state(State::Ready);
         Ok(())
     }
@@ -140,55 +126,92 @@ impl Service {
         *self.proof.lock() = Some(proof);
     }
 
-    /// Returns the permit for one request, if the service is ready and has room.
-    pub fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        let is_ready = *self.state.borrow() == State::Ready;
-        is_ready.then(|| Arc::clone(&self.running).try_acquire_owned().ok())?
+    pub(super) fn remembers(&self, shard: &Shard) -> bool {
+        self.memory
+            .as_ref()
+            .is_some_and(|memory| memory.lock().remembers(shard))
     }
 
-    pub fn mark_overdue(&self, claim: &Claim) -> Overdue {
-        let (mut overdue, shard) = (self.overdue.lock(), (claim.shard.clone(), claim.range));
-        let count = overdue.get(&shard).and_then(Weak::upgrade).unwrap_or_else(|| {
-            overdue.retain(|_, count| count.strong_count() > 0);
-            Arc::default()
-        });
-        overdue.insert(shard, Arc::downgrade(&count));
-        Overdue { _count: count }
-    }
-
-    /// Counts the overdue requests of a shard, and those of the shards that it has replaced.
-    pub fn count_overdue(&self, shard: &Shard) -> usize {
-        let concerns = |(key, range): &ClaimedShard| match range {
-            Some(range) => key.namespace == shard.key.namespace && range.overlaps(shard.range),
-            None => *key == shard.key,
-        };
-        let overdue = self.overdue.lock();
-        let counts = overdue.iter().filter(|(claimed, _)| concerns(claimed));
-        counts.map(|(_, count)| count.strong_count()).sum()
-    }
-
-    /// Replaces the process. New requests are held meanwhile, and running ones get the time of `--drain`.
-    pub async fn restart(&self) -> Result<()> {
+    /// Ends the process, and returns its exit code. It gets `SIGTERM` only if it may still save what it remembers.
+    pub(super) async fn end_process(&self) -> u8 {
         self.change_state(State::Starting);
-        drop(timeout(self.drain, self.running.acquire_many(RUNNING_MAX)).await);
-        self.stop_child(self.drain).await;
+        let (_terminating, child) = (self.terminating.lock().await, self.child.lock().clone());
+        let Some(child) = child else { return 0 };
+        let code = tokio::select! {
+            biased;
+            code = child.exited() => code,
+            () = self.until_stale() => {
+                tracing::warn!("killing the service without SIGTERM: it remembers keys that another peer may own");
+                child.stop(Duration::ZERO).await
+            }
+            code = child.stop(self.custody.limits.drain) => code,
+        };
+        self.custody.on_exit(&ALL);
+        if let Some(memory) = &self.memory {
+            memory.lock().forget(self.idle_mark);
+        }
+        code
+    }
+
+    async fn until_stale(&self) {
+        let memory = self
+            .memory
+            .as_ref()
+            .filter(|memory| !self.has_hooks && !memory.lock().is_blank());
+        match memory.map(|memory| memory.lock().has_foreign_keys()) {
+            Some(true) => {}
+            Some(false) => self.custody.lease_ended().await,
+            None => pending().await,
+        }
+    }
+
+    /// Starts the next process after [`Service::end_process`]. A failure ends the agent.
+    pub(super) async fn start_again(&self) -> Result<()> {
         let started = self.start().await;
         started.inspect_err(|error| self.change_state(State::Failed(error.detail().to_owned())))
     }
 
-    /// Ends the process for good. Returns its exit code once all its descendants have ended.
-    pub async fn stop(&self, grace: Duration) -> u8 {
-        self.change_state(State::Stopped);
-        *self.proof.lock() = None;
-        self.stop_child(grace).await
+    /// Restarts the service after its running requests. The caller holds `restarting`.
+    pub(super) async fn replace_process(&self) -> Result<()> {
+        let gate = self.custody.add_gate(ALL, Purpose::Stop);
+        gate.verdict().await;
+        self.end_process().await;
+        self.start_again().await
     }
 
-    async fn stop_child(&self, grace: Duration) -> u8 {
-        let child = self.child.lock().clone();
-        match child {
-            Some(child) => child.stop(grace).await,
-            None => 0,
+    /// Replaces a process whose shards have gone to others without a move. It could never save again.
+    pub async fn replace_when_stale(self: Arc<Self>) {
+        let Some(memory) = self.memory.as_ref().filter(|_| self.custody.limits.exits_first) else {
+            return;
+        };
+        let mut was_stale = false;
+        while !self.is_stopped() {
+            // Shards that the peer has kept through an outage start again within this pause.
+            sleep(STALE_CHECK_EVERY).await;
+            let _restarting = self.restarting.lock().await;
+            let is_leased = self.custody.lease_ended().now_or_never().is_none();
+            let is_stale = is_leased && memory.lock().has_lost_shard();
+            if std::mem::replace(&mut was_stale, is_stale) && is_stale {
+                tracing::info!("restarting the service, which remembers a shard that it has lost");
+                self.replace_process().await.ok();
+            }
         }
+    }
+
+    /// Ends the service for good. Returns its exit code once all its descendants have ended.
+    pub async fn stop(&self) -> u8 {
+        self.change_state(State::Stopped);
+        *self.proof.lock() = None;
+        self.end_process().await
+    }
+
+    pub async fn kill(&self) {
+        self.change_state(State::Stopped);
+        let child = self.child.lock().clone();
+        if let Some(child) = child {
+            child.stop(Duration::ZERO).await;
+        }
+        self.stop().await;
     }
 
     pub fn is_stopped(&self) -> bool {
@@ -201,27 +224,13 @@ impl Service {
         loop {
             let (state, child) = (states.borrow_and_update().clone(), self.child.lock().clone());
             match (state, child) {
-                (State::Failed(why), _) => return Ending::Unhealthy(why),
+                (State::Failed(why), _) => return Ending::Sick(Sickness { why, responds: false }),
                 (State::Ready, Some(child)) => tokio::select! {
                     biased;
                     _ = states.changed() => {}
-                    code = child.exited() => return Ending::Exited(code),
-                    why = self.until_unhealthy() => return Ending::Unhealthy(why),
+                    ending = self.upstream.ending(&child) => return ending,
                 },
                 _ => drop(states.changed().await),
-            }
-        }
-    }
-
-    async fn until_unhealthy(&self) -> String {
-        let (mut failures, mut next) = (0, Instant::now() + CHECK_EVERY);
-        loop {
-            sleep_until(next).await;
-            next = Instant::now() + CHECK_EVERY;
-            match self.check.run(&self.client, &self.address).await {
-                Ok(()) => failures = 0,
-                Err(why) if failures + 1 == FAILURES_MAX => return why,
-                Err(_) => failures += 1,
             }
         }
     }

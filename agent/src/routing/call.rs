@@ -7,20 +7,20 @@ use http::{
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
     request::Parts,
 };
+use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 
 use crate::{
+    custody::{SLOW, WorkKind},
     http::{
         client::SendError,
         headers,
         replay::{Attempt, Upload},
         reply::Body,
     },
-    reads::ReadRule,
+    options::Rules,
+    rule::RequestRule,
 };
-
-/// The time for which a stream goes on after its shard began to stop. A short response without a length ends in it.
-pub(super) const STREAM_GRACE: Duration = Duration::from_secs(1);
 
 /// A request without the headers of its connection, and without any that a client may have forged.
 pub(crate) struct Call {
@@ -28,15 +28,51 @@ pub(crate) struct Call {
     /// The server's own data, for a handler in this process.
     pub extensions: Extensions,
     pub upload: Upload,
-    pub is_grpc: bool,
+    pub shape: Shape,
     /// True if a reader may serve it, and if it is safe to repeat.
     pub is_read: bool,
+    /// True if it was held for long. Such requests arrive together, and would make their shard look hot.
+    pub is_backlog: bool,
+}
+
+/// The properties of a request that decide if it may be cut or cancelled.
+#[derive(Clone, Copy)]
+pub(crate) struct Shape {
+    pub is_grpc: bool,
+    /// True if a rule names it as a stream.
+    pub is_stream: bool,
+    is_get: bool,
+    response_timeout: Duration,
+}
+
+impl Shape {
+    /// Classifies the request by the start of its response.
+    pub fn kind_of(self, response: &Response<Body>) -> WorkKind {
+        match response.body().size_hint().exact() {
+            _ if self.is_stream => WorkKind::Stream,
+            None if self.is_get && headers::is_event_stream(response.headers()) => WorkKind::Stream,
+            None if self.is_get || self.is_grpc => WorkKind::Ambiguous,
+            Some(_) | None => WorkKind::Request,
+        }
+    }
+
+    /// Returns the time from the client's departure to the cancellation. A cancellation hides the end of the service's work.
+    pub fn patience(self, kind: WorkKind) -> Duration {
+        if self.is_stream || kind == WorkKind::Stream {
+            Duration::ZERO
+        } else if self.is_get || self.is_grpc {
+            // It may be a long poll or a watch, which only a cancellation ends.
+            SLOW
+        } else {
+            self.response_timeout
+        }
+    }
 }
 
 /// The reason why a request gets no response from a service.
 pub(crate) enum Failure {
     Invalid(String),
-    /// It was forwarded to this agent, which does not own its key.
+    /// It was forwarded to an agent that does not own its key.
     NotOwner,
     /// It has not reached a service.
     Refused(String),
@@ -57,7 +93,7 @@ impl From<SendError> for Failure {
 pub(crate) type Outcome = Result<Response<Body>, Failure>;
 
 impl Call {
-    pub fn of(request: Request<Upload>, reads: &[ReadRule]) -> Result<Self, Failure> {
+    pub fn of(request: Request<Upload>, rules: &Rules) -> Result<Self, Failure> {
         let (mut head, upload) = request.into_parts();
         if head.method == Method::CONNECT {
             return Err(Failure::Invalid("the agent opens no tunnels".to_owned()));
@@ -65,18 +101,23 @@ impl Call {
         if head.headers.contains_key(TRANSFER_ENCODING) && head.headers.contains_key(CONTENT_LENGTH) {
             return Err(Failure::Invalid("the request states its length in two ways".to_owned()));
         }
+        let is_backlog = head.headers.contains_key(headers::BACKLOG);
         headers::remove_hop_by_hop(&mut head.headers);
         headers::remove_own(&mut head.headers);
         headers::add_http1_headers(&mut head);
-        let is_grpc = headers::is_grpc(&head.headers);
+        let matches = |rule: &RequestRule| rule.matches(&head.method, head.uri.path(), &head.headers);
         Ok(Self {
+            is_read: rules.reads.iter().any(matches),
+            shape: Shape {
+                is_grpc: headers::is_grpc(&head.headers),
+                is_stream: rules.streams.iter().any(matches),
+                is_get: head.method == Method::GET,
+                response_timeout: rules.response_timeout,
+            },
             extensions: std::mem::take(&mut head.extensions),
-            is_read: reads
-                .iter()
-                .any(|rule| rule.matches(&head.method, head.uri.path(), &head.headers)),
+            is_backlog,
             upload,
             head,
-            is_grpc,
         })
     }
 
@@ -85,18 +126,12 @@ impl Call {
         let body = self.upload.attempt();
         let body = body.ok_or_else(|| Failure::Refused("the body is too large to be sent again".to_owned()))?;
         let mut head = self.head.clone();
-        head.version = if self.is_grpc {
+        head.version = if self.shape.is_grpc {
             Version::HTTP_2
         } else {
             Version::HTTP_11
         };
         Ok((head, body))
-    }
-
-    /// Returns the time that the request has once its shard stops. Only a gRPC stream that is still open has a short one.
-    pub fn grace(&self) -> impl Fn() -> Option<Duration> + use<> {
-        let stream = self.is_grpc.then(|| self.upload.clone());
-        move || stream.as_ref().is_some_and(Upload::is_open).then_some(STREAM_GRACE)
     }
 
     /// Returns the client's connection to come, if the request asks for a WebSocket.

@@ -23,16 +23,23 @@ const TURN_MAX: Duration = Duration::from_millis(100);
 /// A request that counts as held.
 pub(super) struct HeldRequest<'a> {
     relay: &'a Relay,
-    deadline: Instant,
+    since: Instant,
+    /// The end of the wait for an owner, once that has begun.
+    deadline: Option<Instant>,
     backoff: Duration,
 }
 
 impl<'a> HeldRequest<'a> {
-    pub fn new(relay: &'a Relay) -> Result<Self, Failure> {
+    /// Counts a request as held, unless it is already.
+    pub fn ensure<'b>(place: &'b mut Option<Self>, relay: &'a Relay) -> Result<&'b mut Self, Failure> {
+        if let Some(held) = place {
+            return Ok(held);
+        }
         let others = relay.metrics.waiting.inc();
         let held = Self {
             relay,
-            deadline: Instant::now() + relay.rules.hold,
+            since: Instant::now(),
+            deadline: None,
             backoff: BACKOFF_MIN,
         };
         if others >= HELD_MAX {
@@ -41,11 +48,33 @@ impl<'a> HeldRequest<'a> {
             )));
         }
         relay.metrics.held.inc();
-        Ok(held)
+        Ok(place.insert(held))
+    }
+
+    /// Waits while this peer owns the key but admits no request. That ends before a forwarding peer gives up.
+    pub async fn turn_after(&mut self, pause: impl Future<Output = ()>) -> Option<SemaphorePermit<'a>> {
+        self.restart_hold();
+        let rules = &self.relay.rules;
+        let turn = async {
+            pause.await;
+            self.relay.turns.acquire().await.ok()
+        };
+        timeout_at(self.since + rules.hold.max(rules.response_timeout / 10 * 9), turn)
+            .await
+            .ok()?
+    }
+
+    /// Records that the key had an owner until now.
+    pub fn restart_hold(&mut self) {
+        self.deadline = None;
     }
 
     /// Waits for the next attempt after one on the route `tried`. Returns `None` if the time is over.
     pub async fn next_turn(&mut self, key: Option<&[u8]>, tried: Option<&Route>) -> Option<SemaphorePermit<'a>> {
+        let rules = &self.relay.rules;
+        let deadline = *self
+            .deadline
+            .get_or_insert_with(|| Instant::now().min(self.since + rules.response_timeout) + rules.hold);
         // Only a new route helps a key that has no owner.
         let pause = if key.is_some() && tried.is_none() {
             self.relay.rules.hold
@@ -60,8 +89,8 @@ impl<'a> HeldRequest<'a> {
             };
             self.relay.turns.acquire().await.ok()
         };
-        let turn = timeout_at(self.deadline, turn).await.ok()?;
-        turn.filter(|_| Instant::now() < self.deadline)
+        let turn = timeout_at(deadline, turn).await.ok()?;
+        turn.filter(|_| Instant::now() < deadline)
     }
 }
 

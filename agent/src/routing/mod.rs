@@ -3,6 +3,8 @@
 //! A request is repeated only if it has provably not reached a service, or if it is a read that has failed on a reader.
 
 mod call;
+pub(crate) mod exchange;
+mod forward;
 mod held;
 mod local;
 pub(crate) mod running;
@@ -23,7 +25,7 @@ use tokio::{
     sync::Semaphore,
     time::{Instant, sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::call::{Call, Failure, Outcome};
 use self::{
@@ -31,20 +33,20 @@ use self::{
     running::{Access, Owner, Running},
 };
 use crate::{
+    custody::{Custody, Refusal, SLOW},
     http::{
         ByteBody,
         client::Client,
         headers,
         replay::Upload,
         reply::{self, Body},
-        websocket,
     },
     metrics::Metrics,
     options::Rules,
 };
 
-/// The time for which a read waits for a peer that is no longer a reader of its key.
-const READER_GRACE: Duration = Duration::from_secs(1);
+/// The time for the close frames of forwarded WebSockets.
+const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The service that gets the requests whose key this peer serves.
 pub(crate) trait Serve {
@@ -53,10 +55,12 @@ pub(crate) trait Serve {
 }
 
 /// A namespace and its shard map.
+#[derive(Clone)]
 pub(crate) struct Namespace {
-    name: String,
-    router: Router,
+    pub name: String,
+    pub router: Router,
     pub is_exclusive: bool,
+    pub is_elastic: bool,
 }
 
 impl Namespace {
@@ -73,6 +77,7 @@ impl Namespace {
             name: name.to_owned(),
             router,
             is_exclusive: found.ownership() != Ownership::Affinity,
+            is_elastic: found.elastic.is_some(),
         })
     }
 }
@@ -88,8 +93,9 @@ pub(crate) struct Relay {
     metrics: Arc<Metrics>,
     /// True once clients should move to another connection.
     is_leaving: AtomicBool,
-    /// Closes the WebSockets that are forwarded.
-    pub closing: CancellationToken,
+    /// Ends the streams that are forwarded.
+    closing: CancellationToken,
+    tunnels: TaskTracker,
 }
 
 impl Relay {
@@ -105,16 +111,21 @@ impl Relay {
             metrics,
             is_leaving: AtomicBool::new(false),
             closing: CancellationToken::new(),
+            tunnels: TaskTracker::new(),
         }
     }
 
     /// Returns the relay of a peer.
-    pub fn of_peer(rules: Rules, namespace: Namespace, member: Member, agents: Client, metrics: Arc<Metrics>) -> Self {
-        let owner = Owner {
-            member,
-            drain: rules.drain,
-            is_exclusive: namespace.is_exclusive,
-        };
+    pub fn of_peer(
+        rules: Rules,
+        namespace: Namespace,
+        member: Member,
+        custody: Arc<Custody>,
+        agents: Client,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        custody.serving.set(member.serving()).ok();
+        let owner = Owner { member, custody };
         Self {
             owner: Some(Arc::new(owner)),
             ..Self::new(rules, namespace.router, &namespace.name, agents, metrics)
@@ -124,6 +135,14 @@ impl Relay {
     /// Makes each further HTTP/1.1 response close its connection, so that no client sends into a closing one later.
     pub fn begin_leaving(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the forwarded streams, so that their clients reconnect elsewhere.
+    pub async fn close_streams(&self) {
+        self.closing.cancel();
+        self.tunnels.close();
+        self.tunnels.wait().await;
+        sleep(CLOSE_PAUSE).await;
     }
 
     pub fn key_of(&self, target: &Uri, headers: &HeaderMap) -> std::result::Result<Option<Vec<u8>>, String> {
@@ -199,7 +218,7 @@ impl Relay {
         if is_forwarded && !self.is_receiver(request.headers()) {
             return Err(Failure::NotOwner);
         }
-        let mut call = Call::of(request, &self.rules.reads)?;
+        let mut call = Call::of(request, &self.rules)?;
         if let Some(client) = client.filter(|_| !is_forwarded) {
             headers::add_client(&mut call.head.headers, client);
         }
@@ -209,7 +228,7 @@ impl Relay {
         if key.is_none() && !self.rules.takes_keyless {
             return Err(Failure::Invalid(self.missing_key()));
         }
-        let (key, mut held, mut turn) = (key.as_deref(), None, None);
+        let key = key.as_deref();
         // The choice ignores whether this peer could serve the read, so that reads spread from a single entry point too.
         if let Some(key) = key.filter(|_| call.is_read && !is_forwarded)
             && let Some(reader) = self.router.reader(key).ok().filter(Route::is_reader)
@@ -217,19 +236,50 @@ impl Relay {
         {
             return outcome;
         }
+        let access = match (call.is_read, is_forwarded) {
+            (false, _) => Access::Write,
+            (true, false) => Access::ReadOnOwner,
+            (true, true) => Access::Read,
+        };
+        let (mut held, mut turn, arrived) = (None, None, Instant::now());
         loop {
-            let attempt = self.attempt(&mut call, key, is_forwarded, local);
+            let retried = held.is_some().then(Instant::now);
+            call.is_backlog |= retried > Some(arrived + SLOW);
+            let running = match self.owner.as_ref().map(|owner| owner.admit(key, access)) {
+                Some(Ok(running)) => Some(running),
+                Some(Err(Refusal::NotOwner)) | None => None,
+                Some(Err(Refusal::Wait(pause))) => {
+                    drop(turn);
+                    let why = || {
+                        Failure::Refused("the key's process is still starting, or finishing its requests".to_owned())
+                    };
+                    turn = Some(
+                        HeldRequest::ensure(&mut held, self)?
+                            .turn_after(pause)
+                            .await
+                            .ok_or_else(why)?,
+                    );
+                    continue;
+                }
+            };
+            let attempt = self.attempt(&mut call, key, running, is_forwarded, local);
             let (why, tried) = match held::in_turn(turn.take(), pin!(attempt)).await {
                 (Err(Failure::Refused(_)), _) if is_forwarded => return Err(Failure::NotOwner),
+                (Err(Failure::NotOwner), tried) => {
+                    // A late refusal comes from an owner that has held the request until its shard left.
+                    if let Some(held) = held.as_mut().filter(|_| retried.is_some_and(|at| at.elapsed() > SLOW)) {
+                        held.restart_hold();
+                    }
+                    let peer = tried.as_ref().map_or("", Route::peer);
+                    (format!("peer {peer} does not serve the key"), tried)
+                }
                 (Err(Failure::Refused(why)), tried) => (why, tried),
                 (outcome, _) => return outcome,
             };
             if call.upload.attempt().is_some() {
-                let held = match &mut held {
-                    Some(held) => held,
-                    None => held.insert(HeldRequest::new(self)?),
-                };
-                turn = held.next_turn(key, tried.as_ref()).await;
+                turn = HeldRequest::ensure(&mut held, self)?
+                    .next_turn(key, tried.as_ref())
+                    .await;
             }
             if turn.is_none() {
                 return Err(Failure::Refused(why));
@@ -249,28 +299,24 @@ impl Relay {
         &self,
         call: &mut Call,
         key: Option<&[u8]>,
+        running: Option<Running>,
         is_forwarded: bool,
         local: &mut impl Serve,
     ) -> (Outcome, Option<Route>) {
-        let owner = self.owner.as_ref();
-        let access = match (call.is_read, is_forwarded) {
-            (false, _) => Access::Write,
-            (true, false) => Access::ReadOnOwner,
-            (true, true) => Access::Read,
-        };
-        if let Some(running) = owner.and_then(|owner| owner.admit(&self.namespace, key, access)) {
+        let (owner, key) = (self.owner.as_ref(), key.unwrap_or_default());
+        if let Some(running) = running {
             let outcome = self.serve_here(running, call, local).await;
-            let route = outcome.is_err().then(|| self.router.owner(key.unwrap_or_default()));
+            let route = outcome.is_err().then(|| self.router.owner(key));
             return (outcome, route.and_then(Result::ok));
         }
-        let route = self.router.owner(key.unwrap_or_default());
+        let route = self.router.owner(key);
         let is_own = |route: &Route| owner.is_some_and(|owner| owner.member.id() == route.peer());
-        let why = match (&route, key) {
-            (Ok(to), Some(key)) if !is_forwarded && !is_own(to) => {
+        let why = match &route {
+            Ok(to) if !is_forwarded && !is_own(to) => {
                 return (self.serve_at(call, key, to).await, route.ok());
             }
-            (Err(error), Some(_)) => error.detail(),
-            _ => "this peer is starting or stopping the key's shard, or has no lease",
+            Err(error) => error.detail(),
+            Ok(_) => "this peer is starting or stopping the key's shard, or has no lease",
         };
         (Err(Failure::Refused(why.to_owned())), route.ok())
     }
@@ -279,12 +325,16 @@ impl Relay {
     async fn attempt_reader(&self, call: &mut Call, key: &[u8], to: &Route, local: &mut impl Serve) -> Option<Outcome> {
         let outcome = match self.owner.as_ref().filter(|own| own.member.id() == to.peer()) {
             Some(own) => {
-                let running = own.admit(&self.namespace, Some(key), Access::Read)?;
+                let running = own.admit(Some(key), Access::Read).ok()?;
                 self.serve_here(running, call, local).await
             }
             None => self.serve_at(call, key, to).await,
         };
-        (!matches!(outcome, Err(Failure::Refused(_) | Failure::Broken(_)))).then_some(outcome)
+        (!matches!(
+            outcome,
+            Err(Failure::NotOwner | Failure::Refused(_) | Failure::Broken(_))
+        ))
+        .then_some(outcome)
     }
 
     async fn serve_here(&self, running: Running, call: &mut Call, local: &mut impl Serve) -> Outcome {
@@ -315,50 +365,5 @@ impl Relay {
                 Err(_) => return Err(Failure::TimedOut),
             }
         }
-    }
-
-    async fn forward(&self, call: &mut Call, key: &[u8], route: &Route) -> Outcome {
-        let (mut head, body) = call.attempt()?;
-        headers::set(&mut head.headers, headers::HOP, 1);
-        headers::set(&mut head.headers, headers::NAMESPACE, &self.namespace);
-        headers::set(&mut head.headers, headers::PEER, route.peer());
-        let endpoint = route.endpoints().first().map_or("", String::as_str);
-        // A frozen peer never responds. A live one has finished its requests before its shard moves.
-        let abandoned = async {
-            let is_replaced = |now: &Route| {
-                let still_reads = route.is_reader() && now.readers().iter().any(|reader| reader.id() == route.peer());
-                now.peer() != route.peer() && !still_reads
-            };
-            let mut current = self.router.owner(key).ok();
-            while !current.as_ref().is_some_and(is_replaced) {
-                self.router.route_changed(key, current.as_ref()).await;
-                current = self.router.owner(key).ok();
-            }
-            sleep(if route.is_reader() {
-                READER_GRACE
-            } else {
-                self.rules.drain
-            })
-            .await;
-        };
-        let mut response = tokio::select! {
-            biased;
-            response = self.agents.send(endpoint, head, body) => response?,
-            () = abandoned => return Err(Failure::Broken(format!("peer {} lost the key before it responded", route.peer()))),
-        };
-        if response.status() == StatusCode::MISDIRECTED_REQUEST && response.headers().contains_key(headers::REFUSED) {
-            return Err(Failure::Refused(format!(
-                "peer {} does not serve the key",
-                route.peer()
-            )));
-        }
-        if let Some(client) = call
-            .upgrade()
-            .filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
-        {
-            let (server, closing) = (hyper::upgrade::on(&mut response), self.closing.clone());
-            tokio::spawn(websocket::tunnel(client, server, closing.cancelled_owned()));
-        }
-        Ok(reply::pass(response))
     }
 }

@@ -1,30 +1,23 @@
-//! The claim of a request that the service is working on, and its end once the shard stops.
+//! The admission of a request to this peer's service, and the claims that it runs under.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc};
 
-use api_client::peer::{Claim, Hold, Member, ReadClaim};
-use http::{Extensions, HeaderMap, Response};
-use tokio::{
-    sync::OwnedSemaphorePermit,
-    time::{Instant, sleep},
+use api_client::{
+    peer::{Claim, Hold, Member, ReadClaim},
+    shards::key_hash,
 };
+use http::{Extensions, HeaderMap};
+use tokio::time::{Instant, sleep_until};
 
-use super::call::{Failure, STREAM_GRACE};
 use crate::{
-    http::{
-        ByteBody, headers,
-        reply::{self, Body},
-    },
-    process::service::{Overdue, Service},
+    custody::{Custody, Refusal, SLOW, Work, WorkKind},
+    http::headers,
 };
-
-const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// The peer that serves requests here.
 pub(super) struct Owner {
     pub member: Member,
-    pub drain: Duration,
-    pub is_exclusive: bool,
+    pub custody: Arc<Custody>,
 }
 
 /// The claim that a request needs.
@@ -36,73 +29,64 @@ pub(super) enum Access {
     Read,
 }
 
-enum Right {
-    Owner(Hold),
-    Reader(Hold<ReadClaim>),
-}
-
 impl Owner {
-    /// Returns the right to serve one request, if this peer serves the key.
-    pub fn admit(self: &Arc<Self>, namespace: &str, key: Option<&[u8]>, access: Access) -> Option<Running> {
-        let member = &self.member;
-        let right = match key.map(|key| (key, member.hold_in(namespace, key))) {
-            Some((_, Some(hold))) => Some(Right::Owner(hold)),
-            Some((key, None)) if access == Access::Read => {
-                let hold = member.hold_read_in(namespace, key);
-                Some(Right::Reader(hold.filter(|hold| hold.is_reader)?))
-            }
-            Some((_, None)) => return None,
-            None => None,
-        };
-        let read = match (&right, key) {
-            (Some(Right::Reader(hold)), _) => Some(ReadClaim::clone(hold)),
-            (_, Some(key)) if access != Access::Write => Some(member.claim_read_in(namespace, key)?),
-            _ => None,
-        };
-        Some(Running {
-            leased_until: member.serving().until(),
+    /// Returns the right to serve one request.
+    pub fn admit(self: &Arc<Self>, key: Option<&[u8]>, access: Access) -> Result<Running, Refusal> {
+        let (member, namespace) = (&self.member, &self.custody.namespace);
+        let read = key.filter(|_| access != Access::Write).map(|key| {
+            let hold = member.hold_read_in(namespace, key);
+            hold.filter(|hold| !hold.is_reader || access == Access::Read)
+                .ok_or(Refusal::NotOwner)
+        });
+        let hold = read.transpose()?;
+        let (read, reader) = (hold.as_deref().cloned(), hold.filter(|hold| hold.is_reader));
+        let owned = key.filter(|_| reader.is_none());
+        let (work, claim) = self
+            .custody
+            .admit(owned.map(key_hash), || member.claim_in(namespace, owned?))?;
+        Ok(Running {
             owner: Arc::clone(self),
-            right,
+            work,
+            kind: WorkKind::Request,
+            claim,
             read,
+            reader,
             revoked: None,
-            service: None,
-            overdue: None,
         })
     }
 }
 
 pub(crate) struct Running {
     owner: Arc<Owner>,
-    /// `None` for a request without a key, and for an overdue one.
-    right: Option<Right>,
+    pub(super) work: Work,
+    pub(super) kind: WorkKind,
+    /// `None` for a request without a key, and on a reader.
+    pub(super) claim: Option<Claim>,
     /// Present for a read, also on the owner.
     read: Option<ReadClaim>,
-    /// The time at which the shard began to stop.
+    reader: Option<Hold<ReadClaim>>,
+    /// The time at which this peer ceased to be a reader of the key.
     revoked: Option<Instant>,
-    /// The end of the last lease that the request has seen. A peer that leaves forgets its lease early.
-    leased_until: Option<Instant>,
-    /// The other process that works on the request. Unlike a handler in this one, it cannot be cancelled.
-    pub(super) service: Option<(Arc<Service>, OwnedSemaphorePermit)>,
-    overdue: Option<Overdue>,
 }
 
 impl Running {
     pub fn is_reader(&self) -> bool {
-        matches!(self.right, Some(Right::Reader(_)))
+        self.reader.is_some()
     }
 
     /// Writes the claim into a request's headers.
     pub fn announce(&self, headers: &mut HeaderMap) {
-        let (shard, range) = match &self.right {
-            Some(Right::Owner(claim)) => {
+        let (shard, range) = match (&self.claim, &self.reader) {
+            (Some(claim), _) => {
                 headers::set(headers, headers::TOKEN, claim.token);
+                headers::set(headers, headers::FENCE, claim.token.fence());
                 (&claim.shard, claim.range)
             }
-            Some(Right::Reader(claim)) => {
+            (None, Some(claim)) => {
                 headers::set(headers, headers::READER, 1);
                 (&claim.shard, claim.range)
             }
-            None => return,
+            (None, None) => return,
         };
         headers::set(headers, headers::SHARD, shard.shard);
         if let Some(range) = range {
@@ -112,82 +96,46 @@ impl Running {
 
     /// Gives the claims to a handler in this process.
     pub fn attach(&self, extensions: &mut Extensions) {
-        if let Some(Right::Owner(hold)) = &self.right {
-            extensions.insert(Claim::clone(hold));
+        if let Some(claim) = &self.claim {
+            extensions.insert(claim.clone());
         }
         if let Some(read) = &self.read {
             extensions.insert(read.clone());
         }
     }
 
-    /// Waits for the start of the response, unless the request must end first. Records the request's load.
-    pub async fn wait_for<T>(
-        &mut self,
-        response: impl Future<Output = T> + Unpin,
-        grace: impl Fn() -> Option<Duration>,
-    ) -> Result<T, Failure> {
-        let response = tokio::select! {
-            biased;
-            response = response => response,
-            () = self.until_cut(grace) => return Err(Failure::Broken("the key's shard stopped during the request".to_owned())),
-        };
-        match (&self.read, &self.right) {
+    pub(super) fn record_load(&self) {
+        match (&self.read, &self.claim) {
             (Some(read), _) => self.owner.member.record_read(read, 1),
-            (None, Some(Right::Owner(hold))) => self.owner.member.record(hold, 1),
-            (None, Some(Right::Reader(_)) | None) => {}
+            (None, Some(claim)) => self.owner.member.record(claim, 1),
+            (None, None) => {}
         }
-        Ok(response)
     }
 
-    /// Returns the response for the client. The claim is held until its body has ended or is cut.
-    pub fn pass(mut self, response: Response<impl ByteBody>) -> Response<Body> {
-        let is_stream = response.body().size_hint().exact().is_none();
-        // A client that stalls in a download must not keep the shard.
-        let grace = Some(if is_stream { STREAM_GRACE } else { self.owner.drain });
-        let mut response = reply::pass(response);
-        if let Some(mut cutter) = response.body_mut().cutter() {
-            tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    () = cutter.closed() => {}
-                    () = self.until_cut(|| grace) => drop(cutter.send(())),
-                }
-            });
+    pub(super) fn classify(&mut self, kind: WorkKind) {
+        if std::mem::replace(&mut self.kind, kind) != kind {
+            self.work.classify(kind);
         }
-        response
     }
 
-    /// Resolves once the request must end: its shard has stopped, and its `grace` or the lease is over.
-    ///
-    /// After the time of `drain`, an owner's request in another process makes its shard's stop fail, so that the shard stays.
-    pub async fn until_cut(&mut self, grace: impl Fn() -> Option<Duration>) {
-        let began = Instant::now();
-        let revoked = match (self.revoked, &mut self.right) {
-            (Some(revoked), _) => revoked,
-            (None, Some(right)) => {
-                match right {
-                    Right::Owner(hold) => hold.revoked().await,
-                    Right::Reader(hold) => hold.revoked().await,
-                }
-                *self.revoked.insert(Instant::now())
-            }
-            (None, None) => std::future::pending().await,
+    /// Resolves when the request must end.
+    pub(super) async fn until_cut(&mut self) {
+        let grace = match self.kind {
+            WorkKind::Request => self.owner.custody.limits.drain,
+            WorkKind::Ambiguous | WorkKind::Stream => SLOW,
         };
-        loop {
-            self.leased_until = self.leased_until.max(self.owner.member.serving().until());
-            let is_unleased = self.owner.is_exclusive && self.leased_until <= Some(Instant::now());
-            if is_unleased || grace().is_some_and(|grace| revoked.max(began).elapsed() >= grace) {
-                return;
-            }
-            if revoked.elapsed() >= self.owner.drain {
-                let Some((service, _)) = self.service.as_ref().filter(|_| !self.is_reader()) else {
-                    return;
-                };
-                if let Some(Right::Owner(hold)) = self.right.take() {
-                    self.overdue = Some(service.mark_overdue(&hold));
-                }
-            }
-            sleep(CHECK_EVERY).await;
+        let reading_ends = async {
+            let Some(hold) = &mut self.reader else {
+                return pending().await;
+            };
+            hold.revoked().await;
+            let end = sleep_until(*self.revoked.get_or_insert_with(Instant::now) + grace);
+            futures::future::select(Box::pin(end), Box::pin(self.owner.custody.lease_ended())).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.work.until_cut() => {}
+            () = reading_ends => {}
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    io::{Read as _, Write as _},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -27,6 +28,7 @@ use meshkit::{
     Claim, Peer,
     layer::{Options, ShardLayer},
     peer::ReadClaim,
+    v1,
 };
 use tokio::{net::TcpListener, sync::Semaphore};
 
@@ -49,6 +51,16 @@ async fn count(State(store): State<Store>, Path(key): Path<String>) {
 async fn stall(State(store): State<Store>) {
     store.stall[0].add_permits(1);
     store.stall[1].acquire().await.unwrap().forget();
+}
+
+/// Responds at once, and counts in its body, 3 s after it has loaded.
+async fn count_late(State(store): State<Store>, Path(key): Path<String>) -> Body {
+    let before = store.counts.lock().unwrap().get(&key).copied().unwrap_or(0);
+    Body::from_stream(futures::stream::once(async move {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        store.counts.lock().unwrap().insert(key, before + 1);
+        std::io::Result::Ok("saved")
+    }))
 }
 
 async fn echo(Extension(claim): Extension<Claim>, headers: HeaderMap, body: String) -> String {
@@ -98,9 +110,14 @@ impl Fleet {
         (options.drain, options.linger, options.hold) = (drain, Duration::ZERO, SOON);
         options.reads = vec!["POST:/read".to_owned()];
         let join = Peer::join("web", &address).client(client(&self.mesh, "admin"));
-        let layer = wait(ShardLayer::join(join.without_exit_proof(), options)).unwrap();
+        let layer = wait(ShardLayer::join(
+            join.without_exit_proof().stop_within(5 * drain),
+            options,
+        ))
+        .unwrap();
         let app = axum::Router::new()
             .route("/count/{key}", post(count))
+            .route("/late/{key}", post(count_late))
             .route("/stall/{key}", post(stall))
             .route("/echo/{key}", post(echo))
             .route("/read/{key}", post(describe_read))
@@ -109,6 +126,17 @@ impl Fleet {
             .layer(layer.clone());
         wait(async { drop(tokio::spawn(axum::serve(listener, app).into_future())) });
         Server { address, layer }
+    }
+
+    fn has_waiting_move(&self) -> bool {
+        let shards = wait(client(&self.mesh, "admin").list_shards(v1::ListShardsRequest::default()));
+        let mut moves = shards
+            .unwrap()
+            .message
+            .items
+            .into_iter()
+            .filter_map(|shard| shard.moving);
+        moves.any(|moving| moving.step() == v1::shard::r#move::Step::Stopping)
     }
 
     /// Returns the owner of the only shard, with a request that stalls, and another server.
@@ -203,27 +231,24 @@ fn rolling_restarts_fail_no_request_and_lose_no_update() {
 }
 
 #[test]
-fn a_hand_over_waits_for_a_running_handler() {
+fn a_hand_over_waits_for_a_running_handler_and_serves_other_keys_meanwhile() {
     let fleet = Fleet::new(1);
     let (owner, stalled, other) = fleet.stalled_pair(SOON);
     thread::scope(|scope| {
         scope.spawn(|| wait(owner.layer.leave()).unwrap());
-        wait_until(SOON, "the stop", || owner.layer.member().claim("k").is_none()).unwrap();
+        wait_until(SOON, "the move", || fleet.has_waiting_move()).unwrap();
         assert_eq!(send(&owner.address, "/readyz").0, 503);
-        let held = scope.spawn(|| send(&other.address, "/echo/k").0);
-        wait_until(SOON, "a held request", || {
-            other.layer.metrics().contains("waiting_requests 1")
-        })
-        .unwrap();
+        assert_eq!(send(&other.address, "/echo/other").0, 200);
         assert!(other.layer.member().shards().is_empty());
         fleet.store.stall[1].add_permits(1);
-        assert_eq!((stalled.join().unwrap(), held.join().unwrap()), (200, 200));
+        assert_eq!(stalled.join().unwrap(), 200);
     });
+    assert_eq!(send(&other.address, "/echo/k").0, 200);
     assert!(other.layer.member().claim("k").is_some());
 }
 
 #[test]
-fn a_handler_that_outlasts_the_drain_is_dropped() {
+fn a_handler_that_outlasts_the_hand_over_is_dropped() {
     let fleet = Fleet::new(1);
     let (owner, stalled, other) = fleet.stalled_pair(Duration::from_millis(200));
     wait(owner.layer.leave()).unwrap();
@@ -232,4 +257,22 @@ fn a_handler_that_outlasts_the_drain_is_dropped() {
     fleet.store.stall[1].add_permits(1);
     assert_eq!(fleet.store.stall[1].available_permits(), 1);
     assert_eq!(send(&other.address, "/echo/k").0, 200);
+}
+
+#[test]
+fn a_hand_over_waits_for_the_body_of_a_response_whose_client_has_left() {
+    let fleet = Fleet::new(1);
+    let owner = fleet.start(SOON);
+    assert_eq!(send(&owner.address, "/count/k").0, 200);
+    let other = fleet.start(SOON);
+    let mut connection = std::net::TcpStream::connect(&other.address).unwrap();
+    connection.set_read_timeout(Some(SOON)).unwrap();
+    connection
+        .write_all(b"POST /late/k HTTP/1.1\r\nHost: h\r\n\r\n")
+        .unwrap();
+    connection.read_exact(&mut [0; 12]).unwrap();
+    drop(connection);
+    wait(owner.layer.leave()).unwrap();
+    assert_eq!(send(&other.address, "/count/k").0, 200);
+    assert_eq!(fleet.store.counts.lock().unwrap()["k"], 3);
 }

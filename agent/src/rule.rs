@@ -1,4 +1,4 @@
-//! Decides which requests only read, so that a hot key's readers may serve them.
+//! The rules of `--reads` and `--streams`, which name requests by method and path.
 
 use std::{borrow::Cow, str::FromStr};
 
@@ -9,13 +9,13 @@ use crate::http::headers;
 
 /// A method, and the leading segments of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ReadRule {
+pub(crate) struct RequestRule {
     method: Method,
     /// Has no trailing slash, so it is empty if every path matches.
     prefix: String,
 }
 
-impl FromStr for ReadRule {
+impl FromStr for RequestRule {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -31,8 +31,8 @@ impl FromStr for ReadRule {
     }
 }
 
-impl ReadRule {
-    /// Returns true if the request is a read. A WebSocket is none, because its messages may write.
+impl RequestRule {
+    /// Returns true if the rule names the request. None names a WebSocket: it is always a stream, and never a read.
     pub fn matches(&self, method: &Method, path: &str, headers: &HeaderMap) -> bool {
         let is_below = |rest: &str| rest.is_empty() || (rest.starts_with('/') && !has_dot_segment(rest));
         *method == self.method
@@ -56,7 +56,7 @@ mod tests {
 
     fn is_read(rule: &str, request: http::request::Builder) -> bool {
         let (head, ()) = request.body(()).unwrap().into_parts();
-        rule.parse::<ReadRule>()
+        rule.parse::<RequestRule>()
             .unwrap()
             .matches(&head.method, head.uri.path(), &head.headers)
     }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn rules_that_could_never_match_are_refused() {
         for rule in ["", "get", "GET,HEAD", "GET:", "GET:pages", "/pages", "GET:/pages/*"] {
-            assert!(rule.parse::<ReadRule>().is_err(), "{rule}");
+            assert!(rule.parse::<RequestRule>().is_err(), "{rule}");
         }
     }
 }

@@ -1,0 +1,266 @@
+//! A key leaves a process only once that process has finished with it.
+//!
+//! [`machine`] makes the decisions. This module gives it the clock, the claims and the lease.
+
+mod machine;
+
+use std::{
+    future::pending,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use api_client::peer::{Claim, DrainGuard, Serving, Shard};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, Fuse},
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{oneshot, watch},
+    time::{Instant, sleep, timeout},
+};
+
+pub(crate) use self::machine::{ALL, KEYS, Limits, Purpose, SLOW, Scope, Slot, Verdict, WorkKind};
+use self::machine::{GateId, Grant, Machine, Obstacle, WorkId};
+
+/// The first and the longest pause between two checks of a condition.
+const CHECK_EVERY_MIN: Duration = Duration::from_millis(1);
+const CHECK_EVERY_MAX: Duration = Duration::from_millis(20);
+
+/// The work of this peer's service on the keys of one namespace.
+pub(crate) struct Custody {
+    pub namespace: String,
+    pub limits: Limits,
+    started: Instant,
+    machine: Mutex<Machine<oneshot::Sender<()>>>,
+    /// Changes whenever a gate is removed or a shard stops.
+    changes: watch::Sender<()>,
+    /// Set once the peer has joined.
+    pub serving: OnceLock<Serving>,
+    /// True if work must end with the lease.
+    pub is_exclusive: bool,
+    /// The end of the last lease that was seen. A peer that leaves forgets its lease early.
+    leased_until: Mutex<Option<Instant>>,
+}
+
+/// The reason why a request is not admitted.
+pub(crate) enum Refusal {
+    NotOwner,
+    /// The request should try again once this resolves.
+    Wait(BoxFuture<'static, ()>),
+}
+
+/// A request or stream inside the service, until this is dropped.
+pub(crate) struct Work {
+    pub custody: Arc<Custody>,
+    id: WorkId,
+    cut: Fuse<oneshot::Receiver<()>>,
+    /// True once the service is known to have ended it.
+    pub is_ended: bool,
+}
+
+/// Keeps work away from a range of keys, until this is dropped.
+pub(crate) struct Gate {
+    custody: Arc<Custody>,
+    id: GateId,
+}
+
+/// Repeats a check until it returns a value.
+async fn until<T>(mut check: impl FnMut() -> Option<T>) -> T {
+    let mut pause = CHECK_EVERY_MIN;
+    loop {
+        if let Some(value) = check() {
+            return value;
+        }
+        sleep(pause).await;
+        pause = CHECK_EVERY_MAX.min(2 * pause);
+    }
+}
+
+impl Custody {
+    pub fn new(namespace: &str, is_exclusive: bool, limits: Limits) -> Arc<Self> {
+        Arc::new(Self {
+            namespace: namespace.to_owned(),
+            limits,
+            started: Instant::now(),
+            machine: Mutex::new(Machine::new(limits)),
+            changes: watch::Sender::new(()),
+            serving: OnceLock::new(),
+            is_exclusive,
+            leased_until: Mutex::default(),
+        })
+    }
+
+    fn apply<T>(&self, event: impl FnOnce(&mut Machine<oneshot::Sender<()>>, Duration) -> T) -> T {
+        let mut machine = self.machine.lock();
+        let result = event(&mut machine, self.started.elapsed());
+        machine.cuts.drain(..).for_each(|cutter| _ = cutter.send(()));
+        result
+    }
+
+    /// Returns a shard's keys; `None` if it belongs to another namespace.
+    pub fn scope(&self, shard: &Shard) -> Option<Scope> {
+        (*shard.key.namespace == *self.namespace).then_some(Some(shard.range.first)..=Some(shard.range.last))
+    }
+
+    /// Admits a request. `claim` is called under the lock, so that every later stop of its shard sees the request.
+    pub fn admit(
+        self: &Arc<Self>,
+        slot: Slot,
+        claim: impl FnOnce() -> Option<Claim>,
+    ) -> Result<(Work, Option<Claim>), Refusal> {
+        self.apply(|machine, now| {
+            let mut claim = claim();
+            if slot.is_some() && claim.is_none() && !machine.is_starting(slot) {
+                return Err(Refusal::NotOwner);
+            }
+            self.read_lease();
+            let current = claim.as_ref().map(|claim| Grant {
+                token: claim.token,
+                shard: claim.shard.shard,
+                range: claim.range,
+            });
+            let (cutter, cut) = oneshot::channel();
+            let admitted = machine.admit(now, slot, current, cutter);
+            let (id, grant) = admitted.map_err(|obstacle| match obstacle {
+                // The gate of a stopping peer may never open, and any other peer can serve this request.
+                Obstacle::Gate if slot.is_none() && machine.deadline.is_some() => Refusal::NotOwner,
+                Obstacle::Gate => {
+                    let mut changes = self.changes.subscribe();
+                    Refusal::Wait(async move { changes.changed().await.unwrap_or_default() }.boxed())
+                }
+                Obstacle::Token => Refusal::Wait(sleep(CHECK_EVERY_MAX).boxed()),
+            })?;
+            if let Some((claim, grant)) = claim.as_mut().zip(grant) {
+                (claim.token, claim.shard.shard, claim.range) = (grant.token, grant.shard, grant.range);
+            }
+            let work = Work {
+                custody: Arc::clone(self),
+                id,
+                cut: cut.fuse(),
+                is_ended: false,
+            };
+            Ok((work, claim))
+        })
+    }
+
+    pub fn add_gate(self: &Arc<Self>, scope: Scope, purpose: Purpose) -> Gate {
+        let id = self.apply(|machine, now| machine.add_gate(now, scope, purpose));
+        Gate {
+            custody: Arc::clone(self),
+            id,
+        }
+    }
+
+    /// Waits until the service has finished with some keys, which are served for as long as possible.
+    /// If a stopping peer's request is overdue, this never returns: the peer ends its service, and leaves.
+    pub async fn drain(self: &Arc<Self>, scope: Scope) -> Result<Gate, String> {
+        let gate = self.add_gate(scope.clone(), Purpose::Move);
+        match gate.verdict().await {
+            Verdict::Finished => Ok(gate),
+            Verdict::Cancelled => Err(describe_overdue(self.count_requests(&scope).max(1))),
+            Verdict::Overdue => pending().await,
+        }
+    }
+
+    pub async fn before_move(self: Arc<Self>, shard: Shard) -> Result<DrainGuard, String> {
+        match self.scope(&shard) {
+            Some(scope) => Ok(Box::new(self.drain(scope).await?)),
+            None => Ok(Box::new(())),
+        }
+    }
+
+    /// Waits for the work on a shard that is no longer served. Overdue requests go on while the lease lasts.
+    pub async fn before_stop(self: Arc<Self>, shard: Shard) {
+        let Some(scope) = self.scope(&shard) else { return };
+        let gate = self.add_gate(scope.clone(), Purpose::Stop);
+        self.changes.send_replace(());
+        tokio::select! {
+            biased;
+            () = self.lease_ended() => self.cut_all(&scope).await,
+            _ = gate.verdict() => {}
+        }
+    }
+
+    /// Cuts even the requests, and waits until their tasks have noticed.
+    pub async fn cut_all(&self, scope: &Scope) {
+        self.apply(|machine, _| machine.cut_all(scope));
+        timeout(SLOW, until(|| (self.count_requests(scope) == 0).then_some(())))
+            .await
+            .ok();
+    }
+
+    pub fn count_requests(&self, scope: &Scope) -> usize {
+        self.apply(|machine, _| machine.count_requests(scope))
+    }
+
+    /// Forgets the work of a process that has exited.
+    pub fn on_exit(&self, scope: &Scope) {
+        self.apply(|machine, _| machine.on_exit(scope));
+    }
+
+    /// Makes gates wait for requests until `deadline`, because no key can stay.
+    pub fn on_hand_over(&self, deadline: Instant) {
+        self.apply(|machine, _| machine.deadline = Some(deadline - self.started));
+        self.changes.send_replace(());
+    }
+
+    fn read_lease(&self) -> Option<Instant> {
+        let mut seen = self.leased_until.lock();
+        *seen = self.serving.get().filter(|_| self.is_exclusive)?.until().max(*seen);
+        *seen
+    }
+
+    /// Resolves once another peer may own this one's exclusive keys.
+    pub async fn lease_ended(&self) {
+        until(|| self.read_lease().filter(|until| *until <= Instant::now())).await;
+    }
+}
+
+pub(crate) fn describe_overdue(requests: usize) -> String {
+    format!("requests still run after --drain: {requests}; raise it, or name endless ones with --streams")
+}
+
+impl Work {
+    pub fn slot(&self) -> Slot {
+        self.id.0
+    }
+
+    pub fn classify(&self, kind: WorkKind) {
+        self.custody.apply(|machine, _| machine.classify(self.id, kind));
+    }
+
+    /// Returns true if a move or a stop waits for it.
+    pub fn is_awaited(&self) -> bool {
+        self.custody.apply(|machine, _| machine.has_gate(self.slot()))
+    }
+
+    /// Resolves once, when it must end.
+    pub async fn until_cut(&mut self) {
+        if (&mut self.cut).await.is_err() {
+            // Its process has exited. The client still gets all that the process has sent.
+            pending().await
+        }
+    }
+}
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        self.custody
+            .apply(|machine, now| machine.finish(now, self.id, self.is_ended));
+    }
+}
+
+impl Gate {
+    pub async fn verdict(&self) -> Verdict {
+        until(|| self.custody.apply(|machine, now| machine.advance(now, self.id))).await
+    }
+}
+
+impl Drop for Gate {
+    fn drop(&mut self) {
+        self.custody.apply(|machine, _| machine.remove_gate(self.id));
+        self.custody.changes.send_replace(());
+    }
+}

@@ -1,0 +1,99 @@
+//! The steps before a shard leaves the one process of a service.
+
+use std::{future::pending, sync::Arc};
+
+use api_client::{
+    Router,
+    peer::{Drain, DrainGuard, Shard, StopReason},
+};
+use futures::{FutureExt as _, future::BoxFuture};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::{restarts::Restarts, service::Service};
+use crate::{
+    custody::{ALL, KEYS, Purpose, Verdict},
+    options::AgentOptions,
+};
+
+#[derive(Clone)]
+pub(crate) struct Departure {
+    service: Arc<Service>,
+    restarts: Option<Arc<Restarts>>,
+    /// True if a stopping agent ends its service before any shard leaves, because it may save at `SIGTERM`.
+    ends_service_first: bool,
+    /// The start and the end of that.
+    ending: CancellationToken,
+    ended: CancellationToken,
+}
+
+impl Departure {
+    pub fn new(options: &AgentOptions, service: Arc<Service>, router: Router) -> Self {
+        Self {
+            restarts: options
+                .exits_first()
+                .then(|| Restarts::new(Arc::clone(&service), router)),
+            service,
+            ends_service_first: options.may_save_at_exit(),
+            ending: CancellationToken::new(),
+            ended: CancellationToken::new(),
+        }
+    }
+
+    async fn end_service(&self, verdict: Verdict) {
+        if verdict == Verdict::Overdue {
+            let requests = self.service.custody.count_requests(&ALL);
+            tracing::warn!(requests, "requests still run after --stop-timeout: ending the service");
+        }
+        self.service.stop().await;
+    }
+}
+
+impl Drain for Departure {
+    fn before_move(&self, shard: &Shard) -> BoxFuture<'static, Result<DrainGuard, String>> {
+        let (this, custody) = (self.clone(), Arc::clone(&self.service.custody));
+        let drained = match self.restarts.clone().filter(|_| custody.scope(shard).is_some()) {
+            Some(restarts) => restarts.before_move(shard.clone()).boxed(),
+            None => custody.before_move(shard.clone()).boxed(),
+        };
+        Box::pin(async move {
+            if let Some(drained) = this.ending.run_until_cancelled(drained).await {
+                return drained;
+            }
+            this.ended.cancelled().await;
+            Ok(Box::new(()))
+        })
+    }
+
+    fn before_stop(&self, shard: &Shard, _: StopReason) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.service.custody).before_stop(shard.clone()).boxed()
+    }
+
+    fn on_hand_over(&self, deadline: Instant) {
+        self.service.custody.on_hand_over(deadline);
+        if self.ends_service_first {
+            self.ending.cancel();
+            let (this, gate) = (self.clone(), self.service.custody.add_gate(ALL, Purpose::Move));
+            tokio::spawn(async move {
+                this.end_service(gate.verdict().await).await;
+                this.ended.cancel();
+                // Requests wait at the gate until their shards have left.
+                pending::<()>().await;
+            });
+        }
+    }
+
+    fn before_leave(&self) -> BoxFuture<'static, DrainGuard> {
+        let this = self.clone();
+        Box::pin(async move {
+            if this.ends_service_first {
+                this.ended.cancelled().await;
+            }
+            let gate = this.service.custody.add_gate(KEYS, Purpose::Move);
+            if gate.verdict().await == Verdict::Overdue {
+                this.end_service(Verdict::Overdue).await;
+            }
+            Box::new(gate) as DrainGuard
+        })
+    }
+}
