@@ -71,3 +71,15 @@ def test_agents_restart_in_turn_and_hold_requests_beyond_the_hold_time(service: 
         )
     wait_for(count_all)
     assert service.lines("boots") == ["down", "up", "down", "up"]
+
+
+def test_agent_whose_service_has_ended_does_not_wait_for_a_stuck_move(service: Service) -> None:
+    service.create(1)
+    owner = service.start("a", "--cache", "restart", "--stop-timeout", "1h", cache="exit")
+    count(owner)
+    (service.folder / "hang-prepare").touch()
+    other = service.start("b", "--hooks", "http://127.0.0.1:{port}/hooks", "--hook-timeout", "1h")
+    wait_for(lambda: service.admin.get_peer(v1.GetPeerRequest(id=other.name)).health == v1.Peer.ALIVE)
+    assert owner.stop() == 0
+    (service.folder / "hang-prepare").unlink()
+    assert count(other) == 2

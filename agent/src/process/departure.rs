@@ -1,13 +1,13 @@
 //! The steps before a shard leaves the one process of a service.
 
-use std::{future::pending, sync::Arc};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use api_client::{
     Router,
     peer::{Drain, DrainGuard, Shard, StopReason},
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{restarts::Restarts, service::Service};
@@ -15,6 +15,9 @@ use crate::{
     custody::{ALL, KEYS, Purpose, Verdict},
     options::AgentOptions,
 };
+
+/// The time for moves after the service's end. A shard whose last move failed would wait much longer, and is not served.
+const HAND_OVER_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Departure {
@@ -81,6 +84,14 @@ impl Drain for Departure {
                 pending::<()>().await;
             });
         }
+    }
+
+    fn until_stopped(&self) -> BoxFuture<'static, ()> {
+        self.ended
+            .clone()
+            .cancelled_owned()
+            .then(|()| sleep(HAND_OVER_WITHIN))
+            .boxed()
     }
 
     fn before_leave(&self) -> BoxFuture<'static, DrainGuard> {

@@ -11,7 +11,7 @@ pub type DrainGuard = Box<dyn Send>;
 /// The callbacks of a server that tracks its own requests, as `mesh agent` and the tower layer do.
 ///
 /// Without them, a shard refuses requests as soon as its move asks for a stop, so one slow request stalls all its keys.
-/// No method may block or panic, and each future must limit its own time.
+/// No method may block or panic, and each delay must have a time limit.
 pub trait Drain: Send + Sync + 'static {
     /// Delays the stop of a moving shard, which is served meanwhile. `Err` cancels the move without a stop.
     /// The future is dropped if the move ends, or if the shard must stop for another reason.
@@ -22,6 +22,11 @@ pub trait Drain: Send + Sync + 'static {
 
     /// Announces that the peer hands its shards over, and should have left by `deadline`.
     fn on_hand_over(&self, deadline: Instant);
+
+    /// Ends a hand-over early, because the server has stopped for good. The mesh then repairs the remaining shards.
+    fn until_stopped(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
 
     /// Delays the stop of the shards that a hand-over has not moved. The peer keeps its lease meanwhile.
     fn before_leave(&self) -> BoxFuture<'static, DrainGuard>;

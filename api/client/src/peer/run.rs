@@ -187,9 +187,7 @@ impl PeerTask {
     }
 
     fn begin_stop(&mut self, deadline: Instant) {
-        if let Some(drain) = &self.peer.drain {
-            drain.on_hand_over(deadline);
-        }
+        self.announce_hand_over(deadline);
         // A program that reports `Leaving` has given up its lease, and must not be made to serve again.
         let hands_over = self.peer.hands_over && (self.peer.report)().condition != Condition::Leaving;
         self.handle_event(if hands_over { Event::HandOver } else { Event::Leave });

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
 use proto::v1::shard_failure::Call;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::Instant,
+};
 
 use super::PeerTask;
 use crate::peer::{DrainGuard, Shard, ShardKey, event::Event};
@@ -20,6 +23,7 @@ pub(super) struct Drains {
 
 pub(super) enum DrainOutcome {
     Move(Shard, u64, Result<DrainGuard, String>),
+    Stopped,
     Leave(DrainGuard),
 }
 
@@ -50,6 +54,15 @@ impl PeerTask {
         }
     }
 
+    pub(super) fn announce_hand_over(&mut self, deadline: Instant) {
+        if let Some(drain) = &self.peer.drain {
+            drain.on_hand_over(deadline);
+            self.drains
+                .tasks
+                .spawn(drain.until_stopped().map(|()| DrainOutcome::Stopped));
+        }
+    }
+
     /// Leaves, as soon as the program has drained the shards that remain.
     pub(super) fn end_hand_over(&mut self) {
         let is_first = !std::mem::replace(&mut self.drains.is_final, true);
@@ -70,6 +83,7 @@ impl PeerTask {
                 tracing::warn!(%shard, why, "cannot drain the shard; cancelling its move");
                 self.peer.serving.record_failure(&shard, Call::Stop, &why);
             }
+            DrainOutcome::Stopped => self.end_hand_over(),
             DrainOutcome::Leave(_guard) => self.handle_event(Event::Leave),
         }
     }
