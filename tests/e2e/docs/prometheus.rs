@@ -91,7 +91,8 @@ fn prometheus_scrapes_every_node_with_the_printed_configuration() {
         "--log.level=warn",
     ]);
     command.args(["--web.listen-address", &address]);
-    let _server = Running::start(command).unwrap_or_else(|error| panic!("{error}; {}", remedy("prometheus")));
+    let _server = Running::start_needed("prometheus", command)
+        .unwrap_or_else(|error| panic!("{error}; {}", remedy("prometheus")));
     let url = format!("http://{address}/api/v1/query");
     let query = r#"query=count(meshkit_raft_voters{job="prod", node_cluster="us-east"})"#;
     wait_until(SOON, "Prometheus to scrape three nodes", || {

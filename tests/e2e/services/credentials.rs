@@ -74,7 +74,7 @@ impl Watcher {
         let mut command = mesh.programs().command("mesh");
         command.args(["watch", "--kind", "peer", "--context"]).arg(context);
         command.stderr(out.try_clone().unwrap()).stdout(out);
-        let _process = Running::start(command).unwrap();
+        let _process = Running::start_needed("`mesh watch`", command).unwrap();
         let watcher = Self { _process, output };
         watcher.assert_follows(mesh);
         watcher

@@ -90,7 +90,8 @@ impl<'a> Fleet<'a> {
             .env("MESH_CONTEXT", self.mesh.context("read"))
             .env("MESH_TOKEN", peer_token(self.mesh, peer).trim())
             .stdout(File::options().create(true).append(true).open(path).unwrap());
-        self.processes.insert(peer.to_owned(), Running::start(command).unwrap());
+        self.processes
+            .insert(peer.to_owned(), Running::start_needed(peer, command).unwrap());
     }
 
     /// Sends SIGTERM to all these peers, and waits for their exit.

@@ -61,7 +61,7 @@ impl Sample {
     fn start(&self, name: &str, arguments: &[&str]) -> (Running, String) {
         let (mut command, log) = (self.command(arguments), self.mesh.scratch().join(name));
         command.stdout(File::create(&log).unwrap());
-        let process = Running::start(command).unwrap();
+        let process = Running::start_needed(name, command).unwrap();
         let address = || {
             Some(
                 fs::read_to_string(&log)

@@ -47,6 +47,7 @@ mod relays;
 mod setup;
 mod usage;
 mod wait;
+mod watchdog;
 
 pub use clock::Clock;
 pub use dev_file::{Cluster, DevFile, Node, Tokens};

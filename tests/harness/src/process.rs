@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::error::Doing;
-use crate::{Error, Output, wait_until};
+use crate::{Error, Output, SOON, wait_until, watchdog};
 
 /// Output beyond this limit is dropped.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
@@ -60,6 +60,14 @@ impl Running {
         })
     }
 
+    /// Starts a child that must run until the test signals it, polls its exit or drops it. If it exits earlier, every
+    /// wait of this thread panics with its name.
+    pub fn start_needed(name: &str, command: Command) -> Result<Self, Error> {
+        let running = Self::start(command)?;
+        watchdog::watch(Pid::from_child(&running.child), name);
+        Ok(running)
+    }
+
     /// Takes the child's piped standard input and output.
     ///
     /// # Errors
@@ -76,6 +84,7 @@ impl Running {
 
     /// Returns the exit status, if the child has exited.
     pub fn exit_status(&mut self) -> Result<Option<ExitStatus>, Error> {
+        watchdog::release(Pid::from_child(&self.child));
         self.child
             .try_wait()
             .doing(format!("cannot poll process {}", self.child.id()))
@@ -113,17 +122,34 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        watchdog::release(Pid::from_child(&self.child));
         // Both fail only if the child has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Sends a signal to a process that is not our child.
+/// Sends a signal to a process that may not be our child. After SIGSTOP, waits until it has stopped.
 pub(crate) fn send_signal(pid: u32, signal: Signal) -> Result<(), Error> {
     let target = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let target = target.ok_or_else(|| Error::new(format!("{pid} is not a process id")))?;
-    kill_process(target, signal).doing(format!("sending {signal:?} to process {pid}"))
+    kill_process(target, signal).doing(format!("sending {signal:?} to process {pid}"))?;
+    // All threads go on until one of them is scheduled to take the signal.
+    let start = Instant::now();
+    while signal == Signal::STOP && can_run(pid) {
+        if start.elapsed() >= SOON {
+            return Err(Error::new(format!("process {pid} has not stopped after {SOON:?}")));
+        }
+        thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
+}
+
+/// Returns true if a process has neither stopped nor exited.
+fn can_run(pid: u32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ")
+        .is_some_and(|(_, state)| state.starts_with(['R', 'S', 'D']))
 }
 
 /// Returns true if process `pid` exists and was started with `argument`. Call it before sending a signal, because
@@ -210,4 +236,28 @@ fn read(pipe: impl Read) -> String {
     // Keeps the output that was read before an error.
     let _ = pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes);
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the relay exited with code 1")]
+    fn exit_of_a_needed_process_fails_a_wait_with_its_name() {
+        let _relay = Running::start_needed("the relay", Command::new("false")).unwrap();
+        drop(wait_until(SOON, "something else", || false));
+    }
+
+    #[test]
+    fn exit_fails_no_other_thread_and_no_test_that_has_signalled_the_process() {
+        let foreign = thread::spawn(|| Running::start_needed("foreign", Command::new("false")));
+        let (foreign, mut command) = (foreign.join().unwrap().unwrap(), Command::new("cat"));
+        command.stdin(Stdio::piped());
+        let mut own = Running::start_needed("own", command).unwrap();
+        assert!(can_run(own.pid()));
+        own.signal(Signal::KILL).unwrap();
+        wait_until(SOON, "both exits", || !can_run(own.pid()) && !can_run(foreign.pid())).unwrap();
+        watchdog::assert_none_exited();
+    }
 }

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::Error;
+use crate::{Error, watchdog};
 
 /// A timeout that covers an election on a slow machine.
 pub const SOON: Duration = Duration::from_secs(30);
@@ -30,6 +30,7 @@ pub fn wait_for<T>(timeout: Duration, description: &str, mut poll: impl FnMut() 
         if let Some(value) = poll() {
             return Ok(value);
         }
+        watchdog::assert_none_exited();
         if start.elapsed() >= timeout {
             return Err(Error::new(format!(
                 "timed out after {timeout:?} waiting for {description}"

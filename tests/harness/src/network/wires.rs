@@ -7,6 +7,7 @@
 //! Uses VDE's `wirefilter`, because not every kernel can delay packets.
 
 use std::fs::File;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -62,7 +63,9 @@ impl Network {
             ip(&format!("link set {near} up"))?;
             let socket = PathBuf::from(format!("/run/vde{node}"));
             running.push(start("vde_switch", &["--hub", "--tap", &here, "--sock"], &socket)?);
-            wait_until(START_TIMEOUT, "a switch of VDE", || socket.join("ctl").exists())?;
+            // The socket's file exists before the switch listens.
+            let listens = || UnixStream::connect(socket.join("ctl")).is_ok();
+            wait_until(START_TIMEOUT, "a switch of VDE", listens)?;
             let ms = one_way.as_millis();
             let delay = format!("{ms}+{}", ms / 10);
             let ends = PathBuf::from(format!("{}:tap://{there}", socket.display()));
@@ -76,5 +79,5 @@ impl Network {
 fn start(program: &str, arguments: &[&str], path: &Path) -> Result<Running, Error> {
     let mut command = Command::new(program);
     command.args(arguments).arg(path).stdin(Stdio::piped());
-    Running::start(command)
+    Running::start_needed(&format!("{program} of {}", path.display()), command)
 }

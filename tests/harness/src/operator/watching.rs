@@ -28,7 +28,7 @@ impl Watching {
             .stdout(File::create(&seen).unwrap())
             .stderr(File::create(&said).unwrap());
         Self {
-            running: Running::start(command).unwrap(),
+            running: Running::start_needed(&format!("`mesh {}`", arguments.join(" ")), command).unwrap(),
             seen,
             said,
         }
