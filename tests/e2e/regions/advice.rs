@@ -9,8 +9,6 @@ use super::operator::{attempt, run, when_ready};
 
 const WATCH: &str = "mesh replication watch";
 /// The time for which each region runs while the other is paused.
-///
-/// Region 0 must be done when it is asked for a hand-over. One that it commits just after that reaches region 1.
 const TURNS: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(40)];
 
 /// Waits until a region's status contains `text`, and returns its `Next:` command.
@@ -35,10 +33,18 @@ fn start_in_network(test: &str, options: RegionOptions) -> Option<Regions> {
 }
 
 /// Cuts region 0 off right after it has committed a hand-over. The regions run in turns, so region 1 cannot read it.
+///
+/// Region 0 is asked for the hand-over only while its packets are dropped. If it has none then, none is in the sockets
+/// of region 1, and region 1 may run.
 fn isolate_after_hand_over(regions: &mut Regions) {
     regions.cut(0, Site::Witness).unwrap();
     let source = regions.client(0, "admin").unwrap().in_cluster("dev-1");
-    let has_handed_over = || wait(source.get_hand_over(GetHandOverRequest {})).is_ok();
+    let has_handed_over = || {
+        let found = wait(source.get_hand_over(GetHandOverRequest {}));
+        found
+            .inspect_err(|error| assert_eq!(error.code(), "not_found", "{error}"))
+            .is_ok()
+    };
     let request = PromoteClusterRequest {
         id: "dev-2".into(),
         confirm: "dev-2".into(),
@@ -55,12 +61,15 @@ fn isolate_after_hand_over(regions: &mut Regions) {
             })
         });
         wait_until(SOON, "the hand-over", || {
+            regions.cut_one_way(0, 1).unwrap();
             has_handed_over() || {
-                for (paused, running) in [(0, 1), (1, 0)] {
-                    regions.pause(paused).unwrap();
-                    regions.resume(running).unwrap();
-                    thread::sleep(TURNS[running]);
-                }
+                regions.pause(0).unwrap();
+                regions.resume(1).unwrap();
+                thread::sleep(TURNS[1]);
+                regions.pause(1).unwrap();
+                regions.heal_one_way(0, 1).unwrap();
+                regions.resume(0).unwrap();
+                thread::sleep(TURNS[0]);
                 false
             }
         })

@@ -92,18 +92,31 @@ impl Regions {
 
     /// Drops all packets from one site to another. Clients still reach both. Needs [`Regions::start_in_network`].
     pub fn cut_one_way(&mut self, from: impl Into<Site>, to: impl Into<Site>) -> Result<(), Error> {
+        for (sender, receiver) in self.slot_pairs(from.into(), to.into())? {
+            self.regions[0].network()?.block(sender, receiver)?;
+            self.cuts.insert((sender, receiver));
+        }
+        Ok(())
+    }
+
+    /// Undoes [`Regions::cut_one_way`].
+    pub fn heal_one_way(&mut self, from: impl Into<Site>, to: impl Into<Site>) -> Result<(), Error> {
+        for (sender, receiver) in self.slot_pairs(from.into(), to.into())? {
+            self.regions[0].network()?.unblock(sender, receiver)?;
+            self.cuts.remove(&(sender, receiver));
+        }
+        Ok(())
+    }
+
+    /// Returns each slot of one site with each slot of another.
+    fn slot_pairs(&self, from: Site, to: Site) -> Result<Vec<(u64, u64)>, Error> {
         let network = self.regions[0].network()?;
-        let [senders, receivers] = [from.into(), to.into()].map(|site| match site {
+        let [senders, receivers] = [from, to].map(|site| match site {
             Site::Region(region) => self.regions[region].slots(),
             Site::Witness => vec![network.nodes()],
         });
-        for sender in senders {
-            for &receiver in &receivers {
-                network.block(sender, receiver)?;
-                self.cuts.insert((sender, receiver));
-            }
-        }
-        Ok(())
+        let pairs_of = |sender| receivers.iter().map(move |&receiver| (sender, receiver));
+        Ok(senders.into_iter().flat_map(pairs_of).collect())
     }
 
     /// Drops all packets between two sites.
