@@ -118,6 +118,8 @@ def work(key: str, shard: int, token: list[int], update: int) -> int | None:
 
 
 def save_and_exit(*_: object) -> None:
+    # `timeout` passes the signal on twice, and a second call would interrupt a save.
+    signal.signal(signal.SIGTERM, lambda *_: None)
     with lock:
         for entry in cache.values():
             save(entry)
