@@ -127,7 +127,9 @@ def test_master_stops_its_own_workers(service: Service) -> None:
 @needs("typescript")
 def test_server_whose_wrapper_swallows_sigterm_gets_it_before_sigkill(service: Service) -> None:
     agent = wrapped(service, "trap exit TERM; $SERVER & wait", grace="3s")
+    began = time.monotonic()
     agent.stop()
+    assert time.monotonic() - began > 4.4, "the grace begins with the server's own signal"
     assert service.lines("events") == ["SIGTERM"]
     assert not is_running(int(service.lines("ready")[0]))
 

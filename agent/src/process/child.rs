@@ -74,9 +74,10 @@ impl Child {
         let grace_ms = grace.as_millis().try_into().unwrap_or(u64::MAX);
         let order = Order::Terminate { grace_ms };
         if !grace.is_zero() && order.send(self.socket.as_fd(), None).is_ok() {
-            match timeout(grace, self.exited()).await {
+            // The keeper ends the grace, which begins later for some servers.
+            match timeout(2 * grace, self.exited()).await {
                 Ok(code) => return code,
-                Err(_) => tracing::warn!(?grace, "the command has not exited after SIGTERM: killing it"),
+                Err(_) => tracing::warn!(?grace, "the keeper has not ended the command in time: killing it"),
             }
         }
         shutdown(&self.socket, Shutdown::Write).ok();

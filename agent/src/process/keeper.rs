@@ -144,7 +144,7 @@ impl Keeper {
                     (Ok((Order::Hold { mark }, file)), _) => self.proof = file.map(|file| ProofShare { file, mark }),
                     (Ok((Order::Forward(number), _)), Some(command)) => delivery::forward(command, number),
                     (Ok((Order::Terminate { grace_ms }, _)), Some(command)) if self.termination.is_none() => {
-                        self.termination = Some(Termination::new(command, boot_time_ms() + grace_ms / 2));
+                        self.termination = Some(Termination::new(command, boot_time_ms(), grace_ms));
                     }
                     (Ok((Order::Terminate { .. }, _)), _) if unstarted.is_some() => return Ok(()),
                     (Ok((Order::Forward(_) | Order::Terminate { .. }, _)), _) => {}
@@ -160,6 +160,10 @@ impl Keeper {
                 () = sleep(CHECK_EVERY), if self.termination.is_some() => {}
             }
             if let Some(termination) = &mut self.termination {
+                if boot_time_ms() >= termination.kill_ms {
+                    tracing::warn!("the command has not exited within --drain after SIGTERM: killing it");
+                    return Ok(());
+                }
                 termination.advance(boot_time_ms());
             }
         }

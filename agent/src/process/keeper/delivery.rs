@@ -91,10 +91,13 @@ pub(super) struct Termination {
     /// The processes that had a handler when the stop began.
     servers: Vec<Pid>,
     late_ms: u64,
+    grace_ms: u64,
+    /// The end of the grace of the server that got its signal last.
+    pub kill_ms: u64,
 }
 
 impl Termination {
-    pub fn new(command: Pid, late_ms: u64) -> Self {
+    pub fn new(command: Pid, now_ms: u64, grace_ms: u64) -> Self {
         let tree = Tree::read();
         let (mut turns, mut servers) = (HashMap::from([(command, Turn::Now)]), Vec::new());
         let mut below_handler = HashSet::new();
@@ -112,7 +115,9 @@ impl Termination {
         Self {
             turns,
             servers,
-            late_ms,
+            late_ms: now_ms + grace_ms / 2,
+            grace_ms,
+            kill_ms: now_ms + grace_ms,
         }
     }
 
@@ -137,6 +142,9 @@ impl Termination {
                 Turn::Done => false,
             };
             if is_due {
+                if self.turn(child) == Turn::Late {
+                    self.kill_ms = self.late_ms + self.grace_ms;
+                }
                 self.terminate(&tree, child);
             }
         }
