@@ -32,12 +32,14 @@ impl FromStr for RequestRule {
 }
 
 impl RequestRule {
-    /// Returns true if the rule names the request. None names a WebSocket: it is always a stream, and never a read.
-    pub fn matches(&self, method: &Method, path: &str, headers: &HeaderMap) -> bool {
+    /// Returns true if the request is a read. A WebSocket is none, because its messages may write.
+    pub fn names_read(&self, method: &Method, path: &str, headers: &HeaderMap) -> bool {
+        self.matches(method, path) && !headers::is_websocket(headers)
+    }
+
+    pub fn matches(&self, method: &Method, path: &str) -> bool {
         let is_below = |rest: &str| rest.is_empty() || (rest.starts_with('/') && !has_dot_segment(rest));
-        *method == self.method
-            && !headers::is_websocket(headers)
-            && (self.prefix.is_empty() || path.strip_prefix(&self.prefix).is_some_and(is_below))
+        *method == self.method && (self.prefix.is_empty() || path.strip_prefix(&self.prefix).is_some_and(is_below))
     }
 }
 
@@ -58,7 +60,7 @@ mod tests {
         let (head, ()) = request.body(()).unwrap().into_parts();
         rule.parse::<RequestRule>()
             .unwrap()
-            .matches(&head.method, head.uri.path(), &head.headers)
+            .names_read(&head.method, head.uri.path(), &head.headers)
     }
 
     #[test]

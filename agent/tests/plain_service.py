@@ -10,7 +10,8 @@ import signal
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -108,6 +109,14 @@ class Handler(BaseHTTPRequestHandler):
         count_slowly(key)
         self.wfile.write(b"6\r\nsaved\n\r\n0\r\n\r\n")
 
+    def serve_nested(self, port: str) -> None:
+        """Calls another key through the agent at this port."""
+        time.sleep(0.1)
+        host = self.headers["Host"].split(":")[0]
+        with closing(HTTPConnection(host, int(port))) as agent:
+            agent.request("POST", "/count/inner", headers={"Mesh-Nested": "1"})
+            self.reply(agent.getresponse().status)
+
     def serve_later(self, key: str) -> None:
         threading.Thread(target=count_slowly, args=[key]).start()
         self.reply()
@@ -166,6 +175,8 @@ class Handler(BaseHTTPRequestHandler):
             message = self.rfile.read(header[1] & 127)
             if message == b"slow":
                 count_slowly(key)
+            elif message == b"task":
+                threading.Thread(target=count_slowly, args=[key]).start()
             self.wfile.write(bytes([header[0], len(message)]) + message)
 
 

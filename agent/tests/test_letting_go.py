@@ -88,7 +88,7 @@ def test_service_learns_that_a_long_polls_client_has_left(service: Service, flag
 
 
 def test_move_cuts_event_streams_and_named_requests(service: Service) -> None:
-    _, other = service.pair("--streams", "POST:/poll", "--drain", "1h")
+    _, other = service.pair("--streams", "POST:/poll", "--drain", "2s")
     poll, events = connect(service, other, "POST", "/poll/k"), connect(service, other, "GET", "/events/k").getresponse()
     wait_for(lambda: len(service.lines("polls")) == 2)
     service.move(other)
@@ -108,17 +108,38 @@ def test_client_that_reads_nothing_does_not_keep_a_stopping_agent(service: Servi
         service.wait_for_owners(other)
 
 
-def test_websocket_message_in_progress_is_saved_and_answered_before_the_move(service: Service) -> None:
-    _, other = service.pair()
+@pytest.mark.parametrize(("message", "flags"), [(b"task", ()), (b"slow", ("--streams", "GET:/socket"))])
+def test_websocket_message_in_progress_is_saved_and_answered_before_the_move(
+    service: Service, message: bytes, flags: tuple[str, ...]
+) -> None:
+    _, other = service.pair(*flags)
     with socket.create_connection((HOST, other.port), PATIENCE) as connection, connection.makefile("rb") as data:
         connection.sendall(b"GET /socket/k HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
         while data.readline().strip():
             pass
-        connection.sendall(b"\x81\x84\0\0\0\0slow")
+        connection.sendall(b"\x81\x84\0\0\0\0" + message)
         wait_for(lambda: service.lines("slow"))
         service.move(other)
         service.wait_for_owners(other)
-        assert (count(other), data.read()) == (2, b"\x81\x04slow\x88\x02\x03\xf4")
+        assert (count(other), data.read()) == (2, b"\x81\x04" + message + b"\x88\x02\x03\xf4")
+
+
+def test_handlers_that_call_another_key_do_not_block_a_move(service: Service) -> None:
+    (owner, other), is_over = service.pair("--drain", "1h"), threading.Event()
+
+    def send(pause: float) -> None:
+        while not is_over.wait(pause):
+            request(owner.port, f"/nested/{other.port}", b"").json()
+
+    with ThreadPoolExecutor() as threads:
+        clients = [threads.submit(send, pause) for pause in (0, 0.01, 0.02, 0.03)]
+        try:
+            wait_for(lambda: int((service.lines("count-inner") or "0")[0]) > 20)
+            service.move(other)
+            service.wait_for_owners(other)
+        finally:
+            is_over.set()
+    assert not any(client.exception() for client in clients)
 
 
 def test_settle_waits_for_a_delayed_save(service: Service) -> None:

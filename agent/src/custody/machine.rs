@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    ops::{RangeBounds, RangeInclusive},
+    ops::{Range, RangeBounds, RangeInclusive},
     time::Duration,
 };
 
@@ -13,6 +13,11 @@ use api_client::shards::{HashRange, Token};
 
 /// Work of this age counts as slow. A younger stream is not cut, and a new token waits for younger work.
 pub(crate) const SLOW: Duration = Duration::from_secs(1);
+
+/// Returns the age from which ambiguous work counts as endless. By default, that is half the timeout of a move's step.
+pub(crate) fn ambiguous_max(drain: Duration) -> Duration {
+    Duration::from_secs(30).clamp(drain, 3 * drain)
+}
 
 /// A key's hash; `None` for work on no owned key.
 pub(crate) type Slot = Option<u64>;
@@ -48,9 +53,12 @@ pub(super) struct Grant {
 pub(crate) enum WorkKind {
     /// It ends by itself, and no gate cuts it.
     Request,
-    /// It may be slow or endless. It counts as a stream once it is older than the drain limit.
+    /// It may be slow or endless.
     Ambiguous,
+    /// It is endless, but its start and each message of its client may begin a slow handler.
     Stream,
+    /// The operator has named it as safe to cut.
+    Expendable,
 }
 
 /// The reason why work must wait.
@@ -101,6 +109,8 @@ struct Gate {
 
 struct Work<C> {
     began: Duration,
+    /// The time of its client's last message.
+    asked: Duration,
     kind: WorkKind,
     grant: Option<Grant>,
     /// True once its shard has stopped, so that no later work may share its grant.
@@ -115,6 +125,8 @@ struct Residue {
     is_revoked: bool,
     /// The time until which work may go on whose end was not seen.
     busy_until: Duration,
+    /// The time until which a gate would have spared a stream, had it stayed open.
+    spared_until: Duration,
 }
 
 /// `C` is the handle that cuts one piece of work.
@@ -126,8 +138,8 @@ pub(super) struct Machine<C> {
     /// The number of residues at which the expired ones are removed.
     sweep_at: usize,
     gates: BTreeMap<GateId, Gate>,
-    /// The time by which a stopping peer should have left.
-    pub deadline: Option<Duration>,
+    /// The time from the start of a hand-over until the peer should have left.
+    pub hand_over: Option<Range<Duration>>,
     /// The output: the work that must end now.
     pub cuts: Vec<C>,
 }
@@ -142,14 +154,29 @@ impl<C> Work<C> {
         match self.kind {
             WorkKind::Request => None,
             WorkKind::Ambiguous => Some(self.began + limits.drain),
-            WorkKind::Stream => Some(self.began + SLOW.min(limits.drain)),
+            WorkKind::Stream | WorkKind::Expendable => Some(self.began + SLOW.min(limits.drain)),
+        }
+    }
+
+    /// Returns the end of the wait of a gate that has admitted work `since` a time. It can be long, because it stalls nothing.
+    fn spared_until(&self, limits: Limits, since: Duration) -> Option<Duration> {
+        match self.kind {
+            WorkKind::Ambiguous => Some(self.began + ambiguous_max(limits.drain)),
+            WorkKind::Stream => Some(self.asked.min(since) + limits.drain),
+            WorkKind::Request | WorkKind::Expendable => self.cuttable_at(limits),
         }
     }
 }
 
 impl Gate {
-    fn is_closed(&self) -> bool {
-        !matches!(self.phase, Phase::Admitting | Phase::Ended(Verdict::Cancelled))
+    /// A running request may wait for a nested one, so that passes while the gate waits for requests.
+    fn blocks(&self, slot: Slot, is_nested: bool) -> bool {
+        self.scope.contains(&slot)
+            && match self.phase {
+                Phase::Admitting | Phase::Ended(Verdict::Cancelled) => false,
+                Phase::Closing => !is_nested || self.purpose != Purpose::Move,
+                Phase::Settling | Phase::Ended(Verdict::Finished | Verdict::Overdue) => true,
+            }
     }
 }
 
@@ -162,7 +189,7 @@ impl<C> Machine<C> {
             residues: BTreeMap::new(),
             sweep_at: 0,
             gates: BTreeMap::new(),
-            deadline: None,
+            hand_over: None,
             cuts: Vec::new(),
         }
     }
@@ -173,19 +200,17 @@ impl<C> Machine<C> {
         now: Duration,
         slot: Slot,
         current: Option<Grant>,
+        is_nested: bool,
         cutter: C,
     ) -> Result<(WorkId, Option<Grant>), Obstacle> {
-        if self
-            .gates
-            .values()
-            .any(|gate| gate.is_closed() && gate.scope.contains(&slot))
-        {
+        if self.gates.values().any(|gate| gate.blocks(slot, is_nested)) {
             return Err(Obstacle::Gate);
         }
         let grant = self.choose_grant(now, slot, current)?;
         self.next_id += 1;
         let work = Work {
             began: now,
+            asked: now,
             kind: WorkKind::Request,
             grant,
             is_revoked: false,
@@ -215,6 +240,13 @@ impl<C> Machine<C> {
         }
     }
 
+    /// Notes a message from a stream's client.
+    pub fn on_message(&mut self, now: Duration, id: WorkId) {
+        if let Some(work) = self.work.get_mut(&id) {
+            work.asked = now;
+        }
+    }
+
     /// Ends a piece of work. Unless its end `is_seen`, it was cancelled or broke off, and the service may go on with it.
     pub fn finish(&mut self, now: Duration, id @ (slot, number): WorkId, is_seen: bool) {
         let Some(work) = self.work.remove(&id) else { return };
@@ -227,18 +259,22 @@ impl<C> Machine<C> {
             true => now,
             false => work.cuttable_at(self.limits).unwrap_or(now + drain).max(now),
         };
-        if now < busy_until + settle {
+        let spared_until = match work.kind == WorkKind::Stream && work.cutter.is_some() {
+            true => work.asked + drain,
+            false => now,
+        };
+        if now < spared_until.max(busy_until + settle) {
             if self.residues.len() >= self.sweep_at {
-                self.residues.retain(|_, residue| now < residue.busy_until + settle);
+                self.residues
+                    .retain(|_, residue| now < residue.spared_until.max(residue.busy_until + settle));
                 self.sweep_at = 2 * self.residues.len() + 64;
             }
+            let old = self.residues.get(&slot);
             let residue = Residue {
                 grant: work.grant,
                 is_revoked: work.is_revoked,
-                busy_until: self
-                    .residues
-                    .get(&slot)
-                    .map_or(busy_until, |old| old.busy_until.max(busy_until)),
+                busy_until: old.map_or(busy_until, |old| old.busy_until.max(busy_until)),
+                spared_until: old.map_or(spared_until, |old| old.spared_until.max(spared_until)),
             };
             self.residues.insert(slot, residue);
         }
@@ -330,30 +366,39 @@ impl<C> Machine<C> {
     }
 
     fn after_admitting(&self, now: Duration, gate: &Gate, id: GateId) -> Option<Phase> {
-        if self.deadline.is_some_and(|deadline| now >= deadline) {
+        let hand_over = self.hand_over.as_ref();
+        if hand_over.is_some_and(|time| now >= time.end) {
             return Some(Phase::Closing);
         }
+        // The shards of a stopping peer move in batches, which share one wait for their streams.
+        let since = hand_over.map_or(gate.since, |time| time.start.min(gate.since));
         let is_late = now >= gate.since + self.limits.drain;
         for (_, work) in self
             .work
             .range(ids(&gate.scope))
             .filter(|((_, number), _)| *number < id)
         {
-            match work.cuttable_at(self.limits) {
-                Some(cuttable) if now >= cuttable => {}
-                None if is_late && self.deadline.is_none() => return Some(Phase::Ended(Verdict::Cancelled)),
+            match work.spared_until(self.limits, since) {
+                Some(until) if now >= until => {}
+                None if is_late && hand_over.is_none() => return Some(Phase::Ended(Verdict::Cancelled)),
                 Some(_) | None => return None,
             }
         }
-        (is_late || !self.has_residue(now, gate, Duration::ZERO)).then_some(Phase::Closing)
+        let until = |residue: &Residue| {
+            residue
+                .spared_until
+                .min(since + self.limits.drain)
+                .max(residue.busy_until)
+        };
+        (is_late || !self.has_residue(now, gate, until)).then_some(Phase::Closing)
     }
 
     fn after_closing(&self, now: Duration, gate: &Gate) -> Option<Phase> {
         let (drain, is_move) = (self.limits.drain, gate.purpose == Purpose::Move);
         for (_, work) in self.work.range(ids(&gate.scope)) {
-            let awaited_until = match (work.cuttable_at(self.limits), self.deadline) {
+            let awaited_until = match (work.cuttable_at(self.limits), &self.hand_over) {
                 (Some(cuttable), _) => cuttable,
-                (None, Some(deadline)) if is_move => deadline.max(work.began + drain),
+                (None, Some(time)) if is_move => time.end + work.began.min(gate.since).saturating_sub(time.start),
                 (None, None) if is_move && now >= gate.since + drain => return Some(Phase::Ended(Verdict::Cancelled)),
                 (None, _) => gate.since + drain,
             };
@@ -367,13 +412,14 @@ impl<C> Machine<C> {
     fn after_settling(&self, now: Duration, gate: &Gate) -> Option<Phase> {
         let mut work = self.work.range(ids(&gate.scope)).peekable();
         let verdict = work.peek().map_or(Verdict::Finished, |_| Verdict::Overdue);
-        let is_busy = work.any(|(_, work)| work.cutter.is_none()) || self.has_residue(now, gate, self.limits.settle);
+        let is_busy = work.any(|(_, work)| work.cutter.is_none())
+            || self.has_residue(now, gate, |residue| residue.busy_until + self.limits.settle);
         (!is_busy).then_some(Phase::Ended(verdict))
     }
 
-    fn has_residue(&self, now: Duration, gate: &Gate, margin: Duration) -> bool {
+    fn has_residue(&self, now: Duration, gate: &Gate, until: impl Fn(&Residue) -> Duration) -> bool {
         let mut residues = self.residues.range(gate.scope.clone());
-        residues.any(|(_, residue)| now < residue.busy_until + margin)
+        residues.any(|(_, residue)| now < until(residue))
     }
 }
 

@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use self::machine::{ALL, KEYS, Limits, Purpose, SLOW, Scope, Slot, Verdict, WorkKind};
+pub(crate) use self::machine::{ALL, KEYS, Limits, Purpose, SLOW, Scope, Slot, Verdict, WorkKind, ambiguous_max};
 use self::machine::{GateId, Grant, Machine, Obstacle, WorkId};
 
 /// The first and the longest pause between two checks of a condition.
@@ -108,6 +108,7 @@ impl Custody {
     pub fn admit(
         self: &Arc<Self>,
         slot: Slot,
+        is_nested: bool,
         claim: impl FnOnce() -> Option<Claim>,
     ) -> Result<(Work, Option<Claim>), Refusal> {
         self.apply(|machine, now| {
@@ -122,10 +123,10 @@ impl Custody {
                 range: claim.range,
             });
             let (cutter, cut) = oneshot::channel();
-            let admitted = machine.admit(now, slot, current, cutter);
+            let admitted = machine.admit(now, slot, current, is_nested, cutter);
             let (id, grant) = admitted.map_err(|obstacle| match obstacle {
                 // The gate of a stopping peer may never open, and any other peer can serve this request.
-                Obstacle::Gate if slot.is_none() && machine.deadline.is_some() => Refusal::NotOwner,
+                Obstacle::Gate if slot.is_none() && machine.hand_over.is_some() => Refusal::NotOwner,
                 Obstacle::Gate => {
                     let mut changes = self.changes.subscribe();
                     Refusal::Wait(async move { changes.changed().await.unwrap_or_default() }.boxed())
@@ -202,7 +203,7 @@ impl Custody {
 
     /// Makes gates wait for requests until `deadline`, because no key can stay.
     pub fn on_hand_over(&self, deadline: Instant) {
-        self.apply(|machine, _| machine.deadline = Some(deadline - self.started));
+        self.apply(|machine, now| machine.hand_over = Some(now..deadline - self.started));
         self.changes.send_replace(());
     }
 
@@ -229,6 +230,12 @@ impl Work {
 
     pub fn classify(&self, kind: WorkKind) {
         self.custody.apply(|machine, _| machine.classify(self.id, kind));
+    }
+
+    /// Returns the function to call for each message from its client.
+    pub fn message_recorder(&self) -> impl Fn() + Send + Sync + use<> {
+        let (custody, id) = (Arc::clone(&self.custody), self.id);
+        move || custody.apply(|machine, now| machine.on_message(now, id))
     }
 
     /// Returns true if a move or a stop waits for it.

@@ -15,6 +15,7 @@ pub(crate) const RANGE: HeaderName = HeaderName::from_static("mesh-range");
 pub(crate) const READER: HeaderName = HeaderName::from_static("mesh-reader");
 pub(crate) const HOP: HeaderName = HeaderName::from_static("mesh-hop");
 pub(crate) const BACKLOG: HeaderName = HeaderName::from_static("mesh-backlog");
+pub(crate) const NESTED: HeaderName = HeaderName::from_static("mesh-nested");
 pub(crate) const NAMESPACE: HeaderName = HeaderName::from_static("mesh-namespace");
 pub(crate) const PEER: HeaderName = HeaderName::from_static("mesh-peer");
 pub(crate) const OWNER: HeaderName = HeaderName::from_static("mesh-owner");

@@ -35,6 +35,7 @@ struct State {
     /// The number of the latest attempt. An earlier one may still be polled, and must take nothing.
     attempt: u32,
     may_pause: bool,
+    on_data: Option<Box<dyn Fn() + Send>>,
 }
 
 /// A request's body, for one attempt to serve it.
@@ -59,6 +60,7 @@ impl Upload {
                 trailers: None,
                 attempt: 0,
                 may_pause,
+                on_data: None,
             }))
         }))
     }
@@ -77,6 +79,13 @@ impl Upload {
             replayed: (!kept.is_empty()).then(|| Bytes::copy_from_slice(kept)),
             ..Attempt::default()
         })
+    }
+
+    /// Calls a function whenever the client has sent data.
+    pub fn observe(&self, on_data: impl Fn() + Send + 'static) {
+        if let Some(state) = &self.0 {
+            state.lock().on_data = Some(Box::new(on_data));
+        }
     }
 
     /// Gives the running attempt no more of the body.
@@ -122,6 +131,9 @@ impl Attempt {
             return stall.as_mut().poll(cx).map(|()| Err("the client has stalled".into()));
         };
         self.stall = None;
+        if let Some(on_data) = &state.on_data {
+            on_data();
+        }
         let (data, trailers) = match frame.transpose()?.map(Frame::into_data) {
             Some(Ok(data)) => (Some(data), None),
             Some(Err(frame)) => (None, frame.into_trailers().ok()),

@@ -16,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The first byte of a close frame (RFC 6455, section 5.5.1).
 const CLOSE: u8 = 0x88;
+/// The bit of that byte which marks a close, a ping or a pong.
+const CONTROL: u8 = 0x08;
 /// A close frame with the code 1012, "service restart".
 const CLOSE_FOR_CLIENT: [u8; 4] = [CLOSE, 2, 0x03, 0xf4];
 /// A close frame with a mask of zero and the code 1001, "going away". Some servers refuse 1012 from a client.
@@ -26,7 +28,13 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 /// Connects two upgraded connections until the server has closed its side.
 ///
 /// Once `cut` resolves or the client leaves, the server gets no more messages, and has `grace` for its last replies.
-pub(crate) async fn tunnel(client: OnUpgrade, server: OnUpgrade, cut: impl Future<Output = ()>, grace: Duration) {
+pub(crate) async fn tunnel(
+    client: OnUpgrade,
+    server: OnUpgrade,
+    on_message: impl Fn(),
+    cut: impl Future<Output = ()>,
+    grace: Duration,
+) {
     let mut cut = pin!(cut);
     let upgraded = tokio::select! {
         upgraded = try_join(client, server) => upgraded,
@@ -41,7 +49,9 @@ pub(crate) async fn tunnel(client: OnUpgrade, server: OnUpgrade, cut: impl Futur
     let upward = async {
         let pass = async {
             while let Some(next) = closing.run_until_cancelled(peek(&mut from_client)).await {
-                next?;
+                if next? & CONTROL == 0 {
+                    on_message();
+                }
                 pass_frame(&mut from_client, &mut to_server).await?;
             }
             to_server.write_all(&CLOSE_FOR_SERVER).await

@@ -19,7 +19,6 @@ use crate::{
         reply::Body,
     },
     options::Rules,
-    rule::RequestRule,
 };
 
 /// A request without the headers of its connection, and without any that a client may have forged.
@@ -33,6 +32,8 @@ pub(crate) struct Call {
     pub is_read: bool,
     /// True if it was held for long. Such requests arrive together, and would make their shard look hot.
     pub is_backlog: bool,
+    /// True if a handler has sent it, and waits for it.
+    pub is_nested: bool,
 }
 
 /// The properties of a request that decide if it may be cut or cancelled.
@@ -49,7 +50,7 @@ impl Shape {
     /// Classifies the request by the start of its response.
     pub fn kind_of(self, response: &Response<Body>) -> WorkKind {
         match response.body().size_hint().exact() {
-            _ if self.is_stream => WorkKind::Stream,
+            _ if self.is_stream => WorkKind::Expendable,
             None if self.is_get && headers::is_event_stream(response.headers()) => WorkKind::Stream,
             None if self.is_get || self.is_grpc => WorkKind::Ambiguous,
             Some(_) | None => WorkKind::Request,
@@ -101,21 +102,25 @@ impl Call {
         if head.headers.contains_key(TRANSFER_ENCODING) && head.headers.contains_key(CONTENT_LENGTH) {
             return Err(Failure::Invalid("the request states its length in two ways".to_owned()));
         }
-        let is_backlog = head.headers.contains_key(headers::BACKLOG);
+        let [is_backlog, is_nested] = [headers::BACKLOG, headers::NESTED].map(|name| head.headers.contains_key(name));
         headers::remove_hop_by_hop(&mut head.headers);
         headers::remove_own(&mut head.headers);
         headers::add_http1_headers(&mut head);
-        let matches = |rule: &RequestRule| rule.matches(&head.method, head.uri.path(), &head.headers);
+        let (method, path) = (&head.method, head.uri.path());
         Ok(Self {
-            is_read: rules.reads.iter().any(matches),
+            is_read: rules
+                .reads
+                .iter()
+                .any(|rule| rule.names_read(method, path, &head.headers)),
             shape: Shape {
                 is_grpc: headers::is_grpc(&head.headers),
-                is_stream: rules.streams.iter().any(matches),
+                is_stream: rules.streams.iter().any(|rule| rule.matches(method, path)),
                 is_get: head.method == Method::GET,
                 response_timeout: rules.response_timeout,
             },
             extensions: std::mem::take(&mut head.extensions),
             is_backlog,
+            is_nested,
             upload,
             head,
         })

@@ -48,7 +48,9 @@ impl Exchange {
             running.record_load();
         }
         if call.shape.is_stream {
-            running.classify(WorkKind::Stream);
+            running.classify(WorkKind::Expendable);
+        } else if call.shape.is_grpc {
+            call.upload.observe(running.work.message_recorder());
         }
         Self {
             running,
@@ -71,6 +73,9 @@ impl Exchange {
             tokio::select! {
                 biased;
                 () = self.running.until_cut() => {
+                    if self.running.kind == WorkKind::Ambiguous {
+                        tracing::warn!("cutting a call that seems endless: if it is, name it with --streams; if not, raise --drain");
+                    }
                     self.upload.detach();
                     return Err(Failure::Broken(CUT.to_owned()));
                 }
@@ -82,7 +87,6 @@ impl Exchange {
 
     fn classify_grpc(&mut self) {
         self.running.classify(match (self.upload.is_open(), self.has_message) {
-            _ if self.shape.is_stream => WorkKind::Stream,
             (true, true) => WorkKind::Stream,
             (true, false) | (false, true) => WorkKind::Ambiguous,
             (false, false) => WorkKind::Request,
@@ -101,7 +105,14 @@ impl Exchange {
         self.running.classify(WorkKind::Stream);
         tokio::spawn(async move {
             let drain = self.running.work.custody.limits.drain;
-            websocket::tunnel(client, service, self.running.until_cut(), drain).await;
+            websocket::tunnel(
+                client,
+                service,
+                self.running.work.message_recorder(),
+                self.running.until_cut(),
+                drain,
+            )
+            .await;
             self.end();
         });
     }

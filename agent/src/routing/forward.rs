@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use api_client::Route;
 use http::StatusCode;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Call, Failure, Outcome, Relay};
 use crate::{
-    custody::WorkKind,
+    custody::{WorkKind, ambiguous_max},
     http::{headers, reply, websocket},
 };
 
@@ -23,6 +23,9 @@ impl Relay {
         headers::set(&mut head.headers, headers::PEER, route.peer());
         if call.is_backlog {
             headers::set(&mut head.headers, headers::BACKLOG, 1);
+        }
+        if call.is_nested {
+            headers::set(&mut head.headers, headers::NESTED, 1);
         }
         let endpoint = route.endpoints().first().map_or("", String::as_str);
         // A frozen peer never responds. A live one has finished its requests before its shard moves.
@@ -62,20 +65,22 @@ impl Relay {
             self.tunnels.spawn(websocket::tunnel(
                 client,
                 server,
+                || {},
                 closing.cancelled_owned(),
                 self.rules.drain,
             ));
         }
         let mut response = reply::pass(response);
-        let grace = match call.shape.kind_of(&response) {
+        let spared = match call.shape.kind_of(&response) {
             WorkKind::Request => return Ok(response),
-            WorkKind::Ambiguous => self.rules.drain,
-            WorkKind::Stream => Duration::ZERO,
+            WorkKind::Ambiguous => ambiguous_max(self.rules.drain),
+            WorkKind::Stream => self.rules.drain,
+            WorkKind::Expendable => Duration::ZERO,
         };
-        let closing = self.closing.clone();
+        let (closing, spared_until) = (self.closing.clone(), Instant::now() + spared);
         response.body_mut().cut_at(async move {
             closing.cancelled().await;
-            sleep(grace).await;
+            sleep_until(spared_until).await;
         });
         Ok(response)
     }

@@ -156,7 +156,12 @@ impl Relay {
 
     /// Returns the peer to which a gateway should send a request: the key's owner, or for a read also a reader.
     pub fn locate(&self, key: &[u8], method: Option<&Method>, path: &str, headers: &HeaderMap) -> Result<Route> {
-        let is_read = |method| self.rules.reads.iter().any(|rule| rule.matches(method, path, headers));
+        let is_read = |method| {
+            self.rules
+                .reads
+                .iter()
+                .any(|rule| rule.names_read(method, path, headers))
+        };
         match method.is_some_and(is_read) {
             true => self.router.reader(key),
             false => self.router.owner(key),
@@ -245,7 +250,11 @@ impl Relay {
         loop {
             let retried = held.is_some().then(Instant::now);
             call.is_backlog |= retried > Some(arrived + SLOW);
-            let running = match self.owner.as_ref().map(|owner| owner.admit(key, access)) {
+            let running = match self
+                .owner
+                .as_ref()
+                .map(|owner| owner.admit(key, access, call.is_nested))
+            {
                 Some(Ok(running)) => Some(running),
                 Some(Err(Refusal::NotOwner)) | None => None,
                 Some(Err(Refusal::Wait(pause))) => {
@@ -325,7 +334,7 @@ impl Relay {
     async fn attempt_reader(&self, call: &mut Call, key: &[u8], to: &Route, local: &mut impl Serve) -> Option<Outcome> {
         let outcome = match self.owner.as_ref().filter(|own| own.member.id() == to.peer()) {
             Some(own) => {
-                let running = own.admit(Some(key), Access::Read).ok()?;
+                let running = own.admit(Some(key), Access::Read, call.is_nested).ok()?;
                 self.serve_here(running, call, local).await
             }
             None => self.serve_at(call, key, to).await,

@@ -31,7 +31,7 @@ pub(super) enum Access {
 
 impl Owner {
     /// Returns the right to serve one request.
-    pub fn admit(self: &Arc<Self>, key: Option<&[u8]>, access: Access) -> Result<Running, Refusal> {
+    pub fn admit(self: &Arc<Self>, key: Option<&[u8]>, access: Access, is_nested: bool) -> Result<Running, Refusal> {
         let (member, namespace) = (&self.member, &self.custody.namespace);
         let read = key.filter(|_| access != Access::Write).map(|key| {
             let hold = member.hold_read_in(namespace, key);
@@ -43,7 +43,7 @@ impl Owner {
         let owned = key.filter(|_| reader.is_none());
         let (work, claim) = self
             .custody
-            .admit(owned.map(key_hash), || member.claim_in(namespace, owned?))?;
+            .admit(owned.map(key_hash), is_nested, || member.claim_in(namespace, owned?))?;
         Ok(Running {
             owner: Arc::clone(self),
             work,
@@ -113,7 +113,7 @@ impl Running {
     }
 
     pub(super) fn classify(&mut self, kind: WorkKind) {
-        if std::mem::replace(&mut self.kind, kind) != kind {
+        if self.kind != WorkKind::Expendable && std::mem::replace(&mut self.kind, kind) != kind {
             self.work.classify(kind);
         }
     }
@@ -122,7 +122,7 @@ impl Running {
     pub(super) async fn until_cut(&mut self) {
         let grace = match self.kind {
             WorkKind::Request => self.owner.custody.limits.drain,
-            WorkKind::Ambiguous | WorkKind::Stream => SLOW,
+            WorkKind::Ambiguous | WorkKind::Stream | WorkKind::Expendable => SLOW,
         };
         let reading_ends = async {
             let Some(hold) = &mut self.reader else {

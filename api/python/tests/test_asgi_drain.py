@@ -136,7 +136,7 @@ async def test_request_beyond_the_drain_time_cancels_the_move_and_nothing_is_cut
 
 @pytest.mark.parametrize(
     ("call", "takes", "status", "is_complete"),
-    [("GET /text/event-stream", 3, 200, True), ("GET /text/csv", 12, 200, False), ("GET /plain", 2, 503, True)],
+    [("GET /text/event-stream", 12, 200, True), ("GET /text/csv", 32, 200, False), ("GET /plain", 2, 503, True)],
 )
 @virtual
 async def test_move_cuts_a_stream_and_waits_for_its_cleanup(

@@ -111,7 +111,8 @@ class World:
             if not drain.has_ended():
                 assert self.unsettled(drain.first, drain.last), "an idle range was not released"
                 if drain.cause is Cause.MOVE and self.stopped == math.inf:
-                    assert self.now < began + 3 * self.limits.drain + self.limits.settle + 4, "a move hangs"
+                    # A doubtful response may keep the first phase for three times `drain`.
+                    assert self.now < began + 5 * self.limits.drain + self.limits.settle + 4, "a move hangs"
 
     def check_end(self, drain: Drain) -> None:
         self.seen[f"{drain.cause.name} {drain.phase.name}"] += 1
@@ -159,3 +160,25 @@ def test_keys_are_released_only_when_idle_and_never_run_under_two_tokens() -> No
             raise AssertionError(f"seed {seed}, at {world.now} s") from error
     ends = {"MOVE DONE", "MOVE FAILED", "STOP DONE", "STOP FAILED", "LOSS DONE", "RESTART DONE"}
     assert set(+seen) == {*ends, "CUT", "ABORT", "CANCEL", "old token", "token wait"}
+
+
+def test_response_from_before_the_move_is_spared_for_the_time_of_its_kind() -> None:
+    for kind, seconds in (Kind.STREAM, 1), (Kind.EVENTS, 10), (Kind.DOUBTFUL, 30):
+        table = WorkTable(Limits(10, 0, 25))
+        work = table.admit(0, 0, None, kind)
+        table.begin_drain(0, 0, 1, Cause.MOVE)
+        assert (table.advance(seconds - TICK), table.is_held(1)) == ([], kind is Kind.STREAM)
+        assert table.advance(seconds) == [work]
+
+
+def test_nested_request_passes_only_while_a_move_waits_for_requests() -> None:
+    table = WorkTable(Limits(10, 0, 25))
+    drain = table.begin_drain(0, 0, 1, Cause.MOVE)
+    outer = table.admit(1, 0, None, Kind.REQUEST)
+    table.advance(1)
+    inner = table.admit(1, 1, None, Kind.REQUEST, is_nested=True)
+    assert outer and inner and not table.admit(1, 1, None, Kind.REQUEST)
+    for work in (inner, outer):
+        table.end(2, work, True)
+    assert table.advance(2) == [drain]
+    assert not table.admit(2, 1, None, Kind.REQUEST, is_nested=True)

@@ -90,7 +90,7 @@ impl<'a> Service<'a> {
             .env("MESH_PEER_NAME", &name)
             .env("MESH_RUN_DIR", self.folder.join("run"))
             .stderr(File::create(&log).unwrap());
-        let process = Running::start(command).unwrap();
+        let process = Running::start_needed(&name, command).unwrap();
         let is_ready = || try_send("GET", &admin, "/readyz").is_ok();
         let ready = wait_until(3 * SOON, "readiness", is_ready);
         assert!(ready.is_ok(), "{name}: {}", fs::read_to_string(&log).unwrap());

@@ -6,7 +6,12 @@ use super::*;
 
 const DRAIN: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
-const KINDS: [WorkKind; 3] = [WorkKind::Request, WorkKind::Ambiguous, WorkKind::Stream];
+const KINDS: [WorkKind; 4] = [
+    WorkKind::Expendable,
+    WorkKind::Request,
+    WorkKind::Ambiguous,
+    WorkKind::Stream,
+];
 /// The shard that moves. Key 2 belongs to another.
 const SHARD: Scope = Some(0)..=Some(1);
 
@@ -14,6 +19,8 @@ const SHARD: Scope = Some(0)..=Some(1);
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Request(u64),
+    Nested(u64),
+    Message(usize),
     Classify(usize, WorkKind),
     Respond(usize),
     Cancel(usize),
@@ -104,7 +111,7 @@ impl World {
             .nth(number)
     }
 
-    fn request(&mut self, key: u64) -> Checked {
+    fn request(&mut self, key: u64, is_nested: bool) -> Checked {
         let token = Token {
             mesh_epoch: 1,
             shard_epoch: self.token,
@@ -117,7 +124,10 @@ impl World {
                 range: None,
             },
         );
-        let (id, token) = match self.machine.admit(self.now, slot, Some(grant), self.jobs.len()) {
+        let (id, token) = match self
+            .machine
+            .admit(self.now, slot, Some(grant), is_nested, self.jobs.len())
+        {
             Ok((id, _)) if self.plant == Some(Plant::NewestToken) => (id, self.token),
             Ok((id, grant)) => (id, grant.unwrap().token.shard_epoch),
             Err(Obstacle::Token) => {
@@ -157,7 +167,7 @@ impl World {
             _ if is_seen => self.now,
             WorkKind::Request => self.now + DRAIN,
             WorkKind::Ambiguous => job.began + DRAIN,
-            WorkKind::Stream => job.began + SLOW,
+            WorkKind::Stream | WorkKind::Expendable => job.began + SLOW,
         };
         job.ends = Some(works_until.max(self.now) + self.settle);
         self.machine.finish(
@@ -174,7 +184,13 @@ impl World {
 
     fn apply(&mut self, event: Event) -> Checked {
         match event {
-            Event::Request(key) => self.request(key)?,
+            Event::Request(key) => self.request(key, false)?,
+            Event::Nested(key) => self.request(key, true)?,
+            Event::Message(number) => {
+                if let Some(job) = self.pick(number) {
+                    self.machine.on_message(self.now, self.jobs[job].id);
+                }
+            }
             Event::Classify(number, kind) => {
                 if let Some(job) = self.pick(number).map(|job| &mut self.jobs[job]) {
                     job.kind = if job.is_cut { job.kind } else { kind };
@@ -206,7 +222,7 @@ impl World {
                     )?;
                 }
             }
-            Event::HandOver => _ = self.machine.deadline.get_or_insert(self.now + STOP_TIMEOUT),
+            Event::HandOver => _ = self.machine.hand_over.get_or_insert(self.now..self.now + STOP_TIMEOUT),
             Event::Exit => {
                 self.machine.on_exit(&ALL);
                 self.jobs.clear();
@@ -218,7 +234,7 @@ impl World {
 
     fn check(&mut self) -> Checked {
         for (id, scope, purpose, since) in self.gates.clone() {
-            let is_past_deadline = self.machine.deadline.is_some_and(|deadline| self.now >= deadline);
+            let is_past_deadline = self.machine.hand_over.as_ref().is_some_and(|time| self.now >= time.end);
             match self.machine.advance(self.now, id) {
                 Some(Verdict::Finished) => ensure(self.busy(scope).count() == 0, "busy key left")?,
                 Some(Verdict::Cancelled) => ensure(
@@ -231,7 +247,7 @@ impl World {
         }
         for job in self.machine.cuts.drain(..) {
             let job = &mut self.jobs[job];
-            let age_min = if job.kind == WorkKind::Stream { SLOW } else { DRAIN };
+            let age_min = if job.kind == WorkKind::Ambiguous { DRAIN } else { SLOW };
             ensure(
                 job.kind != WorkKind::Request && self.now >= job.began + age_min,
                 "call was cut",
@@ -247,7 +263,7 @@ impl World {
 
     /// Lets time pass while only cut work ends. Each gate must reach a verdict.
     fn run_out(&mut self) -> Checked {
-        for _ in 0..10 {
+        for _ in 0..14 {
             while let Some(job) = self.jobs.iter().position(|job| job.is_cut && job.ends.is_none()) {
                 self.end(Some(job), false);
             }
@@ -299,6 +315,8 @@ fn any_event() -> impl Strategy<Value = Event> {
     prop_oneof![
         8 => (0..3u64).prop_map(Event::Request),
         3 => (0..4usize, select(&KINDS[..])).prop_map(|(job, kind)| Event::Classify(job, kind)),
+        2 => (0..3u64).prop_map(Event::Nested),
+        2 => (0..4usize).prop_map(Event::Message),
         4 => (0..4usize).prop_map(Event::Respond),
         2 => (0..4usize).prop_map(Event::Cancel),
         6 => select(vec![10, 500, 1_000, 3_000, 9_000]).prop_map(Event::Wait),
@@ -375,11 +393,85 @@ fn overlapping_slow_requests_do_not_starve_a_move() {
 }
 
 #[test]
+fn handler_that_began_before_the_move_is_spared_for_the_time_of_its_kind() {
+    for (kind, seconds) in [
+        (WorkKind::Expendable, 0),
+        (WorkKind::Stream, 10),
+        (WorkKind::Ambiguous, 18),
+    ] {
+        let mut world = World::new(0, None);
+        world
+            .play(&[
+                Event::Request(0),
+                Event::Classify(0, kind),
+                Event::Wait(12_000),
+                Event::Message(0),
+                Event::Move,
+            ])
+            .unwrap();
+        for _ in 0..seconds {
+            assert!(!world.jobs[0].is_cut, "{kind:?}");
+            world
+                .play(&[
+                    Event::Message(0),
+                    Event::Request(1),
+                    Event::Respond(1),
+                    Event::Wait(1_000),
+                ])
+                .unwrap();
+        }
+        assert_eq!(
+            (world.jobs[0].is_cut, world.jobs.len()),
+            (true, seconds + 1),
+            "{kind:?}"
+        );
+    }
+}
+
+#[test]
+fn request_that_a_stopping_peer_admits_gets_the_whole_stop_timeout() {
+    let mut world = World::new(0, None);
+    world
+        .play(&[
+            Event::Request(0),
+            Event::HandOver,
+            Event::Move,
+            Event::Wait(15_000),
+            Event::Request(0),
+            Event::Respond(0),
+            Event::Wait(24_000),
+        ])
+        .unwrap();
+    assert_eq!(world.verdict(), None);
+    world.play(&[Event::Nested(1), Event::Wait(1_000)]).unwrap();
+    assert_eq!((world.verdict(), world.jobs.len()), (Some(Verdict::Overdue), 3));
+}
+
+#[test]
+fn move_waits_for_the_last_message_of_a_stream_whose_client_has_left() {
+    let mut world = World::new(0, None);
+    world
+        .play(&[
+            Event::Request(0),
+            Event::Classify(0, WorkKind::Stream),
+            Event::Respond(0),
+            Event::Move,
+            Event::Wait(9_000),
+            Event::Request(0),
+            Event::Respond(0),
+        ])
+        .unwrap();
+    assert_eq!((world.verdict(), world.jobs.len()), (None, 2));
+    world.apply(Event::Wait(1_000)).unwrap();
+    assert_eq!(world.verdict(), Some(Verdict::Finished));
+}
+
+#[test]
 fn expired_residues_are_removed() {
     let mut machine = World::new(1, None).machine;
     for key in 0..10_000 {
         let now = Duration::from_millis(10 * key);
-        let (id, _) = machine.admit(now, Some(key), None, 0).unwrap();
+        let (id, _) = machine.admit(now, Some(key), None, false, 0).unwrap();
         machine.finish(now, id, true);
         assert!(machine.residues.len() < 300);
     }

@@ -75,7 +75,7 @@ class Call:
             self._is_event_stream = headers.get(b"content-type", b"").lower().startswith(b"text/event-stream")
             if self._request.scope["method"] == "GET" and self._work.kind is Kind.REQUEST:
                 if self._is_event_stream:
-                    self._work.kind = Kind.STREAM
+                    self._work.kind = Kind.EVENTS
                 elif b"content-length" not in headers:
                     self._work.kind = Kind.DOUBTFUL
         await self._send_to_client(message)

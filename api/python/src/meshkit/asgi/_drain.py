@@ -40,9 +40,9 @@ class RequestDrainer:
         self._reopened = Signal()
         self._timer: asyncio.Handle | None = None
 
-    def admit(self, hash: int, claim: Claim | None, kind: Kind) -> Work | None:
+    def admit(self, hash: int, claim: Claim | None, kind: Kind, is_nested: bool = False) -> Work | None:
         """Returns None if the request must wait. Otherwise the caller must `run` the work at once."""
-        return self._table.admit(self._loop.time(), hash, claim, kind)
+        return self._table.admit(self._loop.time(), hash, claim, kind, is_nested)
 
     async def run(self, work: Work, request: Request, send: Send, handler: Handler[T]) -> T | None:
         def end(is_certain: bool) -> None:

@@ -70,6 +70,8 @@ class Forwarder:
         except UnicodeDecodeError:
             raise HttpError(400, "cannot forward the request: a header is not UTF-8") from None
         headers += [("Mesh-Hop", "1"), ("Mesh-Namespace", self._namespace), ("Mesh-Peer", owner.peer)]
+        if self._request.is_nested:
+            headers.append(("Mesh-Nested", "1"))
         if client := self._request.scope.get("client"):
             headers.append(("X-Forwarded-For", client[0]))
         body = await self._small_body()

@@ -183,7 +183,7 @@ class Middleware:
             return
         while True:
             claim = peer.member.claim(key, namespace=self._namespace)
-            if claim and (work := peer.drainer.admit(hash, claim, self._kind(request))):
+            if claim and (work := peer.drainer.admit(hash, claim, self._kind(request), request.is_nested)):
                 return await self._serve(peer, work, claim, request, send)
             if claim or peer.drainer.is_restarting(hash):
                 with self._holding(left := turn_deadline - monotonic(), "its shard waits for a running request"):

@@ -40,6 +40,7 @@ class Request:
         self.headers: list[Header] = [one for one in scope["headers"] if not one[0].startswith(RESERVED_PREFIXES)]
         self.mesh = {name: value.decode("latin-1") for name, value in scope["headers"] if name.startswith(b"mesh-")}
         self.is_forwarded = b"mesh-hop" in self.mesh
+        self.is_nested = b"mesh-nested" in self.mesh
         # The path as the client sent it: uvicorn prepends its --root-path.
         self.path: bytes = scope["raw_path"].removeprefix(scope.get("root_path", "").encode())
         self.read_ahead: Message | None = None

@@ -19,6 +19,7 @@ KEYLESS = -1
 FORWARDED = -2
 
 STREAM_AGE_MIN_S = 1
+DOUBTFUL_MAX_S = 30
 TOKEN_WAIT_S = 1
 CUT_GRACE_S = 2
 """The time in which the handler of a cut stream should end."""
@@ -29,6 +30,8 @@ ESCALATION_S = 0.5
 class Kind(enum.Enum):
     REQUEST = enum.auto()
     STREAM = enum.auto()
+    EVENTS = enum.auto()
+    """A stream that no rule names, so its handler may still have to save."""
     DOUBTFUL = enum.auto()
     """A request until it is `drain` old, and then a stream."""
 
@@ -118,10 +121,11 @@ class WorkTable:
         self._settling: list[tuple[float, int, Work]] = []
         self._order = count()
 
-    def admit(self, now: float, hash: int, claim: Claim | None, kind: Kind) -> Work | None:
+    def admit(self, now: float, hash: int, claim: Claim | None, kind: Kind, is_nested: bool = False) -> Work | None:
         """Returns None if the request must wait. The work has an older claim if its key still needs that token."""
         self._forget_settled(now)
-        if self.is_held(hash):
+        # A running request may wait for a nested one.
+        if any(drain.holds(hash) and not (is_nested and drain.phase is Phase.CLOSING) for drain in self.drains):
             return None
         others = self._work.setdefault(hash, {})
         oldest = next((work for work in others if work.claim), None) if claim else None
@@ -179,6 +183,8 @@ class WorkTable:
         # After the deadline, requests no longer keep streams from being cut.
         requests = [work for work in running if not self._is_stream(now, work) and now < self.stop_deadline]
         if drain.phase is Phase.WAITING and all(work.began > drain.since for work in requests):
+            if any(work.began <= drain.since and self._is_spared(now, work) for work in running):
+                return
             drain.phase, drain.since = Phase.CLOSING, now
         if drain.phase is Phase.CLOSING and not requests:
             drain.phase, drain.since = Phase.CUTTING, now
@@ -210,7 +216,13 @@ class WorkTable:
         return work.measure > before
 
     def _is_stream(self, now: float, work: Work) -> bool:
-        return work.kind is Kind.STREAM or (work.kind is Kind.DOUBTFUL and now >= work.began + self._limits.drain)
+        return now >= work.began + self._limits.drain if work.kind is Kind.DOUBTFUL else work.kind is not Kind.REQUEST
+
+    def _is_spared(self, now: float, work: Work) -> bool:
+        """Returns true if a drain that stalls nothing yet waits for a stream to end by itself."""
+        drain = self._limits.drain
+        ages = {Kind.EVENTS: drain, Kind.DOUBTFUL: max(drain, min(3 * drain, DOUBTFUL_MAX_S))}
+        return now < min(work.began + ages.get(work.kind, 0), self.stop_deadline)
 
     def _forget_settled(self, now: float) -> None:
         while self._settling and self._settling[0][0] <= now:
