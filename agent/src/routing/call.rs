@@ -102,7 +102,8 @@ impl Call {
         if head.headers.contains_key(TRANSFER_ENCODING) && head.headers.contains_key(CONTENT_LENGTH) {
             return Err(Failure::Invalid("the request states its length in two ways".to_owned()));
         }
-        let [is_backlog, is_nested] = [headers::BACKLOG, headers::NESTED].map(|name| head.headers.contains_key(name));
+        let [is_backlog, is_nested] =
+            [headers::BACKLOG, headers::NESTED].map(|name| head.headers.keys().any(|key| *key == name));
         headers::remove_hop_by_hop(&mut head.headers);
         headers::remove_own(&mut head.headers);
         headers::add_http1_headers(&mut head);

@@ -80,7 +80,7 @@ impl Exchange {
                     return Err(Failure::Broken(CUT.to_owned()));
                 }
                 next = &mut next => return Ok(next),
-                () = async { sleep(SLOW / 4).await }, if may_become_stream => self.classify_grpc(),
+                () = async { Box::pin(sleep(SLOW / 4)).await }, if may_become_stream => self.classify_grpc(),
             }
         }
     }

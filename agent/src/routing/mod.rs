@@ -125,7 +125,11 @@ impl Relay {
         metrics: Arc<Metrics>,
     ) -> Self {
         custody.serving.set(member.serving()).ok();
-        let owner = Owner { member, custody };
+        let owner = Owner {
+            member,
+            custody,
+            token_texts: Default::default(),
+        };
         Self {
             owner: Some(Arc::new(owner)),
             ..Self::new(rules, namespace.router, &namespace.name, agents, metrics)

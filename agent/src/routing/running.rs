@@ -1,12 +1,13 @@
 //! The admission of a request to this peer's service, and the claims that it runs under.
 
-use std::{future::pending, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use api_client::{
     peer::{Claim, Hold, Member, ReadClaim},
-    shards::key_hash,
+    shards::{Token, key_hash},
 };
-use http::{Extensions, HeaderMap};
+use http::{Extensions, HeaderMap, HeaderValue};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
@@ -14,10 +15,14 @@ use crate::{
     http::headers,
 };
 
+const TOKEN_TEXTS_MAX: usize = 1_024;
+
 /// The peer that serves requests here.
 pub(super) struct Owner {
     pub member: Member,
     pub custody: Arc<Custody>,
+    /// The two headers of recent tokens, so that no request formats them again.
+    pub token_texts: Mutex<BTreeMap<Token, [Option<HeaderValue>; 2]>>,
 }
 
 /// The claim that a request needs.
@@ -78,8 +83,15 @@ impl Running {
     pub fn announce(&self, headers: &mut HeaderMap) {
         let (shard, range) = match (&self.claim, &self.reader) {
             (Some(claim), _) => {
-                headers::set(headers, headers::TOKEN, claim.token);
-                headers::set(headers, headers::FENCE, claim.token.fence());
+                let mut texts = self.owner.token_texts.lock();
+                if texts.len() >= TOKEN_TEXTS_MAX {
+                    texts.clear();
+                }
+                let format = || [claim.token.to_string(), claim.token.fence()].map(|text| text.parse().ok());
+                if let [Some(token), Some(fence)] = texts.entry(claim.token).or_insert_with(format) {
+                    headers.insert(headers::TOKEN, token.clone());
+                    headers.insert(headers::FENCE, fence.clone());
+                }
                 (&claim.shard, claim.range)
             }
             (None, Some(claim)) => {
@@ -88,7 +100,7 @@ impl Running {
             }
             (None, None) => return,
         };
-        headers::set(headers, headers::SHARD, shard.shard);
+        headers.insert(headers::SHARD, shard.shard.into());
         if let Some(range) = range {
             headers::set(headers, headers::RANGE, range);
         }
@@ -120,14 +132,14 @@ impl Running {
 
     /// Resolves when the request must end.
     pub(super) async fn until_cut(&mut self) {
+        let Some(hold) = &mut self.reader else {
+            return self.work.until_cut().await;
+        };
         let grace = match self.kind {
             WorkKind::Request => self.owner.custody.limits.drain,
             WorkKind::Ambiguous | WorkKind::Stream | WorkKind::Expendable => SLOW,
         };
         let reading_ends = async {
-            let Some(hold) = &mut self.reader else {
-                return pending().await;
-            };
             hold.revoked().await;
             let end = sleep_until(*self.revoked.get_or_insert_with(Instant::now) + grace);
             futures::future::select(Box::pin(end), Box::pin(self.owner.custody.lease_ended())).await;
@@ -135,7 +147,7 @@ impl Running {
         tokio::select! {
             biased;
             () = self.work.until_cut() => {}
-            () = reading_ends => {}
+            () = Box::pin(reading_ends) => {}
         }
     }
 }
