@@ -111,9 +111,20 @@ def assert_saves_after_one_sigterm(service: Service, agent: Agent, *further: str
         ("trap 'kill $!; wait $!; exit $?' TERM; $SERVER & wait", 7),
         ("trap 'kill $!; exit 3' TERM; $SERVER & wait", 3),
         ("trap 'kill -- -$!; exit 3' TERM; setsid sh -c '$SERVER; :' & wait", 3),
+        ("trap 'kill $(cat ready); exit 3' TERM; sh -c '$SERVER; :' & wait", 3),
         ("""exec "$PYTHON" -c 'import subprocess, sys; subprocess.run(sys.argv[1:])' $SERVER""", 7),
     ],
-    ids=["pipe", "background", "daemon", "deferred-trap", "forwards", "forwards-and-exits", "signals-group", "python"],
+    ids=[
+        "pipe",
+        "background",
+        "daemon",
+        "deferred-trap",
+        "forwards",
+        "forwards-and-exits",
+        "signals-group",
+        "skips-a-shell",
+        "python",
+    ],
 )
 def test_wrapped_server_gets_one_sigterm_and_time_to_save(service: Service, script: str, code: int) -> None:
     assert assert_saves_after_one_sigterm(service, wrapped(service, script)) == code

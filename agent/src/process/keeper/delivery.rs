@@ -125,24 +125,32 @@ impl Termination {
         self.servers.contains(&id)
     }
 
-    fn turn(&self, process: &Process) -> Turn {
-        self.turns.get(&process.id).copied().unwrap_or(Turn::Last)
+    /// A wrapper without a turn of its own waits for a late server below it, because that server would get its signal.
+    fn turn(&self, tree: &Tree, process: &Process) -> Turn {
+        self.turns.get(&process.id).copied().unwrap_or_else(|| {
+            let is_late = |below: &&Process| self.turns.get(&below.id) == Some(&Turn::Late);
+            match tree.descendants(process.id).iter().any(is_late) {
+                true => Turn::Late,
+                false => Turn::Last,
+            }
+        })
     }
 
     /// Signals the keeper's children whose turn has come. Orphans become such children without notice.
     pub fn advance(&mut self, now_ms: u64) {
         let (tree, is_late) = (Tree::read(), now_ms >= self.late_ms);
         let children = tree.children(getpid());
-        let others_have_exited = children.iter().all(|child| self.turn(child) == Turn::Last);
+        let others_have_exited = children.iter().all(|child| self.turn(&tree, child) == Turn::Last);
         for child in children {
-            let is_due = match self.turn(child) {
+            let turn = self.turn(&tree, child);
+            let is_due = match turn {
                 Turn::Now => true,
                 Turn::Late => is_late,
                 Turn::Last => others_have_exited || is_late && child.handles(SIGTERM),
                 Turn::Done => false,
             };
             if is_due {
-                if self.turn(child) == Turn::Late {
+                if turn == Turn::Late {
                     self.kill_ms = self.late_ms + self.grace_ms;
                 }
                 self.terminate(&tree, child);
