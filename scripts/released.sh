@@ -32,12 +32,14 @@ fetch_commit() {
 # Compiles the release in a temporary folder. Its workspace crates are not optimised, because no test measures their
 # speed.
 build() {
-    local sources=$1 options=(--locked --workspace) program member
+    local sources=$1 options=(--locked --workspace) program member scope
     git -C "$ROOT" archive "$commit" | tar -x -C "$sources" || return 1
     # With other build settings, cargo would compile the shared external crates again, and then once more for this tree.
     { cat "$ROOT/.cargo/config.toml" && sed -n '/^\[profile\.dev/,/^$/p' "$ROOT/Cargo.toml"; } >"$sources/.cargo/config.toml"
     [[ ! -f $ROOT/.cargo/local.toml ]] || cp "$ROOT/.cargo/local.toml" "$sources/.cargo/"
     for program in "${programs[@]}"; do options+=(--bin "$program"); done
+    # It runs without assertions, as it was shipped.
+    for scope in dev dev.package.{openraft,validit}; do options+=(--config "profile.$scope.debug-assertions=false"); done
     while read -r member; do
         options+=(--config "profile.dev.package.$member.opt-level=0")
     done < <(cd "$sources" && sed -n 's/^name = "\(meshkit-.*\)"/\1/p' Cargo.lock)

@@ -2,8 +2,8 @@
 # Cargo compiles the workspace's crates through this script (.cargo/config.toml), and ./check runs clippy through it.
 # It sets what a profile cannot express. It needs bash, because dash drops variables such as CARGO_BIN_EXE_meshkit-chaos.
 case " $* " in
-# In the dev profile, tests are not optimised. Level 0 alone would switch on debug assertions, which the profile has off.
-*" -C opt-level="[1z]" "*" --test "* | *" --test "*" -C opt-level="[1z]" "*) set -- "$@" -C opt-level=0 -C debug-assertions=off ;;
+# In the dev profile, tests are not optimised.
+*" -C opt-level="[1z]" "*" --test "* | *" --test "*" -C opt-level="[1z]" "*) set -- "$@" -C opt-level=0 ;;
 *" --test "* | *" --emit=dep-info,metadata "*) ;;
 *) exec "$@" ;;
 esac

@@ -60,7 +60,6 @@ pub const ALL: &[Plant] = &[
     Plant::new("run", "incomplete-backup", "A backup lacks the oldest revision of its history."),
     Plant::new("run", "read-without-index", "A linearizable read does not ask for a read index."),
     Plant::new("run", "unconfirmed-read", "A leader gives a read index without asking a majority."),
-    Plant::new("run", "late-acknowledgement", "A late acknowledgement of an older message confirms a deposed leader."),
     Plant::new("run", "definite-failure", "A write with an unknown outcome is reported as not applied."),
     Plant::new("run", "ignored-idempotency-key", "A retry with a known idempotency key runs again."),
     Plant::new("run", "skipped-etag", "`If-Match` always holds."),

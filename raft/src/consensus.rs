@@ -1,7 +1,6 @@
 //! Drives openraft: elections, leadership, proposals, reads and log compaction, with their settings and time-outs.
 
 pub(crate) mod abandoned_change;
-pub(crate) mod acknowledgements;
 pub(crate) mod campaign;
 pub mod checkup;
 pub(crate) mod client;

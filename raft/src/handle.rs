@@ -333,6 +333,10 @@ impl Handle {
                 let measure = ("another node", "one of the first members");
                 Err(Error::membership(MembershipRefusal::Other, reason, measure))
             }
+            Ok(Err(RaftError::APIError(InitializeError::InvalidMembership(error)))) => {
+                let measure = ("invalid members", "valid members");
+                Err(Error::membership(MembershipRefusal::Other, error.to_string(), measure))
+            }
             Ok(Err(RaftError::Fatal(error))) => Err(self.stopped_error(error.to_string())),
             Err(_) => Err(Error::DeadlineExceeded { maybe_applied: true }),
         }

@@ -12,8 +12,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("statemachine", &["statemachine/rules"]),
     ("raft", &["statemachine", "proto"]),
     ("raft/rocksdb", &["raft"]),
-    // Only openraft depends on it, under the name of the crate that it replaces.
-    ("raft/base2histogram", &[]),
     ("controllers", &["raft", "api/input"]),
     ("api/input", &[]),
     ("api/https", &["api/input"]),

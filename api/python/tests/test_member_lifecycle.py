@@ -261,6 +261,39 @@ async def test_start_that_hangs_or_is_fatal_by_option_ends_the_member(
     assert wire.has_left and not member.shards
 
 
+@virtual
+async def test_slow_start_is_reported_while_other_shards_are_served(wire: FakeWire, listener: Recorder) -> None:
+    listener.script["start 8"] = 40
+    wire.put(owned(1), owned(8))
+    async with await join(listener) as member:
+        await sleep(35)
+        (failure,) = wire.heartbeats[-1].failures
+        assert (failure.shard, failure.call, list(member.shards)) == (8, v1.ShardFailure.START, [1])
+        assert "did not return within 30 s" in failure.error
+        await sleep(10)
+        assert sorted(member.shards) == [1, 8] and not wire.heartbeats[-1].failures
+        assert listener.calls == ["start 1 1.1", "start 8 1.1"]
+
+
+@pytest.mark.parametrize(("is_lost", "seconds"), [(False, 260), (True, 30)])
+@virtual
+async def test_hung_start_ends_the_member_after_ten_timeouts_or_once_its_stop_is_overdue(
+    wire: FakeWire, listener: Recorder, is_lost: bool, seconds: int
+) -> None:
+    listener.script["start 8"] = HANGS
+    wire.put(owned(1), owned(8))
+    member = await join(listener)
+    await sleep(40)
+    if is_lost:
+        wire.put(owned(8, owner="b"))
+    await sleep(seconds - 2)
+    assert list(member.shards) == [1]
+    await sleep(4)
+    assert not member.shards
+    with pytest.raises(MeshError, match="start for shard orders/8"):
+        await member.wait()
+
+
 @pytest.mark.parametrize("step", [ValueError("no disk"), SystemExit("no disk"), asyncio.CancelledError("no disk")])
 @virtual
 async def test_failed_start_is_reported_and_repeated_while_other_shards_are_served(

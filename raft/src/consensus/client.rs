@@ -14,13 +14,12 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::TransferLeaderError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use crate::consensus::acknowledgements::SendStamp;
 use crate::consensus::commit_notices::CoalescedAppends;
 use crate::consensus::timing::Timing;
 use crate::net::conn::{Conn, PendingResponse};
@@ -30,10 +29,10 @@ use crate::net::{NetError, transfer};
 use crate::runtime::task::{AbortOnDrop, spawn};
 use crate::state::health::Integrity;
 use crate::state::snapshot_data::{SnapshotData, StateSnapshot};
-use crate::types::{Endpoint, LogId, LogIdRow, TypeConfig, Vote, VoteRow};
+use crate::types::{Endpoint, LogId, TypeConfig, Vote, VoteRow};
 
 type RpcError = RPCError<TypeConfig>;
-type AppendResult = StreamAppendResult<TypeConfig>;
+type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
 /// Creates a [`Client`] per node.
 #[derive(Clone)]
@@ -111,7 +110,7 @@ impl Client {
         let session = SESSIONS.fetch_add(1, Ordering::Relaxed);
         // The first heartbeat must not wait for a tick: timers round up to a millisecond, and linearizable reads wait for it.
         let first = send(&conn, request.clone(), session, deadline).await;
-        let mut responses = FuturesUnordered::from_iter([await_append(&conn, self.node, &self.timing, first)]);
+        let mut responses = FuturesUnordered::from_iter([await_append(&conn, self.node, first)]);
         let mut resend = interval_at(
             Instant::now() + self.timing.heartbeat_interval(),
             self.timing.heartbeat_interval(),
@@ -123,7 +122,7 @@ impl Client {
                 Some((response, _)) = responses.next(), if !responses.is_empty() => return response,
                 _ = resend.tick() => {
                     let sent = send(&conn, request.clone(), session, deadline).await;
-                    responses.push(await_append(&conn, self.node, &self.timing, sent));
+                    responses.push(await_append(&conn, self.node, sent));
                 }
             }
         }
@@ -138,7 +137,7 @@ impl Client {
             pre,
             vote: VoteRow::from(&rpc.vote),
             last: rpc.last_log_id.map(Into::into),
-            transfer: rpc.leadership_transfer,
+            transfer: rpc.leadership_transfer_from.is_some(),
         };
         let response = self.request(Lane::Control, message, self.deadline()).await;
         match response.map_err(|e| rpc_error(self.node, RPCTypes::Vote, e))? {
@@ -172,7 +171,6 @@ fn unexpected(response: &Message) -> RpcError {
 /// An append that awaits its response.
 struct PendingAppend {
     last: Option<LogId>,
-    stamp: SendStamp,
     response: Result<PendingResponse, NetError>,
     deadline: Instant,
 }
@@ -208,39 +206,22 @@ async fn send(
 ) -> PendingAppend {
     let last = request.entries.last().map(RaftEntry::log_id).or(request.prev_log_id);
     let rows = request.entries.into_iter().map(|mut entry| entry.row()).collect();
-    let vote = VoteRow::from(&request.vote);
     let message = Message::Append {
         session,
-        vote,
+        vote: VoteRow::from(&request.vote),
         prev: request.prev_log_id.map(Into::into),
-        commit: own_commit(vote, request.leader_commit),
-    };
-    let stamp = SendStamp {
-        term: vote.term,
-        at: Instant::now(),
+        commit: request.leader_commit.map(Into::into),
     };
     let response = conn.send(message, rows, deadline).await;
     PendingAppend {
         last,
-        stamp,
         response,
         deadline,
     }
 }
 
-/// Returns the commit index that an append may carry. openraft can pair a former term's entries with the commit index of
-/// a later term. The follower would then apply entries that were never committed.
-fn own_commit(vote: VoteRow, commit: Option<LogId>) -> Option<LogIdRow> {
-    commit.map(LogIdRow::from).filter(|commit| commit.term <= vote.term)
-}
-
 /// Waits for an append's response. The flag is true if the session can continue.
-async fn await_append(
-    conn: &Conn,
-    node: u64,
-    timing: &Timing,
-    sent: PendingAppend,
-) -> (Result<AppendResult, RpcError>, bool) {
+async fn await_append(conn: &Conn, node: u64, sent: PendingAppend) -> (Result<AppendResult, RpcError>, bool) {
     let result = match sent.response {
         Ok(response) => conn.wait(response, sent.deadline).await,
         Err(error) => {
@@ -248,9 +229,6 @@ async fn await_append(
             Err(error)
         }
     };
-    if let Ok(Message::Appended(AppendOutcome::Upto(_) | AppendOutcome::Conflict(_))) = &result {
-        timing.acknowledgements.record(node, sent.stamp);
-    }
     match result {
         Ok(Message::Appended(AppendOutcome::Upto(upto))) => {
             let upto = upto.map(LogId::from);
@@ -258,9 +236,15 @@ async fn await_append(
             let is_complete = upto == sent.last;
             (Ok(Ok(upto)), is_complete)
         }
-        Ok(Message::Appended(AppendOutcome::Conflict(at))) => (Ok(Err(StreamAppendError::Conflict(at.into()))), false),
+        Ok(Message::Appended(AppendOutcome::Conflict(at))) => {
+            let conflict = AppendError::Conflict {
+                log_id: at.into(),
+                hint: None,
+            };
+            (Ok(Err(conflict)), false)
+        }
         Ok(Message::Appended(AppendOutcome::HigherVote(vote))) => {
-            (Ok(Err(StreamAppendError::HigherVote(vote.into()))), false)
+            (Ok(Err(AppendError::HigherVote(vote.into()))), false)
         }
         Ok(other) => (Err(unexpected(&other)), false),
         Err(error) => (Err(rpc_error(node, RPCTypes::AppendEntries, error)), false),
@@ -274,11 +258,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult, RpcError> {
         let request = futures::stream::iter([rpc]);
         let mut responses = self.stream_append(request, option).await?;
         match responses.next().await {
-            Some(response) => Ok(response?.into()),
+            Some(response) => response,
             None => Err(unexpected(&Message::Failed {
                 reason: "no answer".into(),
             })),
@@ -315,12 +299,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let session = SESSIONS.fetch_add(1, Ordering::Relaxed);
             let (sender, in_flight) = mpsc::channel(limits.appends_in_flight);
             let feeder = spawn(send_appends(conn.clone(), input, session, self.timing.clone(), sender));
-            let timing: &'s Timing = &self.timing;
             let state = Some((in_flight, AbortOnDrop(feeder), conn));
             let responses = futures::stream::unfold(state, move |state| async move {
                 let (mut in_flight, feeder, conn) = state?;
                 let next = in_flight.recv().await?;
-                let (response, can_continue) = await_append(&conn, node, timing, next).await;
+                let (response, can_continue) = await_append(&conn, node, next).await;
                 Some((response, can_continue.then_some((in_flight, feeder, conn))))
             });
             let responses: BoxStream<'s, _> = Box::pin(responses);
@@ -399,18 +382,5 @@ impl RaftNetworkV2<TypeConfig> for Client {
             }
             other => Err(unexpected(&other)),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::log_id;
-
-    #[test]
-    fn append_never_carries_the_commit_index_of_a_later_term() {
-        let vote = VoteRow::from(&Vote::new_committed(2, 1));
-        let carried = |term| own_commit(vote, Some(log_id(term, 9))).map(|commit| commit.index);
-        assert_eq!([1, 2, 3].map(carried), [Some(9), Some(9), None]);
     }
 }

@@ -98,7 +98,7 @@ impl Config {
             // A restarted leader must not resume its old term. It may have lost entries that followers synced before
             // its own disk did. Its state, and so its read index, may also be behind what it acknowledged.
             enable_leader_restore: Some(false),
-            backoff: "20ms 50ms 100ms ...500ms".into(),
+            backoff: Some("20ms 50ms 100ms ...500ms".into()),
             ..openraft::Config::default()
         }
         .validate()

@@ -210,7 +210,7 @@ impl LeaderRole {
             Some(log_id(leadership.term + 1, NUMBER_MAX)),
         );
         // Bypasses this leader's own lease.
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(Vote::new_committed(leadership.term, self.own.0));
         match self.raft.vote(request).await {
             Ok(response) if response.vote_granted => {}
             Ok(response) => tracing::warn!(vote = %response.vote, "this node could not step down"),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::type_config::alias::ChangeMembershipErrorOf;
 use parking_lot::Mutex;
 use statemachine::clock::MeshClock;
 use statemachine::codec::{self, Format};
@@ -26,7 +27,7 @@ use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::net::pool::Pool;
 use crate::state::publish::Publisher;
-use crate::types::{Command, CommittedLeaderId, TypeConfig};
+use crate::types::{Command, TypeConfig};
 
 /// Retry interval for a proposal that an expired leader lease has blocked.
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
@@ -338,9 +339,10 @@ impl Proposer {
                 maybe_applied: true,
             },
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => membership_error(&error),
+            // Only a voter change has a precondition: that no other change came before it.
             RaftError::APIError(ClientWriteError::PreconditionFailed(error)) => {
-                let measure = ("a failed precondition", "all preconditions met");
-                Error::membership(MembershipRefusal::Other, error.to_string(), measure)
+                let measure = ("1 change under way", "none under way");
+                Error::membership(MembershipRefusal::ChangeUnderWay, error.to_string(), measure)
             }
             RaftError::Fatal(error) => match self.fatal.get() {
                 Some(fatal) => Error::Fatal(fatal),
@@ -371,7 +373,7 @@ impl Proposer {
 }
 
 /// Converts the error of a rejected membership change.
-fn membership_error(error: &ChangeMembershipError<CommittedLeaderId, u64>) -> Error {
+fn membership_error(error: &ChangeMembershipErrorOf<TypeConfig>) -> Error {
     let (refusal, measure) = match error {
         // The leader was just elected. A retry will succeed shortly.
         ChangeMembershipError::UncommittedLeaderLog(_) => return Error::unavailable(error.to_string()),
@@ -385,7 +387,10 @@ fn membership_error(error: &ChangeMembershipError<CommittedLeaderId, u64>) -> Er
             ("a member with other addresses", "no member"),
         ),
         ChangeMembershipError::EmptyMembership(_) => (MembershipRefusal::LastVoter, ("0 voters left", "1 voter left")),
-        ChangeMembershipError::UnsupportedMembershipTransition(_) => (
+        ChangeMembershipError::UnsupportedMembershipTransition(_)
+        | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+        | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+        | ChangeMembershipError::UserDefined(_) => (
             MembershipRefusal::Other,
             ("another change of the members", "one that can be made in one step"),
         ),

@@ -15,7 +15,6 @@ use statemachine::Rejection;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::consensus::acknowledgements::SendStamp;
 use crate::consensus::mesh_lease::MeshLease;
 use crate::consensus::raft::{Raft, current_leader, redirect_error, wait_for_leader};
 use crate::consensus::timing::Timing;
@@ -23,7 +22,6 @@ use crate::error::Error;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::net::pool::Pool;
-use crate::types::LogIdRow;
 
 /// The method of confirming reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
@@ -227,7 +225,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// Returns the read index once both openraft and this node's own record show a majority's confirmation.
+    /// Returns the read index once a majority has confirmed this node's leadership.
     async fn index(&self) -> Result<u64, Error> {
         if statemachine::is_planted("unconfirmed-read") && self.raft.as_leader().is_ok() {
             return Ok(self
@@ -237,21 +235,13 @@ impl Leader {
                 .last_applied
                 .map_or(0, |id| id.index));
         }
-        let acknowledgements = &self.timing.acknowledgements;
         if self.mode == ReadMode::Lease
-            && let Ok(LogIdRow { term, index }) = self.read_log_id(self.lease_option()).await
-            && let Some(at) = Instant::now().checked_sub(self.timing.lease())
-            && acknowledgements.confirm(&self.raft, SendStamp { term, at })
+            && let Ok(index) = self.read_index(self.lease_option()).await
         {
             return Ok(index);
         }
         // An expired lease fails immediately, although this node may still be the leader.
-        let at = Instant::now();
-        let LogIdRow { term, index } = self.read_log_id(ReadPolicy::ReadIndex.into()).await?;
-        if !statemachine::is_planted("late-acknowledgement") {
-            acknowledgements.wait(&self.raft, SendStamp { term, at }).await?;
-        }
-        Ok(index)
+        self.read_index(ReadPolicy::ReadIndex.into()).await
     }
 
     /// Returns the option for a lease read. It needs no round if a majority confirmed the leader within the lease that
@@ -260,10 +250,9 @@ impl Leader {
         LinearizerOption::new(Some(self.timing.lease()), false).with_wait_timeout(Duration::ZERO)
     }
 
-    /// Returns the log id that a read must wait for. Its term is this leader's.
-    async fn read_log_id(&self, option: LinearizerOption) -> Result<LogIdRow, Error> {
+    async fn read_index(&self, option: LinearizerOption) -> Result<u64, Error> {
         match self.raft.get_read_linearizer(option).await {
-            Ok(linearizer) => Ok(LogIdRow::from(*linearizer.read_log_id().log_id())),
+            Ok(linearizer) => Ok(linearizer.read_log_id().log_id().index),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(redirect_error(&forward, false))
             }

@@ -10,7 +10,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::consensus::acknowledgements::Acknowledgements;
 use crate::consensus::contacts::Contacts;
 use crate::types::Runtime;
 
@@ -33,7 +32,6 @@ pub(crate) struct ConfiguredTimeouts {
 pub(crate) struct Timing {
     pub configured: ConfiguredTimeouts,
     pub contacts: Arc<Contacts>,
-    pub acknowledgements: Acknowledgements,
 }
 
 impl Timing {
@@ -41,7 +39,6 @@ impl Timing {
         Self {
             configured,
             contacts: Arc::default(),
-            acknowledgements: Acknowledgements::default(),
         }
     }
 

@@ -3,17 +3,18 @@
 //! A voter change commits two entries: the joint configuration, then the new voters alone. openraft returns the same
 //! errors for both, although a failure of the second leaves the first in force.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::Precondition;
 use statemachine::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{Error, format_ids};
 use crate::handle::Handle;
-use crate::types::Endpoint;
+use crate::types::{Endpoint, Membership, Payload, TypeConfig};
 
 /// The part of a request's time that is kept for reporting an unfinished change.
 const REPORT_TIME: Duration = Duration::from_millis(250);
@@ -36,7 +37,12 @@ impl Handle {
         for added in to.difference(&from) {
             self.check_may_vote(NodeId(*added))?;
         }
-        let steps = self.node.raft.change_membership(change, retain);
+        let steps = async {
+            if let Some((joint, after)) = self.joint_configuration(&from, &to) {
+                self.node.raft.append_membership(joint, Payload::Blank, [after]).await?;
+            }
+            self.node.raft.change_membership(change, retain).await
+        };
         let error = match timeout_at(step_deadline(deadline), steps).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => self.node.proposer.convert_with_leader(error),
@@ -53,6 +59,24 @@ impl Handle {
         let remedy = "Until it ends, writes may need a majority of both sets. Start the voters that are down, then repeat \
                     the request. `mesh members list --consistency local` shows the change";
         Err(unfinished_error(error, &state, remedy))
+    }
+
+    /// Returns the first step of a voter change, and the condition that no other change comes before it. `None` if the
+    /// voters stay, or if openraft is to refuse the change.
+    ///
+    /// openraft would change a single voter in one step. Status could then not show a change that is not committed.
+    fn joint_configuration(
+        &self,
+        from: &BTreeSet<u64>,
+        to: &BTreeSet<u64>,
+    ) -> Option<(Membership, Precondition<TypeConfig>)> {
+        let current = self.node.raft.metrics().borrow_watched().membership_config.clone();
+        let nodes = current.nodes().map(|(id, endpoint)| (*id, endpoint.clone()));
+        let joint = Membership::new(vec![from.clone(), to.clone()], BTreeMap::from_iter(nodes));
+        let after = Precondition::LastMembershipLogId {
+            last_membership_log_id: *current.log_id(),
+        };
+        Some((joint.ok().filter(|_| from != to)?, after))
     }
 
     /// Returns the voters, or during a change the new voters.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
 
 use crate::consensus::raft::Raft;
@@ -100,14 +100,14 @@ impl AppendHandler {
 
 async fn send_responses<S, E>(mut responses: S, mut ids: mpsc::Receiver<u64>, outgoing: mpsc::Sender<Frame>)
 where
-    S: futures::Stream<Item = Result<openraft::raft::StreamAppendResult<TypeConfig>, E>> + Unpin,
+    S: futures::Stream<Item = Result<openraft::raft::AppendResult<TypeConfig>, E>> + Unpin,
     E: std::fmt::Display,
 {
     while let (Some(answer), Some(id)) = (responses.next().await, ids.recv().await) {
         let message = match answer {
             Ok(Ok(upto)) => Message::Appended(AppendOutcome::Upto(upto.map(Into::into))),
-            Ok(Err(StreamAppendError::Conflict(at))) => Message::Appended(AppendOutcome::Conflict(at.into())),
-            Ok(Err(StreamAppendError::HigherVote(vote))) => {
+            Ok(Err(AppendError::Conflict { log_id, .. })) => Message::Appended(AppendOutcome::Conflict(log_id.into())),
+            Ok(Err(AppendError::HigherVote(vote))) => {
                 Message::Appended(AppendOutcome::HigherVote(VoteRow::from(&vote)))
             }
             Err(fatal) => Message::Failed {

@@ -42,7 +42,9 @@ impl Server {
             });
         }
         let mut request = VoteRequest::<TypeConfig>::new(vote.into(), last.map(Into::into));
-        request.leadership_transfer = transfer;
+        // The message does not name the leader that asked for the campaign. It is the only leader of the previous term.
+        let follows_that_leader = own_vote.committed && own_vote.term + 1 == vote.term;
+        request.leadership_transfer_from = (transfer && follows_that_leader).then(|| own_vote.into());
         // openraft's lease is longer than any that this node promises. A leader still uses openraft's.
         let vote_lock = self.leader_contact.lock_votes().await;
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;

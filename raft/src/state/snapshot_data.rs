@@ -9,10 +9,10 @@ use openraft::storage::Snapshot;
 use crate::state::install::StagedSnapshot;
 use crate::state::shared::StateStore;
 use crate::state::snapshot::OutgoingSnapshot;
-use crate::types::{CommittedLeaderId, Endpoint, SnapshotMeta, TypeConfig};
+use crate::types::{CommittedLeaderId, Membership, SnapshotMeta, TypeConfig};
 
 /// A snapshot with its metadata, as openraft passes it.
-pub(crate) type StateSnapshot = Snapshot<CommittedLeaderId, u64, Endpoint, SnapshotData>;
+pub(crate) type StateSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotData>;
 
 /// The content of an outgoing or received snapshot.
 pub struct SnapshotData(pub(crate) Content);

@@ -153,11 +153,6 @@ impl RaftEntry for LogEntry {
         (&self.log_id.leader_id, self.log_id.index)
     }
 
-    fn set_log_id(&mut self, new: LogId) {
-        self.log_id = new;
-        self.row = None;
-    }
-
     fn get_membership(&self) -> Option<Membership> {
         self.payload.get_membership()
     }
@@ -242,13 +237,5 @@ mod tests {
         row[body..].copy_from_slice(&sum.to_be_bytes());
         let refused = LogEntry::decode(row.into()).unwrap_err();
         assert!(matches!(refused, codec::Error::Version { found: 2, .. }), "{refused}");
-    }
-
-    #[test]
-    fn changing_log_id_invalidates_cached_row() {
-        let mut entry = normal(b"abc");
-        let before = entry.row();
-        entry.set_log_id(log_id(4, 8));
-        assert_ne!(entry.row(), before);
     }
 }

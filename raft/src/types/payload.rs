@@ -6,9 +6,9 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::ids::Endpoint;
+use super::ids::Membership;
 
-pub(crate) type Payload = EntryPayload<Command, u64, Endpoint>;
+pub(crate) type Payload = EntryPayload<Command, Membership>;
 
 /// An encoded state machine entry. It is encoded once on proposal, and decoded once per node on apply. The bytes are
 /// identical on every disk and connection.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
-use openraft::raft::{WriteResponse, WriteResult};
+use openraft::raft::{WriteOption, WriteResponse, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -85,7 +85,7 @@ impl Submitter {
                 continue;
             }
             // If openraft has stopped, dropping the callers reports that.
-            let Ok(results) = self.raft.client_write_many(commands).await else {
+            let Ok(results) = self.raft.client_write_many(commands, WriteOption::default()).await else {
                 continue;
             };
             let mut replies = Box::pin(reply(results, callers));

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Any
 
 from meshkit import v1
 from meshkit._errors import MeshError
@@ -25,6 +26,8 @@ from meshkit._member.tasks import Tasks
 # The first and the longest delay before a failed start is repeated.
 _RESTART_DELAY_MIN_S = 1
 _RESTART_DELAY_MAX_S = 16
+# A start may take this many timeouts, unless its shard has to stop.
+_START_TIMEOUTS_MAX = 10
 
 
 class Callbacks:
@@ -53,7 +56,7 @@ class Callbacks:
         self._order = CallOrder(self.tasks)
         self._invoker = invoker
         self._claims = claims
-        self._hold_timeout = options.listener_timeout
+        self._timeout = options.listener_timeout
         self._ends_on_failed_start = options.end_on_failed_start
         self._fail = fail
         self._closed = self._has_failed_resize = False
@@ -88,7 +91,7 @@ class Callbacks:
         async def job() -> None:
             if released:
                 # A read that is held for too long endangers no other peer, so this peer goes on.
-                await asyncio.wait(released, timeout=self._hold_timeout)
+                await asyncio.wait(released, timeout=self._timeout)
             if order.owner:
                 self._followed.add(shard)
                 error = await self._call("follow", shard, order.owner, order.is_reader)
@@ -201,7 +204,16 @@ class Callbacks:
                 self._mark_started(order)
             return wanted
 
-        while error := await self._call("start", shard, order.token, begin=begin):
+        async def bear_slow_start(call: asyncio.Future[Any], error: MeshError) -> None:
+            # Ending at once would pass the shard on, and so end one peer after another.
+            if not unwanted.done():
+                self.failures.add(shard, v1.ShardFailure.START, error)
+            patience = self._timeout * (_START_TIMEOUTS_MAX - 2)
+            await asyncio.wait([call, unwanted], timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([call], timeout=self._timeout)
+
+        grace = None if self._ends_on_failed_start else bear_slow_start
+        while error := await self._invoker.call("start", [shard], shard.public, order.token, begin=begin, grace=grace):
             # Without a cause the callback hangs, so the shard could neither move nor restart.
             if self._ends_on_failed_start or error.__cause__ is None:
                 return self._fail(error)
@@ -242,8 +254,8 @@ class Callbacks:
 
     async def _wait_for_holds(self, verb: str, shard: Span, released: Releases) -> None:
         """Never returns while a claim is held. At the time limit the peer ends, which cancels this wait."""
-        if released and (await asyncio.wait(released, timeout=self._hold_timeout))[1]:
-            detail = f"cannot {verb} shard {shard}: a claim is still held after {self._hold_timeout:g} s"
+        if released and (await asyncio.wait(released, timeout=self._timeout))[1]:
+            detail = f"cannot {verb} shard {shard}: a claim is still held after {self._timeout:g} s"
             self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))
             await asyncio.wait(released)
 

@@ -6,8 +6,9 @@ import asyncio
 import inspect
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
+from typing import Any
 
 from meshkit._errors import MeshError
 from meshkit._member.listener import Method
@@ -18,6 +19,9 @@ _log = logging.getLogger("meshkit")
 
 CALLS_MAX = 16
 """The limit on concurrent calls of each method. If as many are overdue, further calls fail at once."""
+
+Grace = Callable[[asyncio.Future[Any], MeshError], Awaitable[None]]
+"""Gets a call that is overdue, and the error that describes it."""
 
 _current_call: ContextVar[asyncio.Task[object] | None] = ContextVar("meshkit_callback", default=None)
 
@@ -56,11 +60,16 @@ class Invoker:
         return [call for call, used in overdue if any(one.conflicts_with(other) for one in used for other in shards)]
 
     async def call(
-        self, name: str, shards: Sequence[Span], *arguments: object, begin: Callable[[], bool] = lambda: True
+        self,
+        name: str,
+        shards: Sequence[Span],
+        *arguments: object,
+        begin: Callable[[], bool] = lambda: True,
+        grace: Grace | None = None,
     ) -> MeshError | None:
         """Logs and returns the call's failure, if any. The failure has a cause only if the method raised.
 
-        `begin` runs after all waiting, and can skip the call.
+        `begin` runs after all waiting, and can skip the call. `grace` runs at the deadline, and can wait longer.
         """
         subject = f"listener.{name} for shard {shards[0]}" if shards else f"listener.{name}"
         if (earlier := self.overdue_calls(shards)) and (await asyncio.wait(earlier, timeout=self._timeout))[1]:
@@ -77,15 +86,18 @@ class Invoker:
             call = asyncio.Task(self._invoke(method, arguments))
             self._calls.add(call)
             call.add_done_callback(self._calls.discard)
+            overdue = f"{subject} did not return within {self._timeout:g} s (listener_timeout)"
             try:
                 await asyncio.wait([call], timeout=self._timeout)
+                if grace and not call.done():
+                    await grace(call, _failure(overdue))
             except asyncio.CancelledError:
                 # The loop is shutting down, and the thread may still run. No later call may overlap with it.
                 self._overdue[asyncio.Future()] = shards
                 raise
             if not call.done():
                 self._track_overdue(name, shards, call)
-                return _failure(f"{subject} did not return within {self._timeout:g} s (listener_timeout)")
+                return _failure(overdue)
         error = call.result()
         return None if error is None else _failure(f"{subject} raised {error!r}", error)
 
