@@ -38,7 +38,7 @@ def test_message_that_waited_during_a_pause_confirms_nothing(node: FakeNode, mon
         assert router.owner("key") == Owner("a", ("a:80",), 0, Token(1, 1), believed=True)
 
 
-def test_answer_is_believed_while_the_watch_is_broken(node: FakeNode) -> None:
+def test_answer_is_believed_while_the_watch_is_broken_or_replays_old_changes(node: FakeNode) -> None:
     first = node.reply("WatchShards", begun(), snapshot(5, shard("a")))
     second = node.reply("WatchShards", begun())
     with Router.connect("orders", context=node.context()) as router:
@@ -46,7 +46,11 @@ def test_answer_is_believed_while_the_watch_is_broken(node: FakeNode) -> None:
         first.messages.put(retryable("unavailable"))
         wait_for(lambda: router.owner("key").believed and router.error)
         second.messages.put(change(6, shard("b", 2)))
-        wait_for(lambda: router.owner(b"key") == Owner("b", ("b:80",), 0, Token(1, 2), believed=False))
+        wait_for(lambda: router.revision == 6 and not router.error)
+        assert router.owner(b"key") == Owner("b", ("b:80",), 0, Token(1, 2), believed=True)
+        second.messages.put(change(7, shard("c", 3)))
+        second.messages.put(v1.WatchMessage(progress={}, revision=8, token="t8"))
+        wait_for(lambda: router.owner("key") == Owner("c", ("c:80",), 0, Token(1, 3), believed=False))
         with pytest.raises(TypeError, match="bytes or str, not int"):
             router.owner(17)  # type: ignore[arg-type]
     with pytest.raises(MeshError, match="^closed"):

@@ -39,6 +39,7 @@ class Update:
     removed: list[v1.Shard] = field(default_factory=list)
     endpoints: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """New endpoints by peer."""
+    is_progress: bool = False
 
 
 @dataclass(frozen=True)
@@ -111,7 +112,7 @@ class Feed:
             shards, self._pieces = self._pieces, []
             return Update(message.revision, is_snapshot=True, shards=shards)
         endpoints = {change.peer: tuple(change.endpoints) for change in message.unit.endpoint_changes}
-        update = Update(message.revision, endpoints=endpoints)
+        update = Update(message.revision, endpoints=endpoints, is_progress=message.HasField("progress"))
         for change in message.unit.changes:
             is_removed = change.type == v1.WatchMessage.Change.REMOVED
             record = change.before if is_removed else change.after

@@ -111,7 +111,9 @@ class Follower:
         build = partial(self.map.updated, update, feed.mesh, feed.epoch, feed.resume_token)
         # A large snapshot would stall the loop, which may also carry a peer's heartbeats.
         self.map = await in_thread(build) if update.is_snapshot else build()
-        self.confirmed_until = received + _CONFIRMED_FOR
+        # A resumed watch first replays old changes, which confirm nothing.
+        if update.is_snapshot or update.is_progress or self.confirmed_until > -math.inf:
+            self.confirmed_until = received + _CONFIRMED_FOR
         if self.error:
             _log.info("router of %s follows the mesh again", self.namespace)
         self.error = None
