@@ -3,12 +3,16 @@
 import os
 import signal
 import sys
+import threading
+from contextlib import suppress
 from dataclasses import replace
+from http.client import HTTPException
 from pathlib import Path
 
 import pytest
 from agents import HERE, HOST, Agent, Service, count, free_port, is_running, request
 from devmesh import PATIENCE, ROOT, wait_for
+from meshkit import v1
 
 # It appends its shard, its token and its process id to a file, and has a child that leaves its session.
 WORKER = 'setsid sleep 600 & echo "{shard} $MESH_SHARD $MESH_FENCING_TOKEN $$ $!" >>"$0"; exec sleep 600'
@@ -59,6 +63,28 @@ def test_request_that_crashes_the_service_is_not_repeated_and_the_keys_move(serv
     assert not is_running(int(service.lines("left")[0]))
     assert (owner.process.wait(PATIENCE), service.lines("crashes")) == (7, ["k"])
     assert "its process has exited" in service.mesh.cli("audit", "list", "--target", f"peer/{owner.name}", "-o", "json")
+
+
+def test_request_that_crashes_each_owner_ends_two_of_eight_agents(service: Service) -> None:
+    service.create(32)
+    agents = [service.launch(name) for name in "abcdefgh"]
+    wait_for(lambda: all(agent.is_ready() for agent in agents))
+    service.wait_for_owners(*agents)
+    proxy, is_over = service.proxy("--key", "path:2"), threading.Event()
+
+    def retry() -> None:
+        while not is_over.wait(0.02):
+            with suppress(OSError, HTTPException):
+                request(proxy.port, "/crash/k")
+
+    def is_braked() -> bool:
+        findings = service.admin.get_status(v1.GetStatusRequest()).findings
+        return any(one.name == "CRASH_LOOP" and service.name in one.detail for one in findings)
+
+    threading.Thread(target=retry, daemon=True).start()
+    service.stack.callback(is_over.set)
+    wait_for(lambda: len(service.lines("crashes")) > 2 or is_braked())
+    assert len(service.lines("crashes")) == 2
 
 
 def test_killed_agent_takes_its_service_with_it(service: Service) -> None:

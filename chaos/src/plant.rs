@@ -100,6 +100,7 @@ pub const ALL: &[Plant] = &[
     Plant::new("services", "unchecked-inode", "A copy of a proof file counts as a proof."),
     Plant::new("services", "unmapped-proof", "A proof file is not mapped, so closing its descriptor frees the lock."),
     Plant::new("services", "death-by-reset", "A peer whose watch has broken is declared dead."),
+    Plant::new("services", "stubborn-sick-leader", "A leader that is too slow does not give way."),
     Plant::new("services", "unbraked-crash", "The crash brake is off."),
     Plant::new("services --elastic", "stop-by-number", "A peer acknowledges the stop of a new shard while it still works on the old one."),
     Plant::new("services --elastic", "child-epoch-one", "The new shards of a split begin at epoch 1."),

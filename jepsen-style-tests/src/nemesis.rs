@@ -67,6 +67,10 @@ pub enum Fault {
     ClockSkew,
     /// One node's disk fills up.
     FullDisk,
+    /// The leader's `fsync` blocks.
+    HangDisk,
+    /// The leader runs for only 5 % of the time.
+    Crawl,
     /// Leadership is transferred.
     Transfer,
     /// A new node joins, votes, leads and is removed.
@@ -112,6 +116,11 @@ impl Fault {
         matches!(self, Self::KillService | Self::PauseService)
     }
 
+    /// Returns true if it needs a library that is preloaded into the nodes.
+    pub fn needs_shims(self) -> bool {
+        matches!(self, Self::ClockSkew | Self::HangDisk)
+    }
+
     /// Returns true if it changes the network or mounts a disk.
     pub fn needs_namespaces(self) -> bool {
         matches!(
@@ -132,7 +141,7 @@ impl Fault {
     pub fn missing_program(self, programs: &Programs) -> Option<String> {
         let missing = match self {
             Self::Upgrade => programs.check_released().err()?.to_string(),
-            Self::ClockSkew => {
+            _ if self.needs_shims() => {
                 let compiler = std::process::Command::new("cc").arg("--version").output();
                 format!("cannot run cc: {}", compiler.err()?)
             }
@@ -197,6 +206,8 @@ impl Nemesis<'_> {
             Fault::HeldBytes => self.hold_bytes(leader),
             Fault::ClockSkew => self.skew_clock([leader, follower]),
             Fault::FullDisk => self.fill_disk([leader, follower]),
+            Fault::HangDisk => self.hang_disk(leader),
+            Fault::Crawl => self.crawl(leader),
             Fault::Transfer => self.transfer(follower),
             Fault::Membership => self.join_and_leave(),
             Fault::RegionLoss => self.lose_region(),

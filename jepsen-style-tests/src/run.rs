@@ -175,7 +175,7 @@ fn layout(plan: &Plan) -> Layout {
         members: if has_members { MEMBER_HOSTS as u64 } else { 0 },
         namespaces: plan.no_namespaces.is_none(),
         relays: plan.nemeses.contains(&Fault::HeldBytes),
-        clocks: plan.nemeses.contains(&Fault::ClockSkew),
+        shims: plan.nemeses.iter().any(|fault| fault.needs_shims()),
         disks: plan.nemeses.contains(&Fault::FullDisk),
         released: plan.nemeses.contains(&Fault::Upgrade),
         environment: plan.environment.clone(),

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, ffi::OsStr, path::Path, time::Duration};
 
-use harness::{Clock, Mesh, Network, Programs, Regions, disks::Disk};
+use harness::{Clock, Mesh, Network, Programs, Regions, disks::Disk, sickness::SickDisks};
 
 use crate::{
     Error, Result,
@@ -29,8 +29,8 @@ pub struct Layout {
     pub namespaces: bool,
     /// Puts a relay in front of each node.
     pub relays: bool,
-    /// Gives each node a wall clock that can be set.
-    pub clocks: bool,
+    /// Gives each node a wall clock that can be set, and an `fsync` that can hang.
+    pub shims: bool,
     /// Gives each node a disk that can be filled.
     pub disks: bool,
     /// Starts the nodes with the program of the latest release.
@@ -50,6 +50,8 @@ pub struct Testbed {
     pub clocks: BTreeMap<u64, Clock>,
     /// The disks, by node.
     pub disks: BTreeMap<u64, Disk>,
+    /// Controls `fsync` in all nodes.
+    pub sick_disks: Option<SickDisks>,
     layout: Layout,
 }
 
@@ -68,7 +70,7 @@ impl Testbed {
             if layout.relays {
                 relays.push(Relay::start(mesh.network()?, id)?);
             }
-            if layout.clocks {
+            if layout.shims {
                 clocks.insert(id, Clock::make(&node.config.with_file_name(""))?);
             }
             if layout.disks {
@@ -76,6 +78,7 @@ impl Testbed {
             }
         }
         Ok(Self {
+            sick_disks: layout.shims.then(|| SickDisks::make(mesh.scratch())).transpose()?,
             regions: Regions::from_mesh(mesh),
             relays,
             clocks,
@@ -114,12 +117,16 @@ impl Testbed {
         self.regions.region_mut(0)
     }
 
-    /// Starts a stopped node behind its relay, and with its clock. Does not wait until it is ready.
+    /// Starts a stopped node behind its relay, and with its shims. Does not wait until it is ready.
     ///
     /// # Errors
     /// The process cannot be started.
     pub fn start_node(&mut self, node: u64, program: &str) -> Result<()> {
-        let mut environment = Vec::from_iter(self.clocks.get(&node).into_iter().flat_map(Clock::environment));
+        let clock = self.clocks.get(&node).into_iter().flat_map(Clock::environment);
+        let variables = clock.chain(self.sick_disks.iter().flat_map(SickDisks::environment));
+        let (shims, mut environment): (Vec<_>, Vec<_>) = variables.partition(|(name, _)| *name == "LD_PRELOAD");
+        let shims = Vec::from_iter(shims.into_iter().map(|(_, shim)| shim)).join(OsStr::new(":"));
+        environment.push(("LD_PRELOAD", &shims));
         if self.layout.relays {
             environment.push(("MESHKIT_RAFT__LISTEN", OsStr::new(relay::NODE_ADDRESS)));
         }

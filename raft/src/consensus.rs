@@ -10,6 +10,7 @@ pub(crate) mod contacts;
 pub(crate) mod lead;
 pub(crate) mod leader_check;
 pub(crate) mod mesh_lease;
+pub(crate) mod pace;
 pub mod propose;
 pub(crate) mod purge;
 pub(crate) mod raft;

@@ -7,9 +7,9 @@ use std::fmt;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use statemachine::codec;
 
 use crate::error::{Fatal, FatalKind};
@@ -279,9 +279,9 @@ pub trait Engine: Send + Sync + 'static {
     /// not exist. The copy opens as an engine of its own.
     fn checkpoint(&self, to: &Path) -> Result<(), EngineError>;
 
-    /// Returns the simulated duration of the upcoming write of `batch`. The log writer waits that long without
+    /// Returns a wait for the simulated duration of the upcoming write of `batch`. The log writer awaits it without
     /// blocking. A real engine blocks in `write` instead, and keeps the default.
-    fn simulated_delay(&self, batch: &Batch) -> Option<Duration> {
+    fn simulated_delay(&self, batch: &Batch) -> Option<BoxFuture<'static, ()>> {
         let _ = batch;
         None
     }

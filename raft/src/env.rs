@@ -24,6 +24,11 @@ pub trait Clock: Send + Sync + 'static {
 
     /// Returns the machine's time in milliseconds since 1970-01-01 UTC. May jump in either direction.
     fn wall_ms(&self) -> u64;
+
+    /// Returns the processor time that this process has used. Simulated work takes none.
+    fn processor_time(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// A connected, ordered, reliable stream of bytes.

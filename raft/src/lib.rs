@@ -65,6 +65,7 @@ pub use error::{Error, Fatal, FatalKind, Leader, MembershipRefusal};
 pub use handle::{Consistency, Handle, MemberChange, SeedError, Seeder, start};
 pub use log::writer::LogCounters;
 pub use net::message::Vitals;
+pub use net::pace::{Bottleneck, Pace, SLOW};
 pub use net::{Identity, JoinError, JoinRefusal, JoinRequest, RefusalCode, RefusalCounters};
 pub use node::boot::Boot;
 pub use runtime::blocking::Threads;

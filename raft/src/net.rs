@@ -23,6 +23,7 @@ pub(crate) mod join;
 pub(crate) mod keys;
 pub(crate) mod link;
 pub(crate) mod message;
+pub(crate) mod pace;
 pub(crate) mod pins;
 pub(crate) mod pool;
 pub(crate) mod refused_by;

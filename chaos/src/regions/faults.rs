@@ -74,7 +74,7 @@ impl Fault {
             Self::ActiveLoss => "active-loss",
             Self::PassiveLoss => "passive-loss",
             Self::OneWayCuts => "one-way-cuts",
-            Self::Pause(Pause::Stop) => "stop",
+            Self::Pause(Pause::Stop | Pause::Crawl) => "stop",
             Self::Pause(Pause::Suspend) => "suspend",
             Self::WitnessRestart => "witness-restart",
             Self::ClockRates => "clock-rates",

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use raft::engine::memory::{self, Disk};
 use rand::{Rng, seq::IndexedRandom};
 
 use super::{
@@ -15,6 +16,7 @@ use crate::{
     stepped::{
         Result,
         layout::Host,
+        machine::SYNC,
         network::{Link, Network},
         process::Pause,
     },
@@ -22,6 +24,9 @@ use crate::{
 
 /// The longest time for which a killed process stays down in half of the restarts.
 const QUICK_RESTART_MAX: Duration = Duration::from_secs(2);
+
+/// The time that a write takes on a slow disk.
+const SLOW_WRITE: Duration = Duration::from_millis(900);
 
 /// A part of a running fault. The first part of a fault decides if it has fired.
 pub(super) enum Effect {
@@ -39,6 +44,8 @@ pub(super) enum Effect {
     RouterPaused(usize),
     NodesOff(Vec<Host>),
     NodePaused(Host),
+    /// A disk is slow or hangs. Includes the number of its writes before the fault.
+    Delayed(Disk, u64),
     /// Links are impaired. Includes the number of hits before the fault.
     Impaired(LinkFault, u64),
 }
@@ -50,6 +57,7 @@ impl Running {
             Effect::Inside(fault, program) => program.0.lock().hits.contains(fault),
             Effect::Cut(links) => links.iter().any(|link| network.has_blocked(*link)),
             Effect::Impaired(fault, before) => fault.hits(&network.impairments) > *before,
+            Effect::Delayed(disk, before) => disk.fired(memory::Fault::Slow) > *before,
             Effect::Down(_)
             | Effect::Stopping
             | Effect::Paused(..)
@@ -157,7 +165,7 @@ impl World {
         self.cut_off(host)
     }
 
-    fn hit_node(&mut self, fault: Fault, node: Host) -> Option<Effect> {
+    pub(super) fn hit_node(&mut self, fault: Fault, node: Host) -> Option<Effect> {
         if self
             .workload
             .schedule
@@ -169,7 +177,17 @@ impl World {
         }
         match fault {
             Fault::NodeIsolation => self.cut_off(node),
-            Fault::NodeFreeze => {
+            Fault::HungDisk | Fault::SlowDisk => {
+                let disk = self.machines.iter().find(|machine| machine.host == node)?.log.clone();
+                disk.set_delay(if fault == Fault::HungDisk {
+                    Duration::MAX
+                } else {
+                    SLOW_WRITE
+                });
+                let before = disk.fired(memory::Fault::Slow);
+                Some(Effect::Delayed(disk, before))
+            }
+            Fault::NodeFreeze | Fault::NodeCrawl => {
                 let pause = self.pick_pause(fault);
                 let machine = self.machines.iter_mut().find(|machine| machine.host == node)?;
                 machine.process.as_mut()?.pause = Some(pause);
@@ -200,6 +218,7 @@ impl World {
         match fault {
             Fault::Freeze => Pause::Stop,
             Fault::Suspend => Pause::Suspend,
+            Fault::NodeCrawl => Pause::Crawl,
             _ if self.rng.random() => Pause::Stop,
             _ => Pause::Suspend,
         }
@@ -249,6 +268,7 @@ impl World {
                 self.workload.routers[index].client.wake();
                 self.sample_router(index);
             }
+            Effect::Delayed(disk, _) => disk.set_delay(SYNC),
             Effect::NodesOff(hosts) => self.power_on(&hosts)?,
             Effect::NodePaused(node) => {
                 let machines = self.machines.iter_mut().filter(|machine| machine.host == node);

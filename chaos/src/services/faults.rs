@@ -53,6 +53,11 @@ pub(super) enum Fault {
     RouterIsolation,
     NodeLoss,
     NodeFreeze,
+    /// A node runs for only 5 % of the time.
+    NodeCrawl,
+    /// The writes of a node's log do not return.
+    HungDisk,
+    SlowDisk,
     /// A node is cut off from the other servers. Clients still reach it.
     NodeIsolation,
     ClusterLoss,
@@ -82,6 +87,9 @@ impl Fault {
         Self::RouterIsolation,
         Self::NodeLoss,
         Self::NodeFreeze,
+        Self::NodeCrawl,
+        Self::HungDisk,
+        Self::SlowDisk,
         Self::NodeIsolation,
         Self::ClusterLoss,
         Self::HoldLeader,
@@ -108,6 +116,9 @@ impl Fault {
             Self::RouterIsolation => "router-isolation",
             Self::NodeLoss => "node-loss",
             Self::NodeFreeze => "node-freeze",
+            Self::NodeCrawl => "node-crawl",
+            Self::HungDisk => "hung-disk",
+            Self::SlowDisk => "slow-disk",
             Self::NodeIsolation => "node-isolation",
             Self::ClusterLoss => "cluster-loss",
             Self::HoldLeader => "hold-leader",

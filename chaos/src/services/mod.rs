@@ -1,8 +1,8 @@
 //! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
 //!
-//! A seed draws the services and their faults (`plan`). A run starts them (`script`), tests their exit proofs (`exits`),
-//! injects the faults (`faults`) and `resizes` while the `operator` acts, and waits for the recovery.
-//! The `invariants` then judge what peers and routers did (`evidence`).
+//! A seed draws the services and their faults (`plan`). A run starts them (`script`), tests their exit proofs (`exits`)
+//! and a `sick_leader`, injects the faults (`faults`) and `resizes` while the `operator` acts, and waits for the
+//! recovery. The `invariants` then judge what peers and routers did (`evidence`).
 
 mod evidence;
 mod exits;
@@ -18,12 +18,14 @@ mod plan;
 mod resizes;
 mod router;
 mod script;
+mod sick_leader;
 mod verdicts;
 mod workload;
 
 use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
 use crate::{
     clock,
+    invariants::Findings,
     random::rng,
     stepped::{Result, machine::Tuning, outcome::Outcome, world},
 };
@@ -51,11 +53,13 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
     let layout = script.layout;
     let disks = tempfile::tempdir()?;
     let mut world = World::new(seed, layout, Tuning::default(), || Services::new(&plan, disks))?;
+    let mut drill = Findings::default();
     let played = world.set_up().and_then(|()| {
         world.tempt_sentinel()?;
         world.poison_key()?;
         world.wait_for_reader()?;
         world.wait_until_all_served()?;
+        drill = world.sicken_leader()?;
         world.begin_faults(&plan)?;
         script.play(&mut world)?;
         world.end_faults(&plan)?;
@@ -73,6 +77,7 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
     let mut findings = invariants::check(evidence);
     let model = verdicts::check(&mut rng(seed, u64::from_be_bytes(*b"verdicts")))?;
     findings.push(("dead-without-lease", model));
+    findings.push(("sick-leader", drill));
     findings.push(("progress", progress));
     let new_tokens = evidence.new_tokens() - world.workload.schedule.tokens_before;
     let waits = evidence.ownership.iter();

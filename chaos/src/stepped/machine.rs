@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The time that a synced write takes. It is longer than a step, so a power loss can fall between any two writes.
-const SYNC: Duration = Duration::from_millis(6);
+pub(crate) const SYNC: Duration = Duration::from_millis(6);
 
 /// A scenario's deviations from a production node.
 #[derive(Debug, Clone, Copy, Default)]

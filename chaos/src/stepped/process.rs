@@ -44,7 +44,12 @@ pub(crate) enum Pause {
     Stop,
     /// A suspended machine: timers stand still, so only [`Clock::monotonic`] shows the lost time.
     Suspend,
+    /// `SIGSTOP` for 95 % of each [`CRAWL_CYCLE_MS`].
+    Crawl,
 }
+
+/// Too short for an election.
+const CRAWL_CYCLE_MS: u64 = 400;
 
 pub(crate) struct Process {
     runtime: Runtime,
@@ -101,7 +106,8 @@ impl Process {
         match self.pause {
             Some(Pause::Stop) => self.overdue += elapsed,
             Some(Pause::Suspend) => {}
-            None => {
+            Some(Pause::Crawl) if millis(now) % CRAWL_CYCLE_MS >= CRAWL_CYCLE_MS / 20 => self.overdue += elapsed,
+            Some(Pause::Crawl) | None => {
                 let overdue = std::mem::take(&mut self.overdue);
                 self.runtime.block_on(async {
                     let end = Instant::now() + overdue + elapsed;

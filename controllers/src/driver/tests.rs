@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod gate;
+
 use raft::{Threads, testing};
 use statemachine::{
     ApplyCluster, Batch, BatchItem, BeginFailover, ClusterId, Command, Conditions, EnrollCluster, Entry, Epoch,

@@ -1,12 +1,16 @@
-//! Faults of a node's machine: its wall clock and its disk.
+//! Faults of a node's machine: its wall clock, its disk and its processor.
 
 use std::time::Duration;
 
-use harness::{disks::MIB, wait_for, wait_until};
+use harness::{
+    disks::MIB,
+    sickness::{Crawl, Fsync},
+    wait_for, wait_until,
+};
 use rand::Rng as _;
 
 use super::{DEADLINE, Nemesis};
-use crate::{Result, testbed::NODE};
+use crate::{Error, Result, testbed::NODE};
 
 /// Free space between the defaults of `storage.disk_hard_bytes` and `storage.disk_soft_bytes`.
 const LOW_SPACE: u64 = 128 * MIB;
@@ -54,6 +58,34 @@ impl Nemesis<'_> {
         self.testbed.disks[&node].restore()?;
         self.testbed.start_node(node, NODE)?;
         Ok(format!("{alarm}; {end}; {write}"))
+    }
+
+    pub(super) fn hang_disk(&mut self, node: u64) -> Result<String> {
+        let probe = self.probe()?;
+        self.strike(format!("node {node}"));
+        self.set_fsync(node, Fsync::Hangs)?;
+        let alarm = self.wait_alarm("SLOW", node)?;
+        let write = self.write_without(node, &probe)?;
+        self.linger(3_000);
+        self.set_fsync(node, Fsync::Works)?;
+        Ok(format!("{alarm}; {write}"))
+    }
+
+    fn set_fsync(&self, node: u64, fsync: Fsync) -> Result<()> {
+        let disks = self.testbed.sick_disks.as_ref();
+        let disks = disks.ok_or_else(|| Error::NoEffect("the nodes run without the shim".to_owned()))?;
+        Ok(disks.set(self.testbed.mesh().node(node)?.pid, fsync)?)
+    }
+
+    /// Each pause is too short for an election.
+    pub(super) fn crawl(&mut self, node: u64) -> Result<String> {
+        let (probe, cycle) = (self.probe()?, Duration::from_millis(self.rng.random_range(100..=800)));
+        self.strike(format!("node {node}, in cycles of {cycle:?}"));
+        let _crawl = Crawl::start(self.testbed.mesh().node(node)?.pid, cycle)?;
+        let alarm = self.wait_alarm("SLOW", node)?;
+        let write = self.write_without(node, &probe)?;
+        self.linger(3_000);
+        Ok(format!("{alarm}; {write}"))
     }
 
     /// Waits until another node reports an alarm of `node`. Returns the proof.

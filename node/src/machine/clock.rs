@@ -43,4 +43,8 @@ impl Clock for SystemClock {
     fn wall_ms(&self) -> u64 {
         wall_ms()
     }
+
+    fn processor_time(&self) -> Duration {
+        Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+    }
 }

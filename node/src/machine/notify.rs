@@ -1,8 +1,8 @@
 //! Notifies the service manager of readiness, status, liveness and shutdown.
 //!
 //! The protocol is systemd's (sd_notify(3)): datagrams of `KEY=value` lines to the socket that `NOTIFY_SOCKET` names.
-//! `WATCHDOG=1` is sent only after the apply loop has made progress. A process whose timers run while its apply loop is
-//! stuck should be restarted.
+//! `WATCHDOG=1` is sent only after the apply loop has made progress, and while no write of the log is stuck. A process
+//! whose timers run while either hangs should be restarted.
 
 use std::ffi::OsStr;
 use std::io;
@@ -154,7 +154,10 @@ impl Manager {
                 // The node is stopping, which is reported elsewhere.
                 return;
             }
-            self.send("WATCHDOG=1");
+            match handle.pace() {
+                pace if pace.is_stuck() => tracing::error!(cause = %pace, "withholding watchdog notifications"),
+                _ => self.send("WATCHDOG=1"),
+            }
             tokio::time::sleep(interval).await;
         }
     }

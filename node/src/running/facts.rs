@@ -120,6 +120,11 @@ impl NodeFacts for Facts {
         let mut warnings = latency::timeout_warnings(&self.raft, self.handle.status().round_trip);
         warnings.extend(self.connections_warning());
         warnings.extend(self.role_warning());
+        let (node, pace) = (self.handle.node(), self.handle.pace());
+        let is_among_equals = pace.is_slow && !pace.is_sick();
+        warnings.extend(
+            is_among_equals.then(|| format!("node {node} is slow, and no faster majority can replace it: {pace}")),
+        );
         warnings
     }
 

@@ -51,6 +51,8 @@ impl Vitals {
         let own = self.handle.node().to_string();
         alarms.extend(self.facts.alarms().into_iter().map(|alarm| (alarm.name, own.clone())));
         alarms.extend(census.mass_silence.map(|_| (MASS_SILENCE.to_owned(), "0".to_owned())));
+        let sick = self.handle.sick_nodes().into_iter();
+        alarms.extend(sick.map(|(node, _)| (raft::SLOW.to_owned(), node.to_string())));
         alarms.sort();
         alarms.dedup();
         alarms

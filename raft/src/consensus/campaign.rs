@@ -167,7 +167,7 @@ impl Campaign {
         let view = publisher.view();
         let cluster = &view.state().cluster;
         let fit = |node| disqualifying_alarm(cluster, node).is_none();
-        let own = fit(*own) && !health.is_disk_low();
+        let own = fit(*own) && !health.is_disk_low() && !self.timing.pace.get().is_outpaced;
         let should_defer = !own && others.iter().copied().any(fit);
         let max_deferral = self.timing.election_duration() * UNFIT_SKIPPED_ELECTIONS;
         !self.recovery.is_recovering()

@@ -122,9 +122,9 @@ impl HealthProber {
             0 => Message::Checkup { revision },
             _ => Message::CheckupSeeded { revision, seeded_at },
         };
-        match conn.request(message, Vec::new(), deadline).await? {
-            Message::CheckedUp(vitals) => Ok(vitals),
-            other => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
+        match conn.request(message, Vec::new(), deadline).await?.into_report() {
+            Ok((vitals, _)) => Ok(vitals),
+            Err(other) => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
         }
     }
 }

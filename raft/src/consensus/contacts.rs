@@ -15,15 +15,17 @@ use parking_lot::Mutex;
 use statemachine::{NodeId, Revision};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use crate::consensus::pace::{OwnPace, SLOW_MS};
 use crate::consensus::raft::Raft;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message, Vitals};
+use crate::net::pace::Pace;
 use crate::net::pool::Pool;
 use crate::types::{Endpoint, TypeConfig};
 
 /// Interval between probes of a member.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Retry interval for a member that is unreachable or being rebuilt. Either state may end at any moment.
+/// Retry interval for a member that is unreachable or being rebuilt, and while this node is late. These may end at any moment.
 const AGAIN_PERIOD: Duration = Duration::from_millis(200);
 /// Maximum number of probes of such a member per [`PERIOD`].
 const AGAIN_QUESTIONS: usize = 4;
@@ -42,24 +44,28 @@ struct Contact {
     round_trips: VecDeque<Duration>,
     /// The member's last report. `None` before the first.
     vitals: Option<Vitals>,
+    /// The member's delays, from that report.
+    pace: Pace,
     /// This node's progress when it requested that report.
     reported_at: Progress,
     /// The error of the last probe, if it failed.
     error: Option<String>,
 }
 
-/// A node's term, and its last applied log index.
+/// A node's term, its last applied log index, and its delays.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     term: u64,
     applied: Option<u64>,
+    pace: Pace,
 }
 
 impl Progress {
-    fn of(metrics: &RaftMetrics<TypeConfig>) -> Self {
+    fn of(metrics: &RaftMetrics<TypeConfig>, pace: Pace) -> Self {
         Self {
             term: metrics.current_term,
             applied: metrics.last_applied.map(|id| id.index),
+            pace,
         }
     }
 }
@@ -75,6 +81,14 @@ impl Contact {
     /// Returns true if the member reported that it has no mesh state yet.
     fn is_rebuilt(&self) -> bool {
         self.vitals.as_ref().is_some_and(|vitals| vitals.revision == 0)
+    }
+
+    /// Returns true if the member can vote, and was clearly faster than this node at the same moment. Disks that stall
+    /// together would look different at different moments.
+    fn is_faster_voter(&self) -> bool {
+        let can_vote = |vitals: &Vitals| vitals.revision > 0 && vitals.corrupt.is_none();
+        let has_vote = self.voter && self.answers() && self.vitals.as_ref().is_some_and(can_vote);
+        has_vote && self.pace.outpaces(&self.reported_at.pace)
     }
 
     fn answers(&self) -> bool {
@@ -155,6 +169,29 @@ impl Contacts {
         }
     }
 
+    /// Returns the delays that the responding members report.
+    pub(crate) fn paces(&self) -> Vec<(NodeId, Pace)> {
+        let contacts = self.0.lock();
+        let answering = contacts.iter().filter(|(_, contact)| contact.answers());
+        answering.map(|(node, contact)| (NodeId(*node), contact.pace)).collect()
+    }
+
+    /// Returns the faster voters that a leader with this pace may give way to. If leading is what makes a node crawl,
+    /// each node gives way only once.
+    pub(crate) fn faster_successors(&self, own: &Pace) -> Vec<u64> {
+        let contacts = self.0.lock();
+        let may_lead = |contact: &Contact| contact.is_faster_voter() && (own.hangs() || !contact.pace.gave_way);
+        let faster = contacts.iter().filter(|(_, contact)| may_lead(contact));
+        faster.map(|(node, _)| *node).collect()
+    }
+
+    /// Returns true if the faster voters are a majority without this node.
+    pub(crate) fn has_faster_majority(&self, is_voter: bool) -> bool {
+        let contacts = self.0.lock();
+        let count = |holds: fn(&Contact) -> bool| contacts.values().filter(|contact| holds(contact)).count();
+        count(Contact::is_faster_voter) * 2 > count(|contact| contact.voter) + usize::from(is_voter)
+    }
+
     /// Returns the last probe error of a silent member.
     pub(crate) fn error(&self, node: u64) -> Option<String> {
         let contacts = self.0.lock();
@@ -163,7 +200,7 @@ impl Contacts {
     }
 
     /// Probes the members until the task is aborted.
-    pub(crate) async fn run(self: Arc<Self>, own: NodeId, raft: Raft, pool: Pool) {
+    pub(crate) async fn run(self: Arc<Self>, own: NodeId, raft: Raft, pool: Pool, pace: Arc<OwnPace>) {
         let mut period = interval(PERIOD);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut asked = FuturesUnordered::new();
@@ -176,7 +213,7 @@ impl Contacts {
                 }
                 _ = period.tick() => for (node, endpoint) in self.members(own, &raft) {
                     if waiting.insert(node) {
-                        asked.push(self.ask(&raft, &pool, node, endpoint));
+                        asked.push(self.ask(&raft, &pool, &pace, node, endpoint));
                     }
                 },
             }
@@ -200,12 +237,12 @@ impl Contacts {
     }
 
     /// Probes one member, and returns its id.
-    async fn ask(&self, raft: &Raft, pool: &Pool, node: u64, endpoint: Endpoint) -> u64 {
+    async fn ask(&self, raft: &Raft, pool: &Pool, pace: &OwnPace, node: u64, endpoint: Endpoint) -> u64 {
         for _ in 0..AGAIN_QUESTIONS {
-            let progress = Progress::of(&raft.metrics().borrow_watched());
+            let progress = Progress::of(&raft.metrics().borrow_watched(), pace.get());
             self.ask_once(pool, node, &endpoint, progress).await;
             let is_well = |contact: &Contact| contact.error.is_none() && !contact.is_rebuilt();
-            if self.0.lock().get(&node).is_none_or(is_well) {
+            if pace.get().late_ms < SLOW_MS / 2 && self.0.lock().get(&node).is_none_or(is_well) {
                 break;
             }
             sleep(AGAIN_PERIOD).await;
@@ -250,10 +287,8 @@ impl Contact {
         self.answered = Some(now);
         self.error = None;
         self.reported_at = progress;
-        self.vitals = match answer {
-            Some(Message::CheckedUp(vitals)) => Some(vitals),
-            _ => None,
-        };
+        let (vitals, pace) = answer.and_then(|answer| answer.into_report().ok()).unzip();
+        (self.vitals, self.pace) = (vitals, pace.unwrap_or_default());
     }
 }
 
@@ -294,6 +329,7 @@ mod tests {
         let progress = Progress {
             term: 3,
             applied: Some(50),
+            ..Progress::default()
         };
         contact.note(Instant::now(), None, progress);
         assert!(!contact.is_report_outdated(4, Some(50)), "it still answers");

@@ -1,4 +1,4 @@
-//! Sends the leader's heartbeats, and steps down without a quorum.
+//! Sends the leader's heartbeats, steps down without a quorum, and gives way if this node is too slow.
 //!
 //! openraft abandons a heartbeat after its own heartbeat interval, and never deposes a leader that has lost its quorum.
 //! So this node sends heartbeats itself, at the configured interval, and steps down by voting for another node.
@@ -18,6 +18,7 @@ use crate::consensus::contacts::Contacts;
 use crate::consensus::raft::Raft;
 use crate::consensus::timing::Timing;
 use crate::error::format_ids;
+use crate::state::health::disqualifying_alarm;
 use crate::state::publish::Publisher;
 use crate::types::{NUMBER_MAX, TypeConfig, Vote, log_id};
 
@@ -120,6 +121,7 @@ impl LeaderRole {
                 unconfirmed = None;
                 continue;
             };
+            self.give_way_if_outpaced(&leadership).await;
             self.raft.trigger().heartbeat().await.ok();
             if self.is_confirmed(&leadership) {
                 unconfirmed = None;
@@ -135,6 +137,33 @@ impl LeaderRole {
                 unconfirmed = None;
             }
         }
+    }
+
+    /// Transfers leadership to a faster voter. This needs neither this node's disk nor its apply loop. The heartbeats
+    /// end with it, so the faster majority elects a leader even if the transfer fails.
+    async fn give_way_if_outpaced(&self, leadership: &LeaderState) {
+        let own = self.timing.pace.get();
+        if statemachine::is_planted("stubborn-sick-leader") {
+            return;
+        }
+        if !own.is_outpaced || self.has_started_transfer(leadership) {
+            return;
+        }
+        let (view, matched) = (
+            self.publisher.view(),
+            self.raft.metrics().borrow_watched().replication.clone(),
+        );
+        let rank = |node: &u64| {
+            let is_fit = disqualifying_alarm(&view.state().cluster, NodeId(*node)).is_none();
+            (is_fit, matched.as_ref().and_then(|all| all.get(node).copied()))
+        };
+        let Some(to) = self.contacts.faster_successors(&own).into_iter().max_by_key(rank) else {
+            return;
+        };
+        tracing::warn!(to, cause = %own, "too slow to lead: transferring leadership");
+        self.timing.pace.record_giving_way();
+        self.record_transfer();
+        self.raft.trigger().transfer_leader(to).await.ok();
     }
 
     /// Returns true if this node started a leadership transfer in this term. It then commits nothing more in the term.

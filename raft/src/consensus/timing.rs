@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::consensus::contacts::Contacts;
+use crate::consensus::pace::OwnPace;
 use crate::types::Runtime;
 
 /// Round trips above this do not extend time-outs any further.
@@ -32,6 +33,7 @@ pub(crate) struct ConfiguredTimeouts {
 pub(crate) struct Timing {
     pub configured: ConfiguredTimeouts,
     pub contacts: Arc<Contacts>,
+    pub pace: Arc<OwnPace>,
 }
 
 impl Timing {
@@ -39,6 +41,7 @@ impl Timing {
         Self {
             configured,
             contacts: Arc::default(),
+            pace: Arc::default(),
         }
     }
 

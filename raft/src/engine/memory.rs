@@ -14,13 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
 
 use self::device::{Device, RowKey, eio};
 use super::{Batch, Durability, Engine, EngineError, KeyRange, Row, Store, Table, Visit};
 
 pub use self::device::{Fault, LostWrites};
 pub use self::journal::Tail;
+
+/// The time after which a slow write notices a new delay.
+const DELAY_REREAD: Duration = Duration::from_millis(100);
 
 /// A simulated disk with the tables of one [`Store`].
 #[derive(Clone)]
@@ -110,7 +115,7 @@ impl Disk {
         self.device.lock().inject(fault, times);
     }
 
-    /// Sets the duration of a [`Fault::Slow`] write.
+    /// Sets the duration of a [`Fault::Slow`] write, also of one in progress. `Duration::MAX` makes the disk hang.
     pub fn set_delay(&self, delay: Duration) {
         self.device.lock().delay = delay;
     }
@@ -319,13 +324,19 @@ impl Engine for MemoryEngine {
         })
     }
 
-    fn simulated_delay(&self, batch: &Batch) -> Option<Duration> {
+    fn simulated_delay(&self, batch: &Batch) -> Option<BoxFuture<'static, ()>> {
         let mut device = self.disk.device.lock();
         if !device.try_fire(Fault::Slow) {
             return None;
         }
         device.slow_write = Some(batch.clone());
-        Some(device.delay)
+        let (device, began) = (self.disk.device.clone(), Instant::now());
+        let remaining = move || device.lock().delay.saturating_sub(began.elapsed());
+        Some(Box::pin(async move {
+            while !remaining().is_zero() {
+                sleep(remaining().min(DELAY_REREAD)).await;
+            }
+        }))
     }
 }
 

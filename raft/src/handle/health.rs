@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::handle::Handle;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
+use crate::net::pace::Pace;
 use crate::state::health::Health;
 use crate::types::Endpoint;
 
@@ -24,6 +25,19 @@ impl Handle {
     /// Returns the reason if this node's state is corrupt. The state must then not be served.
     pub fn corruption(&self) -> Option<String> {
         self.node.integrity.corruption()
+    }
+
+    /// Returns this node's delays.
+    pub fn pace(&self) -> Pace {
+        self.node.timing.pace.get()
+    }
+
+    /// Returns the members that report themselves as [sick](Pace::is_sick), including this node.
+    pub fn sick_nodes(&self) -> Vec<(NodeId, Pace)> {
+        let mut nodes = self.node.timing.contacts.paces();
+        nodes.push((self.node(), self.pace()));
+        nodes.retain(|(_, pace)| pace.is_sick());
+        nodes
     }
 
     /// Requests the vitals of a node, which may be this one. `revision` selects the digest to report.
@@ -47,10 +61,9 @@ impl Handle {
                 let conn = link.conn(deadline).await.ok()?;
                 // Nodes report their vitals only to members.
                 let message = Message::Checkup { revision: 0 };
-                match conn.request(message, Vec::new(), deadline).await {
-                    Ok(Message::CheckedUp(vitals)) if vitals.revision > 0 => Some(*node),
-                    _ => None,
-                }
+                let response = conn.request(message, Vec::new(), deadline).await.ok()?;
+                let (vitals, _) = response.into_report().ok()?;
+                (vitals.revision > 0).then_some(*node)
             })
             .collect();
         while let Some(result) = probes.next().await {

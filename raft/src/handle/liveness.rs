@@ -5,7 +5,7 @@ use crate::error::Error;
 
 impl Handle {
     /// Resolves once the consensus core and then the apply task have processed everything queued before the call. Never
-    /// resolves if either is stuck, for example on a hung disk. The caller sets the deadline.
+    /// resolves if either is stuck. The caller sets the deadline.
     ///
     /// # Errors
     /// This node has stopped, or is stopping.

@@ -132,6 +132,9 @@ impl Handle {
         if statemachine::is_planted("blind-handover") {
             return None;
         }
+        if let Some((_, pace)) = self.sick_nodes().iter().find(|(sick, _)| *sick == member.node) {
+            return Some(format!("is too slow: {pace}"));
+        }
         if member
             .last_contact
             .is_none_or(|ago| ago > node.timing.unconfirmed_after())

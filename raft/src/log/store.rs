@@ -75,6 +75,11 @@ impl LogStore {
         }
     }
 
+    /// Starts a synced write, unless the queue is full.
+    pub(crate) fn probe(&self) {
+        self.queue.try_send((0, Operation::Probe)).ok();
+    }
+
     async fn send(&self, number: u64, operation: Operation) -> io::Result<()> {
         self.queue.send((number, operation)).await.map_err(|_| stopped())
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -16,6 +16,9 @@ use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::log::tail::Tail;
 use crate::log::{Limits, key, meta};
 use crate::types::{LogId, LogIdRow, TypeConfig, Vote, VoteRow};
+
+/// A key that never has a row.
+const PROBE_KEY: &[u8] = b"probe";
 
 /// A queued log operation.
 pub(crate) enum Operation {
@@ -38,6 +41,8 @@ pub(crate) enum Operation {
         done: oneshot::Sender<io::Result<()>>,
     },
     Committed(LogId),
+    /// A synced write that changes nothing.
+    Probe,
 }
 
 /// Counters of the log writer.
@@ -51,6 +56,8 @@ pub struct LogCounters {
     pub entries: AtomicU64,
     /// Bytes of entries written.
     pub bytes: AtomicU64,
+    /// True while a batch is being written.
+    pub(crate) is_writing: AtomicBool,
 }
 
 /// Drains the queue until it is closed or the disk fails.
@@ -106,6 +113,10 @@ impl Group {
             }
             // Only the last one of a group matters.
             Operation::Committed(id) => self.committed = self.committed.max(Some(id)),
+            Operation::Probe => {
+                self.synced = true;
+                self.batch.delete(Table::LogMeta, PROBE_KEY);
+            }
         }
     }
 
@@ -168,12 +179,14 @@ impl LogWriter {
 
     async fn commit(&self, mut group: Group) -> Result<(), ()> {
         let (batch, durability) = group.finish();
+        self.counters.is_writing.store(true, Ordering::Relaxed);
         if let Some(delay) = self.engine.simulated_delay(&batch) {
-            tokio::time::sleep(delay).await;
+            delay.await;
         }
         let bytes = batch.bytes() as u64;
         match self.engine.write(batch, durability) {
             Ok(()) => {
+                self.counters.is_writing.store(false, Ordering::Relaxed);
                 self.counters.batches.fetch_add(1, Ordering::Relaxed);
                 self.counters
                     .syncs

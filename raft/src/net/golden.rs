@@ -14,6 +14,7 @@ use crate::net::frame::Frame;
 use crate::net::identity::RefusalCode;
 use crate::net::incarnation::IncarnationReport;
 use crate::net::message::{AppendOutcome, JoinRefusal, Lane, Message, Secret, TransferOutcome, Vitals};
+use crate::net::pace::{Bottleneck, Pace};
 use crate::state::rows::CurrentRow;
 use crate::state::snapshot::{ChunkRow, encode_chunk};
 use crate::types::entry::LogEntry;
@@ -197,4 +198,25 @@ fn version_1() {
         "{} differs; an encoding changed:\n{text}",
         path.display()
     );
+}
+
+pub(super) fn report_with_pace() -> Message {
+    let (vitals, _) = messages().into_iter().find_map(|one| one.into_report().ok()).unwrap();
+    let pace = Pace {
+        bottleneck: Bottleneck::Apply,
+        late_ms: 3,
+        longest_ms: 4,
+        waiting_ms: 5,
+        is_slow: true,
+        is_outpaced: false,
+        gave_way: true,
+    };
+    Message::CheckedUpWithPace(vitals, pace)
+}
+
+#[test]
+fn version_3() {
+    let bytes = codec::encode(Format::Wire, &report_with_pace());
+    assert_eq!(codec::variant(Format::Wire, &bytes), Some(31));
+    assert!(hex(&bytes).ends_with("02030405010001"), "{}", hex(&bytes));
 }

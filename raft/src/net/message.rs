@@ -10,11 +10,12 @@ use statemachine::codec::{self, Format};
 use statemachine::{Hash, Rejection};
 
 use crate::net::identity::RefusalCode;
+use crate::net::pace::Pace;
 use crate::state::rows::CurrentRow;
 use crate::types::{Endpoint, LogIdRow, VoteRow};
 
 /// Number of variants of [`Message`].
-const MESSAGES: u32 = 31;
+const MESSAGES: u32 = 32;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Serialize, Deserialize)]
@@ -155,9 +156,20 @@ pub(crate) enum Message {
         revision: u64,
         seeded_at: u64,
     },
+    /// Replaces [`Message::CheckedUp`] from version 3 on.
+    CheckedUpWithPace(Vitals, Pace),
 }
 
 impl Message {
+    /// Returns the content of a response to a checkup. A node of an earlier release reports no delays.
+    pub(crate) fn into_report(self) -> Result<(Vitals, Pace), Self> {
+        match self {
+            Self::CheckedUp(vitals) => Ok((vitals, Pace::default())),
+            Self::CheckedUpWithPace(vitals, pace) => Ok((vitals, pace)),
+            other => Err(other),
+        }
+    }
+
     /// Decodes a message. Returns [`Message::Unsupported`] for a message of a later version.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, codec::Error> {
         match codec::variant(Format::Wire, bytes) {
@@ -259,10 +271,7 @@ mod tests {
 
     #[test]
     fn unknown_messages_are_distinguished_from_corrupt_ones() {
-        let last = Message::CheckupSeeded {
-            revision: 1,
-            seeded_at: 2,
-        };
+        let last = crate::net::golden::report_with_pace();
         let bytes = codec::encode(Format::Wire, &last);
         assert_eq!(codec::variant(Format::Wire, &bytes), Some(MESSAGES - 1));
         assert_eq!(Message::decode(&bytes), Ok(last));

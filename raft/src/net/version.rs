@@ -19,7 +19,8 @@ pub(crate) struct Versions {
 /// |---|---|
 /// | 1 | every message up to `JoinRefused` |
 /// | 2 | `Unsupported` to `CheckupSeeded`; a second part in the welcome |
-pub(crate) const SUPPORTED: Versions = Versions { lowest: 1, highest: 2 };
+/// | 3 | `CheckedUpWithPace` |
+pub(crate) const SUPPORTED: Versions = Versions { lowest: 1, highest: 3 };
 
 impl Versions {
     /// Returns the range that a hello offers.
@@ -61,9 +62,9 @@ mod tests {
         for (ours, theirs, agreed) in [
             (SUPPORTED, offered(1, 0), Some(1)),
             (SUPPORTED, offered(1, 2), Some(2)),
-            (SUPPORTED, offered(1, 9), Some(2)),
-            (SUPPORTED, offered(2, u64::MAX), Some(2)),
-            (SUPPORTED, offered(3, 9), None),
+            (SUPPORTED, offered(1, 9), Some(3)),
+            (SUPPORTED, offered(2, u64::MAX), Some(3)),
+            (SUPPORTED, offered(4, 9), None),
             (offered(2, 3), offered(1, 0), None),
         ] {
             assert_eq!(ours.negotiate(theirs), agreed, "{ours}, {theirs}");

@@ -11,6 +11,7 @@ use crate::consensus::campaign::Campaign;
 use crate::consensus::checkup::HealthProber;
 use crate::consensus::client::Factory;
 use crate::consensus::lead::LeaderRole;
+use crate::consensus::pace::Sampler;
 use crate::consensus::propose::Proposer;
 use crate::consensus::purge::Purger;
 use crate::consensus::raft::Raft;
@@ -59,7 +60,7 @@ impl Node {
             timing: timing.clone(),
         };
         let settings = config.to_openraft(boot.identity.cluster.as_str()).map_err(internal)?;
-        let raft = Raft::new(own.0, Arc::new(settings), factory, log_store, machine.clone()).await;
+        let raft = Raft::new(own.0, Arc::new(settings), factory, log_store.clone(), machine.clone()).await;
         let raft = raft.map_err(|e| fatal.get().unwrap_or_else(|| internal(e)))?;
 
         let campaign = Campaign::new(raft.clone(), soundness.clone(), recovery.clone(), timing.clone());
@@ -70,6 +71,13 @@ impl Node {
         let (mode, queue, lease) = (config.reads, config.reads_waiting, proposer.lease.clone());
         let (reads, read_rounds) = Reads::new(raft.clone(), pool.clone(), mode, queue, timing.clone(), lease);
         let (status_sender, status) = watch::channel(monitor.status());
+        let sampler = Sampler {
+            raft: raft.clone(),
+            log: log_store,
+            clock: boot.clock.clone(),
+            integrity: soundness.clone(),
+            timing: timing.clone(),
+        };
         let node = Self {
             own: boot.identity,
             config: boot.config,
@@ -104,6 +112,7 @@ impl Node {
         let proposer = node.proposer.clone();
         node.spawn(submitter.run(move || proposer.linger()));
         node.spawn(commit_marks);
+        node.spawn(sampler.run());
         Ok(node)
     }
 
@@ -134,7 +143,7 @@ impl Node {
         }
         self.spawn(self.monitor.clone().run(status));
         self.spawn(recovery.run(raft.clone(), reads.clone(), self.publisher.clone()));
-        self.spawn(contacts.run(self.own.node, raft.clone(), self.pool.clone()));
+        self.spawn(contacts.run(self.own.node, raft.clone(), self.pool.clone(), timing.pace.clone()));
         self.spawn(leader_check.run(raft.clone(), reads.clone(), leader_contact, timing.clone()));
         self.spawn(self.lead.clone().run());
         self.spawn(self.campaign.clone().run());

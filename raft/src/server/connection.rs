@@ -116,6 +116,12 @@ impl Server {
                 let response = Frame::new(frame.id, unsupported(message, version));
                 outgoing.send(response).await.map_err(|e| e.to_string())?;
             }
+            // The append would block this connection, and so the checkups that name the cause.
+            (_, Message::Append { .. }) if self.timing.pace.get().has_hung_alone() => {
+                let reason = self.timing.pace.get().to_string();
+                let response = Frame::new(frame.id, Message::Failed { reason });
+                outgoing.send(response).await.map_err(|e| e.to_string())?;
+            }
             (
                 Lane::Append | Lane::Control,
                 Message::Append {
@@ -154,7 +160,12 @@ impl Server {
                 let (server, outgoing) = (self.clone(), outgoing.clone());
                 let key = info.identity.as_ref().and_then(|identity| identity.key);
                 spawn(async move {
-                    let response = server.handle_control((node, key), message, frame.parts).await;
+                    let response = match server.handle_control((node, key), message, frame.parts).await {
+                        Message::CheckedUp(vitals) if version >= 3 => {
+                            Message::CheckedUpWithPace(vitals, server.timing.pace.get())
+                        }
+                        response => response,
+                    };
                     outgoing.send(Frame::new(frame.id, response)).await.ok();
                     drop(permit);
                 });

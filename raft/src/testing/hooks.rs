@@ -3,9 +3,9 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use crate::engine::{Batch, Durability, Engine, EngineError, KeyRange, Row, Table, Visit};
 
@@ -83,7 +83,7 @@ impl Engine for HookedEngine {
         self.engine.checkpoint(to)
     }
 
-    fn simulated_delay(&self, batch: &Batch) -> Option<Duration> {
+    fn simulated_delay(&self, batch: &Batch) -> Option<BoxFuture<'static, ()>> {
         self.engine.simulated_delay(batch)
     }
 }

@@ -13,6 +13,7 @@ mod liveness;
 mod recovery;
 mod refusals;
 mod regions;
+mod sickness;
 mod snapshots;
 mod storage;
 mod world;

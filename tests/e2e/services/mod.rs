@@ -7,6 +7,7 @@ mod dns;
 mod elastic;
 mod hand_over;
 mod layer;
+mod leader_faults;
 mod lease_sample;
 mod lost_join;
 mod nodes;

@@ -157,7 +157,7 @@ fn change(sdk: &Client, id: &str, number: usize) {
 }
 
 /// Sets a label on a peer, and registers the peer first if needed.
-fn label(mesh: &Mesh, id: &str, value: &str) {
+pub(crate) fn label(mesh: &Mesh, id: &str, value: &str) {
     if !mesh.mesh(["peers", "get", id]).success() {
         register(mesh, id);
     }
@@ -210,7 +210,7 @@ fn flip_tables(data: &Path, blocks: Option<usize>, done: &mut BTreeSet<PathBuf>)
 }
 
 /// Flips a bit in each copy of `text` in a node's memory that may belong to a record. Skips encoded rows and messages.
-fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) {
+pub(crate) fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) {
     let pid = mesh.node(node).unwrap().pid;
     // Pauses the node so that its memory does not change.
     mesh.signal(node, Signal::STOP).unwrap();

@@ -1,10 +1,10 @@
 //! Data directories, backups and disk faults.
 
 mod backup;
-mod bit_flips;
+pub(crate) mod bit_flips;
 mod compaction;
 mod corruption;
-mod data;
+pub(crate) mod data;
 mod full_disks;
 mod host;
 mod old_copies;

@@ -3,10 +3,9 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::error::Doing;
-use crate::{Error, SOON, process};
+use crate::{Error, shim};
 
 /// A wall clock that the test sets.
 #[derive(Debug)]
@@ -18,12 +17,7 @@ pub struct Clock {
 impl Clock {
     /// Compiles the shim with `cc`, into `place`. The clock starts without an offset.
     pub fn make(place: &Path) -> Result<Self, Error> {
-        let (source, shim) = (place.join("clock_off.c"), place.join("clock_off.so"));
-        fs::write(&source, include_str!("clock_off.c")).doing(source.display())?;
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-O1", "-o"]);
-        compiler.arg(&shim).arg(source).arg("-ldl");
-        process::run(compiler, 2 * SOON).ok()?;
+        let shim = shim::compile(place, "clock_off", include_str!("clock_off.c"))?;
         let file = place.join("clock");
         let clock = Self { shim, file };
         clock.set(0)?;

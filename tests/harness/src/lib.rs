@@ -31,6 +31,8 @@ pub mod disks;
 pub mod operator;
 pub mod presets;
 pub mod shared;
+mod shim;
+pub mod sickness;
 pub mod third_party;
 
 mod clock;

@@ -92,11 +92,15 @@ impl Core {
         HeaderValue::try_from(endpoint(&status.leader.as_ref()?.api)).ok()
     }
 
-    /// Returns the reason if this node is not ready: it is stopping, Raft is not ready, or its state is damaged. The
-    /// text is public.
+    /// Returns the reason if this node is not ready: it is stopping or too slow, Raft is not ready, or its state is
+    /// damaged. The text is public.
     pub(crate) fn unready_reason(&self) -> Option<String> {
         if self.stop.is_cancelled() {
             return Some("the node is stopping".to_owned());
+        }
+        let pace = self.handle.pace();
+        if pace.is_sick() {
+            return Some(format!("node {} is too slow: {pace}", self.handle.node()));
         }
         // The cached status is not enough, because a partitioned leader notices the partition only as time passes.
         let unready = self.handle.status().unready_reason();
@@ -126,6 +130,27 @@ impl Core {
                 Err(Error::new(Code::Unavailable, "this node is stopping").hint("try another node"))
             }
         }
+    }
+
+    /// Rejects requests while this node is clearly slower than a majority, which serves them instead.
+    ///
+    /// # Errors
+    /// `unavailable`; the client should use another node.
+    pub(crate) fn check_not_outpaced(&self) -> Result<(), Error> {
+        let pace = self.handle.pace();
+        if !pace.is_outpaced {
+            return Ok(());
+        }
+        let detail = format!("node {} cannot serve requests: {pace}", self.handle.node());
+        Err(Error::new(Code::Unavailable, detail).hint("use another node, and see the runbook slow-node"))
+    }
+
+    /// Ends a stream or a link if this node is outpaced or damaged.
+    ///
+    /// # Errors
+    /// `unavailable`; the client should use another node.
+    pub(crate) fn check_fit_to_serve(&self) -> Result<(), Error> {
+        self.check_not_outpaced().and_then(|()| self.check_state_intact())
     }
 
     /// Rejects reads if this node's state differs from that of the other nodes.

@@ -187,7 +187,13 @@ fn providers(core: &Core) -> Bytes {
 async fn render(page: SystemPage, core: &Core, head: &Head) -> Result<Response<Body>, Error> {
     let plain = "text/plain; charset=utf-8";
     let (status, kind, body) = match page {
-        SystemPage::Live => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
+        SystemPage::Live => match core.handle.pace() {
+            pace if pace.is_stuck() => {
+                let text = format!("not live: {pace}\n");
+                (StatusCode::SERVICE_UNAVAILABLE, plain, Bytes::from(text))
+            }
+            _ => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
+        },
         SystemPage::Ready => match unready_reason(core, head).await? {
             None => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
             Some(why) => {

@@ -47,7 +47,7 @@ impl Pipeline {
             Error::new(Code::ResourceExhausted, detail)
         })?;
         // Another cluster must not be seeded from a damaged state.
-        self.core.check_state_intact()?;
+        self.core.check_fit_to_serve()?;
         let deadline = deadlines::for_request(&self.core.config.deadlines, head, None)?;
         let exchange = async {
             let body = body::collect(resources.take_body(link::BODY_BYTES_MAX)).await?;

@@ -57,7 +57,7 @@ impl Pipeline {
         }
     }
 
-    /// Chooses a node of this cluster. Fails if this node's state is damaged or mutations are paused.
+    /// Chooses a node of this cluster. Fails if this node is outpaced, its state is damaged, or mutations are paused.
     fn route_in_cluster(&self, context: &RequestContext<'_>) -> Result<Route, Error> {
         let RequestContext {
             method, caller, head, ..
@@ -68,6 +68,10 @@ impl Pipeline {
             method.action.as_str(),
             "status.get" | "alarms.list" | "members.list" | "replication.status"
         );
+        // An outpaced node may not even know the current leader, so its status and its redirects would be wrong.
+        if !method.action.starts_with("node.") {
+            self.core.check_not_outpaced()?;
+        }
         if !is_status && (self.core.is_leader() || !method.mutation) {
             self.core.check_state_intact()?;
         }

@@ -255,7 +255,7 @@ fn add_pages(paths: &mut Map<String, Value>) {
     openapi["responses"]["200"]["content"] = json!({ "application/json": { "schema": { "type": "object" } } });
     paths.insert(
         "/livez".to_owned(),
-        json!({ "get": page("Live", "Liveness: the process responds.", true) }),
+        json!({ "get": page("Live", "Liveness: the process responds, and neither its disk nor its apply loop is stuck.", true) }),
     );
     paths.insert("/readyz".to_owned(), json!({ "get": ready }));
     paths.insert("/metrics".to_owned(), json!({ "get": metrics }));

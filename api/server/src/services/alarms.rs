@@ -48,6 +48,12 @@ impl Api {
                 });
             }
         }
+        alarms.extend(self.core.handle.sick_nodes().into_iter().map(|(node, pace)| v1::Alarm {
+            name: raft::SLOW.to_owned(),
+            node: node.0,
+            detail: pace.to_string(),
+            since: None,
+        }));
         alarms.extend(census.mass_silence.map(|silence| v1::Alarm {
             name: MASS_SILENCE.to_owned(),
             node: 0,

@@ -210,7 +210,7 @@ impl Hub {
 
     fn tick(&self, core: &Arc<Core>) {
         self.mesh_contact.tick(core, &self.feeds);
-        if core.check_state_intact().is_err() {
+        if core.check_fit_to_serve().is_err() {
             self.feeds.wake_all();
         }
         self.lag.set(i64::try_from(self.feeds.trim()).unwrap_or(i64::MAX));

@@ -146,7 +146,7 @@ impl Watcher {
         if self.core.stop.is_cancelled() {
             return Err(Error::new(Code::Unavailable, "this node is stopping").hint("resume on another node"));
         }
-        self.core.check_state_intact()?;
+        self.core.check_fit_to_serve()?;
         // A stale snapshot that the client asked for is sent to its end.
         if self.is_resumable {
             self.hub.mesh_contact.check_not_lost_since(self.began)?;

@@ -51,7 +51,7 @@ async fn exchange(stream: &mut BoxStream, frame: Frame) -> Frame {
 async fn all_versions_are_accepted_and_unknown_messages_get_an_error() {
     let world = World::start(1, config()).await;
     // The lowest and highest offered version, and the negotiated one.
-    for (lowest, highest, agreed) in [(1, 0, 1), (1, 2, 2), (1, 9, 2)] {
+    for (lowest, highest, agreed) in [(1, 0, 1), (1, 2, 2), (1, 9, 3)] {
         let target = Target {
             node: None,
             address: endpoint(1).raft,

@@ -4,6 +4,7 @@ mod crowd;
 mod damping;
 mod elastic;
 mod explain;
+mod gate;
 mod incidents;
 mod joiners;
 mod leaders;

@@ -7,7 +7,10 @@ use meshkit_statemachine::{
     PlanId, Record, Rejection, SetConfig, SetRebalancePolicy, Stamp, StepEnd,
     load::{Estimator, LATENCY_P99_US, Scorers, Snapshots},
     plan::{move_backoff::MoveBackoff, reconcile},
-    presence::{Condition, HOTTEST_MAX, HotShard, RangeLoad, ReplicatedHealth, Report, Reports, Table, Terms},
+    presence::{
+        Condition, HOTTEST_MAX, HotShard, RangeLoad, ReplicatedHealth, Report, Reports, ShardCall, ShardFailure, Table,
+        Terms,
+    },
     rebalance::control::{self, Control, Explanation, Imbalance, Observation},
     record::{
         Findings, GuardrailRule, HandOff, MoveStep, NamespacePolicy, Plan, PlanBody, PlanPurpose, RebalancePolicy,
@@ -37,6 +40,8 @@ pub struct Actor {
     pub condition: Condition,
     pub is_silent: bool,
     pub refuses: bool,
+    /// If true, it reports a failed start for each of its shards.
+    pub cannot_start: bool,
     pub capacity: u64,
     pub latency_us: u64,
     /// Reported instead of its shards' load.
@@ -73,6 +78,11 @@ impl Leader {
             reports: Reports::new(),
             loads: Snapshots::default(),
         }
+    }
+
+    fn remember(&mut self, mesh: &MeshState, now_ms: u64) {
+        self.avoid.update_backoffs(mesh, now_ms);
+        self.avoid.shards.read_reports(mesh, &self.reports, now_ms);
     }
 }
 
@@ -327,7 +337,7 @@ impl Simulation {
     /// Runs the reconciler once.
     pub fn reconcile(&mut self) {
         let (mesh, leader) = (&self.world.state.mesh, &mut self.leader);
-        leader.avoid.update_backoffs(mesh, self.world.now_ms);
+        leader.remember(mesh, self.world.now_ms);
         let round = reconcile::round(mesh, self.world.now_ms, &leader.avoid, &leader.loads.smoothed);
         let begin = round.move_commands(mesh, usize::MAX).into_iter().map(Command::from);
         for command in round.end.into_iter().map(Command::from).chain(begin) {
@@ -385,6 +395,7 @@ impl Simulation {
     fn observe<T>(&mut self, work: impl FnOnce(&mut Control, &Observation<'_>) -> T) -> T {
         let (mesh, now_ms, leader) = (&self.world.state.mesh, self.world.now_ms, &mut self.leader);
         leader.loads = leader.estimator.observe(mesh, &leader.reports, &self.scorers, now_ms);
+        leader.remember(mesh, now_ms);
         let seen = Observation {
             mesh,
             reports: &leader.reports,
@@ -473,7 +484,16 @@ impl Simulation {
         let mut shards: Vec<_> = shards.collect();
         shards.sort_by_key(|(load, _)| Reverse(*load));
         let hottest = shards.iter().take(HOTTEST_MAX).filter(|_| actor.claimed_load.is_none());
+        let failures = mesh
+            .owned_by(peer)
+            .filter(|_| actor.cannot_start)
+            .map(|id| ShardFailure {
+                id: id.clone(),
+                call: ShardCall::Start,
+                error: "no disk".to_owned(),
+            });
         Report {
+            failures: failures.collect(),
             condition: actor.condition,
             capacity: actor.capacity,
             load: actor

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use statemachine::{
     DrainPeer, EndMoveStep, EndRestartWaits, JoinPeerWithLease, ReportCrash, StepEnd,
     codec::{self, Format},
+    presence::{HeartbeatState, Report, Reports, ShardCall, ShardFailure},
 };
 
 use super::*;
@@ -106,47 +107,129 @@ fn name_whose_processes_keep_dying_is_filled_later_each_time() {
     assert_eq!(restart(6, 180_000), None);
 }
 
-#[test]
-fn key_that_crashes_its_owner_ends_four_of_twenty_peers_in_a_minute() {
-    let world = &mut running(20, 100);
-    let (mut avoid, mut crashes, mut is_named) = (MoveBackoff::default(), 0, false);
-    for _ in 0..600 {
-        let owner = (0..20)
-            .find(|number| shard(world, 0).owner == Some(peer_id(*number)))
-            .unwrap();
-        if peer(world, owner).health == Health::Alive {
-            crashes += 1;
-            run(world, crash(owner, 1, 0));
-        }
-        let mesh = world.state.mesh.clone();
-        avoid.update_backoffs(&mesh, world.now_ms);
-        is_named |= avoid
-            .shards
-            .list(&mesh, world.now_ms)
-            .iter()
-            .any(|trouble| trouble.shard.index == 0);
-        let round = reconcile::round(&mesh, world.now_ms, &avoid, &Loads::default());
-        avoid.track_planned(&mesh, &round.begin);
-        for moves in round.move_commands(&mesh, usize::MAX) {
-            run(world, moves);
-        }
-        for shard in world.state.mesh.clone().moving_shards() {
-            let (id, moving) = (shard.id.clone(), shard.moving.as_ref().unwrap());
-            let (begun, step, end, by) = (moving.begun, moving.step, StepEnd::Acknowledged, None);
-            run(
-                world,
-                EndMoveStep {
-                    id,
-                    begun,
-                    step,
-                    end,
-                    by,
-                },
-            );
-        }
-        world.now_ms += 100;
+/// Runs the shards loop once, and acknowledges the steps of all moves.
+fn pass(world: &mut World, avoid: &mut MoveBackoff) {
+    let mesh = world.state.mesh.clone();
+    avoid.update_backoffs(&mesh, world.now_ms);
+    let round = reconcile::round(&mesh, world.now_ms, avoid, &Loads::default());
+    avoid.track_planned(&mesh, &round.begin);
+    for moves in round.move_commands(&mesh, usize::MAX) {
+        run(world, moves);
     }
-    assert_eq!((crashes, is_named), (4, true));
+    for end in round.end {
+        run(world, end);
+    }
+    for shard in world.state.mesh.clone().moving_shards() {
+        let (id, moving) = (shard.id.clone(), shard.moving.as_ref().unwrap());
+        let (begun, step, end, by) = (moving.begun, moving.step, StepEnd::Acknowledged, None);
+        run(
+            world,
+            EndMoveStep {
+                id,
+                begun,
+                step,
+                end,
+                by,
+            },
+        );
+    }
+    world.now_ms += 100;
+}
+
+fn owner(world: &World) -> u8 {
+    (0..20)
+        .find(|number| shard(world, 0).owner == Some(peer_id(*number)))
+        .unwrap()
+}
+
+#[test]
+fn key_that_crashes_its_owner_ends_four_of_twenty_peers_in_a_minute_under_any_leaders() {
+    for has_elections in [false, true] {
+        let world = &mut running(20, 100);
+        let (mut avoid, mut crashes, mut is_named) = (MoveBackoff::default(), 0, false);
+        for _ in 0..600 {
+            if peer(world, owner(world)).health == Health::Alive {
+                crashes += 1;
+                run(world, crash(owner(world), 1, 0));
+            }
+            if has_elections {
+                avoid = MoveBackoff::default();
+            }
+            pass(world, &mut avoid);
+            let troubles = avoid.shards.list(&world.state.mesh, world.now_ms);
+            is_named |= troubles.iter().any(|trouble| trouble.shard.index == 0);
+        }
+        assert_eq!((crashes, is_named), (4, true), "{has_elections}");
+    }
+}
+
+/// Returns a mesh in which a repair has just moved shard 0, and the shard's new owner.
+fn repaired(avoid: &mut MoveBackoff) -> (World, u8) {
+    let mut world = running(4, 8);
+    let first = owner(&world);
+    run(&mut world, crash(first, 1, 0));
+    (0..2).for_each(|_| pass(&mut world, avoid));
+    let second = owner(&world);
+    assert_ne!(first, second);
+    (world, second)
+}
+
+#[test]
+fn restart_in_place_does_not_release_the_crash_brake() {
+    let avoid = &mut MoveBackoff::default();
+    let (mut world, second) = repaired(avoid);
+    run(&mut world, crash(second, 1, 0));
+    pass(&mut world, avoid);
+    run(&mut world, join(second, 2));
+    set_health(&mut world, second, Health::Alive);
+    run(&mut world, crash(second, 2, 0));
+    (0..290).for_each(|_| pass(&mut world, avoid));
+    assert_eq!(owner(&world), second);
+    (0..20).for_each(|_| pass(&mut world, avoid));
+    assert_ne!(owner(&world), second);
+}
+
+#[test]
+fn crash_brake_cancels_an_automatic_move_that_has_begun() {
+    let avoid = &mut MoveBackoff::default();
+    let (mut world, second) = repaired(avoid);
+    run(&mut world, DrainPeer { id: peer_id(second) });
+    pass(&mut world, avoid);
+    assert!(shard(&world, 0).moving.is_some());
+    run(&mut world, crash(second, 1, 0));
+    (0..100).for_each(|_| pass(&mut world, avoid));
+    assert_eq!(owner(&world), second);
+}
+
+/// Runs the shards loop while each owner of shard 0 reports a failed start. An owner needs `stop_ms` to give the shard up.
+/// Returns the number of its owners in four minutes.
+fn owners_of_unstarted_shard(stop_ms: u64) -> u64 {
+    let (world, avoid) = (&mut running(8, 8), &mut MoveBackoff::default());
+    let (first_epoch, end_ms) = (shard(world, 0).epoch, world.now_ms + 240_000);
+    while world.now_ms < end_ms {
+        let failure = ShardFailure {
+            id: shard(world, 0).id.clone(),
+            call: ShardCall::Start,
+            error: "slow".to_owned(),
+        };
+        let report = Report {
+            failures: vec![failure],
+            ..Report::default()
+        };
+        let mut reports = Reports::new();
+        reports.insert(peer_id(owner(world)), HeartbeatState::new(world.now_ms, report).into());
+        avoid.shards.read_reports(&world.state.mesh, &reports, world.now_ms);
+        if shard(world, 0).moving.is_some() {
+            world.now_ms += stop_ms;
+        }
+        pass(world, avoid);
+    }
+    shard(world, 0).epoch - first_epoch + 1
+}
+
+#[test]
+fn shard_whose_start_is_slow_stays_with_its_second_owner() {
+    assert_eq!([0, 10_000].map(owners_of_unstarted_shard), [6, 2]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Findings about this cluster: its quorum, nodes, alarms, heartbeats and disks.
 
 use proto::v1::{Alarm, Node, Status, node::Role, status::Finding};
-use raft::DiskForecast;
+use raft::{DiskForecast, SLOW};
 use statemachine::{cluster::AlarmKind, presence::MASS_SILENCE};
 
 use super::{CRITICAL, NOTICE, WARNING, count, finding};
@@ -12,7 +12,9 @@ const FORECAST_DAYS: u64 = 30;
 pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
     let writes = no_writes(status).into_iter();
     let writes = writes.chain(missing_voters(status));
-    let nodes = writes.chain(status.nodes.iter().filter_map(of_node));
+    // A node whose disk hangs acknowledges nothing. Its alarm names the cause.
+    let is_slow = |node: &Node| status.alarms.iter().any(|one| one.name == SLOW && one.node == node.id);
+    let nodes = writes.chain(status.nodes.iter().filter(|node| !is_slow(node)).filter_map(of_node));
     let nodes = nodes.chain(missing_read_only_nodes(status));
     let alarms = status.alarms.iter().map(|alarm| of_alarm(alarm, status));
     let suspects = status.peers_by_health.map_or(0, |peers| peers.suspect);
@@ -115,6 +117,7 @@ fn of_alarm(alarm: &Alarm, status: &Status) -> Finding {
         Some(AlarmKind::Corrupt) => (CRITICAL, format!("the state of node {node} is damaged"), "corrupt-node"),
         Some(AlarmKind::Clock) => (WARNING, format!("the clock of node {node} is wrong"), "clock-off"),
         None if name == MASS_SILENCE => (CRITICAL, "too many peers are silent".to_owned(), "mass-silence"),
+        None if name == SLOW => (WARNING, format!("node {node} is too slow to serve"), "slow-node"),
         None => (NOTICE, format!("node {node} has the alarm {name}"), "node-alerts"),
     };
     finding(name, severity, summary, detail, &format!("see the runbook {runbook}"))
@@ -228,6 +231,7 @@ mod tests {
             ("NOSPACE", 2, WARNING),
             ("CORRUPT", 2, CRITICAL),
             ("CLOCK", 2, WARNING),
+            (SLOW, 2, WARNING),
             (MASS_SILENCE, 0, CRITICAL),
             ("CERTIFICATE", 1, NOTICE),
         ] {

@@ -115,7 +115,7 @@ impl OpenStream {
         (call.deadline, call.received_at) = (now + (call.deadline - call.received_at), now);
         core.check_not_revoked(&call.principal).ok()?;
         core.rate_limiter.take(&call.principal.subject, now).ok()?;
-        core.check_state_intact().ok()?;
+        core.check_fit_to_serve().ok()?;
         if core.is_standby() || self.announced.is_outdated(core) {
             return None;
         }
