@@ -45,6 +45,7 @@ class FakeWire:
         self.heartbeat_delay = 0.0
         self.errors: dict[str, str] = {}
         self.joins: list[bytes] = []
+        self.joined_with_mark = b""
         self.heartbeats: list[v1.HeartbeatRequest] = []
         self.acks: list[tuple[int, int, bool]] = []
         self.has_left = self.has_crashed = self.is_closed = False
@@ -60,6 +61,7 @@ class FakeWire:
 
     async def join(self, request: v1.JoinPeerRequest, timeout: float) -> str:
         self.joins.append(request.nonce)
+        self.joined_with_mark = request.history_mark
         self._check("join")
         return "a"
 

@@ -16,7 +16,7 @@ use statemachine::{
     MeshState, NamespaceId, NodeId, PeerId, Refusal, Rejection,
     load::{HeatMap, Loads, Snapshots},
     plan::shard_troubles::Trouble,
-    presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report},
+    presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report},
     rebalance::control::Explanation,
     record::PlanBody,
 };
@@ -74,7 +74,13 @@ pub trait Presence: Send + Sync + 'static {
     /// tracking heartbeats.
     fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatLease>;
 
-    /// Returns true if every lease of the peer has certainly expired at `now_ms` of mesh time.
+    /// Records that a peer is ahead of this cluster. Returns false if this node is not tracking heartbeats.
+    fn record_ahead(&self, peer: PeerAhead, now_ms: u64) -> bool;
+
+    /// Returns the peers that are ahead of this cluster. Empty unless this node leads.
+    fn peers_ahead(&self) -> PeersAhead;
+
+    /// Returns true if every lease of the peer ends before a successor that joins at `now_ms` of mesh time can get one.
     fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool;
 
     /// Returns the last heartbeat of each of these peers, in the same order.
@@ -93,7 +99,7 @@ pub trait Presence: Send + Sync + 'static {
 /// The result of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeartbeatLease {
-    /// The time for which the peer may serve, in ms from when it sent the heartbeat. If 0, it must not serve.
+    /// The time for which the peer may serve, in ms from when it sent the heartbeat. 0 grants nothing.
     pub lease_ms: u64,
     /// The delay until the next heartbeat, in ms.
     pub next_ms: u64,

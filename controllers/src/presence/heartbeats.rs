@@ -11,8 +11,8 @@ use statemachine::{
     load::Loads,
     plan::{hand_over, shard_troubles::Trouble},
     presence::{
-        Findings, HealthChanges, HeartbeatState, MassSilence, OutstandingLeases, ReplicatedHealth, Report, Reports,
-        Table, Terms,
+        Findings, HealthChanges, HeartbeatState, MassSilence, OutstandingLeases, PeerAhead, PeersAhead,
+        ReplicatedHealth, Report, Reports, Table, Terms,
     },
     record::{Health, Record},
 };
@@ -27,6 +27,8 @@ struct Inner {
     /// `Some` while this node leads.
     table: Option<Table>,
     mass_silence: Option<MassSilence>,
+    /// True while this leader is short of CPU time.
+    is_strained: bool,
     /// The peers that have reported that they are about to stop. Reading the set removes outdated entries.
     stopping: BTreeSet<PeerId>,
     /// The peers that have reported a failing shard. Reading the set removes outdated entries.
@@ -41,7 +43,7 @@ struct Inner {
 /// The response to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeartbeatResponse {
-    /// Time for which the peer may serve, in ms from sending the heartbeat. 0 means that it may not serve.
+    /// Time for which the peer may serve, in ms from sending the heartbeat. 0 grants nothing.
     pub lease_ms: u64,
     /// Time until the peer's next heartbeat, in ms.
     pub next_ms: u64,
@@ -76,9 +78,11 @@ impl HeartbeatTracker {
             != summary(&report);
         let lease_ms = table.record_heartbeat(peer, stored, received_ms, report);
         let terms = table.terms().with_lease(stored.lease_ms);
-        // A peer that is not alive yet gets the shortest interval, so that it gets its lease soon.
+        // A peer that is not alive yet gets the shortest interval, so that it gets its lease soon. Under strain,
+        // thousands may be late at once, and their further heartbeats would keep them late.
         let next_ms = match stored.health {
             Health::Alive => terms.heartbeat_interval_ms(),
+            Health::Suspect | Health::Dead if inner.is_strained => terms.heartbeat_interval_ms(),
             Health::Unknown | Health::Suspect | Health::Dead => terms.fast_interval_ms(),
         };
         let longest_expiry_ms = table.longest_expiry_ms();
@@ -92,7 +96,29 @@ impl HeartbeatTracker {
         })
     }
 
-    /// Returns true if a suspect peer's last lease has expired. False if this node is not tracking heartbeats.
+    /// Records that a peer is ahead of this cluster. Returns false if this node is not tracking heartbeats.
+    #[must_use]
+    pub fn record_ahead(&self, peer: PeerAhead, now_ms: u64) -> bool {
+        let mut inner = self.0.lock();
+        let Some(table) = &mut inner.table else {
+            return false;
+        };
+        if !table.peers_ahead().contains(&peer) {
+            tracing::error!(peer = %peer.id, "peer has seen a history that this cluster lacks; see `mesh status`");
+        }
+        table.record_ahead(peer, now_ms);
+        true
+    }
+
+    /// Returns the peers that are ahead of this cluster. Empty unless this node leads.
+    #[must_use]
+    pub fn peers_ahead(&self) -> PeersAhead {
+        let inner = self.0.lock();
+        let ahead = inner.table.as_ref().map(Table::peers_ahead);
+        ahead.cloned().unwrap_or_default()
+    }
+
+    /// Returns true if a successor may take a suspect peer's name. False if this node is not tracking heartbeats.
     #[must_use]
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         let inner = self.0.lock();
@@ -201,6 +227,15 @@ impl HeartbeatTracker {
     #[must_use]
     pub fn transitions(&self) -> BTreeMap<Health, u64> {
         self.0.lock().transitions.clone()
+    }
+
+    /// Records whether this leader is short of CPU time.
+    pub(super) fn set_strained(&self, is_strained: bool, now_ms: u64) {
+        let inner = &mut *self.0.lock();
+        inner.is_strained = is_strained;
+        if let Some(table) = inner.table.as_mut().filter(|_| is_strained) {
+            table.record_strain(now_ms);
+        }
     }
 
     /// Derives health transitions, and starts tracking heartbeats if this node does not yet.
@@ -323,6 +358,24 @@ mod tests {
             heartbeats.count_reachability(world.mesh(), &"east".parse().unwrap()),
             (0, 0, 4)
         );
+    }
+
+    #[test]
+    fn late_peers_send_no_faster_heartbeats_to_a_strained_leader() {
+        let (heartbeats, terms) = (HeartbeatTracker::default(), Terms::default());
+        heartbeats.0.lock().table = Some(Table::new(terms, 0));
+        let next_ms = |health| {
+            let Record::Peer(peer) = record(id(0), health) else {
+                return None;
+            };
+            let response = heartbeats.record_heartbeat(&id(0), ReplicatedHealth::of(&peer), 1, Report::default());
+            Some(response?.next_ms)
+        };
+        let (fast, usual) = (Some(terms.fast_interval_ms()), Some(terms.heartbeat_interval_ms()));
+        for (is_strained, expected) in [(true, [fast, usual, usual]), (false, [fast; 3])] {
+            heartbeats.set_strained(is_strained, 1);
+            assert_eq!([Health::Unknown, Health::Suspect, Health::Dead].map(next_ms), expected);
+        }
     }
 
     #[test]

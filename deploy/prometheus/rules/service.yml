@@ -11,6 +11,14 @@ groups:
           summary: Shards have had no serving owner for longer than a normal move or recovery.
           description: Run `mesh status` to see the cause and one of the shards.
           runbook: docs/runbooks/read-the-status.md#meshkitshardsunserved
+      - alert: MeshKitRolledBack
+        expr: max by (job) (meshkit_finding{name="ROLLED_BACK"})
+        labels:
+          severity: critical
+        annotations:
+          summary: A peer has seen a history that the cluster lacks, so its service gets no lease.
+          description: Restart no peer. Run `mesh status`, and find out if the nodes' disks were restored from snapshots.
+          runbook: docs/runbooks/read-the-status.md#meshkitrolledback
       - alert: MeshKitMassSilence
         expr: max by (job) (meshkit_finding{name="MASS_SILENCE"})
         for: 30s

@@ -39,6 +39,19 @@ tests:
         eval_time: 90s
         exp_samples: []
 
+  - name: a rollback fires at once
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="ROLLED_BACK", severity="critical"}'
+        values: 1 1 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15s
+        exp_samples: [{labels: '{alertname="MeshKitRolledBack", job="mesh"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+
   - name: a failing shard fires after a minute, across a gap between two attempts
     interval: 15s
     input_series:

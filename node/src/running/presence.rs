@@ -2,7 +2,7 @@
 
 use api_server::ports::{self, HeartbeatLease};
 use controllers::HeartbeatTracker;
-use statemachine::presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report};
+use statemachine::presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report};
 use statemachine::{MeshState, PeerId, load::Loads, plan::shard_troubles::Trouble};
 
 /// The API's port to this node's view of peer heartbeats.
@@ -16,6 +16,14 @@ impl ports::Presence for Presence {
             next_ms: lease.next_ms,
             longest_expiry_ms: lease.longest_expiry_ms,
         })
+    }
+
+    fn record_ahead(&self, peer: PeerAhead, now_ms: u64) -> bool {
+        self.0.record_ahead(peer, now_ms)
+    }
+
+    fn peers_ahead(&self) -> PeersAhead {
+        self.0.peers_ahead()
     }
 
     fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {

@@ -17,9 +17,14 @@
 //!
 //! After the history is forked at an earlier revision, leases may exist that it does not record. No lease is granted
 //! and no peer is declared dead until those leases have expired.
+//!
+//! If all disks were rolled back, only the peers know it ([`PeersAhead`]). So a new leader hears the alive peers of a
+//! service before it lets another process of that service become alive.
 
+mod ahead;
 mod census;
 mod feed;
+mod heartbeat;
 mod ranges;
 mod replaced;
 mod report;
@@ -28,8 +33,10 @@ mod verdicts;
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
+pub use ahead::{PeerAhead, PeersAhead};
 pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
 pub use feed::{HealthChanges, HealthFeed};
+pub use heartbeat::{HeartbeatState, Reports};
 pub use ranges::{RANGE_LOADS_MAX, RANGE_OCTILES_MAX, RangeLoad, RangeReport};
 pub use report::{
     Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Report, ShardCall, ShardFailure, TELEMETRY_MAX,
@@ -39,7 +46,7 @@ use statemachine_rules::is_planted;
 pub use terms::{SUCCESSOR_INTERVAL_MS, Terms};
 
 use self::verdicts::{Attendance, Pending, Verdict, Verdicts};
-use crate::{PeerId, Revision, ServiceId, record::Health};
+use crate::{PeerId, ServiceId, record::Health};
 
 /// The result of evaluating all peers.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -68,6 +75,13 @@ pub struct Table {
     outstanding: OutstandingLeases,
     /// Mesh time at which this leader took over, or resumed after a stall. Silence counts from then at the earliest.
     since_ms: u64,
+    /// Mesh time at which this table was created. Earlier leaders renewed no lease after it.
+    created_ms: u64,
+    /// The length of the leases that earlier leaders are taken to have granted.
+    inherited_lease_ms: u64,
+    /// The first and the last mesh time of the latest period in which this leader was short of CPU time.
+    strain_ms: Option<(u64, u64)>,
+    ahead: PeersAhead,
     reports: Reports,
     /// For each peer that this leader has suspected, the start of the alive period that the suspicion ends.
     /// No lease is renewed in that period, even for a heartbeat that was confirmed before the suspicion.
@@ -76,50 +90,6 @@ pub struct Table {
     /// Mesh time of the last evaluation.
     evaluated_ms: u64,
 }
-
-/// A peer's heartbeat state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeartbeatState {
-    /// Mesh time of the latest heartbeat.
-    pub last_ms: u64,
-    /// The latest report.
-    pub report: Report,
-    /// The latest load by range, unless it is outdated.
-    pub ranges: Option<Arc<RangeReport>>,
-    /// Mesh time of its first heartbeat to this leader, or of its first after it was about to stop.
-    pub ready_since_ms: u64,
-    /// True if `ready_since_ms` is a return after it was about to stop.
-    pub returned: bool,
-    /// Number of consecutive timely heartbeats. Heartbeats that arrive faster than the shortest interval count as one.
-    steady: u32,
-    /// Mesh time of the last counted heartbeat.
-    counted_ms: u64,
-    /// The sender's [`ReplicatedHealth::joined`].
-    joined: Option<Revision>,
-    /// The mesh time at which the last renewed lease ends.
-    leased_until_ms: u64,
-}
-
-impl HeartbeatState {
-    /// Returns a peer's first heartbeat.
-    #[must_use]
-    pub fn new(last_ms: u64, mut report: Report) -> Self {
-        Self {
-            last_ms,
-            ranges: RangeReport::next(None, mem::take(&mut report.range_loads), report.load, last_ms),
-            report,
-            ready_since_ms: last_ms,
-            returned: false,
-            steady: 1,
-            counted_ms: last_ms,
-            joined: None,
-            leased_until_ms: 0,
-        }
-    }
-}
-
-/// The latest heartbeat that this leader has received from each peer. A clone shares the entries, and copies none.
-pub type Reports = imbl::OrdMap<PeerId, Arc<HeartbeatState>>;
 
 impl Table {
     /// Creates the table of a leader that takes over now.
@@ -132,6 +102,10 @@ impl Table {
                 has_lost: false,
             },
             since_ms: now_ms,
+            created_ms: now_ms,
+            inherited_lease_ms: terms.lease_ms,
+            strain_ms: None,
+            ahead: PeersAhead::default(),
             reports: Reports::new(),
             suspected: BTreeMap::new(),
             verdicts: Verdicts::default(),
@@ -145,6 +119,9 @@ impl Table {
             longest_ms: outstanding.longest_ms.max(terms.lease_ms),
             ..outstanding
         };
+        if outstanding.has_lost {
+            self.inherited_lease_ms = 0;
+        }
         if (terms, outstanding) != (self.terms, self.outstanding) {
             (self.terms, self.outstanding) = (terms, outstanding);
             self.verdicts.mark_all();
@@ -155,6 +132,24 @@ impl Table {
     pub fn restart_timers(&mut self, now_ms: u64) {
         self.since_ms = now_ms;
         self.verdicts.mark_all();
+    }
+
+    /// Postpones suspicions, because this leader is short of CPU time and may be the cause of a silence.
+    pub fn record_strain(&mut self, now_ms: u64) {
+        let grace_ms = self.terms.heartbeat_interval_ms();
+        let continued = self.strain_ms.filter(|(_, last_ms)| now_ms <= last_ms + grace_ms);
+        self.strain_ms = Some((continued.map_or(now_ms, |(first_ms, _)| first_ms), now_ms));
+    }
+
+    /// Records that a peer is ahead of this cluster. That counts until any lease that it holds has expired.
+    pub fn record_ahead(&mut self, peer: PeerAhead, now_ms: u64) {
+        self.ahead.insert(peer, now_ms + self.longest_expiry_ms());
+    }
+
+    /// Returns the peers that are ahead of this cluster.
+    #[must_use]
+    pub fn peers_ahead(&self) -> &PeersAhead {
+        &self.ahead
     }
 
     /// Returns the parameters of failure detection.
@@ -191,14 +186,9 @@ impl Table {
             false => terms.fast_interval_ms(),
         };
         let leased_until_ms = before.map_or(0, |state| state.leased_until_ms);
-        let lease_ms = match stored.health {
-            _ if leaving || self.outstanding.has_lost => 0,
-            Health::Alive if !self.has_suspected(peer, stored) || is_planted("forgotten-suspicion") => terms.lease_ms,
-            Health::Alive => leased_until_ms.saturating_sub(received_ms).min(terms.lease_ms),
-            Health::Suspect => leased_until_ms
-                .min(stored.since_ms + terms.lease_ms)
-                .saturating_sub(received_ms),
-            Health::Unknown | Health::Dead => 0,
+        let lease_ms = match leaving || self.outstanding.has_lost {
+            true => 0,
+            false => self.lease_ms(peer, stored, leased_until_ms, received_ms),
         };
         let (steady, counted_ms) = match before {
             Some(state) if in_time => {
@@ -243,7 +233,32 @@ impl Table {
             },
         };
         self.store(peer, state);
+        debug_assert!(
+            lease_ms == 0
+                || stored.health == Health::Alive
+                || received_ms + lease_ms < self.expiry_ms(peer, stored)
+                || is_planted("hasty-death"),
+            "the lease of {peer} outlasts the wait for its death"
+        );
         lease_ms
+    }
+
+    /// Returns a full lease for an alive peer. For one under suspicion, returns the rest of the last lease that this
+    /// leader granted or an earlier one may have. Every verdict waits for both.
+    fn lease_ms(&self, peer: &PeerId, stored: ReplicatedHealth, leased_until_ms: u64, received_ms: u64) -> u64 {
+        let full_ms = self.terms.with_lease(stored.lease_ms).lease_ms;
+        let suspected_ms = match stored.health {
+            Health::Alive if !self.has_suspected(peer, stored) || is_planted("forgotten-suspicion") => return full_ms,
+            // The suspicion is not committed yet.
+            Health::Alive => u64::MAX,
+            Health::Suspect => stored.since_ms,
+            Health::Unknown | Health::Dead => return 0,
+        };
+        let own_ms = leased_until_ms.min(suspected_ms.saturating_add(full_ms));
+        let inherited_ms = self.created_ms.min(suspected_ms) + self.inherited_lease_ms.min(full_ms);
+        // An earlier time of arrival may be from a clock that had not reached the last commit yet.
+        let inherited_ms = inherited_ms.saturating_sub(received_ms.max(self.created_ms));
+        own_ms.saturating_sub(received_ms).max(inherited_ms).min(full_ms)
     }
 
     /// Stores a heartbeat. Marks its peer for the next evaluation, unless the heartbeat only postpones a deadline.
@@ -315,13 +330,15 @@ impl Table {
             };
             self.judge(&peer, stored, silent_at_ms, now_ms);
         }
-        self.verdicts.findings(self.terms, now_ms)
+        self.ahead.remove_expired(now_ms);
+        self.verdicts.findings(self.terms, &self.ahead, now_ms)
     }
 
     /// Renews the verdict on a peer. Every time that it compares with `now_ms` must be among the deadlines.
     fn judge(&mut self, peer: &PeerId, stored: ReplicatedHealth, silent_at_ms: u64, now_ms: u64) {
         let heartbeat = self.state_of(peer);
         let is_silent = now_ms >= silent_at_ms;
+        let is_unheard = heartbeat.is_none() && !is_silent;
         let is_steady = heartbeat.is_some_and(|state| state.steady >= self.terms.steady_beats);
         let departing = stored.departing || heartbeat.is_some_and(|state| state.report.condition.is_stopping());
         let settled_ms = stored.since_ms + self.terms.suspect_after_ms;
@@ -344,14 +361,19 @@ impl Table {
             Health::Unknown | Health::Suspect | Health::Dead => None,
         };
         let is_alive = stored.health == Health::Alive;
+        let unheard = (is_alive && is_unheard).into();
         let attendance = match (is_alive || stored.health == Health::Suspect) && !departing {
             true => Attendance {
+                unheard,
                 total: 1,
                 silent: is_silent.into(),
                 returned: (!is_silent && (!is_alive || now_ms < settled_ms)).into(),
                 survivors: (is_alive && pending.is_none() && now_ms >= survivor_ms).into(),
             },
-            false => Attendance::default(),
+            false => Attendance {
+                unheard,
+                ..Attendance::default()
+            },
         };
         let deadlines = match pending {
             Some(Pending::Expiring(expiry_ms)) => [expiry_ms; 3],
@@ -392,14 +414,15 @@ impl Table {
             .is_some_and(|since_ms| *since_ms >= stored.since_ms)
     }
 
-    /// Returns true if a suspect peer is still silent and its last lease has expired. Mass silence does not change that.
-    /// It counts from the suspicion, so `stored` may be from any leadership.
+    /// Returns true if a suspect peer is still silent, and a successor cannot get a lease before its last one has expired.
+    /// Mass silence does not change that. It counts from the suspicion, so `stored` may be from any leadership.
+    ///
+    /// During a pause of leases, the peer can only hold one of the lost history, and the successor waits for those.
     #[must_use]
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         stored.health == Health::Suspect
-            && !self.outstanding.has_lost
             && now_ms >= self.silent_at_ms(peer, stored)
-            && (self.leases_expired(stored.since_ms, now_ms) || is_planted("hasty-death"))
+            && (self.outstanding.has_lost || self.leases_expired(stored.since_ms, now_ms) || is_planted("hasty-death"))
     }
 
     /// Returns the time after which any lease has expired, even one that was granted under earlier settings.
@@ -427,7 +450,9 @@ impl Table {
             (None, Health::Alive) => reconnected_ms,
             (None, Health::Dead) => self.since_ms,
         };
-        last_ms.saturating_add(terms.suspect_after_ms)
+        let strain_ms = self.strain_ms.filter(|_| stored.health == Health::Alive);
+        let excused_ms = strain_ms.map_or(0, |(first_ms, last_ms)| self.terms.excused_until_ms(first_ms, last_ms));
+        last_ms.saturating_add(terms.suspect_after_ms).max(excused_ms)
     }
 }
 

@@ -19,6 +19,7 @@ fn scan(table: &mut Table, known: &Known, now_ms: u64) -> Findings {
     gone.iter().for_each(|id| table.forget(id));
     let (mut findings, terms) = (Findings::default(), table.terms);
     let mut services = BTreeMap::<_, (Attendance, Vec<(&PeerId, u64)>)>::new();
+    let mut with_unheard = Vec::new();
     for (peer, (service, stored)) in known {
         if table.state_of(peer).is_some_and(|state| state.joined < stored.joined) {
             table.reports.remove(peer);
@@ -28,6 +29,9 @@ fn scan(table: &mut Table, known: &Known, now_ms: u64) -> Findings {
         let is_steady = heartbeat
             .as_ref()
             .is_some_and(|state| state.steady >= terms.steady_beats);
+        if service.is_some() && stored.health == Health::Alive && heartbeat.is_none() && !is_silent {
+            with_unheard.push(service);
+        }
         let departing = stored.departing || heartbeat.is_some_and(|state| state.report.condition.is_stopping());
         let (counts, expired) = services.entry(service).or_default();
         if matches!(stored.health, Health::Alive | Health::Suspect) && !departing {
@@ -63,6 +67,9 @@ fn scan(table: &mut Table, known: &Known, now_ms: u64) -> Findings {
             .transitions
             .extend(next.map(|next| (peer.clone(), stored.health, next)));
     }
+    findings.transitions.retain(|(peer, from, to)| {
+        *to != Health::Alive || *from == Health::Suspect || !with_unheard.contains(&&known[peer].0)
+    });
     let mut silences = Vec::new();
     for (service, (counts, expired)) in services {
         let detect = |silent| MassSilence::detect(silent, counts.total, terms.silent_percent_max);
@@ -120,7 +127,7 @@ impl Pair {
             health: Health::Unknown,
             since_ms: self.now_ms,
             departing: false,
-            joined: service.is_some().then_some(Revision(self.now_ms)),
+            joined: service.is_some().then_some(crate::Revision(self.now_ms)),
             may_serve: choice % 13 != 12,
             lease_ms: choice.is_multiple_of(4).then_some(3_000),
         };

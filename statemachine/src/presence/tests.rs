@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod leases;
+
 use super::*;
 
 /// A simulated fleet, with its leader's table and the replicated health.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Findings, MassSilence, ReplicatedHealth, Terms};
+use super::{Findings, MassSilence, PeersAhead, ReplicatedHealth, Terms};
 use crate::{PeerId, ServiceId, record::Health};
 
 /// Counts of alive and suspect peers that are not departing.
@@ -17,6 +17,8 @@ pub(super) struct Attendance {
     pub returned: u64,
     /// Peers that have responded for the whole wait of a mass silence, and can take the others' shards.
     pub survivors: u64,
+    /// Alive peers, departing or not, for whose first heartbeat this leader still waits.
+    pub unheard: u64,
 }
 
 impl Attendance {
@@ -25,6 +27,7 @@ impl Attendance {
         self.silent = operation(self.silent, other.silent);
         self.returned = operation(self.returned, other.returned);
         self.survivors = operation(self.survivors, other.survivors);
+        self.unheard = operation(self.unheard, other.unheard);
     }
 }
 
@@ -142,7 +145,7 @@ impl Verdicts {
             let sum = self.services.entry(entry.service.clone()).or_default();
             sum.combine(before.attendance, u64::saturating_sub);
             sum.combine(verdict.attendance, u64::saturating_add);
-            if sum.total == 0 {
+            if *sum == Attendance::default() {
                 self.services.remove(&entry.service);
             }
         }
@@ -152,12 +155,20 @@ impl Verdicts {
         }
     }
 
+    /// Returns true if a peer of a joined service is ahead of this cluster, or may still turn out to be.
+    fn is_in_doubt(&self, service: &Option<ServiceId>, ahead: &PeersAhead) -> bool {
+        let has_unheard = self.services.get(service).is_some_and(|sum| sum.unheard > 0);
+        ahead.blocks(service) || (service.is_some() && has_unheard)
+    }
+
     /// Returns the findings. It reads the services' sums, and only the peers with a pending step.
-    pub fn findings(&self, terms: Terms, now_ms: u64) -> Findings {
+    pub fn findings(&self, terms: Terms, ahead: &PeersAhead, now_ms: u64) -> Findings {
         let mut findings = Findings::default();
         let mut expired = BTreeMap::<_, Vec<(&PeerId, u64)>>::new();
         for (peer, (service, pending)) in &self.pending {
             match *pending {
+                Pending::Transition(Health::Unknown | Health::Dead, Health::Alive)
+                    if self.is_in_doubt(service, ahead) => {}
                 Pending::Transition(from, to) => findings.transitions.push((peer.clone(), from, to)),
                 Pending::Expiring(expiry_ms) => {
                     findings.next_expiry_ms = Some(findings.next_expiry_ms.unwrap_or(expiry_ms).min(expiry_ms));

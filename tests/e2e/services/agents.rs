@@ -55,8 +55,13 @@ impl<'a> Service<'a> {
         );
         issue_token(mesh, name, "12h");
         write_context(mesh, name, &format!("token_file = '{name}.jwt'"));
+        fs::create_dir(mesh.scratch().join(name)).unwrap();
+        Self::open(mesh, name)
+    }
+
+    /// Returns a service that exists already.
+    pub fn open(mesh: &'a Mesh, name: &'static str) -> Self {
         let (client, folder) = (client(mesh, "admin"), mesh.scratch().join(name));
-        fs::create_dir(&folder).unwrap();
         Self {
             mesh,
             name,
@@ -144,7 +149,7 @@ fn text(path: &Path) -> &str {
 }
 
 /// Sends a request with forged headers. Returns the body of a response with 200, or else the failure.
-fn try_send(method: &str, address: &str, path: &str) -> Result<Vec<u8>, String> {
+pub fn try_send(method: &str, address: &str, path: &str) -> Result<Vec<u8>, String> {
     static CLIENT: LazyLock<legacy::Client<HttpConnector, Body>> =
         LazyLock::new(|| legacy::Client::builder(TokioExecutor::new()).build_http());
     let request = Request::builder()

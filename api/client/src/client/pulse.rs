@@ -25,7 +25,8 @@ impl Pulse {
     /// Records the end of a heartbeat, with its lease if it got a response.
     pub(crate) fn end(&mut self, sent: Instant, lease: Option<Duration>) {
         (self.sent, self.took) = (None, sent.elapsed());
-        self.lease = lease.map(|lease| (lease, sent + lease)).or(self.lease);
+        let granted = lease.map(|lease| (lease, sent + lease));
+        self.lease = self.lease.into_iter().chain(granted).max_by_key(|(_, end)| *end);
     }
 
     /// Returns the rest of the lease, if there is one.

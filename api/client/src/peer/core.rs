@@ -113,7 +113,7 @@ pub struct Core {
     /// True if the watch must be replaced, because its node is behind the leader.
     is_watch_lagging: bool,
     lease: Option<Lease>,
-    /// True from a refused heartbeat until the next lease. An expired or zero lease does not count as a refusal.
+    /// True from a refused heartbeat, or from the program giving its lease up, until the next lease.
     lease_revoked: bool,
     heartbeat_due: Option<Duration>,
     serving: BTreeMap<ShardKey, Token>,
@@ -374,7 +374,8 @@ impl Core {
             self.awaited_position.get_or_insert((position, now));
         }
         if lease.is_zero() {
-            self.lease = None;
+            // Such a response can be lost, so the mesh never counts on it to end a lease.
+            self.lease.take_if(|_| self.lease_revoked);
             return;
         }
         if !self.has_lease(now) {

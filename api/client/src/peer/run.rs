@@ -41,13 +41,15 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that `Duty::stop` gets after a hand-over of any length, unless `stop_within` is shorter.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
-/// A peer's first contact with the mesh after a join.
+/// A peer's contact with the mesh. A join waits for the first one.
 #[derive(Default)]
 pub(super) struct Contact {
     pub(super) has_heartbeat: bool,
     has_view: bool,
     /// The last failure of a heartbeat or of the watch.
     pub(super) last_error: Option<Error>,
+    /// The last history mark from a leader. It outlasts a rejoin, which a rolled-back cluster may have caused.
+    pub(super) history_mark: Vec<u8>,
 }
 
 impl Contact {
@@ -270,8 +272,8 @@ impl PeerTask {
             Condition::Busy => presence::Condition::Busy,
             Condition::Leaving => presence::Condition::Leaving,
         });
-        if condition == presence::Condition::Leaving {
-            self.core.renounce_affinity();
+        if condition == presence::Condition::Leaving && !self.core.is_leaving() {
+            self.core.renounce_lease();
         }
         let handing_over = condition == presence::Condition::HandingOver;
         let mut request = HeartbeatRequest {
@@ -281,6 +283,7 @@ impl PeerTask {
             load,
             telemetry: telemetry.into_iter().collect(),
             seen_revision,
+            history_mark: self.contact.borrow().history_mark.clone(),
             ..HeartbeatRequest::default()
         };
         self.peer.serving.fill_heartbeat(&mut request, &self.core);
@@ -290,7 +293,14 @@ impl PeerTask {
         let (peer, contact, serving) = (self.peer.id.clone(), self.contact.clone(), self.peer.serving.clone());
         let drains = self.peer.drain.is_some();
         self.tasks.spawn(async move {
-            let response = response.await;
+            let mut response = response.await;
+            if let Some(response) = response
+                .as_mut()
+                .ok()
+                .filter(|response| !response.history_mark.is_empty())
+            {
+                contact.send_modify(|contact| contact.history_mark = std::mem::take(&mut response.history_mark));
+            }
             let unchanged = response.as_ref().ok().filter(|response| response.unchanged_until > 0);
             let unchanged = unchanged.map(|response| Event::Unchanged {
                 sent,

@@ -192,15 +192,11 @@ fn a_lease_that_was_renewed_in_time_asks_for_no_later_view() {
 }
 
 #[test]
-fn without_a_lease_or_with_a_refusal_nothing_is_served() {
-    for event in [answered(s(2), Duration::ZERO, 5), Event::Refused] {
-        let mut core = serving();
-        let actions = core.on(s(3), event);
-        assert!(
-            actions.iter().any(|action| matches!(action, Action::Stop { .. })),
-            "{actions:?}"
-        );
-    }
+fn refusal_ends_the_lease_but_a_response_without_one_does_not() {
+    let mut core = serving();
+    let stops = |actions: Vec<Action>| actions.iter().any(|action| matches!(action, Action::Stop { .. }));
+    assert!(!stops(core.on(s(3), answered(s(2), Duration::ZERO, 5))));
+    assert!(stops(core.on(s(3), Event::Refused)));
 }
 
 #[test]

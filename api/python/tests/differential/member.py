@@ -121,13 +121,15 @@ def play(settings: Json, steps: Iterable[Json], script: Script) -> list[Json]:
     """Returns the member's calls and claims at each step. It takes a step only after it has played the one before."""
     call = Invoker.call
 
-    def observed(invoker: Invoker, name: str, *arguments: Any, begin: Callable[[], bool] = lambda: True) -> Any:
+    def observed(
+        invoker: Invoker, name: str, *arguments: Any, begin: Callable[[], bool] = lambda: True, **options: Any
+    ) -> Any:
         def begin_or_skip() -> bool:
             is_wanted = begin()
             script.has_skipped_call |= not is_wanted and "resizing" in settings
             return is_wanted
 
-        return call(invoker, name, *arguments, begin=begin_or_skip)
+        return call(invoker, name, *arguments, begin=begin_or_skip, **options)
 
     with (
         patch.object(Invoker, "call", observed),

@@ -18,7 +18,7 @@ use prometheus_client::{
     metrics::{MetricType, gauge::ConstGauge},
 };
 use proto::v1::{self, status::Finding};
-use statemachine::MeshState;
+use statemachine::{MeshState, ServiceId};
 use tokio::time::Instant;
 
 use super::Api;
@@ -95,6 +95,12 @@ impl Api {
             let mut troubles = self.core.presence.troubles();
             troubles.retain(|trouble| reach.has_namespace_id(mesh, &trouble.shard.namespace));
             status.shards.get_or_insert_default().unserved = u32::try_from(coverage.unserved()).unwrap_or(u32::MAX);
+            let ahead = self.core.presence.peers_ahead();
+            let is_own = |service: &ServiceId| reach.has_service(service.as_str());
+            let ahead = ahead
+                .iter()
+                .filter(|peer| !reach.is_limited() || peer.service.as_ref().is_some_and(is_own));
+            found.extend(services::of_peers_ahead(&Vec::from_iter(ahead)));
             found.extend(coverage.findings(mesh));
             found.extend(coverage.services.findings(&troubles));
         }

@@ -63,14 +63,14 @@ impl Api {
     async fn join(
         &self,
         context: MutationContext,
-        message: v1::JoinPeerRequest,
+        mut message: v1::JoinPeerRequest,
     ) -> Result<Response<v1::JoinPeerResponse>, Error> {
         let call = &context.call;
         let service = service_id(&message.service)?;
         self.check_service(call, &service)?;
         let nonce = nonce(&message.nonce)?;
         let lease_ms = milliseconds("lease", message.lease)?;
-        let accepts_ranges = message.accepts_ranges;
+        let (accepts_ranges, mark) = (message.accepts_ranges, std::mem::take(&mut message.history_mark));
         let (id, spec) = self.name_and_spec(&service, &nonce, message)?;
         let current = self.feature_level(call, JOIN_LEVEL).await?;
         if current < JOIN_LEVEL {
@@ -82,6 +82,7 @@ impl Api {
         }
         if self.core.is_leader() && !context.is_dry_run() {
             self.count_join(call, &service)?;
+            self.check_joiner_history(call, &service, &id, &mark).await?;
         }
         let secret = PeerSecret::derive(self.core.mesh(), id.clone(), &nonce);
         let join = JoinPeer {

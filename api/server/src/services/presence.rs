@@ -6,6 +6,7 @@ mod hottest;
 mod load_split;
 mod outdated;
 mod ranges;
+mod rollback;
 mod shard_loads;
 pub(super) mod stream;
 
@@ -22,7 +23,7 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use self::outdated::PeerView;
+use self::{outdated::PeerView, rollback::HistoryMark};
 use super::{Api, ServiceRequest};
 use crate::{
     Error,
@@ -76,11 +77,12 @@ impl Api {
         Ok(self.respond_at(Revision(response.view_revision), response))
     }
 
-    async fn beat(&self, call: &Call, request: v1::HeartbeatRequest) -> Result<v1::HeartbeatResponse, Error> {
+    async fn beat(&self, call: &Call, mut request: v1::HeartbeatRequest) -> Result<v1::HeartbeatResponse, Error> {
         let handle = &self.core.handle;
         // Taken first: the lease starts before this time, and leadership must be confirmed after it.
         let received_ms = handle.mesh_time_ms()?;
         let id = self.core.calling_peer(call, &request.id)?;
+        let mark = std::mem::take(&mut request.history_mark);
         let mut report = parse_report(request)?;
         let view = handle.confirm_active(call.deadline).await??;
         let mesh = &view.state().mesh;
@@ -93,7 +95,11 @@ impl Api {
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
         report.range_loads = RangeLoad::keep_valid(report.range_loads.into_iter(), mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
-        let peer_view = self.peer_view(call, &view, peer, report.seen_revision).await?;
+        let shares_history = self.check_history(mesh, peer, (report.seen_revision, &mark), received_ms)?;
+        let peer_view = match shares_history {
+            true => self.peer_view(call, &view, peer, report.seen_revision).await?,
+            false => PeerView::OtherHistory,
+        };
         let unchanged_until = self.watches.unchanged_until(&id, report.seen_revision, view.position());
         let (lease_ms, next_ms) = self.grant_lease(mesh, peer, peer_view, received_ms, report)?;
         Ok(v1::HeartbeatResponse {
@@ -105,6 +111,11 @@ impl Api {
             hand_over_ended: handing_over && self.hand_over_ended(mesh, &id),
             hottest_not_owned,
             unchanged_until: unchanged_until.map_or(0, |revision| revision.0),
+            // A peer that is ahead keeps its mark, and shows it to the next leader too.
+            history_mark: match shares_history {
+                true => HistoryMark::of(mesh).encode(),
+                false => Vec::new(),
+            },
         })
     }
 
@@ -136,10 +147,12 @@ impl Api {
             .core
             .presence
             .beat(&peer.id, ReplicatedHealth::of(peer), received_ms, report);
-        let beat = beat.ok_or_else(|| {
-            raft::Error::unavailable("this node has just become the leader and does not accept heartbeats yet")
-        })?;
+        let beat = beat.ok_or_else(not_tracking)?;
         let since_ms = match peer_view {
+            PeerView::OtherHistory => {
+                count("none");
+                return Ok((0, beat.next_ms));
+            }
             PeerView::Current => None,
             PeerView::OutdatedSince(since_ms) => Some(since_ms),
             // Its lease lapses once. The next one is then valid only for a view at `view_revision`.
@@ -212,6 +225,10 @@ impl Api {
     }
 }
 
+fn not_tracking() -> Error {
+    raft::Error::unavailable("this node has just become the leader and does not accept heartbeats yet").into()
+}
+
 fn cluster_ids(field: &str, given: &[String]) -> Result<Vec<ClusterId>, Error> {
     if given.len() > Topology::CLUSTERS_MAX {
         return Err(Error::invalid(
@@ -239,6 +256,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         unreachable_clusters,
         failures,
         range_loads,
+        history_mark: _,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {

@@ -135,10 +135,16 @@ async fn lease_without_a_reported_view_runs_out_only_after_an_unacknowledged_los
     world.register("p5").await;
     move_away(&world, "orders/0").await;
     hold(&world, "orders/1", "disable").await;
-    // A revision of another history counts as no report.
-    for seen in [0, revision(&world) + 1_000] {
-        lease_below(&world, "p2", seen, 10.0).await;
-        assert!(lease(&world, "p1", seen).await >= 10.0);
+    lease_below(&world, "p2", 0, 10.0).await;
+    assert!(lease(&world, "p1", 0).await >= 10.0);
+}
+
+#[tokio::test]
+async fn registered_peer_whose_view_is_ahead_loses_only_its_own_lease() {
+    let world = alive().await;
+    assert!(lease(&world, "p1", revision(&world) + 1_000).await < 0.001);
+    for peer in ["p2", "p1"] {
+        assert!(lease(&world, peer, revision(&world)).await >= 10.0, "{peer}");
     }
 }
 

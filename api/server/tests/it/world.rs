@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use statemachine::{
     ClusterId, InitMesh, MeshState, NodeId, Origin, PeerId, Refusal, TimelineId,
     load::Loads,
-    presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report, Table, Terms},
+    presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report, Table, Terms},
     record::Overrides,
 };
 use tokio::time::Instant;
@@ -131,6 +131,15 @@ impl Presence for TestPresence {
             next_ms: 1_000,
             longest_expiry_ms: table.longest_expiry_ms(),
         })
+    }
+
+    fn record_ahead(&self, peer: PeerAhead, now_ms: u64) -> bool {
+        self.0.lock().record_ahead(peer, now_ms);
+        true
+    }
+
+    fn peers_ahead(&self) -> PeersAhead {
+        self.0.lock().peers_ahead().clone()
     }
 
     fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {

@@ -114,6 +114,41 @@ fn tokens_across_two_restores(flags: &str) -> Vec<Token> {
 }
 
 #[test]
+fn member_that_replaced_one_of_the_backup_joins_during_the_pause_and_gets_no_lease() {
+    let mut mesh = start(NODE, 1);
+    let join = |mesh: &Mesh, service: &str| {
+        let token = mesh.service_token(service).unwrap().into();
+        let sdk = client(mesh, "read").with_token(&token).unwrap();
+        wait(Peer::join(service, "127.0.0.1:1").client(sdk).into_future()).unwrap()
+    };
+    let members = ["orders", "payments"].map(|name| {
+        run(
+            &mesh,
+            &format!("mesh namespaces create {name} --shards 1 --service {name} --yes"),
+        );
+        join(&mesh, name)
+    });
+    wait_until(SOON, "owners", || members.iter().all(|one| one.claim(KEY).is_some())).unwrap();
+    run(&mesh, "mesh backup save mesh.backup");
+    let [replaced, kept] = members;
+    wait(replaced.stop()).unwrap();
+    mesh.kill(1).unwrap();
+    restore(&mesh, "mesh.backup", "").ok().unwrap();
+    resume(&mut mesh, NODE);
+    // The join gives up after 30 s, and the pause lasts 67 s.
+    let successor = join(&mesh, "orders");
+    wait_until(SOON, "a live successor", || {
+        let peer = mesh
+            .mesh(["peers", "get", successor.id(), "-o", "json"])
+            .json()
+            .unwrap();
+        peer["health"] == "ALIVE" && kept.claim(KEY).is_none()
+    })
+    .unwrap();
+    assert!(successor.claim(KEY).is_none());
+}
+
+#[test]
 fn tokens_rise_if_one_backup_is_restored_twice() {
     let tokens = tokens_across_two_restores("--longest-lease 3s");
     assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");

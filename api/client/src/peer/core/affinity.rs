@@ -14,8 +14,8 @@ impl Core {
         self.gate.is_open()
     }
 
-    /// Makes affinity shards stop with the lease, because the program has given the lease up.
-    pub(in crate::peer) fn renounce_affinity(&mut self) {
+    /// Makes the next response without a lease stop all shards, because the program has given its lease up.
+    pub(in crate::peer) fn renounce_lease(&mut self) {
         self.lease_revoked = true;
     }
 

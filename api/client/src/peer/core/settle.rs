@@ -68,6 +68,10 @@ impl Core {
             self.resize(gate, &shards, &mut actions);
         }
         self.stop_and_start(now, gate, &shards, &mut actions);
+        debug_assert!(
+            gate.leased || self.serving.keys().all(|shard| self.has_affinity(shard)),
+            "an exclusive shard is served without a lease"
+        );
         self.prepare(&shards, &mut actions);
         self.acknowledge(now, &shards, &mut actions);
         self.follow(&shards, &mut actions);

@@ -93,6 +93,7 @@ impl Supervisor {
                 return Err(self.no_contact_error(&contact.borrow()));
             }
             tracing::warn!(peer = self.request.id, "heartbeat refused: joining again");
+            self.request.history_mark.clone_from(&contact.borrow().history_mark);
         }
         Ok(())
     }

@@ -30,6 +30,8 @@ pub(super) struct State {
     /// The snapshot of the next watch.
     pub(super) shards: Vec<v1::Shard>,
     pub(super) can_hand_over: bool,
+    /// The history mark of the next response, and that of the last heartbeat.
+    pub(super) history_marks: (Vec<u8>, Vec<u8>),
     /// The call of the duty that panics, and the one that hangs, such as `start 0`.
     pub(super) panics: &'static str,
     pub(super) hangs: &'static str,
@@ -133,6 +135,7 @@ impl Wire for FakeMesh {
     fn heartbeat(&self, request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let mut state = self.state();
         state.heartbeats += 1;
+        state.history_marks.1.clone_from(&request.history_mark);
         state.failures.clone_from(&request.failures);
         if !request.range_loads.is_empty() {
             state.range_loads.clone_from(&request.range_loads);
@@ -143,6 +146,7 @@ impl Wire for FakeMesh {
             next: NEXT.try_into().ok(),
             epoch: 1,
             hand_over_ended: !state.can_hand_over,
+            history_mark: std::mem::take(&mut state.history_marks.0),
             ..HeartbeatResponse::default()
         };
         Box::pin(ready(result(state.heartbeat_error).map(|()| response)))

@@ -108,6 +108,19 @@ async fn join_waits_for_a_new_view_if_the_first_one_was_voided() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn last_history_mark_is_sent_with_every_heartbeat_and_rejoin() {
+    let mesh = FakeMesh::default();
+    mesh.state().history_marks.0 = vec![7];
+    let _member = mesh.member().await.unwrap();
+    for error in [None, Some("unauthenticated"), None] {
+        mesh.state().heartbeat_error = error;
+        sleep(s(8)).await;
+        assert_eq!(mesh.state().history_marks.1, [7]);
+    }
+    assert_eq!(mesh.state().joins[1].history_mark, [7]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_join_leaves_if_it_was_registered() {
     // During the backoff, during `JoinPeer`, and during the wait for the view.
     for (join_error, after_ms, log) in [

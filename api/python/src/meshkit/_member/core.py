@@ -216,7 +216,7 @@ class Core:
         if self._awaited is None and self.view_position is not None and self.view_position < position:
             self._awaited = (position, now)
         if lease <= 0:
-            self._lease = None
+            # Such a response can be lost, so the mesh never counts on it to end a lease.
             return
         if not self._has_lease(now):
             # During the gap, the mesh may have reassigned shards that the view still shows as owned.

@@ -129,6 +129,7 @@ class Runner:
     async def _stay_joined(self) -> None:
         backoff = Backoff(0.2, 5)
         while self._stop_deadline is None:
+            self._request.history_mark = self.shared.history_mark
             self.peer = self._request.id = await self._register()
             _log.info("joined service %s as peer %s", self._options.service, self.peer)
             self.shared.last_error, since = None, self._clock()

@@ -53,6 +53,7 @@ class SharedState:
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     report: Report = field(default_factory=Report)
     last_error: MeshError | None = None
+    history_mark: bytes = b""
 
 
 class Session:
@@ -208,6 +209,7 @@ class Session:
             load=report.load,
             telemetry=report.telemetry,
             seen_revision=action.seen_revision,
+            history_mark=self._shared.history_mark,
             failures=self._shared.callbacks.failures.report(core.shards.successors),
         )
         self._shared.claims.fill_load(request, core.shards.shard_epoch)
@@ -219,6 +221,7 @@ class Session:
             self._heartbeat_failed(error, handing_over)
             return
         self._has_response = True
+        self._shared.history_mark = response.history_mark or self._shared.history_mark
         self._log_success("heartbeat")
         if response.unchanged_until:
             after = Position(response.epoch, action.seen_revision)

@@ -80,7 +80,7 @@ class ClientWire:
             response = await self._as_peer.heartbeat(request, timeout=timeout, attempt_timeout=attempt)
         finally:
             self._last_heartbeat = monotonic() - sent
-        session.lease.end = sent + response.lease.ToMilliseconds() / 1000
+        session.lease.end = max(session.lease.end, sent + response.lease.ToMilliseconds() / 1000)
         return response
 
     def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:

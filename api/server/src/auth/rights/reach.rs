@@ -35,7 +35,7 @@ impl Reach {
         self.0.as_ref().is_none_or(|limits| limits.iter().any(matches))
     }
 
-    fn has_service(&self, service: &str) -> bool {
+    pub(crate) fn has_service(&self, service: &str) -> bool {
         self.has_limit(|limit| matches!(limit, Limit::Service(id) if id.as_str() == service))
     }
 

@@ -3,7 +3,12 @@
 use std::collections::BTreeMap;
 
 use proto::v1::status::Finding;
-use statemachine::{MeshState, PeerId, plan::shard_troubles::Trouble, presence::ShardCall, record::Health};
+use statemachine::{
+    MeshState, PeerId,
+    plan::shard_troubles::Trouble,
+    presence::{PeerAhead, ShardCall},
+    record::Health,
+};
 
 use super::{CRITICAL, WARNING, count, finding};
 
@@ -25,6 +30,25 @@ fn examples(all: impl ExactSizeIterator<Item = String>) -> String {
     let others = all.len().saturating_sub(NAMED_MAX);
     let others = (others > 0).then(|| format!("and {others} more"));
     all.take(NAMED_MAX).chain(others).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns the finding for the peers that are ahead of this cluster. Only the leader knows them.
+pub(super) fn of_peers_ahead(peers: &[&PeerAhead]) -> Option<Finding> {
+    let describe = |peer: &&PeerAhead| match &peer.service {
+        Some(service) => format!("{} of service {service}", peer.id),
+        None => peer.id.to_string(),
+    };
+    (!peers.is_empty()).then(|| {
+        let number = count(peers.len() as u64, "peer");
+        finding(
+            "ROLLED_BACK",
+            CRITICAL,
+            format!("{number} saw a history that this cluster lacks; such a peer and its service get no lease"),
+            &examples(peers.iter().map(describe)),
+            "if the nodes' disks were rolled back, restart no peer, and begin a new epoch with `meshkit-node recover`. \
+             Otherwise stop these peers. See the runbook rolled-back-disks",
+        )
+    })
 }
 
 impl Services {

@@ -16,8 +16,10 @@ pub(super) enum PeerView {
     Current,
     /// It lacks such a change, which was made at this mesh time or later.
     OutdatedSince(u64),
-    /// The heartbeat names no revision of this history.
+    /// The heartbeat names no revision.
     Unreported,
+    /// The peer, or another of its service, has seen a history that this cluster lacks.
+    OtherHistory,
 }
 
 impl Api {
@@ -33,7 +35,7 @@ impl Api {
             return Ok(PeerView::Current);
         }
         let mesh = &view.state().mesh;
-        if seen == Revision(0) || seen > mesh.position().revision {
+        if seen == Revision(0) {
             return Ok(PeerView::Unreported);
         }
         if seen >= mesh.losses_known_from(peer) {

@@ -2,6 +2,7 @@
 
 mod confinement;
 mod requests;
+mod rollback;
 mod secrets;
 mod stream;
 
