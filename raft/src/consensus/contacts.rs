@@ -33,6 +33,8 @@ const AGAIN_QUESTIONS: usize = 4;
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A member counts as silent if its last response is older than this.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(2_500);
+/// A member that crawls may need several probes to respond again.
+const PACE_VALID_FOR: Duration = Duration::from_secs(6);
 /// Number of round-trip samples per member. A shorter round trip takes effect once half the samples show it.
 const ROUND_TRIPS: usize = 7;
 
@@ -113,12 +115,18 @@ impl Contacts {
     /// Returns the round trip to the nearest majority of voters. If too few respond, returns that of the farthest
     /// responding voter. Zero if none was measured.
     pub(crate) fn round_trip(&self) -> Duration {
+        self.nearest_majority(Contact::round_trip)
+    }
+
+    /// Returns the time in which the quickest majority answers a request that it must sync.
+    pub(crate) fn synced_round_trip(&self) -> Duration {
+        self.nearest_majority(|contact| Some(contact.round_trip()?.saturating_add(contact.pace.late_write())))
+    }
+
+    fn nearest_majority(&self, time: fn(&Contact) -> Option<Duration>) -> Duration {
         let contacts = self.0.lock();
         let voters = || contacts.values().filter(|contact| contact.voter);
-        let mut answering: Vec<Duration> = voters()
-            .filter(|contact| contact.answers())
-            .filter_map(Contact::round_trip)
-            .collect();
+        let mut answering: Vec<Duration> = voters().filter(|contact| contact.answers()).filter_map(time).collect();
         answering.sort_unstable();
         // This node is part of the majority.
         let others_needed = voters().count().div_ceil(2);
@@ -169,11 +177,12 @@ impl Contacts {
         }
     }
 
-    /// Returns the delays that the responding members report.
+    /// Returns the delays that the members have reported within [`PACE_VALID_FOR`].
     pub(crate) fn paces(&self) -> Vec<(NodeId, Pace)> {
         let contacts = self.0.lock();
-        let answering = contacts.iter().filter(|(_, contact)| contact.answers());
-        answering.map(|(node, contact)| (NodeId(*node), contact.pace)).collect()
+        let is_recent = |contact: &Contact| contact.answered.is_some_and(|at| at.elapsed() <= PACE_VALID_FOR);
+        let recent = contacts.iter().filter(|(_, contact)| is_recent(contact));
+        recent.map(|(node, contact)| (NodeId(*node), contact.pace)).collect()
     }
 
     /// Returns the faster voters that a leader with this pace may give way to. If leading is what makes a node crawl,

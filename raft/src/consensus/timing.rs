@@ -1,7 +1,7 @@
 //! Consensus timeouts: the configured values, extended by the measured round trips.
 //!
 //! Nearby nodes use the configured values. Over long distances, acknowledgements and competing vote requests arrive
-//! later. So the timeouts grow with the round trip to the nearest majority.
+//! later. So the timeouts grow with the round trip to the nearest majority, and with the delay of its disks.
 //!
 //! The lease never depends on measurements. A leader that serves lease reads relies on followers that
 //! may measure differently, run an older release or have just restarted. Measurements only make a follower keep its
@@ -50,7 +50,7 @@ impl Timing {
         if statemachine::is_planted("fixed-timeouts") {
             return Duration::ZERO;
         }
-        self.contacts.round_trip().min(ROUND_TRIP_MAX)
+        self.contacts.synced_round_trip().min(ROUND_TRIP_MAX)
     }
 
     /// Returns the interval between a leader's heartbeats.

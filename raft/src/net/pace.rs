@@ -1,6 +1,7 @@
 //! A node's report of how long it has waited for its own machine.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +57,12 @@ impl Pace {
 
     pub(crate) fn hangs(&self) -> bool {
         self.waiting_ms >= HANG_MS
+    }
+
+    /// Returns the longest recent write of the log, if writes were late.
+    pub(crate) fn late_write(&self) -> Duration {
+        let is_late = self.bottleneck == Bottleneck::Disk && self.late_ms > 0;
+        Duration::from_millis(if is_late { self.longest_ms } else { 0 })
     }
 
     /// Returns true if the node's disk hangs while a majority works.

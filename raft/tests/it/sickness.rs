@@ -121,6 +121,17 @@ async fn equally_slow_disks_keep_their_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn disks_that_are_slower_than_a_request_timeout_still_elect_a_leader() {
+    let (mut world, old) = start(3).await;
+    for node in world.nodes.values() {
+        disk(&world, node).set_delay(world.config.net.request_timeout * 3 / 2);
+    }
+    sleep(Duration::from_secs(5)).await;
+    world.stop(old.node().0).await;
+    write_without(&world, &old).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn crawl_that_follows_the_leader_moves_it_once_to_each_node() {
     let (world, _) = start(3).await;
     let before = term(&world);

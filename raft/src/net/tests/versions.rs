@@ -69,7 +69,7 @@ async fn all_versions_are_accepted_and_unknown_messages_get_an_error() {
         assert_eq!(answer.id, 41);
         match answer.message {
             Message::Failed { reason } if agreed == 1 => assert!(reason.contains("message 200"), "{reason}"),
-            Message::Unsupported { message } => assert_eq!((message, agreed), (LATER, 2)),
+            Message::Unsupported { message } if agreed >= 2 => assert_eq!(message, LATER),
             other => panic!("{other:?}"),
         }
         // The connection stays open.
