@@ -145,6 +145,9 @@ step_contract() {
 # Upgrades from the latest release under load, rolls back, and upgrades again.
 step_upgrade() { cargo_test --test e2e "$UPGRADE_TEST"; }
 
+# Isolates a hot key in a new fleet, with default settings.
+step_hotkey() { cargo_test --test e2e "$HOT_KEY_TEST"; }
+
 # Upgrades, damages and restores the Helm chart's cluster. Each file has its own API server and deadline.
 step_chart() {
     local file code=0

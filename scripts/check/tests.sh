@@ -8,6 +8,7 @@ SDK_COMPARISON=peer::tests::python::
 # Each of these end-to-end tests takes a core for over a minute, so `./check long` runs it.
 CONTRACT_TEST=docs::openapi::
 UPGRADE_TEST=release::upgrade::rolling_upgrade_
+HOT_KEY_TEST=services::elastic::hot_key_is_isolated_and_shared_with_the_default_
 
 step_build() {
     build_programs
@@ -26,7 +27,7 @@ step_simulation() { cargo_test --test simulation -- --skip long::; }
 # Tests that start programs mostly wait, so they run on more threads than there are cores.
 step_e2e() {
     cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}" \
-        --skip "$CONTRACT_TEST" --skip "$UPGRADE_TEST"
+        --skip "$CONTRACT_TEST" --skip "$UPGRADE_TEST" --skip "$HOT_KEY_TEST"
 }
 
 # cargo_test ARGUMENT...: runs Rust tests, and counts them. An ignored test counts as skipped.

@@ -16,7 +16,7 @@ fn compile(folder: &Path, kind: &str) -> String {
 fn tests_and_lints_are_incremental_from_their_second_run_on() {
     let folder = tempfile::tempdir().unwrap();
     let (library, lint) = ("--emit=dep-info,metadata,link", "--emit=dep-info,metadata");
-    let test = "--test -C opt-level=0 -C debug-assertions=off";
+    let test = "--test -C opt-level=0";
     let compile = |kind| compile(folder.path(), kind);
     assert_eq!(compile(library), format!("-C incremental=data {library}"));
     assert_eq!([compile(lint), compile("--test")], [lint, test]);

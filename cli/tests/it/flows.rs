@@ -639,6 +639,14 @@ async fn no_argument_panics() {
     meshkit_cli::command().debug_assert();
 }
 
+/// Without debug assertions in clap, `debug_assert` checks nothing.
+#[test]
+#[should_panic(expected = "--output")]
+fn clap_finds_a_repeated_flag() {
+    let twin = clap::Arg::new("twin").long("output");
+    meshkit_cli::command().arg(twin).debug_assert();
+}
+
 #[tokio::test]
 async fn completions_for_every_shell() {
     for shell in ["bash", "zsh", "fish", "powershell", "elvish"] {

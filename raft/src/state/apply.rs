@@ -70,7 +70,7 @@ impl Applier {
         for (entry, responder) in items {
             let before = active_timeline(&self.state);
             let outcome = self.apply_entry(&entry, &mut batch, &mut units)?;
-            self.applied = Some(entry.log_id());
+            self.advance_to(entry.log_id());
             if let Some(responder) = responder {
                 // A node that has just committed this cluster's activation may serve. Only the proposer knows that the
                 // entry is new: other nodes may be replaying an old log.
@@ -97,7 +97,7 @@ impl Applier {
         for (entry, _) in items.iter() {
             let Some(command) = quick_command(entry) else { break };
             outcomes.push(self.run_state_machine(&command, entry.index(), &mut batch));
-            self.applied = Some(entry.log_id());
+            self.advance_to(entry.log_id());
         }
         if outcomes.is_empty() {
             return Ok(());
@@ -114,6 +114,12 @@ impl Applier {
         let outcomes = done.filter_map(|((_, responder), outcome)| Some((responder?, Some(outcome))));
         self.publish(units, outcomes);
         Ok(())
+    }
+
+    fn advance_to(&mut self, next: LogId) {
+        let follows = |last: LogId| last < next && last.index + 1 == next.index;
+        debug_assert!(self.applied.is_none_or(follows), "{next} after {:?}", self.applied);
+        self.applied = Some(next);
     }
 
     /// Publishes the state, then responds to the proposers.

@@ -155,13 +155,21 @@ async fn interrupted_pruning_resumes_after_restart() {
         world.propose(register(n)).await;
     }
     let away = world.followers(&world.leader().await)[0].node().0;
+    let place = away as usize - 1;
+    world.agree().await;
+    world.disks[place].record();
     let floor = compact(&world).await;
-    // Pruning may be half done or not yet started at this point.
-    let disks = world.disks[away as usize - 1].clone();
-    let handle = world.nodes.remove(&away).unwrap();
-    disks.log.power_loss(|_| 0);
-    disks.state.power_loss(|_| 0);
-    handle.shutdown(Duration::from_secs(5)).await.ok();
+    pruned(&world, away, floor).await;
+    world.stop(away).await;
+    // Cuts the power between two writes of the pruning, of which a flush has saved the first.
+    let is_half_pruned = world.disks[place].steps().into_iter().any(|disks| {
+        disks.state.open().flush().unwrap();
+        disks.log.power_loss(|_| 0);
+        disks.state.power_loss(|_| 0);
+        world.disks[place] = disks;
+        (2..floor.0).contains(&revisions(&world, away, Table::History)[0])
+    });
+    assert!(is_half_pruned);
     world.boot(away).await;
     world.propose(register(500)).await;
     world.agree().await;

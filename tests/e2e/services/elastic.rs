@@ -66,7 +66,17 @@ fn key_with_30_percent_of_the_load_is_isolated_and_readers_share_its_reads() {
     let mesh = start_mesh();
     // A new fleet would take five minutes to fill.
     run(&mesh, "config set rebalance.ramp=0s --yes");
-    let service = Service::create(&mesh, "pages", "--readers-max 8");
+    check_hot_key(&mesh);
+}
+
+/// Takes minutes, so `./check long` runs it.
+#[test]
+fn hot_key_is_isolated_and_shared_with_the_default_ramp_and_rests() {
+    check_hot_key(&start_mesh());
+}
+
+fn check_hot_key(mesh: &Mesh) {
+    let service = Service::create(mesh, "pages", "--readers-max 8");
     let flags = format!("{HOOKS} --resize-hook --reads GET:/echo");
     let agents = Vec::from_iter((0..10).map(|number| service.agent(&number.to_string(), &flags, "hooks")));
     let proxy = service.proxy("--reads GET:/echo");

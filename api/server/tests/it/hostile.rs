@@ -311,9 +311,28 @@ async fn requests_over_the_concurrency_limit_are_rejected() {
 #[tokio::test]
 async fn shutdown_lets_requests_in_flight_finish() {
     let mut world = World::one().await;
-    let idle = world.connect(1, None).await;
+    let (idle, mut busy) = (world.connect(1, None).await, world.connect(1, None).await);
+    let body = r#"{"id":"p1","endpoints":["h:1"]}"#;
+    let head = format!(
+        "POST /meshkit/peers HTTP/1.1\r\nhost: api\r\nauthorization: Bearer {}\r\ncontent-type: application/json\r\n\
+         content-length: {}\r\n\r\n",
+        world.token(OPERATE),
+        body.len()
+    );
+    busy.write_all(head.as_bytes()).await.unwrap();
+    world.until_request_waits(1).await;
     let serving = world.nodes[0].serving.take().unwrap();
     world.nodes[0].stop.cancel();
+    // Lets the server see the stop while the request still lacks its body.
+    tokio::task::yield_now().await;
+    assert!(!serving.is_finished());
+    busy.write_all(body.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    busy.read_to_string(&mut response).await.unwrap();
+    assert!(
+        response.starts_with("HTTP/1.1 20") && response.contains("p1"),
+        "{response}"
+    );
     tokio::time::timeout(Duration::from_secs(8), serving)
         .await
         .unwrap()

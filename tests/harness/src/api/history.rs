@@ -182,6 +182,8 @@ pub struct History {
     units: BTreeMap<u64, Unit>,
     /// The last known revision, even if it changed no record.
     head: u64,
+    /// The revision of the last upgrade. Only before it can a node run an earlier release.
+    upgraded_at: u64,
 }
 
 impl History {
@@ -209,6 +211,9 @@ impl History {
     /// Appends the next record of the trail.
     pub fn push(&mut self, record: &AuditRecord) {
         self.head = record.revision;
+        if record.action == "upgrade.finalize" {
+            self.upgraded_at = record.revision;
+        }
         self.units
             .extend(Unit::of_audit(record).map(|unit| (unit.revision, unit)));
     }
@@ -237,7 +242,7 @@ impl History {
         });
         Self {
             units: units.collect(),
-            head: self.head,
+            ..*self
         }
     }
 
@@ -285,6 +290,7 @@ impl History {
                 .map(|(at, unit)| (*at, unit.clone()))
                 .collect(),
             head: self.head.min(upto),
+            ..*self
         }
     }
 
@@ -425,7 +431,9 @@ impl Reader<'_> {
             .max();
         tokens(&mut due).for_each(|token| token.mesh_epoch = epoch.unwrap_or_default());
         // A node of an earlier release lacks the newer settings, which then have their defaults.
-        if let Some((shown, due)) = settings(&mut shown).zip(settings(&mut due)) {
+        if revision < self.history.upgraded_at
+            && let Some((shown, due)) = settings(&mut shown).zip(settings(&mut due))
+        {
             let is_known = |name: &str| shown.iter().any(|setting| setting.name == name);
             due.retain(|setting| is_known(&setting.name) || setting.source() != v1::setting::Source::Default);
         }
