@@ -1,8 +1,8 @@
 //! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
 //!
-//! A seed draws the services and their faults (`plan`). A run starts them (`script`), tests their exit proofs (`exits`)
-//! and a `sick_leader`, injects the faults (`faults`) and `resizes` while the `operator` acts, and waits for the
-//! recovery. The `invariants` then judge what peers and routers did (`evidence`).
+//! A seed draws the services and their faults (`plan`). A run starts them (`script`), and has drills for their exit
+//! proofs (`exits`) and for a `sick_leader`. It then injects the faults (`faults`) and `resizes` while the `operator`
+//! acts, and waits for the recovery. The `invariants` judge what peers and routers did (`evidence`).
 
 mod evidence;
 mod exits;

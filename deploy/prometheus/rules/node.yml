@@ -58,6 +58,15 @@ groups:
           summary: A node's clock is beyond `policy.clock_offset`, so the node does not lead.
           description: Run `mesh status` to see the offset, and correct the time on the node.
           runbook: docs/runbooks/node-alerts.md#meshkitclockoff
+      - alert: MeshKitNodeSlow
+        expr: max by (job, node_cluster, node) (meshkit_alarm{name="SLOW"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node's disk, processor or apply loop is too slow, so the node does not lead or serve.
+          description: Run `mesh status` to see which part it is.
+          runbook: docs/runbooks/node-alerts.md#meshkitnodeslow
       - alert: MeshKitCertificateExpiresSoon
         expr: max by (job, node_cluster, node) (meshkit_alarm{name="CERTIFICATE"})
         for: 1m

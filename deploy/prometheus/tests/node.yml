@@ -114,6 +114,24 @@ tests:
         eval_time: 4m
         exp_samples: []
 
+  - name: the alarm SLOW fires once, although two nodes report it
+    interval: 1m
+    input_series:
+      - series: 'meshkit_alarm{job="mesh", node_cluster="us", instance="a1", name="SLOW", node="2"}'
+        values: _ 1x2 stale
+      - series: 'meshkit_alarm{job="mesh", node_cluster="us", instance="a2", name="SLOW", node="2"}'
+        values: _ 1x2 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="MeshKitNodeSlow", job="mesh", node_cluster="us", node="2"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+
   - name: the alarm CERTIFICATE fires until the renewal
     interval: 1m
     input_series:

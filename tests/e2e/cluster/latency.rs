@@ -16,6 +16,8 @@ use harness::{
     wait_until,
 };
 
+use crate::services::serving::Serving;
+
 /// Latency from a node to the bridge. A round trip between two nodes takes four times as long.
 const TO_SWITCH: Duration = Duration::from_millis(45);
 /// The shortest expected round trip, given 10 % of jitter.
@@ -50,7 +52,7 @@ fn distant_voters_serve_with_default_settings() {
             .all(|node| round_trip(&mesh, node) >= ROUND_TRIP_MIN)
     })
     .unwrap();
-    let sdk = client(&mesh, "read");
+    let (sdk, serving) = (client(&mesh, "read"), Serving::start(&mesh));
     let (leads, begun) = (leader(&mesh), Instant::now());
     let term = status_of(&mesh, &sdk, leads).unwrap().term;
     while begun.elapsed() < USED_FOR {
@@ -64,5 +66,6 @@ fn distant_voters_serve_with_default_settings() {
 
     mesh.kill(leads).unwrap();
     register(&mesh, &unique("after"));
+    serving.assert_unharmed();
     mesh.stop().unwrap();
 }

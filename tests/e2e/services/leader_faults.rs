@@ -1,60 +1,47 @@
 //! Faults of the leader's machine, while two services serve and a client writes. No owner may stop.
 
-use std::{fs, panic, thread, time::Duration};
+use std::{
+    ffi::OsStr,
+    fs,
+    net::{TcpStream, UdpSocket},
+    thread,
+    time::{Duration, Instant},
+};
 
 use harness::{
     Clock, Mesh, Options, SOON, Signal,
     api::{
-        clients::{caller, client, wait},
-        nodes::leader,
-        records::{peer_request, register, unique},
+        clients::{address, caller},
+        nodes::{follower, leader},
+        records::{register, unique},
         wire::Wire,
     },
     operator::alarms::until_alarms,
     sickness::{Crawl, Fsync, SickDisks},
     wait_until,
 };
+use serde_json::Value;
 
-use super::{PYTHON, RUST, Services, create_with_token, run};
-use crate::storage::{bit_flips, data::copy};
+use super::{
+    run,
+    serving::{Serving, start_both},
+};
+use crate::storage::data::copy;
 
-const REQUEST_EVERY: Duration = Duration::from_millis(100);
+/// The default of `presence.lease`.
+const LEASE: Duration = Duration::from_secs(10);
 
-/// Starts three nodes with these variables, and runs `fault` on the leader. Checks every claim meanwhile.
-fn serve_through(environment: &[(&str, &std::ffi::OsStr)], fault: impl FnOnce(&mut Mesh, u64) + Send) {
-    let text = |(name, value): &(&str, &std::ffi::OsStr)| ((*name).to_owned(), value.to_str().unwrap().to_owned());
+/// Starts three nodes with these variables, and runs `fault` on the leader.
+fn serve_through(environment: &[(&str, &OsStr)], fault: impl FnOnce(&mut Mesh, u64)) {
+    let text = |(name, value): &(&str, &OsStr)| ((*name).to_owned(), value.to_str().unwrap().to_owned());
     let options = Options {
         environment: environment.iter().map(text).collect(),
         ..Options::default()
     };
     let mut mesh = Mesh::start(options).unwrap();
-    let names = [RUST, if cfg!(missing = "sdk") { "rust-2" } else { PYTHON }];
-    names.iter().for_each(|name| create_with_token(&mesh, name));
-    let mut services = Services::start(&mesh, &names);
-    let (old, writer) = (leader(&mesh), client(&mesh, "operate"));
-    thread::scope(|scope| {
-        let mut written = Vec::new();
-        let fault = scope.spawn(|| fault(&mut mesh, old));
-        while !fault.is_finished() {
-            for (name, service) in &mut services.0 {
-                assert_ne!(service.epochs()[0], 0, "{name} has no claim:\n{}", service.log());
-            }
-            let (writer, id) = (writer.clone(), unique("peer"));
-            written.push(scope.spawn(move || wait(writer.register_peer(peer_request(&id))).ok().map(|_| id)));
-            thread::sleep(REQUEST_EVERY);
-        }
-        fault.join().unwrap_or_else(|failure| panic::resume_unwind(failure));
-        let acknowledged = Vec::from_iter(written.into_iter().filter_map(|write| write.join().unwrap()));
-        assert!(!acknowledged.is_empty());
-        for id in acknowledged {
-            let request = proto::v1::GetPeerRequest {
-                id,
-                ..Default::default()
-            };
-            wait(writer.get_peer(request)).unwrap();
-        }
-    });
-    services.wait_until_serving(0);
+    let (serving, old) = (Serving::start(&mesh), leader(&mesh));
+    fault(&mut mesh, old);
+    serving.assert_unharmed();
 }
 
 fn wait_for_successor(mesh: &Mesh, old: u64) {
@@ -71,15 +58,18 @@ fn assert_named(mesh: &Mesh, node: u64, cause: &str) {
     until_alarms(mesh, &[("SLOW", node)]);
     assert_eq!(probe(mesh, node, "/readyz"), 503);
     wait_for_successor(mesh, node);
-    let status: serde_json::Value = serde_json::from_str(&run(mesh, "status -o json")).unwrap();
-    let finding = &status["findings"][0];
-    assert_eq!(status["health"], "degraded", "{status}");
-    assert_eq!(
-        finding["summary"],
-        format!("node {node} is too slow to serve"),
-        "{status}"
-    );
-    assert!(finding["detail"].as_str().unwrap().contains(cause), "{status}");
+    let mut status = Value::Null;
+    let named = wait_until(SOON, "the cause", || {
+        status = serde_json::from_str(&run(mesh, "status -o json")).unwrap();
+        let detail = status["alarms"][0]["detail"].as_str();
+        detail.is_some_and(|detail| detail.contains(cause))
+    });
+    assert!(named.is_ok(), "{status}");
+    // The two services have one endpoint.
+    let findings = status["findings"].as_array().unwrap().iter();
+    let findings = findings.filter(|found| found["name"] != "ENDPOINT_SHARED");
+    let findings = Vec::from_iter(findings.map(|found| format!("{} {}", found["severity"], found["summary"])));
+    assert_eq!(findings, [format!(r#""warning" "node {node} is too slow to serve""#)]);
 }
 
 fn assert_recovers(mesh: &Mesh, node: u64) {
@@ -88,7 +78,7 @@ fn assert_recovers(mesh: &Mesh, node: u64) {
     assert_eq!(probe(mesh, node, "/livez"), 200);
 }
 
-fn with_sick_disks(fault: impl FnOnce(&mut Mesh, u64, &dyn Fn(Fsync)) + Send) {
+fn with_sick_disks(fault: impl FnOnce(&mut Mesh, u64, &dyn Fn(Fsync))) {
     let folder = tempfile::tempdir().unwrap();
     let disks = SickDisks::make(folder.path()).unwrap();
     serve_through(&disks.environment(), |mesh, old| {
@@ -150,22 +140,6 @@ fn leader_whose_clock_is_wrong_hands_over() {
 }
 
 #[test]
-#[cfg_attr(missing = "ptrace", ignore = "needs ptrace")]
-fn leader_with_a_flipped_bit_hands_over() {
-    // By default, a scrub runs once an hour.
-    serve_through(
-        &[("MESHKIT_STORAGE__SCRUB_INTERVAL_MS", "500".as_ref())],
-        |mesh, old| {
-            let marked = "label-found-nowhere-else-01";
-            bit_flips::label(mesh, "marked", marked);
-            bit_flips::flip_memory(mesh, old, marked);
-            until_alarms(mesh, &[("CORRUPT", old)]);
-            wait_for_successor(mesh, old);
-        },
-    );
-}
-
-#[test]
 fn leader_that_returns_as_an_old_copy_is_refused() {
     serve_through(&[], |mesh, node| {
         let (data, kept) = (mesh.node(node).unwrap().data.clone(), mesh.scratch().join("kept"));
@@ -182,6 +156,47 @@ fn leader_that_returns_as_an_old_copy_is_refused() {
         assert_eq!(mesh.wait_for_exit(node, SOON).unwrap().unwrap().code(), Some(3));
         wait_for_successor(mesh, node);
     });
+}
+
+#[test]
+fn floods_of_requests_connections_and_datagrams_at_the_leader_stop_no_owner() {
+    serve_through(&[], |mesh, node| {
+        let (to, end) = (address(mesh, node), Instant::now() + LEASE);
+        let silent = Vec::from_iter((0..200).map(|_| TcpStream::connect(to).unwrap()));
+        let (socket, reader) = (
+            UdpSocket::bind("127.0.0.1:0").unwrap(),
+            caller(mesh, node, Wire::H2, "read").kept(),
+        );
+        thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    while Instant::now() < end {
+                        socket.send_to(&[0xc0; 1_200], to).unwrap();
+                        let status = reader.get("/meshkit/peers").status;
+                        assert!([200, 429].contains(&status), "{status}");
+                    }
+                });
+            }
+        });
+        drop(silent);
+    });
+}
+
+#[test]
+fn owners_stop_without_a_majority_and_resume_with_it() {
+    let mut mesh = Mesh::start(Options::default()).unwrap();
+    let mut services = start_both(&mesh);
+    let (old, other) = (leader(&mesh), follower(&mesh));
+    mesh.kill(old).unwrap();
+    mesh.kill(other).unwrap();
+    services.wait_until("outage", |service| service.epochs() == [0, 0]);
+    let status = mesh.mesh(["status"]);
+    assert!(
+        !status.success() && status.stdout.contains("writes have stopped"),
+        "{status:?}"
+    );
+    mesh.restart(old).unwrap();
+    services.wait_until_serving(0);
 }
 
 fn restart(mesh: &mut Mesh, node: u64, start: impl FnOnce(&mut Mesh)) {

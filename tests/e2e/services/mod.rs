@@ -9,10 +9,12 @@ mod hand_over;
 mod layer;
 mod leader_faults;
 mod lease_sample;
+mod leases;
 mod lost_join;
 mod nodes;
 mod peer_joins;
 mod router;
+pub(crate) mod serving;
 
 use std::{
     fs::{self, File},

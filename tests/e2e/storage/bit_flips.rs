@@ -16,7 +16,7 @@ use harness::{
     api::{
         audit::verify_audit,
         clients::{caller, client, only, wait},
-        nodes::{agreed, follower},
+        nodes::{agreed, follower, leader},
         records::{register, unique},
         wire::Wire,
     },
@@ -29,6 +29,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::host::play;
+use crate::services::serving::Serving;
 
 const RUNBOOK: &str = "corrupt-node.md";
 
@@ -97,6 +98,19 @@ fn flip_found_by_a_compaction_stops_the_node() {
 
 #[test]
 #[cfg_attr(missing = "ptrace", ignore = "needs ptrace")]
+fn leader_with_a_flipped_bit_hands_over_and_no_owner_stops() {
+    let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__SCRUB_INTERVAL_MS", 500)])).unwrap();
+    let (serving, victim) = (Serving::start(&mesh), leader(&mesh));
+    let marked = "label-found-nowhere-else-02";
+    label(&mesh, "p1", marked);
+    flip_memory(&mut mesh, victim, marked);
+    until_alarms(&mesh, &[("CORRUPT", victim)]);
+    wait_until(SOON, "another leader", || leader(&mesh) != victim).unwrap();
+    serving.assert_unharmed();
+}
+
+#[test]
+#[cfg_attr(missing = "ptrace", ignore = "needs ptrace")]
 fn a_flip_in_memory_is_found_by_the_scrub() {
     let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__SCRUB_INTERVAL_MS", 500)])).unwrap();
     let victim = follower(&mesh);
@@ -157,7 +171,7 @@ fn change(sdk: &Client, id: &str, number: usize) {
 }
 
 /// Sets a label on a peer, and registers the peer first if needed.
-pub(crate) fn label(mesh: &Mesh, id: &str, value: &str) {
+fn label(mesh: &Mesh, id: &str, value: &str) {
     if !mesh.mesh(["peers", "get", id]).success() {
         register(mesh, id);
     }
@@ -210,7 +224,7 @@ fn flip_tables(data: &Path, blocks: Option<usize>, done: &mut BTreeSet<PathBuf>)
 }
 
 /// Flips a bit in each copy of `text` in a node's memory that may belong to a record. Skips encoded rows and messages.
-pub(crate) fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) {
+fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) {
     let pid = mesh.node(node).unwrap().pid;
     // Pauses the node so that its memory does not change.
     mesh.signal(node, Signal::STOP).unwrap();

@@ -26,6 +26,7 @@ use proto::v1::{PatchPeerRequest, TransferLeadershipRequest};
 use rustix::process::Signal;
 
 use super::{data::write_some_mib, host::play};
+use crate::services::serving::Serving;
 
 const RUNBOOK: &str = "disk-full.md";
 
@@ -84,9 +85,11 @@ fn one_full_disk_does_not_stop_the_mesh() {
     wait_until(SOON, "the ballast", || ballast.exists()).unwrap();
     assert!(alarms(&mesh).is_empty());
 
+    let serving = Serving::start(&mesh);
     let filler = fill(&data, "FILLER", SOFT / 2);
     until_alarms(&mesh, &[("NOSPACE", full)]);
     wait_until(SOON, "another to lead", || leader(&mesh) != full).unwrap();
+    serving.assert_unharmed();
     let alarm = format!("meshkit_alarm{{name=\"NOSPACE\",node=\"{full}\"}} 1");
     wait_until(SOON, "the alarm metric", || has_metric(&mesh, full, &alarm)).unwrap();
     let seen = play(&mut mesh, full, RUNBOOK, "See", &[0]);

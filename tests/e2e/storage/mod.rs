@@ -1,7 +1,7 @@
 //! Data directories, backups and disk faults.
 
 mod backup;
-pub(crate) mod bit_flips;
+mod bit_flips;
 mod compaction;
 mod corruption;
 pub(crate) mod data;

@@ -12,9 +12,8 @@ const FORECAST_DAYS: u64 = 30;
 pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
     let writes = no_writes(status).into_iter();
     let writes = writes.chain(missing_voters(status));
-    // A node whose disk hangs acknowledges nothing. Its alarm names the cause.
-    let is_slow = |node: &Node| status.alarms.iter().any(|one| one.name == SLOW && one.node == node.id);
-    let nodes = writes.chain(status.nodes.iter().filter(|node| !is_slow(node)).filter_map(of_node));
+    let others = status.nodes.iter().filter(|node| !is_slow(status, node));
+    let nodes = writes.chain(others.filter_map(of_node));
     let nodes = nodes.chain(missing_read_only_nodes(status));
     let alarms = status.alarms.iter().map(|alarm| of_alarm(alarm, status));
     let suspects = status.peers_by_health.map_or(0, |peers| peers.suspect);
@@ -23,6 +22,11 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
         finding("PEERS_SUSPECT", NOTICE, summary, "", "run `mesh presence list`")
     });
     nodes.chain(alarms).chain(suspects).collect()
+}
+
+/// A slow node acknowledges late or never. Its alarm names the cause, so it is not reported as unreachable too.
+fn is_slow(status: &Status, node: &Node) -> bool {
+    status.alarms.iter().any(|one| one.name == SLOW && one.node == node.id)
 }
 
 fn no_writes(status: &Status) -> Option<Finding> {
@@ -44,7 +48,8 @@ fn no_writes(status: &Status) -> Option<Finding> {
 fn missing_voters(status: &Status) -> Option<Finding> {
     let voters = || status.nodes.iter().filter(|node| node.voter);
     let (reachable, all) = (status.voters_reachable as usize, voters().count());
-    let is_unnamed = (1..all).contains(&reachable) && voters().all(|node| node.role() != Role::Unreachable);
+    let expected = voters().filter(|node| !is_slow(status, node)).count();
+    let is_unnamed = (1..expected).contains(&reachable) && voters().all(|node| node.role() != Role::Unreachable);
     let summary = is_unnamed.then(|| format!("{reachable} of {all} voters respond"))?;
     Some(finding(
         "NODE_UNREACHABLE",

@@ -1,0 +1,70 @@
+//! Two services and a writing client, which run beside a test's fault.
+
+use std::{
+    panic,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use harness::{
+    Mesh,
+    api::{
+        clients::{client, wait},
+        records::{peer_request, unique},
+        wire::runtime,
+    },
+};
+use proto::v1::GetPeerRequest;
+
+use super::{PYTHON, RUST, Services, create_with_token};
+
+const REQUEST_EVERY: Duration = Duration::from_millis(100);
+
+/// Asks each service for its claim, and starts a write, ten times a second.
+pub(crate) struct Serving {
+    end: mpsc::Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+impl Serving {
+    pub(crate) fn start(mesh: &Mesh) -> Self {
+        let (mut services, writer, (end, ended)) = (start_both(mesh), client(mesh, "operate"), mpsc::channel());
+        let thread = thread::spawn(move || {
+            let mut writes = Vec::new();
+            while ended.recv_timeout(REQUEST_EVERY) == Err(RecvTimeoutError::Timeout) {
+                for (name, service) in &mut services.0 {
+                    assert_ne!(service.epochs()[0], 0, "{name} has no claim:\n{}", service.log());
+                }
+                let (writer, request) = (writer.clone(), peer_request(&unique("peer")));
+                writes.push(runtime().spawn(async move { writer.register_peer(request).await }));
+            }
+            let acknowledged = Vec::from_iter(writes.into_iter().filter_map(|write| wait(write).unwrap().ok()));
+            assert!(!acknowledged.is_empty());
+            for peer in acknowledged {
+                let request = GetPeerRequest {
+                    id: peer.message.id,
+                    ..Default::default()
+                };
+                wait(writer.get_peer(request)).unwrap();
+            }
+            services.wait_until_serving(0);
+        });
+        Self { end, thread }
+    }
+
+    /// Asserts that no owner has stopped, and that no acknowledged write is lost.
+    pub(crate) fn assert_unharmed(self) {
+        drop(self.end);
+        self.thread
+            .join()
+            .unwrap_or_else(|failure| panic::resume_unwind(failure));
+    }
+}
+
+/// Starts one service in each SDK.
+pub(super) fn start_both(mesh: &Mesh) -> Services {
+    let names = [RUST, if cfg!(missing = "sdk") { "rust-2" } else { PYTHON }];
+    names.iter().for_each(|name| create_with_token(mesh, name));
+    Services::start(mesh, &names)
+}
