@@ -21,13 +21,40 @@ const VERSION: u32 = 1;
 const BYTES_MAX: u64 = 64 * 1024;
 
 /// The data that a crash report needs.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub peer: String,
     pub secret: String,
     pub endpoints: Vec<String>,
     pub ca: Option<PathBuf>,
     pub restart_wait_ms: u64,
+}
+
+impl Identity {
+    /// Reports the process's crash through a client of its mesh.
+    pub async fn report_crash(&self, client: &Client, keep_for_min: Duration, timeout: Duration) -> Result<()> {
+        let request = LeavePeerRequest {
+            id: self.peer.clone(),
+            crashed: true,
+            keep_for: Duration::from_millis(self.restart_wait_ms)
+                .max(keep_for_min)
+                .try_into()
+                .ok(),
+            reason: "its process has exited".to_owned(),
+            ..LeavePeerRequest::default()
+        };
+        let options = CallOptions {
+            timeout: Some(timeout),
+            attempt_timeout: Some(Duration::from_secs(1)),
+            ..CallOptions::default()
+        };
+        let client = client.with_token(&self.secret.as_str().into())?;
+        match client.call::<methods::LeavePeer>(request, options).await {
+            // An invalid secret means that the peer has ended already.
+            Err(error) if !matches!(error.code(), "unauthenticated" | "not_found") => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
 }
 
 /// The lock that a file's writer held. A copy of the file, or the file after a reboot, has another.
@@ -62,6 +89,7 @@ impl LockId {
 /// A proof file that this process has locked. Dropping it keeps the lock until the process exits.
 pub(super) struct LockedProof {
     path: PathBuf,
+    pub(super) identity: Identity,
     /// The mapping keeps the lock even if the program closes all its descriptors.
     pub(super) lock: ManuallyDrop<(Option<File>, Option<MmapRaw>)>,
 }
@@ -73,14 +101,14 @@ impl LockedProof {
         let mut file = folder::open(&draft, OpenOptions::new().create_new(true))?;
         let write = |file: &mut File| {
             file.try_lock()?;
-            let lock = LockId::of(file)?;
+            let (lock, identity) = (LockId::of(file)?, identity.clone());
             file.write_all(&serde_json::to_vec(&Content { lock, identity })?)?;
             let mapping = MmapOptions::new().map_raw_read_only(&*file)?;
             fs::rename(&draft, &path).map(|()| mapping)
         };
         let mapping = write(&mut file).inspect_err(|_| drop(fs::remove_file(&draft)))?;
         let lock = ManuallyDrop::new((Some(file), Some(mapping).filter(|_| !is_planted("unmapped-proof"))));
-        Ok(Self { path, lock })
+        Ok(Self { path, identity, lock })
     }
 
     /// Removes the file. Call it only after all work on the peer's shards has ended.
@@ -136,27 +164,8 @@ impl Exited {
 
     /// Reports the crash through a client of the peer's mesh, and then removes the file.
     pub async fn report(&self, client: &Client, keep_for_min: Duration, timeout: Duration) -> Result<()> {
-        let request = LeavePeerRequest {
-            id: self.identity.peer.clone(),
-            crashed: true,
-            keep_for: Duration::from_millis(self.identity.restart_wait_ms)
-                .max(keep_for_min)
-                .try_into()
-                .ok(),
-            reason: "its process has exited".to_owned(),
-            ..LeavePeerRequest::default()
-        };
-        let options = CallOptions {
-            timeout: Some(timeout),
-            attempt_timeout: Some(Duration::from_secs(1)),
-            ..CallOptions::default()
-        };
-        let client = client.with_token(&self.identity.secret.as_str().into())?;
-        match client.call::<methods::LeavePeer>(request, options).await {
-            // An invalid secret means that the peer has ended already.
-            Err(error) if !matches!(error.code(), "unauthenticated" | "not_found") => return Err(error),
-            Ok(_) | Err(_) => self.remove(),
-        }
+        self.identity.report_crash(client, keep_for_min, timeout).await?;
+        self.remove();
         Ok(())
     }
 

@@ -22,6 +22,8 @@ use crate::{Client, context::Environment};
 
 /// The time that a successor has between its report and its join.
 const SUCCESSOR_KEEP_FOR: Duration = Duration::from_secs(2);
+/// The time limit for the report of a process's own crash. It outlasts an election.
+const OWN_REPORT_WITHIN: Duration = Duration::from_secs(4);
 /// The interval between checks that a sentinel runs.
 const SENTINEL_CHECK: Duration = Duration::from_secs(1);
 /// The pause after a sentinel could not run.
@@ -69,32 +71,40 @@ impl Holder {
 
     /// Reports the exit of earlier processes under this name, so that this one takes their shards over at once.
     pub(crate) async fn report_predecessors(&self) {
-        self.report_exits(SUCCESSOR_KEEP_FOR).await;
-    }
-
-    /// Frees this process's lock as its exit would, and reports that. A sentinel takes over if the report fails.
-    pub(crate) async fn report_own_crash(&self) {
-        let held = self.held.lock().take();
-        if let Some(held) = held {
-            held.unlock();
-            self.report_exits(Duration::ZERO).await;
-        }
-    }
-
-    pub(crate) fn duplicate(&self) -> Option<File> {
-        self.held.lock().as_ref()?.lock.0.as_ref()?.try_clone().ok()
-    }
-
-    async fn report_exits(&self, keep_for_min: Duration) {
         let endpoints = self.endpoints();
         for exited in Exited::all_in(&self.folder, &self.prefix) {
             if exited.identity.endpoints.iter().any(|one| endpoints.contains(one))
-                && let Err(error) = exited.report(&self.client, keep_for_min, SUCCESSOR_KEEP_FOR).await
+                && let Err(error) = exited
+                    .report(&self.client, SUCCESSOR_KEEP_FOR, SUCCESSOR_KEEP_FOR)
+                    .await
             {
                 tracing::info!(%error, "cannot report the exit of a process under this name");
                 return;
             }
         }
+    }
+
+    /// Reports this process as crashed. If that fails, frees its lock as its exit would, so that a sentinel takes over.
+    ///
+    /// The report comes first. If it were left to a sentinel, the peer's orderly stop could overtake it, and hide the crash.
+    pub(crate) async fn report_own_crash(&self) {
+        let Some(identity) = self.held.lock().as_ref().map(|held| held.identity.clone()) else {
+            return;
+        };
+        let Err(error) = identity
+            .report_crash(&self.client, Duration::ZERO, OWN_REPORT_WITHIN)
+            .await
+        else {
+            return self.release();
+        };
+        tracing::info!(%error, "cannot report the crash");
+        if let Some(held) = self.held.lock().take() {
+            held.unlock();
+        }
+    }
+
+    pub(crate) fn duplicate(&self) -> Option<File> {
+        self.held.lock().as_ref()?.lock.0.as_ref()?.try_clone().ok()
     }
 
     /// Locks this process's file, unless an earlier join has. A process keeps its secret when it joins again.
