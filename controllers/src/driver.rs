@@ -264,11 +264,11 @@ fn start_cluster_loops(group: &mut Group, config: &Config, shared: &SharedState)
 
 /// Starts the mesh's loops with empty caches, because the cluster may have been seeded again since they last ran.
 fn start_mesh_loops(group: &mut Group, config: &Config, shared: &SharedState) {
-    let tracker = shared.rebalancer.tracker();
+    let (tracker, memory) = (shared.rebalancer.tracker(), shared.rebalancer.move_memory());
     group.spawn(Drain::new(config.drain_settle));
     group.spawn(Presence::new(shared.heartbeats.clone()));
-    group.spawn(Namespaces::new(config.threads, tracker.clone()));
-    group.spawn(Shards::new(config.threads, tracker.clone()));
+    group.spawn(Namespaces::new(config.threads, tracker.clone(), memory.clone()));
+    group.spawn(Shards::new(config.threads, tracker.clone(), memory.clone()));
     group.spawn(Rebalancer::new(shared.rebalancer.clone()));
     group.spawn(Retention::new());
     group.spawn(Approvals::new());

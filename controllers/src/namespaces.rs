@@ -1,10 +1,6 @@
 //! Advances namespace operations in batches: creates shards, deletes them, and moves them to match a new spec.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use raft::Error;
 use statemachine::{
@@ -12,20 +8,17 @@ use statemachine::{
     have_leases_expired,
     load::Loads,
     plan::{
-        by_load::first_layout,
-        move_backoff::MoveBackoff,
-        move_limits::{MoveStart, RunningMoves},
-        reshape,
-        shards::Layout,
+        by_load::first_layout, gate::Gate, move_backoff::MoveBackoff, move_limits::MoveStart, reshape, shards::Layout,
         targets::Readiness,
     },
-    record::{Namespace, NamespacePhase, Operation, OperationKind, Shard},
+    record::{Namespace, NamespacePhase, Operation, OperationKind},
 };
 use tokio::time::Instant;
 
 use crate::{
     controller::{Controller, Node, PassOutcome, Throttle},
     loads::LoadTracker,
+    shards::MoveMemory,
 };
 
 /// Maximum number of shards per command, so that applying it takes at most a few milliseconds.
@@ -46,21 +39,20 @@ pub(crate) struct Namespaces {
     layout: CachedLayout,
     /// The operation at which the previous pass stopped, and the next one starts.
     next: Option<OperationId>,
-    /// Tracks the outcomes of earlier moves.
-    avoid: MoveBackoff,
+    memory: MoveMemory,
     /// For each deletion: its `served_until_ms`, and the mesh time at which this leader first saw that value.
     deletions: BTreeMap<OperationId, (u64, u64)>,
 }
 
 impl Namespaces {
-    pub fn new(threads: raft::Threads, tracker: LoadTracker) -> Self {
+    pub fn new(threads: raft::Threads, tracker: LoadTracker, memory: MoveMemory) -> Self {
         Self {
             threads,
             tracker,
             pace: Throttle::new(),
             layout: None,
             next: None,
-            avoid: MoveBackoff::default(),
+            memory,
             deletions: BTreeMap::new(),
         }
     }
@@ -101,8 +93,6 @@ impl Controller for Namespaces {
         let cache = self.layout.take();
         let mut running = running(&view.state().mesh);
         let now_ms = node.handle.mesh_time_ms()?;
-        // Runs even when idle, so that the outcome of an old move does not count against its target later.
-        self.avoid.update_backoffs(&view.state().mesh, now_ms);
         self.hold_back_deletions(&view.state().mesh, &mut running, now_ms);
         if running.is_empty() {
             return Ok(PassOutcome::Idle);
@@ -127,10 +117,10 @@ impl Controller for Namespaces {
             true => Arc::default(),
             false => self.tracker.for_placement().await.1,
         };
-        let (snapshot, avoid) = (view.clone(), self.avoid.clone());
+        let (snapshot, backoff) = (view.clone(), self.memory.current()?);
         let steps = node
             .compute(self.threads, move || {
-                PassPlan::new(&snapshot.state().mesh, &loads, &running, cache, (&avoid, now_ms))
+                PassPlan::new(&snapshot.state().mesh, &loads, &running, cache, (&backoff, now_ms))
             })
             .await?;
         self.pace.record_pass(began.elapsed());
@@ -138,7 +128,7 @@ impl Controller for Namespaces {
         if steps.commands.is_empty() {
             return Ok(PassOutcome::Idle);
         }
-        self.avoid.track_planned(&view.state().mesh, &steps.begin);
+        self.memory.track(&view.state().mesh, &steps.begin);
         if node.propose_all("namespaces", steps.commands).await? == 0 {
             // Peers changed after planning, or all remaining work is waiting.
             self.pace.pause(IDLE_BACKOFF);
@@ -177,14 +167,15 @@ struct PassPlan {
 
 impl PassPlan {
     /// Plans the next commands of these operations in order, up to [`OPERATIONS_MAX`]. `cache` is the previous pass's
-    /// layout. `avoid` holds the peers that get no moves at the given mesh time.
+    /// layout.
     fn new(
         mesh: &MeshState,
         loads: &Loads,
         running: &[(OperationId, NamespaceId)],
         cache: CachedLayout,
-        avoid: (&MoveBackoff, u64),
+        (backoff, now_ms): (&MoveBackoff, u64),
     ) -> Self {
+        let mut gate = Gate::new(mesh, backoff, now_ms);
         let mut previous = cache;
         let mut steps = Self {
             commands: Vec::new(),
@@ -208,8 +199,10 @@ impl PassPlan {
                     steps.layout = steps.layout.or(cache);
                     commands
                 }
-                NamespacePhase::Deleting => delete_batch(mesh, namespace, operation, avoid.1),
-                NamespacePhase::Reshaping => reshape_batch(mesh, loads, namespace, operation, avoid, &mut steps.begin),
+                NamespacePhase::Deleting => delete_batch(mesh, namespace, operation, now_ms),
+                NamespacePhase::Reshaping => {
+                    reshape_batch(mesh, loads, namespace, operation, &mut gate, &mut steps.begin)
+                }
                 NamespacePhase::Active => Vec::new(),
             };
             advanced += usize::from(!commands.is_empty());
@@ -262,7 +255,7 @@ fn reshape_batch(
     loads: &Loads,
     namespace: &Namespace,
     operation: &Operation,
-    avoid: (&MoveBackoff, u64),
+    gate: &mut Gate<'_>,
     begin: &mut Vec<MoveStart>,
 ) -> Vec<Command> {
     let Some((step, target)) = operation.active_step().zip(namespace.target.as_ref()) else {
@@ -299,7 +292,7 @@ fn reshape_batch(
     remaining
         .begin
         .retain(|(_, _, to, _)| Readiness::of(loads, to).accepts_shards());
-    let moves = admit_moves(mesh, remaining.begin, avoid);
+    let moves = admit_moves(mesh, remaining.begin, gate);
     if !moves.is_empty() {
         begin.extend(moves.iter().cloned());
         let operation = Some(operation.id.clone());
@@ -308,32 +301,10 @@ fn reshape_batch(
     commands
 }
 
-/// Returns the wanted moves that can begin together now, in order, up to one batch. Targets are fixed in the plan, so
-/// moves to an avoided peer wait until its backoff ends. It then gets one trial move: the first that fits the limits.
-fn admit_moves(mesh: &MeshState, wanted: Vec<MoveStart>, (avoid, now_ms): (&MoveBackoff, u64)) -> Vec<MoveStart> {
-    let avoided = avoid.peers_in_backoff(mesh, now_ms);
-    let mut tried = BTreeSet::new();
-    let mut running = RunningMoves::now(mesh);
-    let mut begin = Vec::new();
-    for (id, epoch, to, cause) in wanted {
-        if begin.len() >= BATCH_MAX {
-            break;
-        }
-        if avoided.contains(&to) || tried.contains(&to) {
-            continue;
-        }
-        let may_begin = |shard: &&Shard| {
-            running.can_move_to(mesh, shard, &to) && !avoid.shards.must_wait(mesh, shard, true, now_ms)
-        };
-        let shard = mesh.shard(&id).filter(may_begin);
-        let Some(shard) = shard else { continue };
-        running.add(shard, &to);
-        if avoid.needs_trial(&to) {
-            tried.insert(to.clone());
-        }
-        begin.push((id, epoch, to, cause));
-    }
-    begin
+/// Returns the wanted moves that the gate admits, in order, up to one batch. Targets are fixed, so the others wait.
+fn admit_moves(mesh: &MeshState, wanted: Vec<MoveStart>, gate: &mut Gate<'_>) -> Vec<MoveStart> {
+    let is_admitted = |(id, _, to, _): &MoveStart| mesh.shard(id).is_some_and(|shard| gate.admit(shard, to).is_ok());
+    wanted.into_iter().filter(is_admitted).take(BATCH_MAX).collect()
 }
 
 /// Runs passes until no namespace operation makes progress.
@@ -466,7 +437,8 @@ mod tests {
         let refused: Vec<MoveStart> = moves(&world, 0, 1, 2).into_iter().take(3).collect();
         begin(&mut world, refused.clone());
         let mut avoid = MoveBackoff::default();
-        avoid.update_backoffs(world.mesh(), 0);
+        let start_ms = world.mesh().stamp().mesh_time_ms;
+        avoid.update_backoffs(world.mesh(), start_ms);
         for (id, ..) in refused {
             let begun = world.mesh().shard(&id).unwrap().moving.as_ref().unwrap().begun;
             let (step, end, by) = (MoveStep::Preparing, StepEnd::Cancelled, None);
@@ -479,21 +451,22 @@ mod tests {
             };
             assert!(world.run(end.into()));
         }
-        avoid.update_backoffs(world.mesh(), 0);
-        assert!(avoid.peers_in_backoff(world.mesh(), 0).contains(&peer(2)));
+        avoid.update_backoffs(world.mesh(), start_ms);
+        assert!(avoid.peers_in_backoff(world.mesh(), start_ms).contains(&peer(2)));
         // Meanwhile peer 0 reaches its limit of concurrent moves.
         let most = usize::try_from(world.mesh().settings().moves_per_peer_max).unwrap();
         let others: Vec<MoveStart> = moves(&world, 1, 0, 3).into_iter().take(most).collect();
         assert_eq!(others.len(), most);
         begin(&mut world, others);
-        let now_ms = avoid.next_expiry_ms(0).unwrap();
+        let now_ms = start_ms + avoid.next_expiry_ms(start_ms).unwrap();
+        let gate = |now_ms| Gate::new(world.mesh(), &avoid, now_ms);
         let mut wanted = moves(&world, 0, 0, 2);
         assert!(!wanted.is_empty());
-        assert!(admit_moves(world.mesh(), wanted.clone(), (&avoid, now_ms)).is_empty());
+        assert!(admit_moves(world.mesh(), wanted.clone(), &mut gate(now_ms)).is_empty());
         let possible = moves(&world, 0, 1, 2);
         wanted.extend(possible.iter().cloned());
-        assert!(admit_moves(world.mesh(), wanted.clone(), (&avoid, 0)).is_empty());
-        let tried = admit_moves(world.mesh(), wanted, (&avoid, now_ms));
+        assert!(admit_moves(world.mesh(), wanted.clone(), &mut gate(start_ms)).is_empty());
+        let tried = admit_moves(world.mesh(), wanted, &mut gate(now_ms));
         assert_eq!(tried.as_slice(), &possible[..1]);
     }
 

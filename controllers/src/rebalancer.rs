@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::{
     controller::{Controller, Node, PassOutcome, Throttle},
     loads::{CurrentLoads, LoadTracker},
+    shards::MoveMemory,
 };
 
 /// The loop's name; its commands have the actor `system:rebalancer`.
@@ -48,6 +49,7 @@ pub struct RebalancerHandle {
     node: Node,
     threads: Threads,
     tracker: LoadTracker,
+    memory: MoveMemory,
     term: Arc<Mutex<Arc<TermState>>>,
     /// Plans and explanations have separate queues, so that read requests cannot delay an operator's plan.
     drafts: PlannerQueue,
@@ -58,6 +60,7 @@ impl RebalancerHandle {
     pub(crate) fn new(node: Node, threads: Threads, tracker: LoadTracker) -> Self {
         let queue = || Arc::new(tokio::sync::Mutex::new(Throttle::new()));
         Self {
+            memory: MoveMemory::new(node.handle.clone(), tracker.heartbeats().clone()),
             node,
             threads,
             tracker,
@@ -117,6 +120,10 @@ impl RebalancerHandle {
         &self.tracker
     }
 
+    pub(crate) fn move_memory(&self) -> &MoveMemory {
+        &self.memory
+    }
+
     fn term(&self) -> Arc<TermState> {
         Arc::clone(&self.term.lock())
     }
@@ -173,6 +180,7 @@ impl RebalancerHandle {
             smoothed,
             scorers,
         } = self.tracker.current().await?;
+        let backoff = self.memory.current()?;
         let now = Stamp {
             mesh_time_ms: now_ms,
             wall_ms: self.node.clock.wall_ms(),
@@ -184,6 +192,7 @@ impl RebalancerHandle {
                 recent: &recent,
                 smoothed: &smoothed,
                 scorers: &scorers,
+                backoff: &backoff,
                 now,
             })
         };
@@ -254,11 +263,16 @@ impl Controller for Rebalancer {
         }
         let began = Instant::now();
         (self.versions, self.next_step) = (Some(versions(mesh)), began + step_interval(mesh));
-        let term = self.shared.term();
+        let (term, memory) = (self.shared.term(), self.shared.memory.clone());
         let step = self.shared.observe(move |input| {
             let mut control = term.control.lock();
             let control = control.get_or_insert_with(|| Control::resume(input));
             let commands = control.step(input);
+            for command in &commands {
+                if let Command::AdvancePlan(advance) = command {
+                    memory.track(input.mesh, &advance.moves(input.mesh, input.now));
+                }
+            }
             *term.imbalance.lock() = control.imbalance(input);
             term.heat
                 .lock()

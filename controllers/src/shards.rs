@@ -1,19 +1,21 @@
 //! Moves shards off peers that are drained, dead or handing over, and restores missing and crowded copies.
 //! It also removes the readers that cannot stay.
 
+mod memory;
+
 use std::{sync::Arc, time::Duration};
 
 use raft::{Error, View};
 use statemachine::{
     Command, MeshState, PlaceCopies, Revision,
     plan::{
-        move_backoff::MoveBackoff,
         reconcile::{self, Round},
         zones,
     },
 };
 use tokio::{sync::Notify, time::Instant};
 
+pub(crate) use self::memory::MoveMemory;
 use crate::{
     controller::{Controller, Node, PassOutcome, Throttle},
     loads::LoadTracker,
@@ -35,8 +37,7 @@ pub(crate) struct Shards {
     threads: raft::Threads,
     tracker: LoadTracker,
     pace: Throttle,
-    /// Backoff after failed moves.
-    avoid: MoveBackoff,
+    memory: MoveMemory,
     /// The time of the next search for shards that are crowded into too few zones.
     next_spread: Instant,
     /// The revision at which the last search found no such shard.
@@ -44,12 +45,12 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
-    pub fn new(threads: raft::Threads, tracker: LoadTracker) -> Self {
+    pub fn new(threads: raft::Threads, tracker: LoadTracker, memory: MoveMemory) -> Self {
         Self {
             threads,
             tracker,
             pace: Throttle::new(),
-            avoid: MoveBackoff::default(),
+            memory,
             next_spread: Instant::now(),
             spread_at: None,
         }
@@ -74,6 +75,7 @@ impl Shards {
 impl Drop for Shards {
     fn drop(&mut self) {
         self.tracker.reset();
+        self.memory.reset();
         self.tracker.heartbeats().set_troubles(Vec::new());
     }
 }
@@ -102,10 +104,9 @@ impl Controller for Shards {
         let began = Instant::now();
         let spreads = self.has_crowded_shards(node, &view).await?;
         let (mesh, heartbeats) = (&view.state().mesh, self.tracker.heartbeats());
-        let failures = heartbeats.reports_with_failures();
         // Every commit wakes this loop, and most passes have nothing to place. These checks read only indexes.
         let needs_loads = spreads
-            || !failures.is_empty()
+            || !heartbeats.reports_with_failures().is_empty()
             || heartbeats.has_stopping_owner(mesh)
             || reconcile::has_shards_to_place(mesh);
         let (view, loads) = match needs_loads {
@@ -114,20 +115,19 @@ impl Controller for Shards {
         };
         let now_ms = node.handle.mesh_time_ms()?;
         let mesh = &view.state().mesh;
-        self.avoid.update_backoffs(mesh, now_ms);
-        self.avoid.shards.read_reports(mesh, &failures, now_ms);
+        let backoff = self.memory.current()?;
         self.tracker
             .heartbeats()
-            .set_troubles(self.avoid.shards.list(mesh, now_ms));
+            .set_troubles(backoff.shards.list(mesh, now_ms));
         if !needs_loads && mesh.moving_shards().next().is_none() {
             self.pace.record_pass(began.elapsed());
             return Ok(PassOutcome::Idle);
         }
-        let (snapshot, avoid) = (view.clone(), self.avoid.clone());
+        let (snapshot, backoff_left) = (view.clone(), backoff.next_expiry_ms(now_ms));
         let round = node
             .compute(self.threads, move || {
                 let mesh = &snapshot.state().mesh;
-                let mut round = reconcile::round(mesh, now_ms, &avoid, &loads);
+                let mut round = reconcile::round(mesh, now_ms, &backoff, &loads);
                 if spreads && round.is_idle() {
                     round.copies = zones::spread(mesh, &loads, now_ms);
                 }
@@ -138,14 +138,14 @@ impl Controller for Shards {
             self.next_spread = Instant::now() + SPREAD_EVERY;
         }
         self.pace.record_pass(began.elapsed());
-        let backoff_left = self.avoid.next_expiry_ms(now_ms).filter(|_| round.waiting > 0);
+        let backoff_left = backoff_left.filter(|_| round.waiting > 0);
         let backoff_left = backoff_left.map(Duration::from_millis).into_iter();
         let next = backoff_left.chain(next_deadline(mesh, now_ms)).min();
         let next = next.map_or(PassOutcome::Idle, PassOutcome::Again);
         if round.is_idle() {
             return Ok(next);
         }
-        self.avoid.track_planned(mesh, &round.begin);
+        self.memory.track(mesh, &round.begin);
         let commands = commands(mesh, round);
         if commands.is_empty() {
             return Ok(next);

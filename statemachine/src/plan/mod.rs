@@ -4,6 +4,7 @@
 pub mod by_load;
 pub mod drain;
 pub mod drain_peers;
+pub mod gate;
 pub mod hand_over;
 pub mod move_backoff;
 pub mod move_limits;

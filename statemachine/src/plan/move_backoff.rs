@@ -1,4 +1,4 @@
-//! Backoff after failed moves: for the shard, and for a target that refuses several shards.
+//! The leader's one memory of failed moves: of their shards, and of the targets that refuse them.
 //!
 //! A target that cannot prepare either refuses at once or never responds. In both cases it remains the best placement
 //! for the shard, and the state does not record the attempt. The leader therefore tracks failures as soft state,
@@ -18,15 +18,17 @@ const REFUSED_MAX: usize = 3;
 const BACKOFF_MIN_MS: u64 = 5_000;
 /// Maximum backoff, in ms of mesh time.
 const BACKOFF_MAX_MS: u64 = 300_000;
+/// A planned move that has not begun after this time never will, in ms.
+const PLANNED_FOR_MS: u64 = 5_000;
 
 /// Tracks moves, and backs off from peers to which they failed.
 #[derive(Debug, Default, Clone)]
 pub struct MoveBackoff {
     tracked: BTreeMap<ShardId, TrackedMove>,
-    /// The shards that each peer has refused since its last successful move; at most [`REFUSED_MAX`].
-    refused: BTreeMap<PeerId, BTreeSet<ShardId>>,
     backoffs: BTreeMap<PeerId, Backoff>,
-    /// The shards that fail, or crash their owners.
+    /// The mesh time of the last update.
+    updated_ms: u64,
+    /// The shards that fail.
     pub shards: ShardTroubles,
 }
 
@@ -44,16 +46,40 @@ struct TrackedMove {
 #[derive(Debug, Clone, Copy)]
 enum MoveProgress {
     /// The move was about to begin, and the shard's record had this version.
-    Planned(u64),
+    Planned { version: u64, at_ms: u64 },
     /// The move was running.
     Step(Revision, MoveStep),
 }
 
-/// The backoff of a peer to which a move failed, with no successful move since.
-#[derive(Debug, Default, Clone, Copy)]
+/// The refusals of a peer since its last successful move.
+#[derive(Debug, Default, Clone)]
 struct Backoff {
-    failures: u32,
+    /// At most [`REFUSED_MAX`] shards.
+    refused: BTreeSet<ShardId>,
+    last_ms: u64,
+    /// The number of backoffs so far.
+    count: u32,
     until_ms: u64,
+}
+
+impl Backoff {
+    /// Returns false if only new plans avoid the peer. They do so after one refusal, because that can fail a whole plan.
+    fn is_for_all_moves(&self) -> bool {
+        self.refused.len() == REFUSED_MAX
+    }
+
+    /// Records a refusal, which may start or double the backoff. Moves that fail during a backoff began before it, so
+    /// they do not count again.
+    fn add(&mut self, shard: ShardId, cause: MoveCause, now_ms: u64) {
+        self.last_ms = now_ms;
+        if self.refused.len() < REFUSED_MAX {
+            self.refused.insert(shard);
+        }
+        if (self.is_for_all_moves() || cause == MoveCause::Balanced) && now_ms >= self.until_ms {
+            self.until_ms = now_ms.saturating_add((BACKOFF_MIN_MS << self.count.min(16)).min(BACKOFF_MAX_MS));
+            self.count = self.count.saturating_add(1);
+        }
+    }
 }
 
 /// The outcome of a tracked move.
@@ -65,30 +91,35 @@ enum MoveOutcome {
     Refused,
     /// The move was aborted while it waited for the source to stop.
     Unstopped,
+    /// The move has not begun yet.
+    Pending,
     /// The move is running, never began, or ended for a reason unrelated to its target.
     Other,
 }
 
 impl TrackedMove {
-    fn outcome(&self, mesh: &MeshState, shard: &Shard) -> MoveOutcome {
+    fn outcome(&self, mesh: &MeshState, shard: &Shard, now_ms: u64) -> MoveOutcome {
         if shard.owner.as_ref() == Some(&self.to) {
             return MoveOutcome::Succeeded;
         }
-        let (is_aborted, is_running) = match self.progress {
-            // Beginning and ending the move each increment the version.
-            MoveProgress::Planned(version) => (
-                shard.meta.version > version.saturating_add(1),
-                shard.moving.as_ref().is_some_and(|moving| moving.to == self.to),
-            ),
-            MoveProgress::Step(begun, _) => (true, shard.moving.as_ref().is_some_and(|moving| moving.begun == begun)),
-        };
-        // Moves to a draining or dead target are cancelled. That does not count as a refusal.
-        match self.progress {
-            _ if !is_aborted || is_running || !may_receive(mesh, &self.to) || shard.epoch != self.epoch => {
-                MoveOutcome::Other
+        let is_aborted = match self.progress {
+            MoveProgress::Planned { version, at_ms }
+                if shard.meta.version == version && now_ms < at_ms + PLANNED_FOR_MS =>
+            {
+                return MoveOutcome::Pending;
             }
+            // Beginning and ending the move each increment the version.
+            MoveProgress::Planned { version, .. } => {
+                shard.meta.version > version.saturating_add(1) && shard.moving.is_none()
+            }
+            MoveProgress::Step(begun, _) => shard.moving.as_ref().is_none_or(|moving| moving.begun != begun),
+        };
+        // Moves to a draining or dead target, and those of a braked shard, are cancelled. That is no refusal.
+        let is_excused = !may_receive(mesh, &self.to) || mesh.is_braked(&shard.id, now_ms);
+        match self.progress {
+            _ if !is_aborted || is_excused || shard.epoch != self.epoch => MoveOutcome::Other,
             MoveProgress::Step(_, MoveStep::Stopping) => MoveOutcome::Unstopped,
-            MoveProgress::Step(_, MoveStep::Preparing) | MoveProgress::Planned(_) => MoveOutcome::Refused,
+            MoveProgress::Step(_, MoveStep::Preparing) | MoveProgress::Planned { .. } => MoveOutcome::Refused,
         }
     }
 }
@@ -96,31 +127,32 @@ impl TrackedMove {
 impl MoveBackoff {
     /// Updates the backoffs from the outcomes of tracked moves, and tracks the moves that are running now.
     pub fn update_backoffs(&mut self, mesh: &MeshState, now_ms: u64) {
+        self.updated_ms = now_ms;
         for (id, tracked) in std::mem::take(&mut self.tracked) {
             let Some(shard) = mesh.shard(&id) else { continue };
-            match tracked.outcome(mesh, shard) {
+            match tracked.outcome(mesh, shard, now_ms) {
                 MoveOutcome::Succeeded => {
-                    self.refused.remove(&tracked.to);
                     self.backoffs.remove(&tracked.to);
-                    self.shards.record_move(shard, tracked.cause, now_ms);
+                    self.shards.record_move(shard);
                 }
                 MoveOutcome::Refused => {
                     self.shards.record_failure(&id, Some(&tracked.to), now_ms);
-                    let refused = self.refused.entry(tracked.to.clone()).or_default();
-                    if refused.len() < REFUSED_MAX {
-                        refused.insert(id);
-                    }
-                    if refused.len() >= REFUSED_MAX {
-                        self.record_failure(tracked.to, now_ms);
-                    }
+                    self.backoffs
+                        .entry(tracked.to)
+                        .or_default()
+                        .add(id, tracked.cause, now_ms);
                 }
                 MoveOutcome::Unstopped => self.shards.record_failure(&id, None, now_ms),
+                MoveOutcome::Pending => drop(self.tracked.insert(id, tracked)),
                 MoveOutcome::Other => {}
             }
         }
         self.shards.update(mesh, now_ms);
-        self.refused.retain(|peer, _| mesh.peer(peer).is_some());
-        self.backoffs.retain(|peer, _| mesh.peer(peer).is_some());
+        // A peer that has been down since its last refusal starts afresh.
+        self.backoffs.retain(|peer, backoff| {
+            mesh.peer(peer)
+                .is_some_and(|peer| peer.health_since_ms <= backoff.last_ms)
+        });
         for shard in mesh.moving_shards() {
             let Some(moving) = &shard.moving else { continue };
             let tracked = TrackedMove {
@@ -141,39 +173,50 @@ impl MoveBackoff {
                 to: to.clone(),
                 epoch: *epoch,
                 cause: *cause,
-                progress: MoveProgress::Planned(shard.meta.version),
+                progress: MoveProgress::Planned {
+                    version: shard.meta.version,
+                    at_ms: self.updated_ms,
+                },
             };
             self.tracked.insert(id.clone(), tracked);
         }
     }
 
-    /// Starts or doubles a peer's backoff. Moves that fail during a backoff began before it, so they do not count
-    /// again.
-    fn record_failure(&mut self, peer: PeerId, now_ms: u64) {
-        let backoff = self.backoffs.entry(peer).or_default();
-        if backoff.failures > 0 && now_ms < backoff.until_ms {
-            return;
-        }
-        let wait_ms = BACKOFF_MIN_MS
-            .saturating_mul(1 << backoff.failures.min(16))
-            .min(BACKOFF_MAX_MS);
-        backoff.failures = backoff.failures.saturating_add(1);
-        backoff.until_ms = now_ms.saturating_add(wait_ms);
+    /// Returns true if a peer's backoff is running, and holds for all moves.
+    pub(crate) fn is_in_backoff(&self, peer: &PeerId, now_ms: u64) -> bool {
+        self.backoffs
+            .get(peer)
+            .is_some_and(|backoff| backoff.is_for_all_moves() && now_ms < backoff.until_ms)
     }
 
-    /// Returns the peers that get no shards now: their backoff has not ended, or a trial move to them is running.
+    /// Returns true if a peer gets no shards now: its backoff has not ended, or a trial move to it is running.
+    pub(super) fn is_avoided(&self, mesh: &MeshState, peer: &PeerId, now_ms: u64) -> bool {
+        self.is_in_backoff(peer, now_ms) || (self.needs_trial(peer) && mesh.incoming_count(peer) > 0)
+    }
+
+    /// Returns the peers that get no shards now.
     #[must_use]
     pub fn peers_in_backoff(&self, mesh: &MeshState, now_ms: u64) -> BTreeSet<&PeerId> {
-        let backoffs = self.backoffs.iter();
-        let avoided =
-            backoffs.filter(|(peer, backoff)| now_ms < backoff.until_ms || mesh.moving_to(peer).next().is_some());
-        avoided.map(|(peer, _)| peer).collect()
+        self.backoffs
+            .keys()
+            .filter(|peer| self.is_avoided(mesh, peer, now_ms))
+            .collect()
+    }
+
+    /// Returns the peers that a new plan gives no shards, each with the mesh time at which that ends.
+    ///
+    /// Each backoff is extended by `extra_ms`.
+    pub(crate) fn peers_left_out_of_plans(&self, extra_ms: u64, now_ms: u64) -> BTreeMap<PeerId, u64> {
+        let ends = self.backoffs.iter().filter_map(|(peer, backoff)| {
+            let until_ms = backoff.until_ms + extra_ms;
+            (backoff.count > 0 && now_ms < until_ms).then(|| (peer.clone(), until_ms))
+        });
+        ends.collect()
     }
 
     /// Returns true if, after its backoff, a peer must complete one trial move before it gets more.
-    #[must_use]
-    pub fn needs_trial(&self, peer: &PeerId) -> bool {
-        self.backoffs.contains_key(peer)
+    pub(super) fn needs_trial(&self, peer: &PeerId) -> bool {
+        self.backoffs.get(peer).is_some_and(Backoff::is_for_all_moves)
     }
 
     /// Returns the time until the next backoff of a peer ends, in ms, or `None` if none is running.

@@ -8,9 +8,10 @@ use std::{
 
 use super::{
     by_load::{close_unready_peers, sort_heaviest_first},
+    gate::{Gate, Wait},
     hand_over::is_handing_over,
     move_backoff::MoveBackoff,
-    move_limits::{MoveStart, RunningMoves},
+    move_limits::MoveStart,
     readers,
     shard_troubles::ShardTroubles,
     shards::{
@@ -147,12 +148,10 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     let mut projection = LoadProjection::new(mesh, loads);
     let mut previous: Option<(PeerFilterKey<'_>, Candidates)> = None;
     let mut scheduler = MoveScheduler {
-        running: RunningMoves::now(mesh),
+        gate: Gate::new(mesh, avoid, now_ms),
         slow: slow_peers(mesh, now_ms),
         blocked: false,
-        avoid,
-        tried: BTreeSet::new(),
-        now_ms,
+        troubles: &avoid.shards,
     };
     let avoided = avoid.peers_in_backoff(mesh, now_ms);
     // Shard ids sort by namespace, so each namespace is one chunk.
@@ -239,10 +238,12 @@ fn step_to_end(
         to,
         step,
         deadline_ms,
+        cause,
         ..
     } = shard.moving.as_ref()?;
     let end = match step {
         _ if !may_receive(mesh, to) || Readiness::of(loads, to) == Readiness::Stopping => StepEnd::Cancelled,
+        _ if mesh.is_braked(&shard.id, now_ms) && *cause != MoveCause::Asked => StepEnd::Cancelled,
         MoveStep::Stopping if !has_serving_owner(mesh, shard) => StepEnd::LeaseOver,
         MoveStep::Stopping if troubles.reported(&shard.id) == Some(ShardCall::Stop) => StepEnd::Cancelled,
         MoveStep::Preparing | MoveStep::Stopping if *deadline_ms <= now_ms => StepEnd::TimedOut,
@@ -261,24 +262,21 @@ fn step_to_end(
 /// ones, so a fixed order makes the result independent of round boundaries and leader changes. A shard may be overtaken
 /// only if it waits for a slow peer.
 struct MoveScheduler<'a> {
-    running: RunningMoves,
+    gate: Gate<'a>,
     /// Peers in a move that has used half of its step timeout.
     slow: BTreeSet<PeerId>,
     /// True once a shard of this namespace waits. No later shard may begin.
     blocked: bool,
-    avoid: &'a MoveBackoff,
-    /// Peers that got a trial move in this round.
-    tried: BTreeSet<PeerId>,
-    now_ms: u64,
+    troubles: &'a ShardTroubles,
 }
 
 impl MoveScheduler<'_> {
     /// Returns true if a shard waits for a slow peer, and not for its turn.
-    fn waits_for_slow(&self, mesh: &MeshState, shard: &Shard, to: Option<&PeerId>) -> bool {
+    fn waits_for_slow(&self, shard: &Shard, to: Option<&PeerId>) -> bool {
         let peers = shard.owner.iter().chain(to);
         peers
             .filter(|peer| self.slow.contains(*peer))
-            .any(|peer| !self.running.is_below_peer_limit(mesh, peer))
+            .any(|peer| self.gate.is_at_limit(peer))
     }
 }
 
@@ -313,8 +311,7 @@ fn placement_need(
     round: &mut Round,
 ) -> Option<Need> {
     let may_keep_shards = |peer: &PeerId| may_keep(mesh, shard, peer);
-    let troubles = &scheduler.avoid.shards;
-    let is_unstarted = troubles.reported(&shard.id) == Some(ShardCall::Start);
+    let is_unstarted = scheduler.troubles.reported(&shard.id) == Some(ShardCall::Start);
     let stays = !is_unstarted
         && shard
             .owner
@@ -340,14 +337,15 @@ fn placement_need(
         .iter()
         .zip(&members.ids)
         .filter(|(member, _)| member.accepts_shards);
-    if !stays && troubles.must_wait(mesh, shard, false, scheduler.now_ms) {
-        round.waiting += 1;
-        return None;
-    }
     if !stays {
+        let verdict = scheduler.gate.check(shard, None);
+        if verdict.is_err_and(Wait::is_for_shard) {
+            round.waiting += 1;
+            return None;
+        }
         let has_target = accepting.next().is_some();
-        let can_begin = has_target && !scheduler.blocked && scheduler.running.can_move_from_owner(mesh, shard);
-        scheduler.blocked |= has_target && !can_begin && !scheduler.waits_for_slow(mesh, shard, None);
+        let can_begin = has_target && !scheduler.blocked && verdict.is_ok();
+        scheduler.blocked |= has_target && !can_begin && !scheduler.waits_for_slow(shard, None);
         round.stuck += u64::from(!has_target && !may_accept);
         round.waiting += u64::from(!can_begin && may_accept);
         return can_begin.then_some(Need::Owner);
@@ -384,8 +382,8 @@ fn place(
             // A full round computes no further layout.
             Need::Owner if scheduler.blocked || round.begin.len() >= ROUND_MAX => round.waiting += 1,
             Need::Owner => {
-                let (avoid, is_served) = (scheduler.avoid, has_serving_owner(mesh, shard));
-                let (owner, failed) = (shard.owner.as_ref(), avoid.shards.last_failed(&shard.id));
+                let is_served = has_serving_owner(mesh, shard);
+                let (owner, failed) = (shard.owner.as_ref(), scheduler.troubles.last_failed(&shard.id));
                 let is_fresh = |peer: &PeerId| Some(peer) != owner && Some(peer) != failed;
                 // A replica of a joined peer may be a warm standby, which serves sooner than a better placed peer.
                 let standby = || {
@@ -416,12 +414,9 @@ fn place(
                     round.stuck += 1;
                     continue;
                 };
-                if fresh.is_none() && avoid.shards.must_wait(mesh, shard, true, scheduler.now_ms) {
-                    round.waiting += 1;
-                    continue;
+                if !begin_move(mesh, shard, &candidates.all.ids[to], scheduler, round).is_err_and(Wait::is_for_shard) {
+                    targets.add_move(shard, to);
                 }
-                targets.add_move(shard, to);
-                begin_move(mesh, shard, &candidates.all.ids[to], scheduler, round);
             }
             Need::Copies => {
                 let copies = layout.copies(shard, namespace.spec.replicas, |peer| may_keep(mesh, shard, peer));
@@ -434,33 +429,26 @@ fn place(
 }
 
 /// Begins a shard's move, or counts it as waiting.
-fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut MoveScheduler<'_>, round: &mut Round) {
-    // A peer that refused earlier moves gets one trial move. Later shards go elsewhere or wait.
-    if scheduler.tried.contains(to) && has_serving_owner(mesh, shard) {
+fn begin_move(
+    mesh: &MeshState,
+    shard: &Shard,
+    to: &PeerId,
+    scheduler: &mut MoveScheduler<'_>,
+    round: &mut Round,
+) -> Result<(), Wait> {
+    if let Err(wait) = scheduler.gate.admit(shard, to) {
+        scheduler.blocked |= wait == Wait::Limit && !scheduler.waits_for_slow(shard, Some(to));
         round.waiting += 1;
-        return;
+        return Err(wait);
     }
-    if !scheduler.running.can_move_to(mesh, shard, to) {
-        scheduler.blocked |= !scheduler.waits_for_slow(mesh, shard, Some(to));
-        round.waiting += 1;
-        return;
-    }
-    if can_assign_without_move(mesh, shard, to) {
-        round
-            .begin
-            .push((shard.id.clone(), shard.epoch, to.clone(), MoveCause::Placed));
-        return;
-    }
-    let cause = match scheduler.avoid.shards.reported(&shard.id) {
+    let cause = match scheduler.troubles.reported(&shard.id) {
+        _ if can_assign_without_move(mesh, shard, to) => MoveCause::Placed,
         _ if !has_serving_owner(mesh, shard) => MoveCause::Died,
         Some(ShardCall::Start) if shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner)) => {
             MoveCause::Placed
         }
         Some(_) | None => MoveCause::Drained,
     };
-    scheduler.running.add(shard, to);
-    if cause != MoveCause::Died && scheduler.avoid.needs_trial(to) {
-        scheduler.tried.insert(to.clone());
-    }
     round.begin.push((shard.id.clone(), shard.epoch, to.clone(), cause));
+    Ok(())
 }

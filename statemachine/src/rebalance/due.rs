@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::{execute, lifecycle};
 use crate::{
     AdvancePlan, ExpirePlans, MeshState, PeerId, Stamp,
-    record::{Plan, PlanEnd},
+    plan::move_limits::MoveStart,
+    record::{MoveCause, Plan, PlanEnd},
 };
 
 impl AdvancePlan {
@@ -13,6 +14,15 @@ impl AdvancePlan {
     #[must_use]
     pub fn would_change(&self, mesh: &MeshState, now: Stamp) -> bool {
         self.step(mesh, now).is_some()
+    }
+
+    /// Returns the moves that the command would begin at this time.
+    #[must_use]
+    pub fn moves(&self, mesh: &MeshState, now: Stamp) -> Vec<MoveStart> {
+        let begin = self.step(mesh, now).into_iter().flat_map(|step| step.begin);
+        begin
+            .map(|(_, shard, to)| (shard.id.clone(), shard.epoch, to.clone(), MoveCause::Balanced))
+            .collect()
     }
 
     pub(crate) fn step<'a>(&self, mesh: &'a MeshState, now: Stamp) -> Option<execute::Advance<'a>> {

@@ -71,7 +71,7 @@ fn skip_detail(reason: SkipReason, planned: &PlannedMove) -> String {
         SkipReason::TargetUnavailable => {
             format!("{to} was draining, cordoned, dead, deregistered or no longer selected")
         }
-        SkipReason::TargetUnfit => format!("{to} was busy, unhealthy or stopping"),
+        SkipReason::TargetUnfit => format!("{to} was busy, unhealthy, stopping or in backoff"),
         SkipReason::Zone => format!("{to} was in the zone of one of the shard's copies"),
         SkipReason::Region => format!("{to} was outside the preferred region of namespace {namespace}"),
         SkipReason::HealthyCopies => "the shard had too few healthy copies".to_owned(),

@@ -15,6 +15,7 @@ mod plans;
 pub mod protection;
 mod ranges;
 mod records;
+mod repairs;
 mod role;
 mod scrub;
 mod services;
@@ -28,7 +29,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 
 use self::{
-    approvals::Approvals, evacuation::Evacuation, losses::Losses, plans::Plans, services::Services, shards::Shards,
+    approvals::Approvals, evacuation::Evacuation, losses::Losses, plans::Plans, repairs::Repairs, services::Services,
+    shards::Shards,
 };
 pub(crate) use self::{
     changes::PeerRecords,
@@ -103,6 +105,7 @@ pub struct MeshState {
     revocations: OrdMap<String, Row<Revocation>>,
     shards: Shards,
     losses: Losses,
+    repairs: Repairs,
     plans: Plans,
     checkpoints: OrdMap<Revision, Row<Checkpoint>>,
     pub(crate) idempotency: idempotency::Table,

@@ -16,6 +16,7 @@ impl MeshState {
         self.update_idempotency(&unit, rows);
         // The unit that raises the level is still encoded at the previous level.
         let level = self.feature_level();
+        self.index_repairs(&unit);
         for change in unit.changes() {
             self.index_loss(change, &unit);
             self.commit_change(change, &unit, level, rows);

@@ -41,6 +41,7 @@ impl Planner {
             recent: &loads.recent,
             smoothed: &loads.smoothed,
             scorers: &scorers,
+            backoff: &Default::default(),
             now,
         };
         work(&seen, &loads)

@@ -75,7 +75,7 @@ pub struct AdvancePlan {
     pub id: PlanId,
     /// The incident that keeps new moves from beginning, as the leader sees it.
     pub throttle: Option<Guardrail>,
-    /// Peers that the leader finds busy, unhealthy or stopping. Moves to them are skipped.
+    /// Peers that the leader finds busy, unhealthy, stopping or in backoff. Moves to them are skipped.
     pub unfit: BTreeSet<PeerId>,
 }
 

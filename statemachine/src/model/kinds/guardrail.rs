@@ -165,7 +165,7 @@ rules! {
         "a shard that would help {peer} moved {measured} ago, and its cooldown is {limit}",
         "wait, or shorten `shardRest` in the policy of {namespace}";
     ShardHeld: "shard_held", Count,
-        "shards that would help {peer} and are paused, disabled or moving: {measured}",
+        "shards that would help {peer} and are paused, disabled, moving or failing: {measured}",
         "resume or enable them, or wait for their moves to end";
     HealthyCopies: "healthy_copies_min", Count,
         "a shard that would help {peer} has {measured} of the {limit} healthy copies that it needs to move",

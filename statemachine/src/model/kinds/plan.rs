@@ -150,7 +150,7 @@ pub enum SkipReason {
     SourceLeaving,
     /// The target is deregistered, cordoned, draining, suspect, dead or no longer selected.
     TargetUnavailable,
-    /// The leader found the target busy, unhealthy or stopping.
+    /// The leader found the target busy, unhealthy, stopping or in backoff.
     TargetUnfit,
     /// The target is in the zone of one of the shard's copies.
     Zone,

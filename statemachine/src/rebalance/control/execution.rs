@@ -6,6 +6,7 @@ use super::{Observation, incidents::Incidents, latency::Latencies};
 use crate::{
     AdvancePlan, ExpirePlans, PeerId,
     load::Exclusion,
+    plan::gate::Wait,
     record::{Guardrail, GuardrailRule, Plan, PlanPurpose},
 };
 
@@ -31,12 +32,32 @@ pub(super) fn advance(
     let throttle = incident
         .or_else(|| pools.iter().find_map(rest))
         .or_else(|| peers.iter().find_map(|peer| latencies.rise(peer)));
-    let advance = AdvancePlan {
+    let refusing = peers
+        .iter()
+        .filter(|peer| input.backoff.is_in_backoff(peer, input.now_ms()));
+    let mut unfit = BTreeSet::from_iter(refusing.map(|peer| (*peer).clone()));
+    unfit.extend(unfit_peers(input, peers));
+    let mut advance = AdvancePlan {
         id: plan.id.clone(),
         throttle,
-        unfit: unfit_peers(input, peers),
+        unfit,
     };
+    if advance.throttle.is_none() {
+        advance.throttle = waiting_shards(input, &advance);
+    }
     advance.would_change(input.mesh, input.now).then_some(advance)
+}
+
+/// Returns a guardrail if a step would move shards that wait. A plan's moves begin in order, so the whole step waits.
+fn waiting_shards(input: &Observation<'_>, advance: &AdvancePlan) -> Option<Guardrail> {
+    let (gate, moves) = (input.gate(), advance.moves(input.mesh, input.now));
+    let verdicts = moves
+        .iter()
+        .filter_map(|(id, _, to, _)| Some(gate.check(input.mesh.shard(id)?, Some(to))));
+    let waiting = verdicts
+        .filter(|verdict| verdict.is_err_and(Wait::is_for_shard))
+        .count();
+    (waiting > 0).then(|| Guardrail::new(GuardrailRule::RepairFirst, waiting as u64, 0))
 }
 
 /// Returns the command that ends stale plans, if there are any.

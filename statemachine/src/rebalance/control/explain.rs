@@ -58,7 +58,7 @@ pub fn draft(input: &Observation<'_>, namespace: Option<NamespaceId>) -> Result<
     }
     let request = PlanRequest {
         namespace,
-        ..input.request(Goal::Outliers, history::avoided_targets(input, 0))
+        ..input.request(Goal::Outliers, 0)
     };
     Ok(planner::plan(input.mesh, input.recent, &request))
 }

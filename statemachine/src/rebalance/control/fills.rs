@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Observation, history,
+    Observation,
     newcomers::{Newcomers, is_underfilled},
 };
 use crate::{
@@ -48,10 +48,7 @@ impl Fills {
         if input.now_ms() < next_ms && ready.is_subset(&self.attempted) {
             return None;
         }
-        let request = PlanRequest {
-            failed: history::failed_shards(input),
-            ..input.request(Goal::Newcomers(ready.clone()), history::avoided_targets(input, 0))
-        };
+        let request = input.request(Goal::Newcomers(ready.clone()), 0);
         let mut body = planner::plan(input.mesh, input.smoothed, &request);
         // The average lags behind a change of load, and may show a newcomer as full too early.
         let short: BTreeSet<PeerId> = ready

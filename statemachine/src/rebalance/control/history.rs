@@ -1,20 +1,15 @@
 //! Waits that follow from earlier plans. They are read from the replicated plans, so they survive a change of leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Observation;
 use crate::{
     MeshState, PeerId,
-    record::{Guardrail, GuardrailRule, MoveFailure, Plan, PlanBody, PlanPurpose, PlanState, PlannedMove, ShardId},
+    record::{Guardrail, GuardrailRule, Plan, PlanBody, PlanPurpose, PlanState},
 };
 
 /// The shortest rest after a plan that failed or that an operator stopped, even if `rebalance.rest` is shorter.
-pub(super) const REST_AFTER_STOP_MS: u64 = 60_000;
-/// The backoff after the first plan with a failed move to a peer. It doubles with each further plan.
-const BACKOFF_MS: u64 = 10_000;
-const BACKOFF_DOUBLINGS_MAX: u32 = 5;
-/// Failed moves are forgotten after this time.
-const FAILURES_KEPT_MS: u64 = 3_600_000;
+const REST_AFTER_STOP_MS: u64 = 60_000;
 /// A plan's prediction is compared with the reports for this long.
 const RELIEFS_KEPT_MS: u64 = 86_400_000;
 
@@ -39,56 +34,9 @@ pub(super) fn rest_before_relief(input: &Observation<'_>, plan: &Plan) -> Option
     rest_after(input, plan).filter(|_| counts)
 }
 
-/// Returns the targets of failed moves, each with the mesh time at which it may receive shards again.
-///
-/// The backoff begins `delay_ms` after the plan's end. A peer that has been down since starts afresh.
-pub(super) fn avoided_targets(input: &Observation<'_>, delay_ms: u64) -> BTreeMap<PeerId, u64> {
-    let mut failures: BTreeMap<&PeerId, (u32, u64)> = BTreeMap::new();
-    for plan in input.mesh.plans().filter(|plan| !plan.execution.failed.is_empty()) {
-        let ended_ms = plan.finished.unwrap_or(input.now).mesh_time_ms;
-        if input.elapsed_ms(ended_ms + delay_ms) >= FAILURES_KEPT_MS {
-            continue;
-        }
-        for target in failed_targets(input.mesh, plan) {
-            if input
-                .mesh
-                .peer(target)
-                .is_some_and(|peer| peer.health_since_ms <= ended_ms)
-            {
-                let (count, until_ms) = failures.entry(target).or_default();
-                *until_ms = ended_ms + delay_ms + (BACKOFF_MS << BACKOFF_DOUBLINGS_MAX.min(*count));
-                *count += 1;
-            }
-        }
-    }
-    let current = failures
-        .into_iter()
-        .filter(|(_, (_, until_ms))| *until_ms > input.now_ms());
-    current.map(|(peer, (_, until_ms))| (peer.clone(), until_ms)).collect()
-}
-
-/// Returns the shards whose move failed in a recent plan. Later plans prefer other shards.
-pub(super) fn failed_shards(input: &Observation<'_>) -> BTreeSet<ShardId> {
-    let is_recent = |plan: &&Plan| input.elapsed_ms(plan.finished.unwrap_or(input.now).mesh_time_ms) < FAILURES_KEPT_MS;
-    let failed = input
-        .mesh
-        .plans()
-        .filter(is_recent)
-        .flat_map(|plan| failed_moves(input.mesh, plan));
-    failed.map(|planned| planned.shard.clone()).collect()
-}
-
-fn failed_targets<'a>(mesh: &'a MeshState, plan: &'a Plan) -> BTreeSet<&'a PeerId> {
-    failed_moves(mesh, plan).map(|planned| &planned.to).collect()
-}
-
-fn failed_moves<'a>(mesh: &'a MeshState, plan: &'a Plan) -> impl Iterator<Item = &'a PlannedMove> {
-    let failed = plan
-        .execution
-        .failed
-        .iter()
-        .filter(|(_, failure)| **failure != MoveFailure::Cancelled);
-    failed.filter_map(move |(index, _)| mesh.plan_body(&plan.id)?.moves.get(*index as usize))
+/// Returns a time that outlasts every rest. A backoff that ended during the rest would let the next plan fail on the same target.
+pub(super) fn beyond_rest_ms(input: &Observation<'_>) -> u64 {
+    input.mesh.settings().rebalance_rest_ms + REST_AFTER_STOP_MS
 }
 
 /// Finds peers whose urgent overload stayed when a plan moved shards away. Their load may not come from their shards.

@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     MeshState, PeerId, Stamp,
     load::{Loads, Scorers},
+    plan::{
+        gate::{Gate, Wait},
+        move_backoff::MoveBackoff,
+    },
     presence::Reports,
     rebalance::planner::{Goal, PlanRequest},
     record::{Guardrail, GuardrailRule, NamespacePhase},
@@ -23,6 +27,8 @@ pub struct Observation<'a> {
     pub smoothed: &'a Loads,
     /// The leader's scorers.
     pub scorers: &'a Scorers,
+    /// The leader's memory of failed moves.
+    pub backoff: &'a MoveBackoff,
     /// The leader's clocks.
     pub now: Stamp,
 }
@@ -95,13 +101,22 @@ impl Observation<'_> {
         (!suspended.is_empty()).then(|| Guardrail::new(GuardrailRule::ScorerFailed, 0, 0))
     }
 
-    /// Builds a request for a plan over all namespaces.
-    pub(super) fn request(&self, goal: Goal, avoided: BTreeMap<PeerId, u64>) -> PlanRequest {
+    pub(super) fn gate(&self) -> Gate<'_> {
+        Gate::new(self.mesh, self.backoff, self.now_ms())
+    }
+
+    /// Builds a request for a plan over all namespaces. A peer that refused a move is left out for `extra_ms` after its backoff.
+    pub(super) fn request(&self, goal: Goal, extra_ms: u64) -> PlanRequest {
+        let (gate, failed) = (self.gate(), self.backoff.shards.failed());
+        let failed = BTreeSet::from_iter(failed.chain(self.mesh.braked_shards(self.now_ms())).cloned());
+        let shards = failed.iter().filter_map(|id| self.mesh.shard(id));
+        let waiting = shards.filter(|shard| gate.check(shard, None).is_err_and(Wait::is_for_shard));
         PlanRequest {
             goal,
             namespace: None,
-            avoided,
-            failed: BTreeSet::new(),
+            avoided: self.backoff.peers_left_out_of_plans(extra_ms, self.now_ms()),
+            waiting: waiting.map(|shard| shard.id.clone()).collect(),
+            failed,
             now_ms: self.now_ms(),
             wall_ms: self.now.wall_ms,
         }

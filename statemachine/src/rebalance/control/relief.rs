@@ -49,12 +49,8 @@ impl Relief {
         if input.now_ms() < self.next_attempt_ms || !is_confirmed {
             return None;
         }
-        // A backoff that ended during the rest would let the next plan fail on the same target.
-        let avoided = history::avoided_targets(
-            input,
-            input.mesh.settings().rebalance_rest_ms.max(history::REST_AFTER_STOP_MS),
-        );
-        let mut body = planner::plan(input.mesh, input.smoothed, &input.request(Goal::Due(ready), avoided));
+        let request = input.request(Goal::Due(ready), history::beyond_rest_ms(input));
+        let mut body = planner::plan(input.mesh, input.smoothed, &request);
         contain_unrelieved(input, damping, &mut body);
         self.next_attempt_ms = input.now_ms() + RETRY_MS;
         if body.moves.is_empty() {

@@ -34,11 +34,10 @@ impl Control {
         let mut namespaces = self.resizer.take_cold_pairs().into_iter();
         namespaces.find_map(|(id, pairs)| {
             self.may_gather(input, &id).then_some(())?;
-            let avoided = history::avoided_targets(input, input.mesh.settings().rebalance_rest_ms);
-            let is_avoided = |peer: &PeerId| avoided.contains_key(peer);
+            let request = input.request(planner::Goal::default(), history::beyond_rest_ms(input));
             Some(Command::from(CreatePlan {
                 purpose: PlanPurpose::Load,
-                body: planner::gather(input.mesh, input.smoothed, &id, &pairs, is_avoided, input.now)?,
+                body: planner::gather(input.mesh, input.smoothed, &id, &pairs, &request, input.now)?,
                 namespace: Some(id),
             }))
         })

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
+    PlanRequest,
     output::{peer_share, to_fixed_point},
     search::ratio,
 };
@@ -19,7 +20,7 @@ pub fn gather(
     loads: &Loads,
     namespace: &NamespaceId,
     pairs: &[ColdPair],
-    is_avoided: impl Fn(&PeerId) -> bool,
+    request: &PlanRequest,
     now: Stamp,
 ) -> Option<PlanBody> {
     let (policy, pool) = (
@@ -46,7 +47,10 @@ pub fn gather(
             load: to_fixed_point(&loads.pools()[pool], load),
             reason: MoveReason::Gather,
         };
-        let accepts = to.pool == Some(pool) && to.accepts_shards() && !is_avoided(&to.id);
+        let accepts = to.pool == Some(pool)
+            && to.accepts_shards()
+            && !request.avoided.contains_key(&to.id)
+            && !request.waiting.contains(&shard.id);
         (accepts && (stays_in_band || to_percent <= from_percent) && eligibility.check(&planned).is_ok()).then(|| {
             projected.extend([(&from.id, from_after), (&to.id, to_after)]);
             planned

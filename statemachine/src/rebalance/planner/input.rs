@@ -236,7 +236,7 @@ impl<'a> Input<'a> {
         };
         let left_ms = policy.rest_left_ms(shard, self.request.now_ms);
         (*pin)
-            .max((shard.status != ShardStatus::Active).then_some(Pin::Held))
+            .max((shard.status != ShardStatus::Active || self.request.waiting.contains(&shard.id)).then_some(Pin::Held))
             .max((healthy < policy.healthy_copies_min).then_some(Pin::Copies { healthy }))
             .max((left_ms > 0).then_some(Pin::Cooldown { left_ms }))
     }

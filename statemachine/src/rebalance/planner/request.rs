@@ -26,6 +26,8 @@ pub struct PlanRequest {
     pub namespace: Option<NamespaceId>,
     /// Peers that must not receive shards, each with the mesh time at which that ends.
     pub avoided: BTreeMap<PeerId, u64>,
+    /// Shards that must not move, because they wait after a failure or a crash.
+    pub waiting: BTreeSet<ShardId>,
     /// Shards whose move has failed. A fill takes them only if no others will do.
     pub failed: BTreeSet<ShardId>,
     /// Mesh time, for cooldowns.

@@ -42,6 +42,7 @@ fn step(world: &mut World, control: &mut Option<Control>) -> Vec<Newcomer> {
         recent: &loads.recent,
         smoothed: &loads.smoothed,
         scorers: &scorers,
+        backoff: &Default::default(),
         now: Stamp {
             mesh_time_ms: now_ms,
             wall_ms: now_ms,

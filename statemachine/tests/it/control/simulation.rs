@@ -402,6 +402,7 @@ impl Simulation {
             recent: &leader.loads.recent,
             smoothed: &leader.loads.smoothed,
             scorers: &self.scorers,
+            backoff: &leader.avoid,
             now: Stamp {
                 mesh_time_ms: now_ms,
                 wall_ms: now_ms,
