@@ -26,8 +26,10 @@ use crate::clock;
 const CALL_MAX: Duration = Duration::from_millis(100);
 /// The longest delay of a slow listener's thread, and of its call. Together they stay below the callback timeout.
 const SLOW_MAX: Duration = Duration::from_secs(8);
-/// The default timeout of a move's step. A hung call also ends its peer within this time.
+/// The default timeout of a move's step. A hung `stop` also ends its peer within this time.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// A `start` that hangs ends its peer within this time.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest pause between two requests.
 const REQUEST_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The interval at which a stuck watch checks if it may continue.
@@ -90,9 +92,9 @@ impl State {
         self.rng.random_range(Duration::ZERO..=max)
     }
 
-    /// Returns the extra time of a call or of its thread; `None` if it hangs.
-    fn delay(&mut self) -> Option<Duration> {
-        if self.is_hit(Fault::HungListener, 0.3, STEP_TIMEOUT) {
+    /// Returns the extra time of a call or of its thread; `None` if it hangs, which may have an effect for `hang`.
+    fn delay(&mut self, hang: Duration) -> Option<Duration> {
+        if self.is_hit(Fault::HungListener, 0.3, hang) {
             return None;
         }
         let is_slow = self.is_hit(Fault::SlowListener, 0.5, SLOW_MAX * 2);
@@ -171,7 +173,7 @@ impl Program {
     /// Returns the work of one call, which may be slow or never end.
     fn work(&self) -> BoxFuture<'static, ()> {
         let mut state = self.0.lock();
-        match state.delay() {
+        match state.delay(STEP_TIMEOUT) {
             Some(delay) => sleep(delay + state.up_to(CALL_MAX)).boxed(),
             None => pending().boxed(),
         }
@@ -248,7 +250,7 @@ impl Simulator for Program {
     }
 
     fn spawn(&self, call: Box<dyn FnOnce() + Send>) {
-        let delay = self.0.lock().delay();
+        let delay = self.0.lock().delay(START_TIMEOUT);
         tokio::spawn(async move {
             match delay {
                 Some(delay) => sleep(delay).await,

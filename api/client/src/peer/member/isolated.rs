@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, oneshot, watch},
+    time::{sleep, timeout},
 };
 
 use super::call_order::{Aftermath, CallOrder};
@@ -39,6 +40,8 @@ const THREADS_MAX: usize = 2 * CALLS_MAX;
 /// The first and the longest delay before a failed start is repeated.
 const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(16);
+/// A start may take this many timeouts, unless its shard has to stop.
+const START_TIMEOUTS_MAX: u32 = 10;
 
 /// Runs a function that may block.
 type Spawn = Arc<dyn Fn(Box<dyn FnOnce() + Send>) -> io::Result<()> + Send + Sync>;
@@ -144,7 +147,6 @@ impl IsolatedDuty {
         }
     }
 
-    /// Runs `begin` on a thread, and then awaits the future that it returns. One deadline covers both.
     async fn call<F>(
         &self,
         budget: &ThreadBudget,
@@ -153,7 +155,21 @@ impl IsolatedDuty {
     where
         F: Future + Send + 'static,
     {
-        let call_permit = budget.calls.acquire().await;
+        self.call_with_grace(budget, begin, ready(())).await
+    }
+
+    /// Runs `begin` on a thread, and then awaits the future that it returns. One deadline covers both.
+    /// At the deadline `grace` begins, and the call times out only once that has ended.
+    async fn call_with_grace<F>(
+        &self,
+        budget: &ThreadBudget,
+        begin: impl FnOnce(&dyn Listener) -> F + Send + 'static,
+        grace: impl Future<Output = ()>,
+    ) -> Result<F::Output, Fault>
+    where
+        F: Future + Send + 'static,
+    {
+        let call_permit = Mutex::new(budget.calls.acquire().await.ok());
         let Ok(thread_permit) = Arc::clone(&budget.threads).try_acquire_owned() else {
             return Err(Fault::NoThread(io::Error::other("too many earlier calls hang")));
         };
@@ -169,12 +185,20 @@ impl IsolatedDuty {
         let result = async {
             let panicked = |panic: Box<dyn std::any::Any + Send>| Fault::Failed(describe_panic(&*panic));
             let begun = receiver.await.map_err(|_| Fault::Failed("was dropped".to_owned()))?;
-            drop(call_permit);
+            call_permit.lock().take();
             let future = begun.map_err(panicked)?;
             AssertUnwindSafe(future).catch_unwind().await.map_err(panicked)
         };
-        let result = tokio::time::timeout(self.timeout, result).await;
-        result.unwrap_or(Err(Fault::Timeout(self.timeout)))
+        let overdue = async {
+            sleep(self.timeout).await;
+            call_permit.lock().take();
+            grace.await;
+        };
+        tokio::select! {
+            biased;
+            result = result => result,
+            () = overdue => Err(Fault::Timeout(self.timeout)),
+        }
     }
 
     async fn call_blocking(
@@ -190,11 +214,15 @@ impl IsolatedDuty {
     }
 
     /// Runs a call that may return an error.
-    async fn call_fallible<F>(&self, begin: impl FnOnce(&dyn Listener) -> F + Send + 'static) -> Result<(), Fault>
+    async fn call_fallible<F>(
+        &self,
+        begin: impl FnOnce(&dyn Listener) -> F + Send + 'static,
+        grace: impl Future<Output = ()>,
+    ) -> Result<(), Fault>
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
     {
-        let result = self.call(&self.ownership, begin).await?;
+        let result = self.call_with_grace(&self.ownership, begin, grace).await?;
         result.map_err(|error| Fault::Failed(format!("failed: {error}")))
     }
 
@@ -234,12 +262,15 @@ impl IsolatedDuty {
         shard: &Shard,
         token: Token,
         readiness: &Readiness,
-        mut unwanted: oneshot::Receiver<()>,
+        unwanted: oneshot::Receiver<()>,
     ) -> Aftermath {
-        let mut delay = RESTART_DELAY_MIN;
+        let (unwanted, mut delay) = (unwanted.map(drop).shared(), RESTART_DELAY_MIN);
         loop {
             let key = shard.clone();
-            let started = self.call_fallible(move |duty| ready(duty.start(&key, token))).await;
+            let grace = self.bear_slow_start(shard, readiness, unwanted.clone());
+            let started = self
+                .call_fallible(move |duty| ready(duty.start(&key, token)), grace)
+                .await;
             match &started {
                 Ok(()) => readiness.mark(),
                 Err(Fault::Failed(why)) if !self.ends_on_failed_start => {
@@ -250,7 +281,7 @@ impl IsolatedDuty {
                     if Aftermath::of(&self.call_stop(shard, token, StopReason::Lost).await) == Aftermath::Hangs {
                         return Aftermath::Hangs;
                     }
-                    if tokio::time::timeout(delay, &mut unwanted).await.is_ok() {
+                    if timeout(delay, unwanted.clone()).await.is_ok() {
                         return Aftermath::Unstarted;
                     }
                     delay = (delay * 2).min(RESTART_DELAY_MAX);
@@ -260,6 +291,22 @@ impl IsolatedDuty {
             }
             return Aftermath::of(&started);
         }
+    }
+
+    /// Reports a start that is overdue, and resolves once the peer must end for it.
+    ///
+    /// Ending at once would pass the shard on, and so end one peer after another.
+    async fn bear_slow_start(&self, shard: &Shard, readiness: &Readiness, unwanted: impl Future<Output = ()>) {
+        if self.ends_on_failed_start {
+            return;
+        }
+        let why = format!("`{}::start` {}", self.name, Fault::Timeout(self.timeout));
+        tracing::warn!(%shard, "cannot serve the shard yet: {why}");
+        readiness.fail(&why);
+        timeout(self.timeout.saturating_mul(START_TIMEOUTS_MAX - 2), unwanted)
+            .await
+            .ok();
+        sleep(self.timeout).await;
     }
 
     async fn call_stop(&self, shard: &Shard, token: Token, reason: StopReason) -> Result<(), Fault> {
@@ -300,7 +347,7 @@ impl IsolatedDuty {
             return Aftermath::Unstarted;
         }
         if self.resizing == Resizing::Call
-            && let Err(fault) = self.call_fallible(move |duty| duty.resize(&old, &new)).await
+            && let Err(fault) = self.call_fallible(move |duty| duty.resize(&old, &new), ready(())).await
         {
             self.end_member("resize", &first, &fault);
             return Aftermath::Hangs;

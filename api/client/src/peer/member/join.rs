@@ -139,7 +139,8 @@ impl Join {
     }
 
     /// Limits each call of the [`Duty`] or [`Listener`], and a stop's wait for held claims; 30 s by default.
-    /// A late `prepare` refuses its move. A late `start`, `stop`, `resize` or release ends the peer.
+    /// A late `prepare` refuses its move. A late `stop`, `resize` or release ends the peer.
+    /// A late `start` is reported, and goes on. It ends the peer after ten timeouts, or one timeout after its shard has to stop.
     pub fn callback_timeout(mut self, timeout: Duration) -> Self {
         self.callback_timeout = timeout;
         self

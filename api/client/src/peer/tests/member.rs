@@ -334,27 +334,57 @@ async fn yield_until(condition: impl Fn() -> bool) {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn start_that_blocks_delays_nothing_else_and_ends_the_member_at_its_deadline() {
+async fn beat_for(mesh: &FakeMesh, beats: usize) {
+    for _ in 0..beats {
+        let before = mesh.state().heartbeats;
+        advance(NEXT).await;
+        yield_until(|| mesh.state().heartbeats > before).await;
+    }
+}
+
+/// Returns a member that serves shard 1, and whose start of shard 0 has blocked for 40 s.
+async fn member_with_slow_start() -> (FakeMesh, Member) {
     let mesh = FakeMesh::default();
     let member = mesh.member().await.unwrap();
     mesh.state().hangs = "start 0";
     mesh.show(is(6, shard("a", 1)));
     yield_until(|| mesh.state().hung_start.is_some()).await;
-    let hung_start = mesh.state().hung_start.take();
     mesh.show(is(7, numbered(1, shard("a", 1))));
     yield_until(|| member.shards().len() == 1).await;
-    for _ in 0..29 {
-        let before = mesh.state().heartbeats;
-        advance(NEXT).await;
-        yield_until(|| mesh.state().heartbeats > before).await;
-    }
+    beat_for(&mesh, 40).await;
     assert_eq!(Vec::from_iter(member.shards().keys().map(|key| key.shard)), [1]);
-    advance(s(2)).await;
-    yield_until(|| member.shards().is_empty()).await;
-    drop(hung_start);
-    let log = mesh.log_after(1).await;
-    assert_eq!(log, ["start 0", "start 1", "stop 1", "failed deadline_exceeded"]);
+    assert_eq!(
+        mesh.state().failures[0].error,
+        "`Duty::start` did not finish within 30s"
+    );
+    (mesh, member)
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_start_is_reported_and_delays_nothing_else() {
+    let (mesh, member) = member_with_slow_start().await;
+    mesh.state().hung_start = None;
+    yield_until(|| member.shards().len() == 2).await;
+    beat_for(&mesh, 1).await;
+    assert_eq!(mesh.state().failures, []);
+    assert_eq!(mesh.log_after(1).await, ["start 0", "start 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_start_ends_the_member_after_ten_timeouts_or_once_its_stop_is_overdue() {
+    for (is_lost, seconds) in [(false, 260), (true, 30)] {
+        let (mesh, member) = member_with_slow_start().await;
+        if is_lost {
+            mesh.show(is(8, shard("b", 2)));
+        }
+        beat_for(&mesh, seconds - 2).await;
+        assert_eq!(member.shards().len(), 1);
+        advance(s(5)).await;
+        yield_until(|| member.shards().is_empty()).await;
+        mesh.state().hung_start = None;
+        let log = mesh.log_after(1).await;
+        assert_eq!(log, ["start 0", "start 1", "stop 1", "failed deadline_exceeded"]);
+    }
 }
 
 #[tokio::test(start_paused = true)]
