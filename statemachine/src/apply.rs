@@ -13,7 +13,7 @@ use crate::{
     CHANGES_MAX, Change, Check, Checks, Command, Conditions, Effects, Entry, Epoch, Event, FEATURE_LEVEL, Handler,
     Idempotency, MeshState, Origin, Outcome, Position, Proposal, RecordedUnit, Rejection, ReplicationRefused, Revision,
     Rule, Stamp, State, UNIT_BYTES_MAX, Unit, View, check, cluster,
-    record::{Approvers, Meta},
+    record::{Approvers, Meta, Record},
     rows::{RowChange, TYPICAL_ROW_COUNT},
     seed,
     staging::{self, StagingResult},
@@ -395,6 +395,9 @@ fn to_changes(view: &View<'_>, effects: Effects) -> Result<(Vec<Change>, Vec<Eve
         let before = view.mesh.record(after.kind(), &after.id());
         after.set_meta(next_meta(view, before.as_ref().map(|record| record.meta())));
         after.set_epoch(view.mesh.epoch());
+        if let (Some(Record::Shard(before)), Record::Shard(after)) = (&before, &after) {
+            after.debug_assert_follows(before);
+        }
         changes.push(Change {
             before,
             after: Some(after),

@@ -60,6 +60,7 @@ impl Handler for SplitShard {
             .map(|(first, last)| HashRange { first, last })
             .collect();
         let mut children = new_shards(view, &parent, &ranges)?;
+        debug_assert_replaces(&[parent.shard], &children);
         for child in &mut children {
             if is_planted("child-epoch-one") {
                 child.epoch = 1;
@@ -161,6 +162,7 @@ impl Handler for MergeShards {
             &left
         };
         let mut merged = new_shards(view, wider, &[range])?;
+        debug_assert_replaces(&[left.shard, right.shard], &merged);
         if is_planted("merge-keeps-epoch") {
             merged[0].epoch = left.shard.epoch;
         }
@@ -259,6 +261,28 @@ fn new_shards(view: &View<'_>, parent: &ElasticShard<'_>, ranges: &[HashRange]) 
         ..parent.shard.clone()
     });
     Ok(shards.collect())
+}
+
+/// Asserts that the new shards cover exactly the hashes of the old ones, under higher tokens. Both are in order of range.
+fn debug_assert_replaces(old: &[&Shard], new: &[Shard]) {
+    debug_assert!(
+        new.iter().all(|new| old.iter().all(|old| new.epoch > old.epoch)),
+        "a resize does not raise the token: {old:?} {new:?}"
+    );
+    debug_assert_eq!(
+        span(old.iter().copied()),
+        span(new.iter()),
+        "a resize changes the covered hashes"
+    );
+}
+
+/// Returns the hashes that shards cover; none if they have a gap or an overlap.
+fn span<'a>(mut shards: impl Iterator<Item = &'a Shard>) -> Option<HashRange> {
+    let first = shards.next()?.range?;
+    shards.try_fold(first, |all, shard| {
+        let next = shard.range.filter(|next| all.precedes(*next))?;
+        Some(HashRange { last: next.last, ..all })
+    })
 }
 
 fn replace(old: &[&ShardId], new: Vec<Shard>) -> Effects {

@@ -201,6 +201,21 @@ impl Shard {
             .any(|other| other == peer)
     }
 
+    /// Asserts the rules of tokens and ranges for one change of a shard's record.
+    pub(crate) fn debug_assert_follows(&self, before: &Self) {
+        // The simulation's own invariants must find this bug.
+        if statemachine_rules::is_planted("unfenced-move") {
+            return;
+        }
+        let (id, has_new_owner) = (&self.id, self.owner.is_some() && self.owner != before.owner);
+        debug_assert!(self.epoch >= before.epoch, "the token of {id} falls");
+        debug_assert!(
+            !has_new_owner || self.epoch > before.epoch,
+            "{id} has a new owner under the old token"
+        );
+        debug_assert_eq!(self.range, before.range, "the range of {id} changes");
+    }
+
     /// Returns the shard with a new owner and the next epoch. If the new owner was a replica, the old owner replaces
     /// it. If it was a reader, it stops being one.
     #[must_use]
