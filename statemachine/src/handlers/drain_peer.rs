@@ -116,7 +116,7 @@ fn update_options(view: &View<'_>, peer: &Peer, terms: &OperationOptions) -> Eff
 
 /// Begins the drain of a peer that is not yet draining or drained.
 fn check_and_start(view: &View<'_>, before: &Peer, terms: OperationOptions) -> Result<Effects, Rejection> {
-    check_operations_limit(view)?;
+    check_operations_limit(view, Some(&before.id))?;
     // This setting exists since feature level 2, and is 0 below it.
     let needed = if terms.forced {
         0
@@ -135,7 +135,7 @@ fn check_and_start(view: &View<'_>, before: &Peer, terms: OperationOptions) -> R
     Ok(prune_operations(view, 1).and(start_drain(view, before, id, terms)))
 }
 
-/// Rejects the drain if a cluster would be left with too few active peers.
+/// Rejects the drain if a cluster, or a service in it, would be left with too few active peers.
 pub(super) fn check_active_left(view: &View<'_>, draining: &BTreeSet<&PeerId>, needed: u64) -> Result<(), Rejection> {
     let Some(worst) = drain_peers::fewest_active_left(view.mesh, draining, needed) else {
         return Ok(());
@@ -145,10 +145,17 @@ pub(super) fn check_active_left(view: &View<'_>, draining: &BTreeSet<&PeerId>, n
         worst.left,
         needed,
         worst.left >= needed,
-        || Rejection::ActivePeersLow {
-            cluster: worst.cluster.clone(),
-            left: worst.left,
-            needed,
+        || {
+            let (cluster, left) = (worst.cluster.clone(), worst.left);
+            match worst.service.clone() {
+                Some(service) => Rejection::ServicePeersLow {
+                    service,
+                    cluster,
+                    left,
+                    needed,
+                },
+                None => Rejection::ActivePeersLow { cluster, left, needed },
+            }
         },
     )
 }

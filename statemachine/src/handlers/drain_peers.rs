@@ -121,7 +121,7 @@ impl DrainPeers {
         view.check_result(check::FIELDS_VALID, selector.as_ref().map(|_| ()).map_err(Clone::clone))?;
         let choice = drain_peers::match_peers(view.mesh, &selector?, is_candidate);
         self.check_choice(view, &choice)?;
-        check_operations_limit(view)?;
+        check_operations_limit(view, choice.peers.first())?;
         if !self.forced {
             let draining: BTreeSet<&PeerId> = choice.peers.iter().collect();
             check_active_left(view, &draining, drain_peers::active_peers_min(view.mesh))?;

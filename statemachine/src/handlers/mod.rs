@@ -66,7 +66,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ClusterId, Effects, NamespaceId, OperationId, PeerId, Record, Rejection, Rule, View, check,
-    plan::{drain, shards::has_eligible_target},
+    plan::{drain, fair_limit, shards::has_eligible_target},
     record::{Cluster, Health, Namespace, Operation, OperationKind, OperationState, Peer, PeerStatus, Shard, ShardId},
     state::PeerFilter,
 };
@@ -169,10 +169,9 @@ fn check_shards_limit(view: &View<'_>, more: u64) -> Result<(), Rejection> {
     })
 }
 
-/// Rejects a new operation if `limits.operations_running` is reached.
-fn check_operations_limit(view: &View<'_>) -> Result<(), Rejection> {
-    let running = view.mesh.running_operation_count();
-    let limit = view.mesh.settings().operations_running_max;
+/// Rejects a new operation if `limits.operations_running` is reached. A drain names its first peer.
+fn check_operations_limit(view: &View<'_>, drained: Option<&PeerId>) -> Result<(), Rejection> {
+    let (running, limit) = fair_limit::operations_usage(view.mesh, drained);
     check_quota(
         view,
         check::OPERATIONS_BELOW_LIMIT,

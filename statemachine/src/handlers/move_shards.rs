@@ -140,7 +140,7 @@ impl Handler for BeginMoves {
             let movable = before.status == ShardStatus::Active && before.owner.as_ref() != Some(to);
             if movable && why_ineligible(view, before, target).is_none() && running.can_move_to(view.mesh, before, to) {
                 if !can_assign_without_move(view.mesh, before, to) {
-                    running.add(before, to);
+                    running.add(view.mesh, before, to);
                 }
                 effects = effects.and(begin_move(view, before, to, *cause, self.operation.as_ref()));
             }

@@ -213,7 +213,7 @@ pub(super) fn begin_operation(
     steps: &[&str],
     total: u32,
 ) -> Result<(Effects, OperationId), Rejection> {
-    check_operations_limit(view)?;
+    check_operations_limit(view, None)?;
     let id = OperationId::at(view.position);
     let steps = steps.iter().enumerate().map(|(index, name)| Step {
         name: (*name).to_owned(),

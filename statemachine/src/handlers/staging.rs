@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::{
     ApprovalId, Command, Conditions, Effects, Event, Handler, Hash, MeshState, Origin, Record, Rejection, View, audit,
     codec::{self, Format},
+    plan::fair_limit,
     record::{Approval, ApprovalState, Approvers, Kind, Meta, ReadVersion},
 };
 
@@ -60,7 +61,6 @@ pub(crate) fn stage(
     }
     let request = codec::encode(Format::Request, &(command, conditions));
     let changes = effects.puts.len() + effects.deletes.len();
-    let pending = view.mesh.pending_approval_count();
     let limits = [
         (
             "bytes of a request that has to be approved",
@@ -93,12 +93,11 @@ pub(crate) fn stage(
         ));
     }
     let settings = view.mesh.settings();
-    if pending >= settings.approvals_pending_max {
-        return Err(exhausted(
-            "requests that wait for approval",
-            pending,
-            settings.approvals_pending_max,
-        ));
+    let totals = (view.mesh.pending_approval_count(), settings.approvals_pending_max);
+    let requesters = view.mesh.pending_approvals().map(Approval::requester);
+    let (pending, limit) = fair_limit::usage(view.mesh, &view.origin.actor, totals, requesters);
+    if pending >= limit {
+        return Err(exhausted("requests that wait for approval", pending, limit));
     }
     let target = handler.target();
     let approval = Approval {

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::fair_limit::{self, SHARES_LEVEL};
 use crate::{
-    ClusterId, MeshState, PeerId,
+    ClusterId, MeshState, PeerId, ServiceId,
     record::{
-        Operation, OperationKind, OperationState, Peer, PeerStatus, Phase, SelectedPeer, SelectedState, Selection, Step,
+        Health, Operation, OperationKind, OperationState, Peer, PeerStatus, Phase, SelectedPeer, SelectedState,
+        Selection, Step,
     },
     selector::Selector,
 };
@@ -53,41 +55,52 @@ pub fn steps(peers: usize, at_once: u32) -> Vec<Step> {
     ]
 }
 
-/// A cluster that would be left with too few active peers.
+/// The peers of which a minimum must stay active: those of one service in a cluster, or else all others in it.
+type Group<'a> = (&'a ClusterId, Option<&'a ServiceId>);
+
+/// Returns the group in which a peer counts as active, if any. The record of a process that has died does not count.
+fn active_in<'a>(mesh: &MeshState, peer: &'a Peer) -> Option<Group<'a>> {
+    // Without the setting, a service may drain all its peers.
+    let is_by_service = mesh.feature_level() >= SHARES_LEVEL && mesh.settings().peers_active_min > 0;
+    let service = peer.service().filter(|_| is_by_service);
+    let is_gone = service.is_some() && peer.health == Health::Dead;
+    (peer.status == PeerStatus::Active && !is_gone).then_some((&peer.spec.cluster, service))
+}
+
+/// A cluster, or a service in it, that would be left with too few active peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortage {
     /// The cluster.
     pub cluster: ClusterId,
+    /// The service; none if the minimum is that of the cluster.
+    pub service: Option<ServiceId>,
     /// Number of active peers that would remain.
     pub left: u64,
     /// Minimum number of active peers.
     pub needed: u64,
 }
 
-/// Returns the cluster that would have the fewest active peers left, among those that lose some. Peers queued in other
+/// Returns the group that would have the fewest active peers left, among those that lose some. Peers queued in other
 /// running drains count as gone. Returns `None` if no active peer is drained.
 #[must_use]
 pub fn fewest_active_left(mesh: &MeshState, draining: &BTreeSet<&PeerId>, needed: u64) -> Option<Shortage> {
-    let losing = draining.iter().filter_map(|id| mesh.peer(id));
-    let losing: BTreeSet<&ClusterId> = losing
-        .filter(|peer| peer.status == PeerStatus::Active)
-        .map(|peer| &peer.spec.cluster)
-        .collect();
-    if losing.is_empty() {
+    let losing = draining.iter().filter_map(|id| active_in(mesh, mesh.peer(id)?));
+    let mut left: BTreeMap<Group<'_>, u64> = losing.map(|group| (group, 0)).collect();
+    if left.is_empty() {
         return None;
     }
     let queued = mesh.peers_queued_for_drain();
-    let mut left: BTreeMap<&ClusterId, u64> = losing.into_iter().map(|cluster| (cluster, 0)).collect();
     for peer in mesh.peers_after(None) {
-        let stays = peer.status == PeerStatus::Active && !draining.contains(&peer.id) && !queued.contains(&peer.id);
-        if stays && let Some(count) = left.get_mut(&peer.spec.cluster) {
+        let stays = !draining.contains(&peer.id) && !queued.contains(&peer.id);
+        if stays && let Some(count) = active_in(mesh, peer).and_then(|group| left.get_mut(&group)) {
             *count += 1;
         }
     }
-    let worst = left.into_iter().min_by_key(|(_, left)| *left)?;
+    let ((cluster, service), left) = left.into_iter().min_by_key(|(_, left)| *left)?;
     Some(Shortage {
-        cluster: worst.0.clone(),
-        left: worst.1,
+        cluster: cluster.clone(),
+        service: service.cloned(),
+        left,
         needed,
     })
 }
@@ -143,10 +156,8 @@ pub fn next_round(mesh: &MeshState, operation: &Operation, selection: &Selection
         .iter()
         .filter(|selected| selected.state == SelectedState::Draining);
     let mut free = (selection.at_once as usize).saturating_sub(draining.count());
-    let mut room = mesh
-        .settings()
-        .operations_running_max
-        .saturating_sub(mesh.running_operation_count());
+    let (running, limit) = fair_limit::operations_usage(mesh, fair_limit::first_drained(operation));
+    let mut room = limit.saturating_sub(running);
     let mut begin = Vec::new();
     let mut blocker = None;
     let mut guard = ActivePeersGuard::new(mesh, operation.terms.forced);
@@ -209,11 +220,11 @@ fn current_state(mesh: &MeshState, selected: &SelectedPeer) -> SelectedState {
     }
 }
 
-/// Enforces each cluster's minimum of active peers while drains begin.
+/// Enforces each group's minimum of active peers while drains begin.
 struct ActivePeersGuard<'a> {
     mesh: &'a MeshState,
     needed: u64,
-    taken: BTreeMap<&'a ClusterId, u64>,
+    taken: BTreeMap<Group<'a>, u64>,
 }
 
 impl<'a> ActivePeersGuard<'a> {
@@ -227,20 +238,22 @@ impl<'a> ActivePeersGuard<'a> {
     }
 
     fn reserve(&mut self, peer: &'a Peer) -> Result<(), String> {
-        if peer.status != PeerStatus::Active || self.needed == 0 {
+        let Some(group @ (cluster, service)) = active_in(self.mesh, peer).filter(|_| self.needed > 0) else {
             return Ok(());
-        }
-        let cluster = &peer.spec.cluster;
-        let taken = self.taken.entry(cluster).or_default();
+        };
+        let taken = self.taken.entry(group).or_default();
         let enough = self.needed.saturating_add(*taken).saturating_add(1);
         let active = self.mesh.peers_after(None);
-        let active = active.filter(|other| other.status == PeerStatus::Active && other.spec.cluster == *cluster);
+        let active = active.filter(|other| active_in(self.mesh, other) == Some(group));
         // Stop counting once there are enough.
         let active = active.take(usize::try_from(enough).unwrap_or(usize::MAX)).count() as u64;
         if active < enough {
             let needed = self.needed;
+            let of = service
+                .map(|service| format!(" of service {service}"))
+                .unwrap_or_default();
             return Err(format!(
-                "cluster {cluster} has to keep {needed} peers active, and has no other"
+                "cluster {cluster} has to keep {needed} peers{of} active, and has no other"
             ));
         }
         *taken += 1;
@@ -248,7 +261,7 @@ impl<'a> ActivePeersGuard<'a> {
     }
 }
 
-/// Returns the number of active peers that a cluster must keep in a multi-peer drain. It is at least one.
+/// Returns the number of active peers that a group must keep in a multi-peer drain. It is at least one.
 #[must_use]
 pub fn active_peers_min(mesh: &MeshState) -> u64 {
     mesh.settings().peers_active_min.max(1)

@@ -90,7 +90,7 @@ impl<'a> Gate<'a> {
     pub fn admit(&mut self, shard: &Shard, to: &PeerId) -> Result<(), Wait> {
         self.check(shard, Some(to))?;
         if !can_assign_without_move(self.mesh, shard, to) {
-            self.running.add(shard, to);
+            self.running.add(self.mesh, shard, to);
         }
         if self.backoff.needs_trial(to) && has_serving_owner(self.mesh, shard) {
             self.on_trial.insert(to.clone());

@@ -4,6 +4,7 @@
 pub mod by_load;
 pub mod drain;
 pub mod drain_peers;
+pub(crate) mod fair_limit;
 pub mod gate;
 pub mod hand_over;
 pub mod move_backoff;

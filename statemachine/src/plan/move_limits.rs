@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::fair_limit::{FairCount, service_of};
 use crate::{
     MeshState, NamespaceId, PeerId, Rule, check,
     record::{Guardrail, GuardrailRule, Health, MoveCause, Shard, ShardId},
@@ -10,10 +11,10 @@ use crate::{
 /// A move that could begin: the shard, its epoch, the target and the cause.
 pub type MoveStart = (ShardId, u64, PeerId, MoveCause);
 
-/// Counts of running moves: in total, by source or target peer, and by namespace.
+/// Counts of running moves: by service, by source or target peer, and by namespace.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct RunningMoves {
-    all: u64,
+    services: FairCount,
     peers: BTreeMap<PeerId, u64>,
     namespaces: BTreeMap<NamespaceId, u64>,
 }
@@ -38,15 +39,15 @@ impl RunningMoves {
         let mut running = Self::default();
         for shard in mesh.moving_shards() {
             if let Some(moving) = &shard.moving {
-                running.add(shard, &moving.to);
+                running.add(mesh, shard, &moving.to);
             }
         }
         running
     }
 
     /// Counts one more move.
-    pub fn add(&mut self, shard: &Shard, to: &PeerId) {
-        self.all += 1;
+    pub fn add(&mut self, mesh: &MeshState, shard: &Shard, to: &PeerId) {
+        self.services.add(service_of(mesh, &shard.id.namespace));
         for peer in shard.owner.iter().chain([to]) {
             *self.peers.entry(peer.clone()).or_default() += 1;
         }
@@ -69,9 +70,9 @@ impl RunningMoves {
         };
         let id = &shard.id.namespace;
         let (now, limit) = self.namespace_usage(mesh, id);
-        let all = mesh.settings().moves_max;
+        let (all, all_max) = self.mesh_usage(mesh, id);
         let mut usages = vec![
-            usage(check::MOVES_BELOW_LIMIT, "moves".to_owned(), self.all, all),
+            usage(check::MOVES_BELOW_LIMIT, "moves".to_owned(), all, all_max),
             usage(
                 check::MOVES_OF_NAMESPACE_BELOW_LIMIT,
                 format!("moves of namespace {id}"),
@@ -88,16 +89,17 @@ impl RunningMoves {
     /// A dead owner does no work, and its shards are unserved. From feature level 4, only the mesh's limit applies to them.
     #[must_use]
     pub fn can_move_from_owner(&self, mesh: &MeshState, shard: &Shard) -> bool {
+        let (all, all_max) = self.mesh_usage(mesh, &shard.id.namespace);
         let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
         if mesh.feature_level() >= 4 && owner.is_some_and(|owner| owner.health == Health::Dead) {
-            return self.all < mesh.settings().moves_max;
+            return all < all_max;
         }
         let (now, limit) = self.namespace_usage(mesh, &shard.id.namespace);
         let owner = shard
             .owner
             .as_ref()
             .is_none_or(|owner| self.is_below_peer_limit(mesh, owner));
-        self.all < mesh.settings().moves_max && now < limit && owner
+        all < all_max && now < limit && owner
     }
 
     /// Returns true if the limits allow moving the shard to the peer.
@@ -117,8 +119,9 @@ impl RunningMoves {
     pub fn limit_reached(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Option<Guardrail> {
         let (settings, namespace) = (mesh.settings(), &shard.id.namespace);
         let (now, limit) = self.namespace_usage(mesh, namespace);
+        let (all, all_max) = self.mesh_usage(mesh, namespace);
         let shared = [
-            Guardrail::new(GuardrailRule::Moves, self.all, settings.moves_max),
+            Guardrail::new(GuardrailRule::Moves, all, all_max),
             Guardrail::new(GuardrailRule::NamespaceMoves, now, limit).in_namespace(namespace),
         ];
         let peers = shard.owner.iter().chain([to]).map(|peer| {
@@ -131,6 +134,11 @@ impl RunningMoves {
         });
         let mut limits = shared.into_iter().chain(peers);
         limits.find(|guardrail| guardrail.measured >= guardrail.limit)
+    }
+
+    fn mesh_usage(&self, mesh: &MeshState, id: &NamespaceId) -> (u64, u64) {
+        self.services
+            .usage(mesh, service_of(mesh, id), mesh.settings().moves_max)
     }
 
     fn peer_moves(&self, peer: &PeerId) -> u64 {

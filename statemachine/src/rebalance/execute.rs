@@ -116,7 +116,7 @@ impl<'a> Chooser<'a, '_> {
                     } else {
                         &planned.to
                     };
-                    self.running.add(shard, to);
+                    self.running.add(self.mesh, shard, to);
                     self.step.begin.push((index, shard, to));
                     execution.running.insert(index);
                 }
@@ -146,7 +146,7 @@ impl<'a> Chooser<'a, '_> {
             // With none of the plan's moves in flight, the limits may never admit both. Then the halves run in turn.
             if !self.step.plan.execution.running.is_empty() {
                 let mut running = self.running.clone();
-                running.add(shard, &planned.to);
+                running.add(self.mesh, shard, &planned.to);
                 limit = limit.or_else(|| running.limit_reached(self.mesh, other, &back.to));
             }
         }
@@ -206,7 +206,7 @@ pub(crate) fn estimate_concurrency(mesh: &MeshState, plan: &Plan) -> u32 {
         if !running.can_move_to(mesh, &shard, &planned.to) {
             (running, full_rounds, in_full_rounds) = (RunningMoves::default(), full_rounds + 1, sampled);
         }
-        running.add(&shard, &planned.to);
+        running.add(mesh, &shard, &planned.to);
         sampled += 1;
     }
     in_full_rounds.checked_div(full_rounds).unwrap_or(sampled)

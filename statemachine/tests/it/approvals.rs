@@ -552,6 +552,23 @@ fn duplicate_request_is_staged_once() {
 }
 
 #[test]
+fn pending_requests_of_one_principal_leave_room_for_another() {
+    let mut world = world(Approvers::Operator);
+    world.run(set("limits.approvals_pending", 2)).unwrap();
+    stage(&mut world, "alice", drain(1));
+    stage(&mut world, "alice", drain(2));
+    stage(&mut world, "bob", drain(3));
+    let full = ask(&mut world, "bob", drain(1));
+    assert!(
+        matches!(
+            full.unit.outcome,
+            Outcome::Rejected(Rejection::ResourceExhausted { .. })
+        ),
+        "{full:?}"
+    );
+}
+
+#[test]
 fn pending_and_retained_requests_are_limited() {
     let mut world = world(Approvers::Operator);
     world.run(set("limits.approvals_pending", 2)).unwrap();

@@ -11,7 +11,13 @@ use statemachine::{
 
 /// Returns at least one sample of every rejection. Add samples of new rejections here.
 pub fn all() -> Vec<Rejection> {
-    of_level_4()
+    let added = [Rejection::ServicePeersLow {
+        service: "shop".parse().unwrap(),
+        cluster: ClusterId::new("c1").unwrap(),
+        left: 1,
+        needed: 2,
+    }];
+    of_level_4().into_iter().chain(added).collect()
 }
 
 /// Returns the samples of feature level 4, in the order of `texts-level-4-rejections.txt`.

@@ -2,9 +2,10 @@
 
 use super::{check_none_executes, require_plan};
 use crate::{
-    CreatePlan, Effects, Event, Handler, NamespaceId, PlanId, Record, Rejection, RollbackPlan, Rule, Stamp, View,
-    check,
+    CreatePlan, Effects, Event, Handler, MeshState, NamespaceId, PlanId, Record, Rejection, RollbackPlan, Rule, Stamp,
+    View, check,
     handlers::{check_quota, require_namespace},
+    plan::fair_limit::{FairCount, service_of},
     rebalance::{lifecycle, policy, rollback},
     record::{
         Approvers, Execution, Kind, Meta, Plan, PlanBody, PlanBodyRecord, PlanEnd, PlanPurpose, PlanState, PlanVerb,
@@ -13,7 +14,7 @@ use crate::{
 
 /// The number of plans that are kept. Dropped plans stay in the history.
 pub const PLANS_KEPT: usize = 200;
-/// Maximum number of operators' plans that are pending at once.
+/// The limit on operators' plans that are pending at once. Each service has a share of it.
 pub const PLANS_PENDING_MAX: u64 = 32;
 
 impl Handler for CreatePlan {
@@ -181,17 +182,22 @@ fn check_pending_limit(view: &View<'_>, plan: &Plan, body: &PlanBody) -> Result<
     let (count, limit) = match plan.by_controller {
         true => {
             let repeats = |other: &&Plan| other.purpose == plan.purpose && lifecycle::overlaps(view.mesh, other, body);
-            (others.filter(repeats).count(), 1)
+            (others.filter(repeats).count() as u64, 1)
         }
-        false => (others.count(), PLANS_PENDING_MAX),
+        false => {
+            let bodies = others.filter_map(|other| view.mesh.plan_body(&other.id));
+            let pending = FairCount::from_iter(bodies.map(|body| first_service(view.mesh, body)));
+            pending.usage(view.mesh, first_service(view.mesh, body), PLANS_PENDING_MAX)
+        }
     };
-    check_quota(
-        view,
-        check::PLANS_BELOW_LIMIT,
-        "pending rebalance plans",
-        count as u64,
-        limit,
-    )
+    check_quota(view, check::PLANS_BELOW_LIMIT, "pending rebalance plans", count, limit)
+}
+
+/// Returns the service against which a plan counts: that of its first move.
+fn first_service<'a>(mesh: &'a MeshState, body: &'a PlanBody) -> &'a str {
+    body.moves
+        .first()
+        .map_or("", |planned| service_of(mesh, &planned.shard.namespace))
 }
 
 /// Drops an ended plan if the limit is reached. Within the older half, fills and plans that moved nothing go first.

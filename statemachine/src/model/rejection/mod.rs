@@ -23,6 +23,8 @@ mod regions;
 mod joining;
 #[macro_use]
 mod elastic;
+#[macro_use]
+mod level_5;
 
 use std::{fmt::Display, ops::RangeInclusive};
 
@@ -37,7 +39,7 @@ use crate::{
 };
 
 // The order of sections, and of entries within them, is part of the encoding.
-rejections! { [general mesh approvals drains shards level_3 regions joining elastic] }
+rejections! { [general mesh approvals drains shards level_3 regions joining elastic level_5] }
 
 impl Rejection {
     pub(crate) fn invalid(field: impl Into<String>, why: impl Into<String>) -> Self {

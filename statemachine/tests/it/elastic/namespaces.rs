@@ -178,7 +178,7 @@ fn encodings_of_elastic_namespaces() {
     record(world, &|world| set_readers(world, 0, &[1]).into());
     record(world, &|world| LimitedChange::Split(halve(world, 0)).into());
     record(world, &|world| LimitedChange::Merge(merge(world, 16, 17)).into());
-    for rejection in &crate::rejection_samples::all()[crate::rejection_samples::of_level_3().len()..] {
+    for rejection in &crate::rejection_samples::of_level_4()[crate::rejection_samples::of_level_3().len()..] {
         let encoded = hex(&codec::encode(Format::Entry, rejection));
         writeln!(text, "{} {encoded} {}", rejection.code(), rejection.detail_at(4)).unwrap();
     }

@@ -6,6 +6,7 @@ mod lifecycle;
 mod limited;
 mod placement;
 mod recovery;
+mod shares;
 mod takeover;
 mod zones;
 

@@ -356,7 +356,10 @@ impl ScenarioResult {
         if let Some(worst) = drain_peers::fewest_active_left(mesh, &leaving, needed) {
             all.push(Guardrail {
                 rule: "active_peers_low".to_owned(),
-                measured: format!("{} in cluster {}", worst.left, worst.cluster),
+                measured: match worst.service {
+                    Some(service) => format!("{} of service {service} in cluster {}", worst.left, worst.cluster),
+                    None => format!("{} in cluster {}", worst.left, worst.cluster),
+                },
                 limit: needed.to_string(),
                 passed: worst.left >= needed,
             });
