@@ -69,8 +69,8 @@ class Service:
         options = {"name": self.peer(host), **options}
         return self.spawn(sys.executable, "-c", MEMBER, self.name, endpoint, json.dumps(options), POISON=poison)
 
-    def join(self, host: str, listener: object) -> Member:
-        options: dict[str, Any] = {"name": self.peer(host), "context": self.mesh.context, "timeout": PATIENCE}
+    def join(self, host: str, listener: object, **options: Any) -> Member:
+        options.update(name=self.peer(host), context=self.mesh.context, timeout=PATIENCE)
         return self.stack.enter_context(Member.join(self.name, f"{host}.{self.name}:1", listener, **options))
 
     def peer(self, host: str) -> str:
@@ -187,6 +187,23 @@ def test_shard_that_crashes_its_owners_waits_and_is_named(service: Service) -> N
     first.kill()
     service.wait_for_finding("CRASH_LOOP", f"{service.name}/0")
     assert sum(process.poll() is None for process in others) == 2
+
+
+def test_slow_start_ends_no_peer_and_its_shard_is_served_in_the_end(service: Service) -> None:
+    service.create(9)
+    is_loaded = threading.Event()
+    service.stack.callback(is_loaded.set)
+    listener = SimpleNamespace(start=lambda shard: int(shard) != 0 or is_loaded.wait())
+    members = [service.join(host, listener, listener_timeout=5) for host in "abc"]
+
+    def served() -> list[int]:
+        return sorted(int(shard) for member in members for shard in member.shards)
+
+    wait_for(lambda: served() == list(range(1, 9)))
+    service.wait_for_finding("SHARDS_FAILING", f"{service.name}/0")
+    is_loaded.set()
+    wait_for(lambda: served() == list(range(9)))
+    assert not any(member.wait(0) for member in members)
 
 
 @pytest.mark.parametrize("form", ["with", "bare"])
