@@ -31,7 +31,8 @@ pub(crate) const SLOW_MS: u64 = 2_000;
 const SAMPLE_MAX_MS: u64 = 1_000;
 /// Each part, with the length from which a wait for it is late.
 const PARTS: [(Bottleneck, u64); 3] = [
-    (Bottleneck::Processor, CLOSE_PERIOD_MS),
+    // Shorter waits are usual on a machine that is shared fairly.
+    (Bottleneck::Processor, 60),
     (Bottleneck::Disk, 80),
     (Bottleneck::Apply, 500),
 ];
@@ -229,7 +230,7 @@ mod tests {
     fn delay_is_blamed_on_the_first_part_that_is_slow() {
         let blamed = |waits_ms| add(&mut Window::default(), 30, 100, waits_ms).bottleneck;
         assert_eq!(blamed([90, 900, 900]), Bottleneck::Processor);
-        assert_eq!(blamed([20, 900, 900]), Bottleneck::Disk);
+        assert_eq!(blamed([50, 900, 900]), Bottleneck::Disk);
         assert_eq!(blamed([20, 20, 900]), Bottleneck::Apply);
     }
 

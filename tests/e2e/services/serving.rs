@@ -1,6 +1,7 @@
 //! Two services and a writing client, which run beside a test's fault.
 
 use std::{
+    collections::BTreeSet,
     panic,
     sync::mpsc::{self, RecvTimeoutError},
     thread::{self, JoinHandle},
@@ -15,11 +16,13 @@ use harness::{
         wire::runtime,
     },
 };
-use proto::v1::GetPeerRequest;
+use proto::v1::ListPeersRequest;
 
 use super::{PYTHON, RUST, Services, create_with_token};
 
 const REQUEST_EVERY: Duration = Duration::from_millis(100);
+/// Their peers fit on one page.
+const WRITES_MAX: usize = 900;
 
 /// Asks each service for its claim, and starts a write, ten times a second.
 pub(crate) struct Serving {
@@ -36,18 +39,20 @@ impl Serving {
                 for (name, service) in &mut services.0 {
                     assert_ne!(service.epochs()[0], 0, "{name} has no claim:\n{}", service.log());
                 }
-                let (writer, request) = (writer.clone(), peer_request(&unique("peer")));
-                writes.push(runtime().spawn(async move { writer.register_peer(request).await }));
+                if writes.len() < WRITES_MAX {
+                    let (writer, request) = (writer.clone(), peer_request(&unique("peer")));
+                    writes.push(runtime().spawn(async move { writer.register_peer(request).await }));
+                }
             }
-            let acknowledged = Vec::from_iter(writes.into_iter().filter_map(|write| wait(write).unwrap().ok()));
-            assert!(!acknowledged.is_empty());
-            for peer in acknowledged {
-                let request = GetPeerRequest {
-                    id: peer.message.id,
-                    ..Default::default()
-                };
-                wait(writer.get_peer(request)).unwrap();
-            }
+            let acknowledged = writes.into_iter().filter_map(|write| wait(write).unwrap().ok());
+            let acknowledged = BTreeSet::from_iter(acknowledged.map(|peer| peer.message.id));
+            let request = ListPeersRequest {
+                limit: 1_000,
+                ..Default::default()
+            };
+            let stored = wait(writer.list_peers(request)).unwrap().message.items;
+            let stored = BTreeSet::from_iter(stored.into_iter().map(|peer| peer.id));
+            assert!(!acknowledged.is_empty() && acknowledged.is_subset(&stored));
             services.wait_until_serving(0);
         });
         Self { end, thread }
