@@ -1,6 +1,6 @@
 //! The long run over all scenarios. It records each finished seed, so it can be stopped and resumed at any time.
 //!
-//! The next seed goes to the scenario that has had the least time so far. Cheap scenarios therefore run more seeds.
+//! The next seed goes to the scenario that has had the least time for its share so far. Cheap scenarios therefore run more seeds.
 
 mod ledger;
 #[cfg(test)]
@@ -46,6 +46,14 @@ impl Scenario {
             Self::Rebalance => "rebalance",
             Self::Regions => "regions",
             Self::Scripts => "scripts",
+        }
+    }
+
+    /// Returns its shares of the time. Services and the cluster together get three quarters.
+    fn shares(self) -> u32 {
+        match self {
+            Self::Run | Self::Services | Self::Elastic => 3,
+            Self::Rebalance | Self::Regions | Self::Scripts => 1,
         }
     }
 
@@ -176,7 +184,8 @@ impl Queue<'_> {
         if distinct.iter().flat_map(|scenario| entries(*scenario)).count() + self.running >= *count {
             return None;
         }
-        let time = |scenario: &Scenario| entries(*scenario).map(|entry| entry.time).sum::<Duration>();
+        let time =
+            |scenario: &Scenario| entries(*scenario).map(|entry| entry.time).sum::<Duration>() / scenario.shares();
         let scenario = distinct.into_iter().min_by_key(time)?;
         let commands = scenario.commands();
         let mut all = (*from..=u64::MAX).flat_map(|seed| commands.iter().map(move |command| (command.clone(), seed)));

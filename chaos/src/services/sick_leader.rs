@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
-use statemachine::record::ShardStatus;
+use statemachine::{presence::ReplicatedHealth, record::ShardStatus};
 
 use super::{World, evidence::OPEN, faults::Fault, keys::Key};
 use crate::{
@@ -18,7 +18,7 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 const WRITE_EVERY: Duration = Duration::from_millis(500);
 
 impl World {
-    /// Checks that another node leads in time, and that no owner stops.
+    /// Checks that another node leads in time, and that no owner with the default lease stops.
     pub(super) fn sicken_leader(&mut self) -> Result<Findings> {
         let (active, mut findings) = (self.observer.active(), Findings::default());
         let faults = [Fault::HungDisk, Fault::SlowDisk, Fault::NodeCrawl];
@@ -59,9 +59,11 @@ impl World {
         claims.any(|claim| claim.until == OPEN && claim.fact.key == *key)
     }
 
-    /// Returns the epoch of a key's shard, unless it is moving.
+    /// Returns the epoch of a key's shard, unless it is moving or its owner has chosen a short lease.
     fn resting_epoch(&self, key: &Key) -> Option<u64> {
-        let shard = key.shard_in(&self.observer.state(self.observer.active())?.mesh)?;
-        (shard.status == ShardStatus::Active).then_some(shard.epoch)
+        let mesh = &self.observer.state(self.observer.active())?.mesh;
+        let shard = key.shard_in(mesh)?;
+        let own_lease_ms = ReplicatedHealth::of(mesh.peer(shard.owner.as_ref()?)?).lease_ms;
+        (shard.status == ShardStatus::Active && own_lease_ms.is_none()).then_some(shard.epoch)
     }
 }

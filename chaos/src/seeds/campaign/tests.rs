@@ -71,6 +71,17 @@ fn scenario_with_the_least_time_runs_next_and_scripts_take_turns() {
 }
 
 #[test]
+fn services_get_three_times_the_time_of_regions() {
+    for (services_ms, next) in [(2_900, "services 1"), (3_100, "regions 1")] {
+        let file = record(&format!(
+            "new\tservices\tservices\t0\t{services_ms}\theld\nnew\tregions\tregions\t0\t1000\theld\n"
+        ));
+        let (_, started, _) = play(&options(&file, 3, &[Scenario::Services, Scenario::Regions]));
+        assert_eq!(started, [next]);
+    }
+}
+
+#[test]
 fn foreign_or_locked_file_is_refused_and_left_unchanged() {
     let refusal = |file: &NamedTempFile| Ledger::open(file.path(), "new").err().unwrap().to_string();
     for text in ["notes\nmore", "notes"] {
