@@ -25,6 +25,7 @@ mod rebalancer;
 mod refusals;
 mod retention;
 mod shards;
+mod strain;
 #[cfg(test)]
 mod world;
 

@@ -23,7 +23,10 @@ use self::{
     leases::Leases,
     pause::LeasePause,
 };
-use crate::controller::{Controller, Node, PassOutcome};
+use crate::{
+    controller::{Controller, Node, PassOutcome},
+    strain::Strain,
+};
 
 /// Minimum interval between health checks. Every commit wakes this loop, and liveness needs no millisecond precision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -44,6 +47,7 @@ pub(crate) struct Presence {
     leases: Leases,
     pause: LeasePause,
     backoff: RejectionBackoff,
+    strain: Strain,
 }
 
 impl Presence {
@@ -57,6 +61,7 @@ impl Presence {
             leases: Leases::default(),
             pause: LeasePause::default(),
             backoff: RejectionBackoff::default(),
+            strain: Strain::measure(),
         }
     }
 
@@ -73,6 +78,7 @@ impl Presence {
         // Between two leaderships, another leader may have granted leases that this table does not know.
         let checked = self.checked.replace((period, Instant::now()));
         let has_gap = checked.is_some_and(|(before, at)| before != period || at.elapsed() > STALL_MIN);
+        self.heartbeats.set_strained(self.strain.is_high(), now_ms);
         self.heartbeats.evaluate(terms, outstanding, changes, has_gap, now_ms)
     }
 
