@@ -8,6 +8,7 @@ mod clients;
 mod driver;
 mod parts;
 mod terms;
+mod throttle;
 pub mod worker;
 mod writes;
 
@@ -36,6 +37,8 @@ enum Part {
     Crash,
     /// All members and a tenth of the routers, through a rolling deploy, three crashes and two leader kills.
     Endurance,
+    /// All members and a tenth of the routers, through three leader kills 10 s apart. Only on the mesh.
+    Elections,
     /// A read-only node is killed under all routers. Only on the mesh.
     ReadOnly,
 }
@@ -70,6 +73,9 @@ pub struct Options {
     /// Duration of the part `endurance`, in minutes.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=120))]
     minutes: u64,
+    /// The share of the time in which each node may run during the part `elections`, in percent.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
+    node_time: u32,
     /// Leave etcd out.
     #[arg(long)]
     no_etcd: bool,
@@ -111,6 +117,12 @@ async fn measure(options: &Options, run: &mut Run<'_>) -> Result<()> {
     if options.has(Part::ReadOnly) {
         let mut fleet = Fleet::new(MeshSide::start(&options.transport).await?, options.lease);
         run.kill_read_only_node(&mut fleet, options.routers.into()).await?;
+    }
+    if options.has(Part::Elections) {
+        let mut fleet = Fleet::new(MeshSide::start(&options.transport).await?, options.lease);
+        run.grow(&mut fleet, options.members.into()).await?;
+        fleet.set_routers(usize::from(options.routers).div_ceil(10)).await?;
+        run.kill_leaders(&mut fleet, options.node_time).await?;
     }
     if ![Part::Heartbeats, Part::Cost, Part::Crash, Part::Endurance]
         .into_iter()

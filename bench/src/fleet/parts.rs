@@ -6,7 +6,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     driver::{Fleet, Load, MeshSide, Recovery, Side},
-    terms::{PATIENCE, within},
+    terms::{DEFAULT_LEASE_S, PATIENCE, SHARDS_PER_MEMBER, within},
+    throttle::Throttle,
 };
 use crate::{Error, Result, report::Report};
 
@@ -16,6 +17,8 @@ const SATURATED: f64 = 0.9;
 const GROWTH_MAX: f64 = 1.2;
 const CRASH_LIMIT: Duration = Duration::from_secs(1);
 const RESUME_LIMIT: Duration = Duration::from_secs(10);
+const SERVED_LIMIT: Duration = Duration::from_secs(60);
+const KILL_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which a killed leader stays down.
 const DOWNTIME: Duration = Duration::from_secs(3);
 /// The rest after a stage has grown. The more members there are, the longer they take to connect to the other voters.
@@ -153,6 +156,48 @@ impl Run<'_> {
         if S::NAME == MeshSide::NAME {
             self.check_zero::<S>(&format!("{title}: shards with two owners"), tally.overlaps);
         }
+        Ok(())
+    }
+
+    /// Kills three leaders in a row, and measures the time from the last kill until all shards are served for good.
+    pub async fn kill_leaders(&mut self, fleet: &mut Fleet<MeshSide>, node_time: u32) -> Result<()> {
+        let title = format!("{} members, nodes that run {node_time} % of the time", fleet.members);
+        let mut throttle = Throttle::start(&fleet.side.pids(), node_time);
+        self.note_load::<MeshSide>(&title, fleet.measure_cpu(KILL_INTERVAL).await?);
+        let mut killed = Instant::now();
+        for kill in 0..3 {
+            sleep_until(killed + KILL_INTERVAL * u32::from(kill > 0)).await;
+            fleet.kill_leader(DOWNTIME).await?;
+            killed = Instant::now() - DOWNTIME;
+            drop(throttle);
+            throttle = Throttle::start(&fleet.side.pids(), node_time);
+        }
+        // Leases from before the kill prove nothing, so the shards must stay served for longer than one lasts.
+        let (all, lease) = (
+            (fleet.members * SHARDS_PER_MEMBER) as u64,
+            Duration::from_secs(DEFAULT_LEASE_S),
+        );
+        let (mut served_from, mut tally) = (Duration::ZERO, fleet.tally().await?);
+        while killed.elapsed() <= served_from + lease + DOWNTIME && served_from <= 2 * SERVED_LIMIT {
+            sleep(Duration::from_secs(1)).await;
+            tally = fleet.tally().await?;
+            if tally.shards < all {
+                served_from = killed.elapsed();
+                (self.progress)(&format!(
+                    "{} of {all} shards after {} s",
+                    tally.shards,
+                    served_from.as_secs()
+                ));
+            }
+        }
+        let served_from = Some(served_from).filter(|_| tally.shards >= all);
+        self.check_time::<MeshSide>(
+            "all shards are served after three leader kills",
+            served_from,
+            SERVED_LIMIT,
+        );
+        self.note("mesh: leases that expired meanwhile", tally.expired_leases);
+        self.check_zero::<MeshSide>("shards with two owners meanwhile", tally.overlaps);
         Ok(())
     }
 
