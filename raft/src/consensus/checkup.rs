@@ -122,10 +122,9 @@ impl HealthProber {
             0 => Message::Checkup { revision },
             _ => Message::CheckupSeeded { revision, seeded_at },
         };
-        match conn.request(message, Vec::new(), deadline).await?.into_report() {
-            Ok((vitals, _)) => Ok(vitals),
-            Err(other) => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
-        }
+        let report = conn.request(message, Vec::new(), deadline).await?.into_report();
+        let (vitals, _) = report.ok_or_else(|| NetError::Protocol("unexpected response to a checkup".to_owned()))?;
+        Ok(vitals)
     }
 }
 

@@ -296,7 +296,7 @@ impl Contact {
         self.answered = Some(now);
         self.error = None;
         self.reported_at = progress;
-        let (vitals, pace) = answer.and_then(|answer| answer.into_report().ok()).unzip();
+        let (vitals, pace) = answer.and_then(Message::into_report).unzip();
         (self.vitals, self.pace) = (vitals, pace.unwrap_or_default());
     }
 }

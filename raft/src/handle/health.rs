@@ -62,7 +62,7 @@ impl Handle {
                 // Nodes report their vitals only to members.
                 let message = Message::Checkup { revision: 0 };
                 let response = conn.request(message, Vec::new(), deadline).await.ok()?;
-                let (vitals, _) = response.into_report().ok()?;
+                let (vitals, _) = response.into_report()?;
                 (vitals.revision > 0).then_some(*node)
             })
             .collect();

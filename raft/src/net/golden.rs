@@ -201,7 +201,7 @@ fn version_1() {
 }
 
 pub(super) fn report_with_pace() -> Message {
-    let (vitals, _) = messages().into_iter().find_map(|one| one.into_report().ok()).unwrap();
+    let (vitals, _) = messages().into_iter().find_map(Message::into_report).unwrap();
     let pace = Pace {
         bottleneck: Bottleneck::Apply,
         late_ms: 3,

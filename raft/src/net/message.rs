@@ -162,11 +162,11 @@ pub(crate) enum Message {
 
 impl Message {
     /// Returns the content of a response to a checkup. A node of an earlier release reports no delays.
-    pub(crate) fn into_report(self) -> Result<(Vitals, Pace), Self> {
+    pub(crate) fn into_report(self) -> Option<(Vitals, Pace)> {
         match self {
-            Self::CheckedUp(vitals) => Ok((vitals, Pace::default())),
-            Self::CheckedUpWithPace(vitals, pace) => Ok((vitals, pace)),
-            other => Err(other),
+            Self::CheckedUp(vitals) => Some((vitals, Pace::default())),
+            Self::CheckedUpWithPace(vitals, pace) => Some((vitals, pace)),
+            _ => None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Tests nodes whose disk or apply loop hangs or crawls.
 
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use meshkit_raft::engine::memory::{Disk, Fault};
@@ -32,7 +32,8 @@ fn keep_writing(world: &World) {
     let nodes = Vec::from_iter(world.nodes.values().cloned());
     tokio::spawn(async move {
         for number in 0..1_000 {
-            for node in nodes.iter().filter(|node| node.status().is_leader()).cloned() {
+            for node in nodes.iter().filter(|node| node.status().is_leader()) {
+                let node = node.clone();
                 tokio::spawn(async move { node.propose(register(number), soon()).await });
             }
             sleep(Duration::from_millis(200)).await;
@@ -163,11 +164,11 @@ async fn slow_leader_stays_if_the_others_are_no_majority() {
 
 /// Blocks the state's writes while it is locked.
 #[derive(Default)]
-struct Gate(RwLock<()>);
+struct Gate(Mutex<()>);
 
 impl WriteHooks for Gate {
     fn before_write(&self) {
-        drop(self.0.read());
+        drop(self.0.lock());
     }
 }
 
@@ -190,7 +191,7 @@ async fn leader_whose_apply_loop_hangs_is_replaced_and_named() {
     leader.transfer_leadership(Some(node), soon()).await.unwrap();
     world.agree().await;
 
-    let hang = gate.0.write().unwrap();
+    let hang = gate.0.lock().unwrap();
     keep_writing(&world);
     let new = write_without(&world, &old).await;
     wait_until_named(&new, &old, Bottleneck::Apply).await;
