@@ -174,7 +174,7 @@ settings! {
         drain_at_once_max: "limits.drain_at_once", Count, 50 in 1..=200,
             "The most peers that one operation drains at the same time.";
         peers_active_min: "policy.peers_active_min", Count, 0 in 0..=1_000_000,
-            "The fewest active peers of each service that a drain leaves in a cluster, unless forced.";
+            "The fewest active peers that a drain leaves in a cluster, unless forced; draining several leaves one at least.";
         namespaces_max: "limits.namespaces", Count, 1_000 in 1..=100_000,
             "The most namespaces.";
         shards_max: "limits.shards", Count, 200_000 in 1..=5_000_000,
