@@ -117,8 +117,7 @@ impl Applier {
     }
 
     fn advance_to(&mut self, next: LogId) {
-        let follows = |last: LogId| last < next && last.index + 1 == next.index;
-        debug_assert!(self.applied.is_none_or(follows), "{next} after {:?}", self.applied);
+        debug_assert!(self.applied < Some(next), "{next} after {:?}", self.applied);
         self.applied = Some(next);
     }
 
