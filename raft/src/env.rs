@@ -25,9 +25,10 @@ pub trait Clock: Send + Sync + 'static {
     /// Returns the machine's time in milliseconds since 1970-01-01 UTC. May jump in either direction.
     fn wall_ms(&self) -> u64;
 
-    /// Returns the processor time that this process has used. Simulated work takes none.
-    fn processor_time(&self) -> Duration {
-        Duration::ZERO
+    /// Returns the total time for which this process was ready, but its machine did not let it run. `None` if work takes
+    /// no time, as in a simulation: every late timer then shows such a pause.
+    fn paused_time(&self) -> Option<Duration> {
+        None
     }
 }
 

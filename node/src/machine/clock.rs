@@ -44,7 +44,7 @@ impl Clock for SystemClock {
         wall_ms()
     }
 
-    fn processor_time(&self) -> Duration {
-        Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+    fn paused_time(&self) -> Option<Duration> {
+        Some(super::pauses::total())
     }
 }

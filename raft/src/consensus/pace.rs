@@ -19,10 +19,8 @@ use crate::log::store::LogStore;
 use crate::net::pace::{Bottleneck, Pace};
 use crate::state::health::Integrity;
 
-/// The time between samples. It differs from the 100 ms in which a cgroup's processor time is rationed.
-const PERIOD_MS: u64 = 90;
-/// The time between samples after a pause of the process, so that short pauses are counted in full.
-const CLOSE_PERIOD_MS: u64 = 10;
+/// The time between samples.
+const PERIOD: Duration = Duration::from_millis(90);
 /// The time over which delays are added up.
 const WINDOW_MS: u64 = 3_000;
 /// A part is slow once it was late for this long in the window, and until that time is below half of this.
@@ -31,13 +29,10 @@ pub(crate) const SLOW_MS: u64 = 2_000;
 const SAMPLE_MAX_MS: u64 = 1_000;
 /// Each part, with the length from which a wait for it is late.
 const PARTS: [(Bottleneck, u64); 3] = [
-    // Shorter waits are usual on a machine that is shared fairly.
-    (Bottleneck::Processor, 60),
+    (Bottleneck::Processor, 20),
     (Bottleneck::Disk, 80),
     (Bottleneck::Apply, 500),
 ];
-/// A late process that ran for more than one part in this many is busy. Another leader would be as busy.
-const BUSY_DIVISOR: u32 = 8;
 /// An idle disk gets a write after this time, so that a hang is found before a request needs the disk.
 const PROBE_AFTER_MS: u64 = 1_000;
 /// The time for which a node that gave way is no successor of a crawling leader. It keeps leadership from circling.
@@ -72,23 +67,22 @@ pub(crate) struct Sampler {
 impl Sampler {
     /// Runs until the task is aborted.
     pub(crate) async fn run(self) {
-        let (mut window, mut period_ms) = (Window::default(), PERIOD_MS);
-        let (mut disk, mut apply) = (Progress::default(), Progress::default());
+        let (mut window, mut disk, mut apply) = (Window::default(), Progress::default(), Progress::default());
+        let (mut paused_time, mut uncounted_ms) = (self.clock.paused_time(), 0);
+        let sample_ms = |time: Duration| u64::try_from(time.as_millis()).map_or(0, |ms| ms.min(SAMPLE_MAX_MS));
         loop {
-            let (began, used) = (Instant::now(), self.clock.processor_time());
-            sleep(Duration::from_millis(period_ms)).await;
-            let is_busy = self.clock.processor_time().saturating_sub(used) * BUSY_DIVISOR > began.elapsed();
-            let elapsed_ms = u64::try_from(began.elapsed().as_millis()).map_or(0, |ms| ms.min(SAMPLE_MAX_MS));
-            let paused_ms = if is_busy {
-                0
-            } else {
-                elapsed_ms.saturating_sub(period_ms)
-            };
-            period_ms = if paused_ms >= CLOSE_PERIOD_MS {
-                CLOSE_PERIOD_MS
-            } else {
-                PERIOD_MS
-            };
+            let began = Instant::now();
+            sleep(PERIOD).await;
+            let (elapsed, before) = (
+                began.elapsed(),
+                std::mem::replace(&mut paused_time, self.clock.paused_time()),
+            );
+            let paused = paused_time.zip(before).map(|(now, before)| now.saturating_sub(before));
+            // The clock may report a pause one sample late, and then the next one on time.
+            uncounted_ms += sample_ms(paused.unwrap_or(elapsed.saturating_sub(PERIOD)));
+            let elapsed_ms = sample_ms(elapsed);
+            let paused_ms = uncounted_ms.min(elapsed_ms);
+            uncounted_ms -= paused_ms;
 
             let counters = &self.log.counters;
             let is_writing = counters.is_writing.load(Ordering::Relaxed);
@@ -230,8 +224,8 @@ mod tests {
     fn delay_is_blamed_on_the_first_part_that_is_slow() {
         let blamed = |waits_ms| add(&mut Window::default(), 30, 100, waits_ms).bottleneck;
         assert_eq!(blamed([90, 900, 900]), Bottleneck::Processor);
-        assert_eq!(blamed([50, 900, 900]), Bottleneck::Disk);
-        assert_eq!(blamed([20, 20, 900]), Bottleneck::Apply);
+        assert_eq!(blamed([10, 900, 900]), Bottleneck::Disk);
+        assert_eq!(blamed([10, 20, 900]), Bottleneck::Apply);
     }
 
     #[test]
