@@ -1,7 +1,7 @@
 //! Measures the time in which the machine does not let this process run: it is stopped, throttled or swapped out.
 //!
-//! A thread that only sleeps shows that. The runtime's timers do not: on a crowded machine they are late in a busy leader
-//! and on time in its idle followers, although those would do no better.
+//! A thread that only sleeps shows that. The runtime's timers do not. On a crowded machine they are late in a busy leader,
+//! and on time in its idle followers, which would do no better.
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
