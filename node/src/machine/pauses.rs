@@ -8,16 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
-
 /// The length of a sleep. It differs from the 100 ms in which a cgroup's processor time is rationed.
 const PERIOD: Duration = Duration::from_millis(90);
-/// The length of a sleep after a late one, so that the next pause is counted in full.
-const CLOSE_PERIOD: Duration = Duration::from_millis(10);
+/// The length of a sleep for [`CLOSE_FOR`] after a late one, so that the next pauses are counted in full.
+const CLOSE_PERIOD: Duration = Duration::from_millis(5);
+const CLOSE_FOR: Duration = Duration::from_secs(2);
 /// Shorter delays are usual on a machine that is shared fairly.
 const PAUSE_MIN: Duration = Duration::from_millis(60);
-/// A process that ran for more than one part in this many has used up its own limit. Another leader would too.
-const BUSY_DIVISOR: u32 = 8;
 
 static TOTAL_MS: AtomicU64 = AtomicU64::new(0);
 
@@ -33,19 +30,18 @@ pub(super) fn total() -> Duration {
 }
 
 fn measure() {
-    let (mut period, mut before) = (PERIOD, (Instant::now(), processor_time()));
+    let mut woke = Instant::now();
+    let mut close_until = woke;
     loop {
+        let period = if woke < close_until { CLOSE_PERIOD } else { PERIOD };
         thread::sleep(period);
-        let now = (Instant::now(), processor_time());
-        let (elapsed, used) = (now.0 - before.0, now.1.saturating_sub(before.1));
-        let late = elapsed.saturating_sub(period);
-        if late >= PAUSE_MIN && used * BUSY_DIVISOR <= elapsed {
+        let before = std::mem::replace(&mut woke, Instant::now());
+        let late = (woke - before).saturating_sub(period);
+        if late >= PAUSE_MIN {
             TOTAL_MS.fetch_add(u64::try_from(late.as_millis()).unwrap_or(0), Ordering::Relaxed);
         }
-        (period, before) = (if late >= CLOSE_PERIOD { CLOSE_PERIOD } else { PERIOD }, now);
+        if late >= PAUSE_MIN / 2 {
+            close_until = woke + CLOSE_FOR;
+        }
     }
-}
-
-fn processor_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }

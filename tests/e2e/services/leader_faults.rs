@@ -106,7 +106,7 @@ fn leader_whose_disk_hangs_is_replaced_unready_and_then_not_live() {
 #[test]
 fn leader_that_runs_5_percent_of_the_time_gives_way() {
     serve_through(&[], |mesh, old| {
-        let crawl = Crawl::start(mesh.node(old).unwrap().pid, Duration::from_millis(400)).unwrap();
+        let crawl = Crawl::start(mesh.node(old).unwrap().pid, Duration::from_millis(200)).unwrap();
         assert_named(mesh, old, "processor");
         assert_eq!(probe(mesh, old, "/livez"), 200);
         drop(crawl);
