@@ -56,6 +56,9 @@ impl Handle {
     }
 
     /// Names the new leader in a proposal's error, if the proposal is certain to have had no effect.
+    ///
+    /// That may be this node. It does not propose again by itself, because a controller's decision is only valid in the
+    /// leadership in which it was made.
     pub(super) async fn redirect_if_not_applied(&self, error: Error, attempt: &Attempt, deadline: Instant) -> Error {
         match &error {
             Error::NotLeader { leader: None } => self.await_successor(deadline).await,
@@ -67,10 +70,7 @@ impl Handle {
             }
             _ => return error,
         }
-        match self.leader() {
-            Some(leader) if leader.node == self.node() => Error::unavailable("leadership has just changed"),
-            leader => Error::NotLeader { leader },
-        }
+        Error::NotLeader { leader: self.leader() }
     }
 
     /// Waits for the result of a leadership transfer. Only a transfer starts an election so soon after leader contact.

@@ -1,6 +1,7 @@
 //! Tests a leader that its followers can no longer hear.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join3;
@@ -82,24 +83,38 @@ async fn after_probes<T>(deliver: impl Future<Output = T>) -> T {
     deliver.await
 }
 
+/// Cuts the leader off until another node has committed an entry. Returns that node.
+async fn depose(world: &World, old: u64, followers: &[u64]) -> Handle {
+    followers.iter().for_each(|node| world.network.partition(old, *node));
+    let leads = |node| world.nodes[node].status().is_leader();
+    until("another leader", || followers.iter().any(leads)).await;
+    let successor = world.nodes[followers.iter().find(|node| leads(node)).unwrap()].clone();
+    successor.read(Consistency::Linearizable, soon()).await.unwrap();
+    followers.iter().for_each(|node| world.network.heal(old, *node));
+    successor
+}
+
 #[tokio::test(start_paused = true)]
 async fn write_that_a_new_leader_discarded_is_reported_as_not_applied() {
     let (world, leader, followers) = start(ReadMode::ReadIndex).await;
-    let old = leader.node().0;
-    followers.iter().for_each(|node| world.network.partition(old, *node));
-    let heal = async {
-        let leads = |node| world.nodes[node].status().is_leader();
-        until("another leader", || followers.iter().any(leads)).await;
-        let successor = followers.iter().find(|node| leads(node)).unwrap();
-        world.nodes[successor]
-            .read(Consistency::Linearizable, soon())
-            .await
-            .unwrap();
-        followers.iter().for_each(|node| world.network.heal(old, *node));
-    };
-    let (written, ()) = tokio::join!(leader.propose(register(1), soon()), heal);
+    let deposed = depose(&world, leader.node().0, &followers);
+    let (written, _) = tokio::join!(leader.propose(register(1), soon()), deposed);
     let error = written.unwrap_err();
     assert!(matches!(error, Error::NotLeader { leader: Some(_) }), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn discarded_write_is_redirected_to_its_own_node_if_that_leads_again() {
+    let (world, leader, followers) = start(ReadMode::ReadIndex).await;
+    let mut write = pin!(leader.propose(register(1), soon()));
+    assert!(futures::poll!(&mut write).is_pending());
+    let successor = depose(&world, leader.node().0, &followers).await;
+    sleep(Duration::from_secs(3)).await;
+    let transfer = successor.transfer_leadership(Some(leader.node()), soon());
+    transfer.await.unwrap();
+    let error = write.await.unwrap_err();
+    let names_itself = matches!(&error, Error::NotLeader { leader: Some(named) } if named.node == leader.node());
+    assert!(names_itself, "{error}");
 }
 
 /// The follower must wait longer than the leader, or it would never learn the leader's reason.
