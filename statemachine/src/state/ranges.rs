@@ -28,7 +28,8 @@ impl Ranges {
         let Some(range) = shard.range else { return };
         let (index, number) = (self.0.entry(shard.id.namespace.clone()).or_default(), shard.id.index);
         index.by_first.insert((range.first, number));
-        index.numbers.insert(number);
+        let before = index.numbers.insert(number);
+        debug_assert!(before.is_none(), "{} is indexed twice", shard.id);
         index.gaps.remove(&number);
         if let Some(next) = number.checked_add(1).filter(|next| !index.numbers.contains(next)) {
             index.gaps.insert(next);
@@ -41,7 +42,8 @@ impl Ranges {
             return;
         };
         let number = shard.id.index;
-        index.by_first.remove(&(range.first, number));
+        let removed = index.by_first.remove(&(range.first, number));
+        debug_assert!(removed.is_some(), "the range of {} was not indexed", shard.id);
         index.numbers.remove(&number);
         index.gaps.remove(&number.saturating_add(1));
         if number > 0 && index.numbers.contains(&(number - 1)) {

@@ -85,6 +85,7 @@ impl Shards {
             count.saturating_sub(before.replicas.len() as u64)
         });
         let left = self.statuses.get(&before.status).copied().unwrap_or_default();
+        debug_assert!(left > 0, "the status of {id} was not counted");
         match left.saturating_sub(1) {
             0 => drop(self.statuses.remove(&before.status)),
             left => drop(self.statuses.insert(before.status, left)),
