@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     sync::Arc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use api_client::{
@@ -12,8 +12,9 @@ use api_client::{
     context::{Environment, Flags},
     methods::GetStatus,
 };
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _, future::select_all};
 use proto::v1::{GetPeerRequest, GetStatusRequest, PatchConfigRequest, PatchPeerRequest, Peer, RegisterPeerRequest};
+use tokio::time::timeout;
 use tonic::{
     Request, Status,
     metadata::{Ascii, MetadataValue},
@@ -144,29 +145,34 @@ impl Mesh {
     /// # Errors
     /// There is no leader within 30 s.
     pub async fn leader(&self) -> Result<(Arc<TlsConnect>, Endpoint)> {
-        let start = Instant::now();
-        while start.elapsed() < LEADER_TIMEOUT {
-            for node in self.client.endpoints() {
-                let options = CallOptions {
-                    only: Some(node.clone()),
-                    timeout: Some(Duration::from_secs(1)),
-                    consistency: Some(Consistency::Local),
-                    ..Default::default()
-                };
-                let response = self.client.call::<GetStatus>(GetStatusRequest {}, options).await;
-                let Some(status) = response.ok().map(|response| response.message) else {
-                    continue;
-                };
-                if status.quorum && status.leader.is_some_and(|leader| leader.id == status.answered_by) {
-                    return Ok((Arc::clone(&self.tls), node.clone()));
-                }
+        let leader = self.named_leader(|by, leader| by == leader).await?;
+        Ok((Arc::clone(&self.tls), leader))
+    }
+
+    /// Asks all nodes at once for their leader. Returns the first for which `counts(asked node, its leader)` holds.
+    pub(crate) async fn named_leader(&self, counts: fn(u64, u64) -> bool) -> Result<Endpoint> {
+        let ask = async |node: Endpoint| loop {
+            let options = CallOptions {
+                only: Some(node.clone()),
+                consistency: Some(Consistency::Local),
+                ..Default::default()
+            };
+            let response = self.client.call::<GetStatus>(GetStatusRequest {}, options).await;
+            if let Ok(status) = response.map(|response| response.message)
+                && let Some(leader) = status.leader
+                && status.quorum
+                && counts(status.answered_by, leader.id)
+            {
+                return leader.id;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        Err(Error::Timeout {
+        };
+        let first = select_all(self.endpoints().iter().map(|node| Box::pin(ask(node.clone()))));
+        let (leader, ..) = timeout(LEADER_TIMEOUT, first).await.map_err(|_| Error::Timeout {
             what: "a node to lead".into(),
             seconds: LEADER_TIMEOUT.as_secs(),
-        })
+        })?;
+        self.endpoint(leader)
     }
 
     /// Returns the endpoints of all nodes.

@@ -9,7 +9,7 @@ use super::{
     terms::{DEFAULT_LEASE_S, PATIENCE, SHARDS_PER_MEMBER, within},
     throttle::Throttle,
 };
-use crate::{Error, Result, report::Report};
+use crate::{Error, Result, compare::failover::Members as _, report::Report};
 
 /// The share of the cores above which the machine counts as saturated.
 const SATURATED: f64 = 0.9;
@@ -164,14 +164,20 @@ impl Run<'_> {
         let title = format!("{} members, nodes that run {node_time} % of the time", fleet.members);
         let mut throttle = Throttle::start(&fleet.side.pids(), node_time);
         self.note_load::<MeshSide>(&title, fleet.measure_cpu(KILL_INTERVAL).await?);
-        let mut killed = Instant::now();
+        let (mut killed, mut gaps) = (Instant::now(), Vec::new());
         for kill in 0..3 {
             sleep_until(killed + KILL_INTERVAL * u32::from(kill > 0)).await;
-            fleet.kill_leader(DOWNTIME).await?;
-            killed = Instant::now() - DOWNTIME;
+            // The kill must not wait for a response of the overloaded leader.
+            let leader = fleet.side.mesh.named_leader(|_, _| true).await?;
+            fleet.side.mesh.kill_member(&leader)?;
+            gaps.extend((kill > 0).then(|| seconds(Some(killed.elapsed()))));
+            killed = Instant::now();
+            sleep(DOWNTIME).await;
+            fleet.side.mesh.restart_member(&leader)?;
             drop(throttle);
             throttle = Throttle::start(&fleet.side.pids(), node_time);
         }
+        self.note("mesh: times between the kills", gaps.join(", "));
         // Leases from before the kill prove nothing, so the shards must stay served for longer than one lasts.
         let (all, lease) = (
             (fleet.members * SHARDS_PER_MEMBER) as u64,

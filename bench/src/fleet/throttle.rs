@@ -23,15 +23,29 @@ impl Throttle {
         }
         let open = |pid: &u32| pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok();
         let processes: Vec<OwnedFd> = pids.iter().filter_map(open).collect();
-        let (running, (sender, dropped)) = (PERIOD * percent / 100, mpsc::channel());
+        // Each has its own part of the period. Otherwise they would take the cores from each other.
+        let mut steps = Vec::new();
+        for index in 0..processes.len() {
+            let from = (index * 100 / processes.len()) as u32;
+            steps.extend([
+                (from, index, Signal::CONT),
+                ((from + percent) % 100, index, Signal::STOP),
+            ]);
+        }
+        steps.sort_by_key(|(at, ..)| *at);
+        let (sender, dropped) = mpsc::channel();
         let thread = thread::spawn(move || {
             // A process may have been killed meanwhile.
-            let signal = |signal| processes.iter().for_each(|one| _ = pidfd_send_signal(one, signal));
-            while dropped.recv_timeout(running) == Err(RecvTimeoutError::Timeout) {
-                signal(Signal::STOP);
-                thread::sleep(PERIOD.saturating_sub(running));
-                signal(Signal::CONT);
+            let send = |index: usize, signal| _ = pidfd_send_signal(&processes[index], signal);
+            let mut now = 0;
+            for &(at, index, signal) in steps.iter().cycle() {
+                let pause = PERIOD * ((at + 100 - std::mem::replace(&mut now, at)) % 100) / 100;
+                if dropped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                    break;
+                }
+                send(index, signal);
             }
+            (0..processes.len()).for_each(|index| send(index, Signal::CONT));
         });
         Self(Some((sender, thread)))
     }
