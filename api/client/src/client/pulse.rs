@@ -15,6 +15,8 @@ pub(crate) struct Pulse {
     sent: Option<Instant>,
     /// The time that the last heartbeat took, whether it succeeded or not.
     pub(crate) took: Duration,
+    /// True if the last heartbeat got a response.
+    pub(crate) was_answered: bool,
 }
 
 impl Pulse {
@@ -24,7 +26,7 @@ impl Pulse {
 
     /// Records the end of a heartbeat, with its lease if it got a response.
     pub(crate) fn end(&mut self, sent: Instant, lease: Option<Duration>) {
-        (self.sent, self.took) = (None, sent.elapsed());
+        (self.sent, self.took, self.was_answered) = (None, sent.elapsed(), lease.is_some());
         let granted = lease.map(|lease| (lease, sent + lease));
         self.lease = self.lease.into_iter().chain(granted).max_by_key(|(_, end)| *end);
     }

@@ -16,8 +16,9 @@ use crate::{
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout per node, after which the heartbeat goes to another.
 const HEARTBEAT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest timeout per node after slow heartbeats.
+/// The longest timeout per node after slow heartbeats, in a small mesh and in a large one.
 const SLOW_ATTEMPT_MAX: Duration = Duration::from_secs(4);
+const CROWDED_ATTEMPT_MAX: Duration = Duration::from_secs(10);
 /// The cap on a lease or heartbeat interval from the mesh: one day.
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
@@ -58,9 +59,14 @@ impl ClientWire {
     /// An abandoned heartbeat costs as much as an answered one, so fixed timeouts would turn a delay into an outage.
     fn heartbeat_options(&self) -> CallOptions {
         let pulse = *self.client.pulse();
-        let affordable = pulse.lease_left().map_or(Duration::MAX, |left| left / 2);
-        let slow = (pulse.took * 2).min(SLOW_ATTEMPT_MAX).min(affordable);
         let spread = self.client.heartbeat_spread();
+        let affordable = pulse.lease_left().map_or(Duration::MAX, |left| left / 2);
+        let slow = (pulse.took * 2).min(match (spread.is_zero(), pulse.was_answered) {
+            (true, _) => SLOW_ATTEMPT_MAX.min(affordable),
+            (false, false) => CROWDED_ATTEMPT_MAX.min(affordable),
+            // The leader lives, and a retry would only wait behind all other peers again.
+            (false, true) => CROWDED_ATTEMPT_MAX,
+        });
         let attempt = self.heartbeat_attempt.max(spread).max(slow);
         CallOptions {
             // It may wait one spread for the election, and one at the new leader.

@@ -128,14 +128,37 @@ async fn heartbeat_gets_more_time_after_a_slow_one_as_far_as_the_lease_allows() 
         let wire = ClientWire::new(client(&network, &[1]));
         wire.heartbeat(Default::default()).await.unwrap();
         wire.heartbeat(Default::default()).await.unwrap_err();
-        let (before, began) = (node.asked().len(), Instant::now());
-        tokio::spawn(wire.heartbeat(Default::default()));
-        while node.asked().len() < before + 2 && began.elapsed() < 10 * SECOND {
-            sleep(SECOND / 100).await;
-        }
-        let retried_after = began.elapsed().as_secs_f64();
+        let retried_after = seconds_until_retry(&network, &wire).await;
         assert!(seconds.contains(&retried_after), "{lease_s} s: {retried_after}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_in_a_large_mesh_outwaits_half_its_lease_only_after_a_slow_response() {
+    for (silences, seconds) in [(1, 5.0..5.3), (3, 2.4..2.7)] {
+        let network = Arc::new(Network::default());
+        let (node, granted) = (&network.nodes[0], lease(10, 2_500));
+        // The second call is answered at its second attempt, or not at all.
+        let second = vec![Reply::Silence; silences].into_iter();
+        let second = second.chain((silences == 1).then(|| granted.clone()));
+        node.says("Heartbeat", [granted].into_iter().chain(second).chain([Reply::Silence]));
+        let wire = ClientWire::new(client(&network, &[1]));
+        wire.heartbeat(Default::default()).await.unwrap();
+        assert_eq!(wire.heartbeat(Default::default()).await.is_ok(), silences == 1);
+        let retried_after = seconds_until_retry(&network, &wire).await;
+        assert!(seconds.contains(&retried_after), "{silences}: {retried_after}");
+    }
+}
+
+/// Sends a heartbeat to a silent node, and returns the time until its second attempt.
+async fn seconds_until_retry(network: &Network, wire: &ClientWire) -> f64 {
+    let node = &network.nodes[0];
+    let (before, began) = (node.asked().len(), Instant::now());
+    tokio::spawn(wire.heartbeat(Default::default()));
+    while node.asked().len() < before + 2 && began.elapsed() < 10 * SECOND {
+        sleep(SECOND / 100).await;
+    }
+    began.elapsed().as_secs_f64()
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,8 +20,9 @@ from meshkit._transport.nodes import Role
 # A later response has lost much of its lease.
 _HEARTBEAT_TIMEOUT_S = 2.0
 _HEARTBEAT_ATTEMPT_S = 1.0
-# The longest timeout per node after slow heartbeats.
+# The longest timeout per node after slow heartbeats, in a small mesh and in a large one.
 _SLOW_ATTEMPT_MAX_S = 4.0
+_CROWDED_ATTEMPT_MAX_S = 10.0
 _ACK_TIMEOUT_S = 10.0
 _CLUSTERS_MAX = 8
 
@@ -55,6 +56,7 @@ class ClientWire:
         self._heartbeat_attempt = min(_HEARTBEAT_ATTEMPT_S, (options.lease or math.inf) / 4)
         # The time that the last heartbeat took, whether it succeeded or not.
         self._last_heartbeat = 0.0
+        self._was_answered = False
 
     async def join(self, request: v1.JoinPeerRequest, timeout: float) -> str:
         self._as_service.reload_token()
@@ -74,10 +76,15 @@ class ClientWire:
         # An abandoned heartbeat costs as much as an answered one, so fixed timeouts would turn a delay into an outage.
         affordable = (session.lease.end - sent) / 2 if session.lease.end > sent else math.inf
         spread = session.spread()
-        attempt = max(self._heartbeat_attempt, spread, min(2 * self._last_heartbeat, _SLOW_ATTEMPT_MAX_S, affordable))
+        longest = _CROWDED_ATTEMPT_MAX_S if spread else _SLOW_ATTEMPT_MAX_S
+        # If the leader of a large mesh lives, a retry would only wait behind all other peers again.
+        longest = longest if spread and self._was_answered else min(longest, affordable)
+        attempt = max(self._heartbeat_attempt, spread, min(2 * self._last_heartbeat, longest))
         timeout = max(_HEARTBEAT_TIMEOUT_S + spread, attempt + _HEARTBEAT_ATTEMPT_S)
+        self._was_answered = False
         try:
             response = await self._as_peer.heartbeat(request, timeout=timeout, attempt_timeout=attempt)
+            self._was_answered = True
         finally:
             self._last_heartbeat = monotonic() - sent
         session.lease.end = max(session.lease.end, sent + response.lease.ToMilliseconds() / 1000)
