@@ -79,8 +79,8 @@ pub struct Table {
     created_ms: u64,
     /// The length of the leases that earlier leaders are taken to have granted.
     inherited_lease_ms: u64,
-    /// The first and the last mesh time of the latest period in which this leader was short of CPU time.
-    strain_ms: Option<(u64, u64)>,
+    /// The mesh time until which a silence may be due to this leader's lack of CPU time.
+    strained_until_ms: u64,
     ahead: PeersAhead,
     reports: Reports,
     /// For each peer that this leader has suspected, the start of the alive period that the suspicion ends.
@@ -104,7 +104,7 @@ impl Table {
             since_ms: now_ms,
             created_ms: now_ms,
             inherited_lease_ms: terms.lease_ms,
-            strain_ms: None,
+            strained_until_ms: 0,
             ahead: PeersAhead::default(),
             reports: Reports::new(),
             suspected: BTreeMap::new(),
@@ -134,11 +134,18 @@ impl Table {
         self.verdicts.mark_all();
     }
 
-    /// Postpones suspicions, because this leader is short of CPU time and may be the cause of a silence.
+    /// Postpones suspicions and deaths, because this leader is short of CPU time and may be the cause of a silence.
+    /// Peers that have backed off meanwhile get the usual timeout to return.
     pub fn record_strain(&mut self, now_ms: u64) {
-        let grace_ms = self.terms.heartbeat_interval_ms();
-        let continued = self.strain_ms.filter(|(_, last_ms)| now_ms <= last_ms + grace_ms);
-        self.strain_ms = Some((continued.map_or(now_ms, |(first_ms, _)| first_ms), now_ms));
+        if now_ms >= mem::replace(&mut self.strained_until_ms, now_ms + self.terms.suspect_after_ms) {
+            self.verdicts.mark_all();
+        }
+    }
+
+    /// Returns the mesh time until which strain excuses a silence that began at `heard_ms`.
+    fn excused_until_ms(&self, heard_ms: u64) -> u64 {
+        let limit_ms = heard_ms.saturating_add(self.terms.excused_max_ms());
+        self.strained_until_ms.min(limit_ms)
     }
 
     /// Records that a peer is ahead of this cluster. That counts until any lease that it holds has expired.
@@ -180,7 +187,8 @@ impl Table {
         let before = before.filter(|state| state.joined == stored.joined);
         let terms = self.terms.with_lease(stored.lease_ms);
         let last_ms = before.map_or(received_ms, |state| state.last_ms);
-        let in_time = received_ms.saturating_sub(last_ms) < terms.suspect_after_ms;
+        let in_time = received_ms.saturating_sub(last_ms) < terms.suspect_after_ms
+            || received_ms < self.excused_until_ms(last_ms);
         let interval_ms = match stored.health == Health::Unknown && stored.joined.is_some() {
             true => terms.fast_interval_ms().min(SUCCESSOR_INTERVAL_MS),
             false => terms.fast_interval_ms(),
@@ -343,6 +351,7 @@ impl Table {
         let departing = stored.departing || heartbeat.is_some_and(|state| state.report.condition.is_stopping());
         let settled_ms = stored.since_ms + self.terms.suspect_after_ms;
         let survivor_ms = stored.since_ms.max(self.since_ms) + self.terms.mass_silence_wait_ms();
+        let excused_ms = self.excused_until_ms(heartbeat.map_or(stored.since_ms, |state| state.last_ms));
         let to = |next| Some(Pending::Transition(stored.health, next));
         let pending = match stored.health {
             Health::Alive if is_silent || self.has_suspected(peer, stored) => {
@@ -351,11 +360,13 @@ impl Table {
             }
             Health::Alive => None,
             _ if !is_silent && stored.may_serve && is_steady => to(Health::Alive),
-            Health::Suspect if is_silent && !self.outstanding.has_lost => match self.expiry_ms(peer, stored) {
-                expiry_ms if now_ms < expiry_ms => Some(Pending::Expiring(expiry_ms)),
-                _ if departing => to(Health::Dead),
-                _ => Some(Pending::Expired(stored.since_ms)),
-            },
+            Health::Suspect if is_silent && !self.outstanding.has_lost => {
+                match self.expiry_ms(peer, stored).max(excused_ms) {
+                    expiry_ms if now_ms < expiry_ms => Some(Pending::Expiring(expiry_ms)),
+                    _ if departing => to(Health::Dead),
+                    _ => Some(Pending::Expired(stored.since_ms)),
+                }
+            }
             // It has never held a lease, so there is none to wait for.
             Health::Unknown if is_silent && stored.joined.is_some() => to(Health::Dead),
             Health::Unknown | Health::Suspect | Health::Dead => None,
@@ -450,8 +461,10 @@ impl Table {
             (None, Health::Alive) => reconnected_ms,
             (None, Health::Dead) => self.since_ms,
         };
-        let strain_ms = self.strain_ms.filter(|_| stored.health == Health::Alive);
-        let excused_ms = strain_ms.map_or(0, |(first_ms, last_ms)| self.terms.excused_until_ms(first_ms, last_ms));
+        let excused_ms = match stored.health {
+            Health::Alive => self.excused_until_ms(last_ms),
+            Health::Unknown | Health::Suspect | Health::Dead => 0,
+        };
         last_ms.saturating_add(terms.suspect_after_ms).max(excused_ms)
     }
 }

@@ -95,10 +95,9 @@ impl Terms {
         2 * self.lease_ms
     }
 
-    /// Returns the mesh time until which a leader suspects no peer, if it was short of CPU time from `first_ms` to
-    /// `last_ms`. Each peer gets the time for one more heartbeat, but a dead one is suspected after three leases.
-    pub(super) fn excused_until_ms(&self, first_ms: u64, last_ms: u64) -> u64 {
-        (last_ms + self.heartbeat_interval_ms()).min(first_ms + 3 * self.lease_ms)
+    /// Returns the longest silence of one peer that a leader puts down to its own lack of CPU time.
+    pub(super) fn excused_max_ms(&self) -> u64 {
+        3 * self.lease_ms
     }
 
     /// Returns the extra time that a new leader gives so many peers to reach it, because they spread their retries.

@@ -118,12 +118,12 @@ fn service_admits_no_process_until_the_lease_of_its_peer_that_is_ahead_has_expir
 }
 
 #[test]
-fn strained_leader_suspects_no_peer_for_at_most_three_leases() {
+fn strain_excuses_a_silence_for_at_most_three_leases() {
     // The strain begins in the first second.
     for (is_strained, seconds) in [
-        ((|second| second <= 10) as fn(u64) -> bool, 12),
-        (|_| true, 31),
-        (|second| second <= 2, 5),
+        ((|second| second <= 10) as fn(u64) -> bool, 15),
+        (|_| true, 30),
+        (|second| second <= 2, 7),
     ] {
         let mut fleet = Fleet::new(3);
         fleet.seconds(20, |_| true);
@@ -135,5 +135,24 @@ fn strained_leader_suspects_no_peer_for_at_most_three_leases() {
             fleet.health("p0") != Health::Alive
         });
         assert_eq!(suspected, Some(seconds));
+    }
+}
+
+#[test]
+fn lasting_strain_lets_a_late_suspect_return_and_stay_and_a_silent_one_die() {
+    let mut fleet = Fleet::new(8);
+    fleet.seconds(20, |_| true);
+    fleet.seconds(6, |peer| peer > 1);
+    assert_eq!([fleet.health("p0"), fleet.health("p1")], [Health::Suspect; 2]);
+    for second in 7..120 {
+        fleet.table.record_strain(fleet.now_ms + 1_000);
+        fleet.second(|peer| peer > 1 || (peer == 1 && second % 14 == 0));
+        let silent = if second < 30 { Health::Suspect } else { Health::Dead };
+        let late = if second < 14 { Health::Suspect } else { Health::Alive };
+        assert_eq!(
+            [fleet.health("p0"), fleet.health("p1")],
+            [silent, late],
+            "at {second} s"
+        );
     }
 }
