@@ -12,6 +12,7 @@ mod http;
 mod key;
 pub mod layer;
 mod lifecycle;
+mod log;
 mod metrics;
 mod options;
 mod process;

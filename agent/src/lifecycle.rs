@@ -2,7 +2,7 @@
 
 use std::{
     future::{pending, ready},
-    io::{self, IsTerminal as _},
+    io,
     net::{SocketAddr, UdpSocket},
     sync::Arc,
     thread,
@@ -18,7 +18,6 @@ use tokio::{
     runtime::{Builder, Handle},
     time::{sleep, timeout},
 };
-use tracing_subscriber::EnvFilter;
 
 use crate::{
     admin::Admin,
@@ -29,6 +28,7 @@ use crate::{
         listener::{Listener, Server},
         sockets::Socket,
     },
+    log,
     options::{AgentOptions, MARGIN, NoKey, ProxyOptions, RoutingOptions},
     process::{
         departure::Departure,
@@ -42,14 +42,8 @@ use crate::{
     signals::Signals,
 };
 
-/// Sets up the log, the signals and the listener of `--admin`.
+/// Sets up the signals and the listener of `--admin`.
 fn set_up(options: &RoutingOptions) -> Result<(Signals, Arc<Admin>)> {
-    tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_from_env("MESH_LOG").unwrap_or_else(|_| EnvFilter::new("info")))
-        .with_ansi(io::stderr().is_terminal())
-        .with_writer(io::stderr)
-        .try_init()
-        .ok();
     // The usual limit of 1,024 descriptors is too low for a proxy.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(
@@ -108,6 +102,7 @@ async fn linger(server: &Server, relay: &Relay, options: &RoutingOptions) {
 /// A flag is wrong, or the shard map cannot be loaded.
 pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
     let routing = &options.routing;
+    let _log = log::start();
     let (mut signals, admin) = set_up(routing)?;
     let listener = options.listen.map(|address| bind(address, routing)).transpose()?;
     let Some(router) = signals
@@ -140,6 +135,7 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
 /// # Errors
 /// A flag is wrong, the service does not become healthy, or the peer cannot join or fails.
 pub async fn run_agent(client: Client, options: AgentOptions) -> Result<u8> {
+    let _log = log::start();
     let (mut signals, admin) = set_up(&options.routing)?;
     let listener = options
         .listen

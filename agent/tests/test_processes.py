@@ -237,3 +237,17 @@ def test_service_that_completes_requests_lives_although_its_checks_wait(service:
     checks = len(service.lines("gated"))
     wait_for(lambda: count(agent) and len(service.lines("gated")) >= checks + 4)
     assert agent.is_ready()
+
+
+def test_agent_whose_output_is_a_full_pipe_serves_and_stops(service: Service) -> None:
+    service.create(1)
+    os.mkfifo(service.folder / "a.log")
+    pipe = os.open(service.folder / "a.log", os.O_RDWR | os.O_NONBLOCK)
+    service.stack.callback(os.close, pipe)
+    assert os.write(pipe, bytes(1 << 22)) < 1 << 22
+    # A failure's message must not read the pipe.
+    agent = replace(service.launch("a"), log=Path(os.devnull))
+    wait_for(agent.is_ready)
+    service.wait_for_owners(agent)
+    assert count(agent) == 1
+    assert agent.stop() == 0

@@ -193,4 +193,5 @@ def test_a_crowd_of_clients_leaves_descriptors_for_probes_and_requests(service: 
         crowd[0].sendall(b"GET /echo/k HTTP/1.1\r\nHost: x\r\n\r\n")
         assert crowd[0].recv(12) == b"HTTP/1.1 200"
         assert agent.is_ready()
+    wait_for(lambda: "raise `ulimit -n`" in agent.log.read_text())
     assert agent.log.read_text().count("raise `ulimit -n`") == 1

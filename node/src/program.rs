@@ -29,7 +29,9 @@ pub fn run(args: Args) -> Exit {
 
 /// Runs the program like [`run`], with scorers of the caller's choice.
 pub fn run_with(args: Args, scorers: Scorers) -> Exit {
-    match dispatch(args, scorers) {
+    let result = dispatch(args, scorers);
+    logs::stop();
+    match result {
         Ok(exit) => exit,
         Err(failure) => {
             eprintln!("meshkit-node: {}", failure.message.trim_end());
@@ -176,7 +178,6 @@ fn run_node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit,
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("meshkit")
-        .on_thread_park(logs::flush)
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
     let entered = runtime.enter();
@@ -190,7 +191,6 @@ fn run_node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit,
     // Remaining tasks have had their time, but disk work must finish. RocksDB aborts the process if a thread is still
     // inside it at exit, which would lose the exit code.
     runtime.shutdown_timeout(DISK_WORK_TIMEOUT);
-    logs::flush();
     Ok(match result {
         Ok(()) => Exit::Stopped,
         Err(Failure { exit, message }) => {

@@ -77,14 +77,11 @@ pub async fn run(command: &[String]) -> Result<u8> {
         let hint = "check the command after `--`, and that it is executable";
         Error::invalid(format!("cannot run `{program}`: {error}"), hint)
     };
-    tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(io::stderr)
-        .try_init()
-        .ok();
+    let _log = crate::log::start();
     // The agent takes any exit code to mean that no descendant is left.
-    panic::set_hook(Box::new(|panic| {
-        tracing::error!(%panic, "the keeper has failed");
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        print(panic);
         abort();
     }));
     let mut keeper = Keeper::new().map_err(failed)?;

@@ -7,5 +7,5 @@ mod stderr;
 
 pub use self::{
     levels::{Levels, start},
-    stderr::flush,
+    stderr::stop,
 };

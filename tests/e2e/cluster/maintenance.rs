@@ -138,12 +138,14 @@ fn log_level_changes_temporarily_and_every_line_names_its_request() {
 
 /// Asserts that a node no longer logs at `debug`.
 fn quiet(mesh: &Mesh, node: u64) {
-    let seen = debug_lines(mesh, node);
-    let id = unique("request");
-    carried(mesh, node, &id);
-    let told = || lines(mesh, node).iter().any(|line| line["request_id"] == *id);
-    wait_until(SOON, "the line of a request", told).unwrap();
-    assert_eq!(debug_lines(mesh, node), seen, "node {node} still logs at debug");
+    // Once a request's line is written, so are all earlier lines.
+    let [before, after] = [unique("request"), unique("request")].map(|id| {
+        carried(mesh, node, &id);
+        let told = || lines(mesh, node).iter().any(|line| line["request_id"] == *id);
+        wait_until(SOON, "the line of a request", told).unwrap();
+        debug_lines(mesh, node)
+    });
+    assert_eq!(after, before, "node {node} still logs at debug");
 }
 
 fn refused(mesh: &Mesh) {

@@ -7,7 +7,7 @@ use harness::{
     DnsMode, Mesh, Network, Options, RegionOptions, Regions, SOON,
     api::{
         clients::{client, only, wait},
-        nodes::follower,
+        nodes::{follower, leader},
         records::registration,
     },
     presets::stable_leader,
@@ -15,7 +15,7 @@ use harness::{
 };
 use proto::v1::{GetPeerRequest, RegisterPeerRequest};
 
-use super::{PYTHON, RUST, Services, create_with_token, python_error, run, shell, shorten_leases};
+use super::{PYTHON, RUST, Services, create_with_token, python_error, run, serving::Serving, shell, shorten_leases};
 
 fn enter(test: &str, nodes: u64) -> Option<Network> {
     Network::enter(&format!("services::dns::{test}"), nodes).unwrap()
@@ -79,6 +79,23 @@ fn restarted_node_rejoins_if_one_name_server_is_silent_or_both_fail() {
         log().contains("temporary failure in name resolution")
     })
     .unwrap();
+}
+
+#[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]
+fn owners_keep_serving_if_the_leader_restarts_while_a_name_server_is_silent() {
+    let test = "owners_keep_serving_if_the_leader_restarts_while_a_name_server_is_silent";
+    let Some(mut network) = enter(test, 3) else {
+        return;
+    };
+    let [first, _second] = network.use_names().unwrap();
+    let mut mesh = Mesh::start_in_network(network, Options::default()).unwrap();
+    let (serving, old) = (Serving::start(&mesh), leader(&mesh));
+    first.set(DnsMode::Silent);
+    mesh.kill(old).unwrap();
+    mesh.restart(old).unwrap();
+    serving.assert_unharmed_for_a_lease();
+    assert!(first.faults() > 0);
 }
 
 #[test]

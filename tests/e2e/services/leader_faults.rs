@@ -11,9 +11,9 @@ use std::{
 use harness::{
     Clock, Mesh, Options, SOON, Signal,
     api::{
-        clients::{address, caller},
+        clients::{address, caller, forwarding_caller},
         nodes::{follower, leader},
-        records::{register, unique},
+        records::{register, registration, unique},
         wire::Wire,
     },
     operator::alarms::until_alarms,
@@ -24,12 +24,9 @@ use serde_json::Value;
 
 use super::{
     run,
-    serving::{Serving, start_both},
+    serving::{LEASE, Serving, start_both},
 };
 use crate::storage::data::copy;
-
-/// The default of `presence.lease`.
-const LEASE: Duration = Duration::from_secs(10);
 
 /// Starts three nodes with these variables, and runs `fault` on the leader.
 fn serve_through(environment: &[(&str, &OsStr)], fault: impl FnOnce(&mut Mesh, u64)) {
@@ -100,6 +97,29 @@ fn leader_whose_disk_hangs_is_replaced_unready_and_then_not_live() {
         assert_named(mesh, old, "its disk has not finished a write");
         set(Fsync::Works);
         assert_recovers(mesh, old);
+    });
+}
+
+#[test]
+fn blocked_log_output_of_all_nodes_stops_no_owner_and_is_written_later() {
+    let folder = tempfile::tempdir().unwrap();
+    let disks = SickDisks::make(folder.path()).unwrap();
+    serve_through(&disks.environment(), |mesh, node| {
+        let set = |fsync| {
+            for node in mesh.ids() {
+                disks.set(mesh.node(node).unwrap().pid, fsync).unwrap();
+            }
+        };
+        set(Fsync::LogHangs);
+        let writer = forwarding_caller(mesh, node, Wire::H2);
+        let reply = writer.call("RegisterPeer", registration(&unique("logged"))).ok();
+        // Until then, the owners may only have earlier leases.
+        thread::sleep(LEASE);
+        let log = || fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
+        let is_logged = || log().contains(reply.header("mesh-request-id"));
+        assert!(!is_logged());
+        set(Fsync::Works);
+        wait_until(SOON, "the access line", is_logged).unwrap();
     });
 }
 

@@ -20,6 +20,8 @@ use proto::v1::ListPeersRequest;
 
 use super::{PYTHON, RUST, Services, create_with_token};
 
+/// The default of `presence.lease`.
+pub(super) const LEASE: Duration = Duration::from_secs(10);
 const REQUEST_EVERY: Duration = Duration::from_millis(100);
 /// Their peers fit on one page.
 const WRITES_MAX: usize = 900;
@@ -56,6 +58,12 @@ impl Serving {
             services.wait_until_serving(0);
         });
         Self { end, thread }
+    }
+
+    /// Goes on until every lease from before the call has ended, and then calls [`Serving::assert_unharmed`].
+    pub(crate) fn assert_unharmed_for_a_lease(self) {
+        thread::sleep(LEASE);
+        self.assert_unharmed();
     }
 
     /// Asserts that no owner has stopped, and that no acknowledged write is lost.

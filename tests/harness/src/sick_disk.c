@@ -1,5 +1,6 @@
 /* Preloaded shim that breaks fsync and fdatasync. The file MESHKIT_TEST_DISK/PID holds the fault of one process: "hang"
- * blocks the calls for as long as it does, and "fail" makes them return EIO. */
+ * blocks the calls for as long as it does, and "fail" makes them return EIO. "log" blocks writes to standard error
+ * instead. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -38,4 +39,10 @@ int fsync(int file) {
 
 int fdatasync(int file) {
     return sync_file(SYS_fdatasync, file);
+}
+
+ssize_t write(int file, const void *bytes, size_t length) {
+    while (file == STDERR_FILENO && fault() == 'l')
+        usleep(20000);
+    return syscall(SYS_write, file, bytes, length);
 }

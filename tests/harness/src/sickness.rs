@@ -22,6 +22,8 @@ pub enum Fsync {
     Hangs,
     /// It returns `EIO`.
     Fails,
+    /// It works, but writes to standard error block.
+    LogHangs,
 }
 
 /// Disks whose `fsync` the test controls, for each process that has `sick_disk.c` preloaded.
@@ -46,6 +48,7 @@ impl SickDisks {
             Fsync::Works => "",
             Fsync::Hangs => "hang",
             Fsync::Fails => "fail",
+            Fsync::LogHangs => "log",
         };
         let file = self.folder.join(pid.to_string());
         fs::write(&file, text).doing(file.display())

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use api_server::ports;
 use tokio::task::AbortHandle;
 use tracing_subscriber::filter::{LevelFilter, Targets, filter_fn};
+use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
@@ -156,9 +157,10 @@ pub fn start(log: &Log, traces: Option<&Traces>) -> Result<Levels, String> {
     let traced = traces.is_some();
     let (filter, handle) = reload::Layer::new(configured_targets(log, traced)?);
     let ring = Ring::new(RING_BYTES);
+    let writer = ring.clone().and(super::stderr::queue());
     let lines = match log.format {
         LogFormat::Text => fmt::layer()
-            .with_writer(ring.clone())
+            .with_writer(writer)
             .with_ansi(io::stderr().is_terminal())
             .boxed(),
         LogFormat::Json => fmt::layer()
@@ -166,7 +168,7 @@ pub fn start(log: &Log, traces: Option<&Traces>) -> Result<Levels, String> {
             .flatten_event(true)
             .with_current_span(true)
             .with_span_list(false)
-            .with_writer(ring.clone())
+            .with_writer(writer)
             .boxed(),
     };
     tracing_subscriber::registry()

@@ -4,10 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
-
-use super::stderr;
 
 /// A ring buffer of log lines. Clones share it.
 #[derive(Clone, Debug)]
@@ -65,42 +62,22 @@ fn without_colours(text: &str) -> String {
 }
 
 impl<'a> MakeWriter<'a> for Ring {
-    type Writer = Tee<'a>;
+    type Writer = &'a Self;
 
-    fn make_writer(&'a self) -> Tee<'a> {
-        Tee {
-            ring: self,
-            may_buffer: false,
-        }
-    }
-
-    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Tee<'a> {
-        Tee {
-            ring: self,
-            may_buffer: event.target() == "meshkit::access",
-        }
+    fn make_writer(&'a self) -> &'a Self {
+        self
     }
 }
 
-/// Writes to standard error and to the ring buffer. It receives one line at a time.
-pub struct Tee<'a> {
-    ring: &'a Ring,
-    may_buffer: bool,
-}
-
-impl Write for Tee<'_> {
+/// Receives one line at a time.
+impl Write for &Ring {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.write_all(line).map(|()| line.len())
-    }
-
-    fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
-        // Keep the line even if writing to standard error fails.
-        self.ring.push(line);
-        stderr::write(line, self.may_buffer)
+        self.push(line);
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        stderr::write(&[], false)
+        Ok(())
     }
 }
 

@@ -1,54 +1,59 @@
-//! Writes log lines to standard error. Access log lines are buffered, because one system call per line costs as much as
-//! serving a read.
+//! Writes log lines to standard error on a thread of its own, so that a full pipe or a hung disk cannot stop the node.
 
-use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::io::{self, BufWriter, Stderr, Write};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
-/// Buffered lines are written once they reach this size, even if no thread is idle.
-const BUFFER_BYTES_MAX: usize = 16 << 10;
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
-static BUFFER: Mutex<Vec<u8>> = Mutex::new(Vec::new());
-static HAS_BUFFERED: AtomicBool = AtomicBool::new(false);
+/// Further lines are dropped while this many wait.
+const LINES_MAX: usize = 16_384;
+/// Lines gather for this long after a write, because one wake-up and system call per line costs as much as serving a read.
+const GATHER_FOR: Duration = Duration::from_millis(5);
 
-/// Writes a line after all earlier ones. With `may_buffer`, it may stay in memory until the next line or [`flush`].
-pub(super) fn write(line: &[u8], may_buffer: bool) -> io::Result<()> {
-    let mut buffer = BUFFER.lock().unwrap_or_else(PoisonError::into_inner);
-    let written = write_buffered(&mut buffer, line, may_buffer, &mut io::stderr());
-    HAS_BUFFERED.store(!buffer.is_empty(), Ordering::Relaxed);
-    written
+static QUEUE: OnceLock<NonBlocking> = OnceLock::new();
+static THREAD: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+/// Returns the queue of lines, and starts its thread on the first call.
+pub(super) fn queue() -> NonBlocking {
+    let start = || {
+        let batches = Batches {
+            out: BufWriter::new(io::stderr()),
+            reported_drops: 0,
+        };
+        let builder = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX);
+        let (queue, thread) = builder.thread_name("meshkit-log").finish(batches);
+        *THREAD.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        queue
+    };
+    QUEUE.get_or_init(start).clone()
 }
 
-/// Writes the buffered lines. The runtime calls this whenever a worker thread becomes idle.
-pub fn flush() {
-    if HAS_BUFFERED.swap(false, Ordering::Relaxed) {
-        write(&[], false).ok();
+/// Waits up to a second for the queued lines. Later lines are dropped.
+pub fn stop() {
+    THREAD.lock().unwrap_or_else(PoisonError::into_inner).take();
+}
+
+/// The thread's output, which it flushes whenever the queue is empty.
+struct Batches {
+    out: BufWriter<Stderr>,
+    reported_drops: usize,
+}
+
+impl Write for Batches {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.out.write(line)
     }
-}
 
-fn write_buffered(buffer: &mut Vec<u8>, line: &[u8], may_buffer: bool, out: &mut impl Write) -> io::Result<()> {
-    buffer.extend_from_slice(line);
-    if may_buffer && buffer.len() < BUFFER_BYTES_MAX {
-        return Ok(());
-    }
-    let written = out.write_all(buffer);
-    buffer.clear();
-    written
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn gathered_lines_are_written_in_order_before_an_urgent_line_or_at_the_limit() {
-        let (mut buffer, mut out) = (Vec::new(), Vec::new());
-        write_buffered(&mut buffer, b"access\n", true, &mut out).unwrap();
-        assert_eq!(out, b"");
-        write_buffered(&mut buffer, b"error\n", false, &mut out).unwrap();
-        assert_eq!(out, b"access\nerror\n");
-        write_buffered(&mut buffer, &[b'x'; BUFFER_BYTES_MAX], true, &mut out).unwrap();
-        assert_eq!((buffer.len(), out.len()), (0, 13 + BUFFER_BYTES_MAX));
+    fn flush(&mut self) -> io::Result<()> {
+        // After an error the thread would miss its order to stop.
+        self.out.flush().ok();
+        let drops = queue().error_counter().dropped_lines();
+        let lines = drops - std::mem::replace(&mut self.reported_drops, drops);
+        if lines > 0 {
+            tracing::warn!(lines, "log lines were dropped, because standard error was too slow");
+        }
+        std::thread::sleep(GATHER_FOR);
+        Ok(())
     }
 }
