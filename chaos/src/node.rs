@@ -166,6 +166,7 @@ impl Machine {
             state: self.state.open(),
             api: Box::new(ApiListen(api)),
             quic: None,
+            api_runtime: None,
             raft: Box::new(listen(RAFT_PORT, Transport::Raft).await?),
             dial: Arc::new(SimDial {
                 from: self.id,

@@ -25,7 +25,6 @@ mod rebalancer;
 mod refusals;
 mod retention;
 mod shards;
-mod strain;
 #[cfg(test)]
 mod world;
 

@@ -23,10 +23,7 @@ use self::{
     leases::Leases,
     pause::LeasePause,
 };
-use crate::{
-    controller::{Controller, Node, PassOutcome},
-    strain::Strain,
-};
+use crate::controller::{Controller, Node, PassOutcome};
 
 /// Minimum interval between health checks. Every commit wakes this loop, and liveness needs no millisecond precision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -47,7 +44,6 @@ pub(crate) struct Presence {
     leases: Leases,
     pause: LeasePause,
     backoff: RejectionBackoff,
-    strain: Strain,
 }
 
 impl Presence {
@@ -61,7 +57,6 @@ impl Presence {
             leases: Leases::default(),
             pause: LeasePause::default(),
             backoff: RejectionBackoff::default(),
-            strain: Strain::measure(),
         }
     }
 
@@ -78,7 +73,6 @@ impl Presence {
         // Between two leaderships, another leader may have granted leases that this table does not know.
         let checked = self.checked.replace((period, Instant::now()));
         let has_gap = checked.is_some_and(|(before, at)| before != period || at.elapsed() > STALL_MIN);
-        self.heartbeats.set_strained(self.strain.is_high(), now_ms);
         self.heartbeats.evaluate(terms, outstanding, changes, has_gap, now_ms)
     }
 

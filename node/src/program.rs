@@ -175,21 +175,20 @@ fn run_node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit,
     let config = load(file)?;
     let join_token = token.map(|token| CheckedJoinToken::read(&config, token)).transpose()?;
     restrict_umask();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .thread_name("meshkit")
-        .build()
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
+    // On one runtime, consensus would wait behind every request of an overloaded node, and lose its leader.
+    let (runtime, api_runtime) = (start_runtime("meshkit")?, start_runtime("meshkit-api")?);
     let entered = runtime.enter();
     let traces = Traces::start(&config).map_err(|why| Failure::new(Exit::Config, why))?;
     let levels = logs::start(&config.log, traces.as_ref()).map_err(|why| Failure::new(Exit::Failed, why))?;
     drop(entered);
-    let result = runtime.block_on(production::run(file, config, levels, join_token, scorers));
+    let api = api_runtime.handle().clone();
+    let result = runtime.block_on(production::run(file, config, levels, join_token, scorers, api));
     if let Some(traces) = traces {
         traces.stop();
     }
     // Remaining tasks have had their time, but disk work must finish. RocksDB aborts the process if a thread is still
     // inside it at exit, which would lose the exit code.
+    api_runtime.shutdown_timeout(DISK_WORK_TIMEOUT);
     runtime.shutdown_timeout(DISK_WORK_TIMEOUT);
     Ok(match result {
         Ok(()) => Exit::Stopped,
@@ -202,6 +201,14 @@ fn run_node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit,
 
 /// Time that disk work gets to finish after everything else has stopped.
 const DISK_WORK_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn start_runtime(thread_name: &str) -> Result<tokio::runtime::Runtime, Failure> {
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_name(thread_name)
+        .build()
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))
+}
 
 fn run_on_this_thread(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     tokio::runtime::Builder::new_current_thread()

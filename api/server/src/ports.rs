@@ -161,6 +161,11 @@ pub trait NodeFacts: Send + Sync + 'static {
         None
     }
 
+    /// Returns the time for which a request has lately waited for CPU time. It is zero unless the node is strained.
+    fn queue_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns a one-line warning for each setting that does not suit this node's measurements.
     fn warnings(&self) -> Vec<String> {
         Vec::new()

@@ -222,6 +222,7 @@ impl Machine {
             state: self.state.open(),
             api: network.listen(host, uri.clone(), host.api(), Transport::H2),
             quic: None,
+            api_runtime: None,
             raft: network.listen(host, uri.clone(), host.raft(), Transport::Raft),
             dial: network.dialer(host, uri),
             clock: self.clock.clone(),

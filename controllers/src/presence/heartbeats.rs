@@ -18,6 +18,9 @@ use statemachine::{
 };
 use tokio::sync::Notify;
 
+/// Fewer peers reach a new leader at once, because they do not spread their retries.
+const CROWD_MIN: usize = 256;
+
 /// The peer heartbeats that this node receives as leader. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct HeartbeatTracker(Arc<Mutex<Inner>>);
@@ -76,6 +79,11 @@ impl HeartbeatTracker {
             .map(|state| summary(&state.report))
             .unwrap_or_default()
             != summary(&report);
+        // While a crowd still arrives at a new leader, the others may wait for their handshakes or retries.
+        let is_arrival = matches!(stored.health, Health::Alive | Health::Suspect) && table.state_of(peer).is_none();
+        if is_arrival && table.reports().len() >= CROWD_MIN {
+            table.record_strain(received_ms);
+        }
         let lease_ms = table.record_heartbeat(peer, stored, received_ms, report);
         let terms = table.terms().with_lease(stored.lease_ms);
         // A peer that is not alive yet gets the shortest interval, so that it gets its lease soon. Under strain,
@@ -229,13 +237,9 @@ impl HeartbeatTracker {
         self.0.lock().transitions.clone()
     }
 
-    /// Records whether this leader is short of CPU time.
-    pub(super) fn set_strained(&self, is_strained: bool, now_ms: u64) {
-        let inner = &mut *self.0.lock();
-        inner.is_strained = is_strained;
-        if let Some(table) = inner.table.as_mut().filter(|_| is_strained) {
-            table.record_strain(now_ms);
-        }
+    /// Records whether this node is short of CPU time for its clients.
+    pub fn set_strained(&self, is_strained: bool) {
+        self.0.lock().is_strained = is_strained;
     }
 
     /// Derives health transitions, and starts tracking heartbeats if this node does not yet.
@@ -252,6 +256,9 @@ impl HeartbeatTracker {
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
         if has_gap {
             table.restart_timers(now_ms);
+        }
+        if inner.is_strained {
+            table.record_strain(now_ms);
         }
         table.set_terms(terms, outstanding);
         // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
@@ -373,8 +380,30 @@ mod tests {
         };
         let (fast, usual) = (Some(terms.fast_interval_ms()), Some(terms.heartbeat_interval_ms()));
         for (is_strained, expected) in [(true, [fast, usual, usual]), (false, [fast; 3])] {
-            heartbeats.set_strained(is_strained, 1);
+            heartbeats.set_strained(is_strained);
             assert_eq!([Health::Unknown, Health::Suspect, Health::Dead].map(next_ms), expected);
+        }
+    }
+
+    #[test]
+    fn new_leader_suspects_no_peer_while_a_crowd_still_arrives() {
+        for (at_once, suspected_at_s) in [(10, 5), (CROWD_MIN, 20)] {
+            let heartbeats = HeartbeatTracker::default();
+            heartbeats.0.lock().table = Some(Table::new(Terms::default(), 0));
+            let Record::Peer(silent) = record(id(1_000), Health::Alive) else {
+                unreachable!();
+            };
+            let alive = ReplicatedHealth::of(&silent);
+            let arrive = |number, at_ms| heartbeats.record_heartbeat(&id(number), alive, at_ms, Report::default());
+            assert!((0..at_once).all(|number| arrive(number, 0).is_some()));
+            let ids = Vec::from_iter((0..at_once + 16).map(id).chain([silent.id.clone()]));
+            let suspected = (1..60).find(|second| {
+                arrive(at_once + (*second).min(15), *second as u64 * 1_000).unwrap();
+                let (mut inner, peers) = (heartbeats.0.lock(), ids.iter().map(|id| (id, None, alive)));
+                let findings = inner.table.as_mut().unwrap().evaluate(*second as u64 * 1_000, peers);
+                findings.transitions.iter().any(|(peer, ..)| *peer == silent.id)
+            });
+            assert_eq!(suspected, Some(suspected_at_s));
         }
     }
 

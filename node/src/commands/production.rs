@@ -41,6 +41,7 @@ pub async fn run(
     levels: Levels,
     join_token: Option<CheckedJoinToken>,
     scorers: Scorers,
+    api_runtime: tokio::runtime::Handle,
 ) -> Result<(), Failure> {
     let mut stop = signals::Stop::listen()?;
     let signal = signals::Reload::listen()?;
@@ -67,8 +68,11 @@ pub async fn run(
     disk::release_ballast_if_full(&*disk, &disk::Thresholds::of(&config.storage));
     let stores = Stores::open(&config, &directory).await?;
     let memory = stores.memory();
-    let api = listen(&config, ListenerKind::Api, &certificates)?;
-    let quic = listen_quic(&config, &api, &certificates)?;
+    let (quic, api) = {
+        let _in_api_runtime = api_runtime.enter();
+        let api = listen(&config, ListenerKind::Api, &certificates)?;
+        (listen_quic(&config, &api, &certificates)?, api)
+    };
     let raft = listen(&config, ListenerKind::Raft, &certificates)?;
     let (alarm_certificates, expiry_certificates, ca_certificates) =
         (certificates.clone(), certificates.clone(), certificates.clone());
@@ -90,6 +94,7 @@ pub async fn run(
         state: stores.state,
         api: Box::new(api),
         quic,
+        api_runtime: Some(api_runtime),
         raft: Box::new(raft),
         link: link::Options {
             quic: config.replication.http3.then(|| dial.clone() as Arc<dyn QuicDial>),

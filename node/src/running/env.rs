@@ -32,6 +32,8 @@ pub struct Env {
     pub api: Box<dyn Listen>,
     /// The API's QUIC listener, if HTTP/3 is served. `None` in a simulation.
     pub quic: Option<Box<dyn QuicListen>>,
+    /// The runtime that serves the API. Both of its listeners belong to it. `None` in a simulation, which has one runtime.
+    pub api_runtime: Option<tokio::runtime::Handle>,
     /// The Raft listener.
     pub raft: Box<dyn Listen>,
     /// Opens connections to other nodes.

@@ -10,6 +10,7 @@ use statemachine::cluster::AlarmKind;
 
 use crate::config::sections;
 use crate::running::latency;
+use crate::running::strain::Strain;
 
 /// Interval between checks for new warnings.
 const WARNINGS_INTERVAL: Duration = Duration::from_secs(10);
@@ -18,6 +19,7 @@ const WARNINGS_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Facts {
     pub handle: Handle,
     pub stopping: AtomicBool,
+    pub strain: Arc<Strain>,
     pub alarms: Arc<dyn Fn() -> Vec<Alarm> + Send + Sync>,
     pub certificate_expiry: Arc<dyn Fn() -> Option<CertificateExpiry> + Send + Sync>,
     pub authorities: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
@@ -86,6 +88,10 @@ impl Facts {
 }
 
 impl NodeFacts for Facts {
+    fn queue_time(&self) -> Duration {
+        self.strain.queue_time()
+    }
+
     fn version(&self) -> String {
         crate::VERSION.to_owned()
     }
@@ -123,7 +129,8 @@ impl NodeFacts for Facts {
         let (node, pace) = (self.handle.node(), self.handle.pace());
         let is_among_equals = pace.is_slow && !pace.is_sick();
         warnings.extend(
-            is_among_equals.then(|| format!("node {node} is slow, and no faster majority can replace it: {pace}")),
+            is_among_equals
+                .then(|| format!("node {node} is slow, and knows of no faster majority that can replace it: {pace}")),
         );
         warnings
     }

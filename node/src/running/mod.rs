@@ -14,5 +14,6 @@ mod replication;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod report;
 pub mod run;
+mod strain;
 pub mod tls;
 pub mod witness;

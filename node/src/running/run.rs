@@ -83,7 +83,7 @@ pub struct Node {
     api: Server,
     server: JoinHandle<()>,
     waiting_logger: JoinHandle<()>,
-    _monitors: [AbortOnDropHandle<()>; 3],
+    _monitors: [AbortOnDropHandle<()>; 4],
     _forecast: Option<AbortOnDropHandle<()>>,
     _audit_log: Option<audit_log::Running>,
     api_stop: CancellationToken,
@@ -100,6 +100,7 @@ impl Node {
             state,
             api: tcp,
             quic,
+            api_runtime,
             raft,
             dial,
             clock,
@@ -228,6 +229,7 @@ impl Node {
         let facts = Arc::new(Facts {
             handle: handle.clone(),
             stopping: AtomicBool::new(false),
+            strain: Arc::default(),
             read_only: config.node.read_only,
             alarms,
             certificate_expiry,
@@ -269,6 +271,14 @@ impl Node {
                 ..config.api_server()
             },
         };
+        let api_runtime = api_runtime.unwrap_or_else(tokio::runtime::Handle::current);
+        let (health, heartbeats) = (handle.health().clone(), loops.heartbeats());
+        let strain_task = facts.strain.clone().measure(api_runtime.clone(), move |sample| {
+            heartbeats.set_strained(sample.is_strained);
+            health.set_api_stall(sample.stall);
+        });
+        let strain_task = AbortOnDropHandle::new(tokio::spawn(strain_task));
+        let _in_api_runtime = api_runtime.enter();
         let server = Server::new(parts, api_stop.clone())
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot serve the API: {error}")))?;
         let api = server.clone();
@@ -291,7 +301,7 @@ impl Node {
             api,
             server,
             waiting_logger: waiting,
-            _monitors: [disk_task, warnings_task, metrics_task],
+            _monitors: [disk_task, warnings_task, metrics_task, strain_task],
             _forecast: forecast,
             _audit_log: audit_log,
             api_stop,

@@ -1,4 +1,4 @@
-//! Measures how long this node waits for its processor, its disk and its apply loop.
+//! Measures how long this node waits for its processor, its disk, its apply loop and its API threads.
 //!
 //! A node that half works still sends heartbeats, so Raft never replaces it. `contacts` compares these measurements
 //! with those of the other voters: only a node that is clearly slower than a majority withdraws.
@@ -28,10 +28,11 @@ pub(crate) const SLOW_MS: u64 = 2_000;
 /// No sample counts for longer, so that a single pause of the process never makes it slow.
 const SAMPLE_MAX_MS: u64 = 1_000;
 /// Each part, with the length from which a wait for it is late.
-const PARTS: [(Bottleneck, u64); 3] = [
+const PARTS: [(Bottleneck, u64); 4] = [
     (Bottleneck::Processor, 20),
     (Bottleneck::Disk, 80),
     (Bottleneck::Apply, 500),
+    (Bottleneck::Api, 1_000),
 ];
 /// An idle disk gets a write after this time, so that a hang is found before a request needs the disk.
 const PROBE_AFTER_MS: u64 = 1_000;
@@ -105,7 +106,7 @@ impl Sampler {
             let apply_ms = apply.observe(applied.unwrap_or(0), committed > applied, elapsed_ms);
             let pace = window.add(Sample {
                 elapsed_ms,
-                waits_ms: [paused_ms, disk_ms, apply_ms],
+                waits_ms: [paused_ms, disk_ms, apply_ms, self.integrity.health.api_stall_ms()],
             });
             self.publish(pace, is_voter, leads);
         }
@@ -205,7 +206,7 @@ impl Window {
 mod tests {
     use super::*;
 
-    fn add(window: &mut Window, count: usize, elapsed_ms: u64, waits_ms: [u64; 3]) -> Pace {
+    fn add(window: &mut Window, count: usize, elapsed_ms: u64, waits_ms: [u64; 4]) -> Pace {
         let paces = (0..count).map(|_| window.add(Sample { elapsed_ms, waits_ms }));
         paces.reduce(|_, last| last).unwrap_or_default()
     }
@@ -213,19 +214,20 @@ mod tests {
     #[test]
     fn one_pause_is_not_slow_but_a_crawl_is_until_it_has_clearly_ended() {
         let window = &mut Window::default();
-        assert!(!add(window, 1, SAMPLE_MAX_MS, [910, 1_000, 1_000]).is_slow);
-        let crawl = add(window, 30, 100, [90, 0, 0]);
+        assert!(!add(window, 1, SAMPLE_MAX_MS, [910, 1_000, 1_000, 1_000]).is_slow);
+        let crawl = add(window, 30, 100, [90, 0, 0, 0]);
         assert!(crawl.is_slow && crawl.bottleneck == Bottleneck::Processor, "{crawl:?}");
-        assert!(add(window, 15, 100, [0; 3]).is_slow);
-        assert!(!add(window, 5, 100, [0; 3]).is_slow);
+        assert!(add(window, 15, 100, [0; 4]).is_slow);
+        assert!(!add(window, 5, 100, [0; 4]).is_slow);
     }
 
     #[test]
     fn delay_is_blamed_on_the_first_part_that_is_slow() {
         let blamed = |waits_ms| add(&mut Window::default(), 30, 100, waits_ms).bottleneck;
-        assert_eq!(blamed([90, 900, 900]), Bottleneck::Processor);
-        assert_eq!(blamed([10, 900, 900]), Bottleneck::Disk);
-        assert_eq!(blamed([10, 20, 900]), Bottleneck::Apply);
+        assert_eq!(blamed([90, 900, 900, 1_000]), Bottleneck::Processor);
+        assert_eq!(blamed([10, 900, 900, 1_000]), Bottleneck::Disk);
+        assert_eq!(blamed([10, 20, 900, 1_000]), Bottleneck::Apply);
+        assert_eq!(blamed([10, 20, 30, 1_000]), Bottleneck::Api);
     }
 
     #[test]

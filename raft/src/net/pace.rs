@@ -13,7 +13,7 @@ const HANG_MS: u64 = 2_000;
 /// After a wait of this length, only a restart is likely to help.
 const STUCK_MS: u64 = 10_000;
 
-/// A part of a node that can hang or crawl. Each part also delays the later ones.
+/// A part of a node that can hang or crawl. Each part can also delay the later ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Bottleneck {
     /// The process does not get to run.
@@ -23,6 +23,8 @@ pub enum Bottleneck {
     Disk,
     /// Committed entries are not applied.
     Apply,
+    /// All threads that serve clients are blocked.
+    Api,
 }
 
 /// The delays of a node in the last seconds. The default is a node without any.
@@ -88,6 +90,7 @@ impl fmt::Display for Pace {
             (Bottleneck::Disk, false) => write!(f, "its disk takes up to {ms} ms for a write"),
             (Bottleneck::Apply, true) => write!(f, "its apply loop has made no progress for {seconds} s"),
             (Bottleneck::Apply, false) => write!(f, "its apply loop takes up to {ms} ms for a step"),
+            (Bottleneck::Api, _) => write!(f, "its API threads are blocked for up to {ms} ms"),
         }
     }
 }

@@ -49,6 +49,7 @@ struct Findings {
     forecast: Option<DiskForecast>,
     corrupt: Option<String>,
     divergence: Option<String>,
+    api_stall_ms: u64,
 }
 
 impl Health {
@@ -70,6 +71,15 @@ impl Health {
     /// Records a forecast.
     pub fn set_forecast(&self, forecast: DiskForecast) {
         self.0.lock().forecast = Some(forecast);
+    }
+
+    /// Records the time for which the threads that serve clients have had work, and finished none.
+    pub fn set_api_stall(&self, stall: Duration) {
+        self.0.lock().api_stall_ms = u64::try_from(stall.as_millis()).unwrap_or(u64::MAX);
+    }
+
+    pub(crate) fn api_stall_ms(&self) -> u64 {
+        self.0.lock().api_stall_ms
     }
 
     /// Returns true if disk space is low.

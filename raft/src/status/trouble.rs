@@ -67,7 +67,7 @@ pub(crate) fn explain(view: &ClusterView) -> Trouble {
         let ms = view.round_trip.as_millis();
         return Trouble {
             reason: format!(
-                "{summary}, but too few confirm in time that it leads (round trip {ms} ms): their disks or processors are slow"
+                "{summary}, but too few confirm in time that it leads (round trip {ms} ms): its own or their disks or processors are slow"
             ),
             hint: "check the nodes' disk latency and CPU load; if this persists, another leader is elected".to_owned(),
             error: None,

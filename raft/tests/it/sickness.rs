@@ -91,6 +91,14 @@ async fn leader_whose_disk_hangs_or_crawls_is_replaced_and_named_until_it_recove
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_whose_api_threads_are_blocked_gives_way() {
+    let (world, old) = start(3).await;
+    old.health().set_api_stall(Duration::from_secs(2));
+    let new = write_without(&world, &old).await;
+    wait_until_named(&new, &old, Bottleneck::Api).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn follower_whose_disk_hangs_is_named_and_changes_nothing() {
     let (world, leader) = start(3).await;
     let (follower, before) = (&world.followers(&leader)[0], term(&world));

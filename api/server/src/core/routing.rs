@@ -12,6 +12,8 @@ use crate::error::endpoint;
 /// Clients spread their retries over [`SPREAD_STEP_MS`] for each so many connections: 4,000 retries a second.
 const SPREAD_STEP_CONNECTIONS: i64 = 256;
 const SPREAD_STEP_MS: i64 = 64;
+/// The most that strain raises the spread to. More would only delay the return of the last clients.
+const STRAINED_SPREAD_MAX_MS: i64 = 5_000;
 
 /// Returns true if the method concerns only the responding cluster, so that a cluster of any role serves it.
 pub(crate) fn is_cluster_local(method: &Method) -> bool {
@@ -49,7 +51,7 @@ pub(crate) fn endpoints(mesh: &MeshState, id: &ClusterId) -> Vec<String> {
 }
 
 impl Core {
-    /// Returns the time over which this node's clients spread their retries. It is zero in a small mesh.
+    /// Returns the least time over which this node's clients spread their retries. It is zero in a small mesh.
     pub(crate) fn spread_ms(&self) -> i64 {
         self.metrics.connections.get() / SPREAD_STEP_CONNECTIONS * SPREAD_STEP_MS
     }
@@ -58,6 +60,9 @@ impl Core {
     pub(crate) fn put_nodes(&self, method: Option<&Method>, headers: &mut HeaderMap) {
         let spread_ms = self.spread_ms();
         if spread_ms > 0 {
+            // Clients derive their timeouts from the spread. An abandoned call or connection would only add work.
+            let queue_ms = i64::try_from(self.facts.queue_time().as_millis()).unwrap_or(i64::MAX);
+            let spread_ms = spread_ms.max(queue_ms.min(STRAINED_SPREAD_MAX_MS));
             headers.insert(names::SPREAD_MS, spread_ms.into());
         }
         let wants_list = method.is_some_and(|method| matches!(method.action.as_str(), "shards.watch" | "auth.can-i"));

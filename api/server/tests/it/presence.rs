@@ -208,6 +208,27 @@ async fn progress_is_sparse_only_on_request_and_in_a_large_mesh_whose_leaders_al
     }
 }
 
+#[tokio::test]
+async fn strain_raises_the_spread_up_to_a_limit_and_only_in_a_large_mesh() {
+    let mut config = Config::default();
+    config.limits.connections_per_address_anonymous_max = 1_000;
+    let world = World::at_level(1, config, statemachine::FEATURE_LEVEL).await;
+    let spread = async |queue_s| {
+        *world.node(1).facts.queue_time.lock() = Duration::from_secs(queue_s);
+        let request = world.request(READ, "GET", "/meshkit/peers", None, &[("mesh-routing", "0")]);
+        world.h1(1, None, request).await.header("mesh-spread-ms").to_owned()
+    };
+    assert_eq!(spread(2).await, "");
+    let mut others = Vec::new();
+    for _ in 0..256 {
+        others.push(world.channel(1, None).await);
+    }
+    assert_eq!(
+        [spread(0).await, spread(2).await, spread(60).await],
+        ["64", "2000", "5000"]
+    );
+}
+
 fn hot(shard: u32, load: u64) -> Value {
     json!({ "namespace": "orders", "shard": shard, "load": load })
 }

@@ -83,9 +83,14 @@ pub struct Facts {
     pub broken: Mutex<bool>,
     /// If true, the node reports its state as damaged.
     pub corrupt: Mutex<bool>,
+    pub queue_time: Mutex<Duration>,
 }
 
 impl NodeFacts for Facts {
+    fn queue_time(&self) -> Duration {
+        *self.queue_time.lock()
+    }
+
     fn version(&self) -> String {
         "0.0.0-test".to_owned()
     }
