@@ -1,4 +1,4 @@
-//! The leases of agents through a change of leader, and through a rollback of all disks.
+//! The leases of agents through a change of leader, a mass silence and a rollback of all disks.
 
 use std::{fs, sync::Mutex};
 
@@ -12,10 +12,12 @@ use harness::{
     wait_until,
 };
 use rustix::process::Signal;
+use serde_json::Value;
 
 use super::{
     agents::{Agent, PATIENCE, Service, send, try_send, under_traffic},
     run,
+    serving::Serving,
 };
 
 /// Requests for a key without an owner fail soon.
@@ -59,6 +61,29 @@ fn suspect_peer_with_lease_left_keeps_its_shards_through_a_leader_transfer() {
         send("GET", agent, "/overlap/key");
         assert_eq!((service.hooks("start").len(), service.hooks("stop").len()), (1, 0));
     }
+}
+
+#[test]
+fn mass_silence_is_reported_stops_no_other_service_and_ends_with_the_shard_on_the_survivor() {
+    let mesh = Mesh::start(Options::default()).unwrap();
+    let (others, (orders, owner)) = (Serving::start(&mesh), serve(&mesh, "orders", FLAGS));
+    let [b, c, survivor] = ["b", "c", "d"].map(|name| orders.agent(name, FLAGS, "token"));
+    let status = || mesh.mesh(["status", "-o", "json"]).stdout;
+    wait_until(PATIENCE, "six live peers", || {
+        serde_json::from_str(&status()).is_ok_and(|status: Value| status["peersByHealth"]["alive"] == 6)
+    })
+    .unwrap();
+    let mut silent = [owner, b, c];
+    for agent in &mut silent {
+        agent.process.signal(Signal::STOP).unwrap();
+    }
+    wait_until(SOON, "the alarm", || status().contains("MASS_SILENCE")).unwrap();
+    wait_until(PATIENCE, "the move", || {
+        let shard = mesh.mesh(["shards", "get", "orders/0", "-o", "json"]).json();
+        shard.is_ok_and(|shard| shard["owner"] == survivor.name) && is_served(&survivor.address)
+    })
+    .unwrap();
+    others.assert_unharmed();
 }
 
 /// Kills all nodes, and runs a shell command for each of `nodes`, with `$DATA` and `$CONFIG`. Then starts those again.

@@ -2,17 +2,11 @@
 
 use std::{
     ffi::OsStr,
-    io::{Read as _, Write as _},
-    net::{Shutdown, TcpListener, TcpStream, UdpSocket},
     process::Command,
     time::{Duration, Instant},
 };
 
-use api_client::{
-    CallOptions, Downgrade, Transport,
-    context::{Environment, Flags},
-    methods::GetStatus,
-};
+use api_client::{CallOptions, Downgrade, Transport, methods::GetStatus};
 use api_quic::quinn;
 use harness::{
     Mesh, Options, Output, Programs, SOON,
@@ -32,7 +26,8 @@ use harness::{
 use proto::v1::{GetPeerRequest, GetStatusRequest, RegisterPeerRequest, audit_record::Outcome};
 use rustix::process::Signal;
 
-use super::udp_relay::UdpOnly;
+use super::{tcp_relay::TcpOnly, udp_relay::UdpOnly};
+use crate::services::serving::Serving;
 
 /// Just under the 4 s that an attempt waits for a response that never comes.
 const AT_ONCE: Duration = Duration::from_millis(3_800);
@@ -65,66 +60,6 @@ fn requests(mesh: &Mesh, node: u64, transport: &str) -> u64 {
 fn downgrades(mesh: &Mesh, node: u64, reason: &str) -> u64 {
     let reason = format!("reason=\"{reason}\"");
     counted(mesh, node, &["meshkit_api_transport_downgrades_total{", &reason])
-}
-
-/// A relay to a node that passes TCP, and drops UDP on the same port.
-struct TcpOnly {
-    at: String,
-    udp: UdpSocket,
-}
-
-impl TcpOnly {
-    fn to(mesh: &Mesh, node: u64) -> Self {
-        let to = address(mesh, node);
-        let (front, udp) = (0..100)
-            .find_map(|_| {
-                let front = TcpListener::bind("127.0.0.1:0").unwrap();
-                let udp = UdpSocket::bind(front.local_addr().unwrap()).ok()?;
-                Some((front, udp))
-            })
-            .expect("a port for both");
-        udp.set_nonblocking(true).unwrap();
-        let at = format!("https://{}", front.local_addr().unwrap());
-        // Lives as long as the test process.
-        std::thread::spawn(move || {
-            while let Ok((client, _)) = front.accept() {
-                let node = TcpStream::connect(to).unwrap();
-                for (mut from, mut into) in [(client.try_clone().unwrap(), node.try_clone().unwrap()), (node, client)] {
-                    std::thread::spawn(move || {
-                        let mut buffer = [0; 16_384];
-                        while let Ok(length @ 1..) = from.read(&mut buffer) {
-                            if into.write_all(&buffer[..length]).is_err() {
-                                break;
-                            }
-                        }
-                        let _ = into.shutdown(Shutdown::Write);
-                    });
-                }
-            }
-        });
-        Self { at, udp }
-    }
-
-    /// Returns the number of source ports that have sent UDP so far.
-    fn tries(&self) -> usize {
-        let mut seen = std::collections::BTreeSet::new();
-        let mut buffer = [0; 2_048];
-        while let Ok((_, from)) = self.udp.recv_from(&mut buffer) {
-            seen.insert(from);
-        }
-        seen.len()
-    }
-}
-
-/// Returns an SDK client for admin at one address.
-fn sdk(mesh: &Mesh, at: &str) -> api_client::Client {
-    let flags = Flags {
-        context: Some(mesh.context("admin")),
-        endpoints: Some(at.to_owned()),
-        ..Flags::default()
-    };
-    let context = api_client::Context::load(&flags, &Environment::default()).unwrap();
-    api_client::Client::new(&context).unwrap()
 }
 
 fn mesh_works_if_tcp_is_blocked(mesh: &Mesh) {
@@ -162,7 +97,7 @@ fn blocked_udp_costs_little_and_is_reported(mesh: &Mesh) {
     register(mesh, &id);
     // A process pays for the fallback only once.
     let before = downgrades(mesh, node, "timeout");
-    let client = sdk(mesh, &way.at);
+    let client = way.client(mesh);
     let get = || wait(client.get_peer(GetPeerRequest { id: id.clone() })).unwrap();
     let begun = Instant::now();
     let first = get();
@@ -313,7 +248,7 @@ fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
 #[test]
 fn old_connections_are_reset_at_once_after_a_restart() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
-    let node = follower(&mesh);
+    let (serving, node) = (Serving::start(&mesh), leader(&mesh));
     let client = builder(&mesh, "read").transport(Transport::H3).build().unwrap();
     let options = || CallOptions {
         once: false,
@@ -353,4 +288,5 @@ fn old_connections_are_reset_at_once_after_a_restart() {
     let answer = wait(client.call::<GetStatus>(GetStatusRequest {}, after)).expect("connected again");
     assert_eq!((answer.message.answered_by, answer.meta.transport), (node, "h3"));
     assert!(asked.elapsed() < AT_ONCE, "answered after {:?}", asked.elapsed());
+    serving.assert_unharmed();
 }

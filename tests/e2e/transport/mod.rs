@@ -1,6 +1,7 @@
 //! The API over every protocol, with valid, invalid and excessive input.
 
 mod bad_input;
+mod beside_services;
 mod fallback;
 mod generic_grpc;
 mod goaway;
@@ -8,6 +9,7 @@ mod http3;
 mod misspelt_names;
 mod rebinding;
 mod tcp_floods;
+mod tcp_relay;
 mod traces;
 mod udp_relay;
 mod verbs;
