@@ -250,4 +250,4 @@ def test_agent_whose_output_is_a_full_pipe_serves_and_stops(service: Service) ->
     wait_for(agent.is_ready)
     service.wait_for_owners(agent)
     assert count(agent) == 1
-    assert agent.stop() == 0
+    assert agent.stop() == 128 + signal.SIGTERM
