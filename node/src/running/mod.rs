@@ -4,6 +4,7 @@
 
 pub(crate) mod env;
 mod facts;
+mod founding;
 mod latency;
 pub mod link;
 mod presence;

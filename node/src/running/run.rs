@@ -10,7 +10,7 @@ use std::time::Duration;
 use api_server::ports::{AuthFailure, Refusals};
 use api_server::{Parts, Server};
 use controllers::RefusalLog;
-use raft::{Endpoint, Fatal, Handle, Identity};
+use raft::{Fatal, Handle, Identity};
 use rand::RngCore;
 use statemachine::record::Settings;
 use statemachine::{ClusterId, FEATURE_LEVEL, InitMesh, MeshId, NodeId, Refusal, TimelineId};
@@ -25,6 +25,7 @@ use crate::exit::{Exit, Failure};
 use crate::machine::disk;
 use crate::running::env::Env;
 use crate::running::facts::Facts;
+use crate::running::founding::{bootstrap_cluster, log_while_waiting, members};
 use crate::running::link::Connector;
 use crate::running::presence::Presence;
 use crate::running::rebalancer::{self, RebalancerPort};
@@ -32,23 +33,8 @@ use crate::running::replication;
 use crate::telemetry::audit_log;
 use crate::telemetry::vitals::Vitals;
 
-/// Timeout for founding a cluster, which writes one entry to this node's log.
-const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Timeout for the leadership transfer at shutdown. After it, the other nodes elect a leader as after a crash.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_500);
-
-/// Delay before the first log line about waiting for the cluster.
-const WAITING_LOG_AFTER: Duration = Duration::from_secs(2);
-
-/// Interval between further log lines about waiting for the cluster.
-const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Timeout for asking the configured members whether they know this empty node.
-const MEMBERSHIP_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Time within which a node stops itself after other nodes have permanently rejected it.
-const FATAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Number of disk checks per forecast of the disk space.
 const FORECAST_EVERY_CHECKS: u32 = 10;
@@ -391,98 +377,6 @@ fn identity(config: &Config) -> Result<Identity, Failure> {
 
 fn random_timeline(rng: &mut dyn RngCore) -> TimelineId {
     TimelineId(u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()))
-}
-
-/// Founds the cluster, unless an earlier start has done so.
-async fn bootstrap_cluster(config: &Config, handle: &Handle) -> Result<(), Failure> {
-    if handle.status().initialized {
-        return Ok(());
-    }
-    let members = &config.mesh.members.0;
-    if !members.iter().any(|member| member.id == config.node.id) {
-        let why = format!(
-            "node {} founds the cluster but is not among `mesh.members`",
-            config.node.id
-        );
-        return Err(Failure::new(Exit::Config, why));
-    }
-    match handle
-        .initialize(self::members(config), Instant::now() + BOOTSTRAP_TIMEOUT)
-        .await
-    {
-        Ok(()) => {
-            tracing::info!("the cluster is founded");
-            Ok(())
-        }
-        Err(_) if handle.status().initialized => Ok(()),
-        Err(raft::Error::Fatal(fatal)) => Err(fatal.into()),
-        Err(error) => Err(Failure::new(Exit::Failed, format!("cannot found the cluster: {error}"))),
-    }
-}
-
-/// Returns the cluster's initial members from the configuration.
-fn members(config: &Config) -> Vec<(NodeId, Endpoint)> {
-    let members = config.mesh.members.0.iter().map(|member| {
-        let endpoint = Endpoint {
-            raft: member.raft.clone(),
-            api: member.api.clone(),
-        };
-        (NodeId(member.id), endpoint)
-    });
-    members.collect()
-}
-
-/// Periodically logs what an empty node is waiting for.
-async fn log_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) {
-    let mut status = handle.watch_status();
-    // A cluster that is being founded or loaded from disk appears within this delay.
-    tokio::time::sleep(WAITING_LOG_AFTER).await;
-    // A node that lists this one as a member. If there is one, the log must not suggest founding a new cluster.
-    let mut known_to = None;
-    loop {
-        if known_to.is_none() {
-            known_to = handle
-                .find_node_with_data(&configured, Instant::now() + MEMBERSHIP_QUERY_TIMEOUT)
-                .await;
-            // Another node may have reported that this one was removed, or that its directory is a stale copy.
-            if tokio::time::timeout(FATAL_TIMEOUT, handle.fatal()).await.is_ok() {
-                return;
-            }
-        }
-        let (initialized, leader, arrived) = {
-            let status = status.borrow_and_update();
-            let leader = status.leader.as_ref().map(|leader| leader.node);
-            (status.initialized, leader, status.snapshot_received_bytes)
-        };
-        if initialized {
-            return;
-        }
-        known_to = known_to.or(leader);
-        match (known_to, leader) {
-            (Some(_), Some(leader)) => tracing::info!(
-                %leader,
-                snapshot_bytes = arrived,
-                "this node is being rebuilt by its cluster: no action is needed; wait until it logs that it has recovered"
-            ),
-            (Some(node), None) => tracing::warn!(
-                member = %node,
-                "this node has no data, and will be rebuilt by its cluster once that has a leader: leave it running, and \
-                 make sure that a majority of the other nodes is running"
-            ),
-            (None, _) => tracing::warn!(
-                "this node has no data and waits for its cluster to find it. If its data was removed so that the others \
-                 rebuild it, start them and leave it running. Only if it is the first node of a new mesh, stop it and run \
-                 `meshkit-node init --config FILE` with its configuration, on this one node only"
-            ),
-        }
-        let logged_at = Instant::now();
-        while !status.borrow_and_update().initialized && logged_at.elapsed() < WAITING_LOG_INTERVAL {
-            match tokio::time::timeout(WAITING_LOG_INTERVAL, status.changed()).await {
-                Ok(Ok(())) | Err(_) => {}
-                Ok(Err(_)) => return,
-            }
-        }
-    }
 }
 
 /// Passes refusals from the API to the local audit files, and to the controller that commits them.
