@@ -194,8 +194,8 @@ pub struct SimListen {
     pub node: NodeId,
     /// The links that its connections use.
     pub links: Arc<Links>,
-    /// The bound listener.
-    pub listener: TcpListener,
+    /// The bound listener, until it is closed.
+    pub listener: Option<TcpListener>,
     /// The protocol of this listener.
     pub transport: Transport,
 }
@@ -203,7 +203,12 @@ pub struct SimListen {
 impl Listen for SimListen {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, ConnInfo)>> {
         async move {
-            let (stream, peer) = self.listener.accept().await?;
+            let (stream, peer) = self
+                .listener
+                .as_ref()
+                .ok_or(io::ErrorKind::NotConnected)?
+                .accept()
+                .await?;
             let name = turmoil::reverse_lookup(peer.ip())
                 .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, format!("{peer} has no name")))?;
             let info = info(peer, &name, self.transport);
@@ -220,8 +225,12 @@ impl Listen for SimListen {
         .boxed()
     }
 
+    fn close(&mut self) {
+        self.listener = None;
+    }
+
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+        self.listener.as_ref().ok_or(io::ErrorKind::NotConnected)?.local_addr()
     }
 }
 
@@ -239,6 +248,10 @@ impl Listen for ApiListen {
             Ok((stream, info))
         }
         .boxed()
+    }
+
+    fn close(&mut self) {
+        self.0.iter_mut().for_each(Listen::close);
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -149,7 +149,7 @@ impl Machine {
             Ok(SimListen {
                 node: self.id,
                 links: self.links.clone(),
-                listener: TcpListener::bind(("0.0.0.0", port)).await?,
+                listener: Some(TcpListener::bind(("0.0.0.0", port)).await?),
                 transport,
             })
         };

@@ -217,9 +217,8 @@ pub trait Listen: Send + 'static {
     /// resources: the caller logs them, pauses and accepts again. Cancel-safe: dropping the future loses no connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, ConnInfo)>>;
 
-    /// Stops accepting connections. Those in a handshake are still returned. After that, `accept` fails or never
-    /// resolves.
-    fn close(&mut self) {}
+    /// Stops accepting connections. Those in a handshake are still returned. After that, `accept` fails.
+    fn close(&mut self);
 
     /// Returns the bound address, with the actual port.
     fn local_addr(&self) -> io::Result<SocketAddr>;

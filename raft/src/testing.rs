@@ -163,12 +163,11 @@ struct MemoryListener(mpsc::Receiver<Accepted>);
 
 impl Listen for MemoryListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        Box::pin(async {
-            match self.0.recv().await {
-                Some(accepted) => Ok(accepted),
-                None => std::future::pending().await,
-            }
-        })
+        Box::pin(async { Ok(self.0.recv().await.ok_or(io::ErrorKind::NotConnected)?) })
+    }
+
+    fn close(&mut self) {
+        self.0.close();
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -30,7 +30,7 @@ pub trait QuicListen: Send + 'static {
     /// lack of resources. Dropping the future loses no connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(quinn::Connection, ConnInfo)>>;
 
-    /// Stops accepting connections. Those whose handshake has begun are still returned.
+    /// Stops accepting connections. Those whose handshake has begun are still returned, and then `accept` fails.
     fn close(&mut self);
 }
 

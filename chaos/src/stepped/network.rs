@@ -176,6 +176,10 @@ impl Listen for Listener {
         async { Ok(self.connections.recv().await.ok_or(io::ErrorKind::NotConnected)?) }.boxed()
     }
 
+    fn close(&mut self) {
+        self.connections.close();
+    }
+
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(socket_address(self.host))
     }

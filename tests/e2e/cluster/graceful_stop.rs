@@ -4,10 +4,11 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     path::Path,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -30,7 +31,7 @@ use http::Request;
 use http_body_util::Full;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::StopOnDrop;
@@ -142,6 +143,42 @@ fn first_http2_request_is_served_or_cleanly_refused_while_node_stops() {
     // The other client stays silent. The node does not wait for it until the deadline.
     mesh.wait_for_exit(1, SOON).unwrap();
     mesh.stop().unwrap();
+}
+
+/// Stops a node as soon as it has responded to a client's hello, and delays the rest of that handshake.
+#[derive(Debug)]
+struct StopInHandshake(Pid, SocketAddr);
+
+impl rustls::KeyLog for StopInHandshake {
+    fn log(&self, label: &str, _: &[u8], _: &[u8]) {
+        if label == "SERVER_HANDSHAKE_TRAFFIC_SECRET" {
+            tokio::task::block_in_place(|| {
+                kill_process(self.0, Signal::TERM).unwrap();
+                wait_until(SOON, "the port to be closed", || TcpStream::connect(self.1).is_err()).unwrap();
+                thread::sleep(Duration::from_millis(400));
+            });
+        }
+    }
+}
+
+#[test]
+fn request_after_a_slow_handshake_is_served_or_cleanly_refused_while_node_stops() {
+    for wire in [Wire::H3, Wire::H1] {
+        let mut mesh = Mesh::start(Options {
+            nodes: 1,
+            ..Options::default()
+        })
+        .unwrap();
+        let pid = Pid::from_raw(mesh.node(1).unwrap().pid.cast_signed()).unwrap();
+        let mut at = caller(&mesh, 1, wire, "operate");
+        at.tls = at.tls.with_key_log(StopInHandshake(pid, address(&mesh, 1)));
+        if let Err(error) = at.try_call("GetStatus", json!({})) {
+            let is_refused = error.contains("takes no more requests") || error.contains("H3_REQUEST_REJECTED");
+            assert!(is_refused, "over {wire:?}: {error}");
+        }
+        mesh.wait_for_exit(1, SOON).unwrap();
+        mesh.stop().unwrap();
+    }
 }
 
 /// Outcome of a change, as its client knows it.

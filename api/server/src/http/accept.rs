@@ -12,7 +12,7 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use super::{
-    FLUSH_WITHIN, LAST_REQUEST_WITHIN, h3,
+    FLUSH_WITHIN, SILENT_WITHIN, h3,
     probes::ProbeConnections,
     tcp::{self, Protocols},
 };
@@ -40,7 +40,7 @@ pub(crate) trait Listener {
     /// Returns the next connection whose handshake is complete.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Self::Socket, ConnInfo)>>;
 
-    /// Stops taking new connections. `accept` still returns those whose handshake has begun.
+    /// Stops taking new connections. `accept` still returns those whose handshake has begun, and then fails.
     fn close(&mut self);
 
     /// Returns the task that serves a connection.
@@ -152,9 +152,9 @@ impl Acceptor {
                 self.spawn(&mut listener, socket, info, &connections);
             }
         }
-        // A client whose handshake is done may have sent its request.
+        // A handshake ends first at the client, which may already have sent its request.
         listener.close();
-        let until = Instant::now() + LAST_REQUEST_WITHIN;
+        let until = Instant::now() + SILENT_WITHIN;
         while let Ok(Ok((socket, info))) = timeout_at(until, listener.accept()).await {
             self.spawn(&mut listener, socket, info, &connections);
         }

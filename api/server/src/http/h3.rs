@@ -111,8 +111,10 @@ pub(crate) async fn run(
             Step::Refuse if driver.refuse().await => {}
             Step::GoAway(_) | Step::Refuse => break Code::H3_NO_ERROR,
             Step::Drained => {
-                // Closing discards undelivered data, and QUIC does not report whether it was delivered.
-                let _ = timeout(LINGER + 4 * quic.rtt(), quic.closed()).await;
+                // Closing discards undelivered data, and QUIC does not report whether it was delivered. Meanwhile,
+                // `next` rejects late requests.
+                let closed = async { tokio::join!(driver.incoming.next(), quic.closed()) };
+                let _ = timeout(LINGER + 4 * quic.rtt(), closed).await;
                 break Code::H3_NO_ERROR;
             }
             Step::Close(code) => break code,

@@ -17,6 +17,5 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 /// Time allowed for sending the last responses after the server has aborted the requests in flight.
 const FLUSH_WITHIN: Duration = Duration::from_millis(500);
 
-/// Time for which an HTTP/1.1 connection stays open when the server stops. HTTP/1.1 has no GOAWAY, so a request that
-/// was just sent gets a response with `Connection: close`.
-const LAST_REQUEST_WITHIN: Duration = Duration::from_millis(250);
+/// Time for which a closing connection or listener waits for a client. A live client responds within a round trip.
+const SILENT_WITHIN: Duration = Duration::from_secs(2);

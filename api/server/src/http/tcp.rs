@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CLOSE_WITHIN, FLUSH_WITHIN, LAST_REQUEST_WITHIN,
+    CLOSE_WITHIN, FLUSH_WITHIN, SILENT_WITHIN,
     coalesce::{self, CopySmallBodies},
     date,
 };
@@ -31,8 +31,9 @@ use crate::{
     },
 };
 
-/// Time for which a closing connection may be idle before it is dropped. A live client responds within a round trip.
-const SILENT_WITHIN: Duration = Duration::from_secs(2);
+/// Time for which an HTTP/1.1 connection stays open when the server stops. HTTP/1.1 has no GOAWAY, so a request that
+/// was just sent gets a response with `Connection: close`.
+const LAST_REQUEST_WITHIN: Duration = Duration::from_millis(250);
 
 /// The shutdown phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use raft::env::{ConnInfo, Transport as Label};
@@ -42,6 +43,7 @@ const INCOMING_BYTES_TOTAL: u64 = 4 * 1024 * 1024;
 pub struct QuicListener {
     ready: mpsc::Receiver<EstablishedConnection>,
     endpoint: quinn::Endpoint,
+    closed: CancellationToken,
     _accepting: AbortOnDropHandle<()>,
 }
 
@@ -64,6 +66,7 @@ impl QuicListener {
             ping_interval: Some(Duration::from_millis(api.ping_interval_ms)),
         };
         let permits = usize::try_from(config.tls.handshakes_max).unwrap_or(usize::MAX);
+        let closed = CancellationToken::new();
         let acceptor = Acceptor {
             certificates,
             transport,
@@ -71,6 +74,7 @@ impl QuicListener {
             unvalidated_max: usize::try_from(config.limits.quic_handshakes_unproved_max).unwrap_or(usize::MAX),
             permits_max: permits,
             timeout: Duration::from_millis(config.tls.handshake_timeout_ms),
+            closed: closed.clone(),
         };
         let current = acceptor.certificates.current();
         let socket = UdpSocket::bind(address)?;
@@ -80,6 +84,7 @@ impl QuicListener {
         Ok(Self {
             ready,
             endpoint,
+            closed,
             _accepting: AbortOnDropHandle::new(task),
         })
     }
@@ -99,6 +104,7 @@ impl QuicListen for QuicListener {
     fn close(&mut self) {
         // Open connections continue, and new ones are refused.
         self.endpoint.set_server_config(None);
+        self.closed.cancel();
     }
 }
 
@@ -118,6 +124,8 @@ struct Acceptor {
     /// Number of taken permits above which addresses must be validated.
     unvalidated_max: usize,
     timeout: Duration,
+    /// Cancelled when the listener stops accepting connections.
+    closed: CancellationToken,
 }
 
 impl Acceptor {
@@ -134,7 +142,7 @@ impl Acceptor {
     async fn run(self, endpoint: quinn::Endpoint, ready: mpsc::Sender<EstablishedConnection>) {
         // Dropping the task aborts all handshakes.
         let mut handshakes = JoinSet::new();
-        while let Some(incoming) = endpoint.accept().await {
+        while let Some(Some(incoming)) = self.closed.run_until_cancelled(endpoint.accept()).await {
             while handshakes.try_join_next().is_some() {}
             let Ok(permit) = self.permits.clone().try_acquire_owned() else {
                 incoming.refuse();
@@ -150,6 +158,7 @@ impl Acceptor {
             }
             handshakes.spawn(self.run_handshake(incoming, permit, ready.clone()));
         }
+        while handshakes.join_next().await.is_some() {}
     }
 
     /// Runs one handshake with a timeout.

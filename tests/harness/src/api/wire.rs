@@ -110,6 +110,13 @@ impl Tls {
         Self(Arc::new(config))
     }
 
+    /// Calls `key_log` with each secret of a handshake.
+    #[must_use]
+    pub fn with_key_log(mut self, key_log: impl rustls::KeyLog + 'static) -> Self {
+        Arc::make_mut(&mut self.0).key_log = Arc::new(key_log);
+        self
+    }
+
     /// Opens a TLS connection to `address`. `alpn` may be empty.
     pub async fn connect(&self, address: &str, alpn: &[u8]) -> Result<TlsStream<TcpStream>, String> {
         let address: SocketAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
