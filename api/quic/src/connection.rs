@@ -16,6 +16,7 @@ use h3::{
     error::Code,
     quic::{self, ConnectionErrorIncoming, StreamErrorIncoming, StreamId},
 };
+use tokio::sync::Mutex;
 
 use crate::{
     error::{connection_lost, stream_lost, varint},
@@ -40,6 +41,8 @@ pub struct Opener {
     connection: quinn::Connection,
     side: Side,
     budget: Arc<FrameBudget>,
+    /// Orders the requests that wait for a stream. In quinn, new requests can overtake them without end.
+    queue: Arc<Mutex<()>>,
     opening_bidi: Option<Opening<Pair>>,
     opening_uni: Option<Opening<quinn::SendStream>>,
 }
@@ -64,6 +67,7 @@ impl Connection {
                 connection,
                 side,
                 budget: FrameBudget::new(head_bytes_max),
+                queue: Arc::default(),
                 opening_bidi: None,
                 opening_uni: None,
             },
@@ -151,10 +155,12 @@ impl<B: Buf> quic::OpenStreams<B> for Opener {
     type SendStream = SendStream<B>;
 
     fn poll_open_bidi(&mut self, cx: &mut Context<'_>) -> Poll<Result<BidiStream<B>, StreamErrorIncoming>> {
-        let connection = &self.connection;
         let opening = self.opening_bidi.get_or_insert_with(|| {
-            let connection = connection.clone();
-            Box::pin(async move { connection.open_bi().await })
+            let (connection, queue) = (self.connection.clone(), Arc::clone(&self.queue));
+            Box::pin(async move {
+                let _first = queue.lock().await;
+                connection.open_bi().await
+            })
         });
         let opened = ready!(opening.as_mut().poll(cx));
         self.opening_bidi = None;
@@ -189,6 +195,7 @@ impl Clone for Opener {
             connection: self.connection.clone(),
             side: self.side,
             budget: Arc::clone(&self.budget),
+            queue: Arc::clone(&self.queue),
             opening_bidi: None,
             opening_uni: None,
         }

@@ -1,4 +1,4 @@
-use std::time::Duration;
+use std::{task::Poll, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -46,6 +46,38 @@ async fn still_works(server: &Server) {
     let request = Request::post("https://localhost/").body(Full::from("abc")).unwrap();
     let answer = soon(client.send(request)).await.unwrap();
     assert_eq!(soon(answer.collect()).await.unwrap().to_bytes(), "abc");
+}
+
+#[tokio::test]
+async fn requests_beyond_the_stream_limit_get_their_streams_in_order() {
+    let server = serve(|_, mut answer, _| async move {
+        let response = Response::builder().header("stream", answer.send_id().index());
+        answer.send_response(response.body(()).unwrap()).await.unwrap();
+        answer.finish().await.unwrap();
+    });
+    let client = &server.client().await;
+    let send = async |number: u64| {
+        let response = tokio::task::unconstrained(client.send(get("/"))).await.unwrap();
+        assert_eq!(response.headers()["stream"], number.to_string());
+    };
+    let mut waiting = Vec::from_iter((0..100).map(|number| Box::pin(send(number))));
+    for request in &mut waiting {
+        assert!(futures::poll!(request).is_pending());
+    }
+    // The latest requests run first.
+    soon(std::future::poll_fn(|cx| {
+        for at in (0..waiting.len()).rev() {
+            if waiting[at].as_mut().poll(cx).is_ready() {
+                drop(waiting.remove(at));
+            }
+        }
+        if waiting.is_empty() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }))
+    .await;
 }
 
 #[tokio::test]
