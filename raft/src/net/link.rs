@@ -33,6 +33,8 @@ pub(crate) struct Dialer {
     pub limits: Limits,
     pub refused_by: RefusedBy,
     pub verifier: NodeVerifier,
+    /// Runs the links. Their first user may be on the API's runtime, whose overload must not delay consensus.
+    pub runtime: tokio::runtime::Handle,
 }
 
 #[derive(Clone)]
@@ -59,9 +61,10 @@ impl Link {
         // The first user creates the link, possibly from a task outside this crate, which has no seed. A predictable
         // seed is sufficient here.
         let seed = (dialer.own.node.0 << 32) ^ (node << 8) ^ lane as u64;
+        let _in_runtime = dialer.runtime.enter();
         let task = spawn_seeded(
             seed,
-            maintain_connection(dialer, node, endpoint.clone(), lane, wanted.clone(), sender),
+            maintain_connection(dialer.clone(), node, endpoint.clone(), lane, wanted.clone(), sender),
         );
         Self {
             endpoint,

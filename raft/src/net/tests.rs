@@ -160,16 +160,7 @@ struct Line(Link);
 
 impl Line {
     fn new(network: &Network, from: u64, to: u64, at: &Endpoint, lane: Lane) -> Self {
-        let own = identity(from);
-        let dialer = Dialer {
-            dial: network.dialer(Some(&own.uri_of(own.node))),
-            own,
-            clock: Arc::new(SystemClock::default()),
-            limits: crate::net::Limits::default(),
-            refused_by: RefusedBy::new(),
-            verifier: NodeVerifier::default(),
-        };
-        Self(Link::new(Arc::new(dialer), to, at.clone(), lane))
+        Self(Link::new(dialer(network, from), to, at.clone(), lane))
     }
 
     async fn ask(&self, message: Message, parts: Vec<Bytes>) -> Result<Message, NetError> {
@@ -191,6 +182,34 @@ impl Line {
             other => panic!("{other:?}"),
         }
     }
+}
+
+fn dialer(network: &Network, from: u64) -> Arc<Dialer> {
+    let own = identity(from);
+    let dialer = Dialer {
+        dial: network.dialer(Some(&own.uri_of(own.node))),
+        own,
+        clock: Arc::new(SystemClock::default()),
+        limits: crate::net::Limits::default(),
+        refused_by: RefusedBy::new(),
+        verifier: NodeVerifier::default(),
+        runtime: tokio::runtime::Handle::current(),
+    };
+    Arc::new(dialer)
+}
+
+#[tokio::test]
+async fn link_dials_although_the_runtime_of_its_first_user_is_stuck() {
+    let network = Network::default();
+    let dialer = dialer(&network, 1);
+    let stuck = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let link = {
+        let _in_runtime = stuck.enter();
+        Link::new(dialer, 2, endpoint(2), Lane::Control)
+    };
+    stuck.shutdown_background();
+    assert!(link.conn(soon()).await.is_err(), "no node listens");
+    assert!(network.dial_count(&identity(1).uri_of(NodeId(1)), &endpoint(2).raft) > 0);
 }
 
 /// Waits until a condition holds.

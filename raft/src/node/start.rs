@@ -193,6 +193,7 @@ fn dialer(boot: &Boot, recovery: &Recovery, publisher: &Publisher) -> Dialer {
             records: Some(publisher.clone()),
             unchanged: Arc::default(),
         },
+        runtime: tokio::runtime::Handle::current(),
     }
 }
 
