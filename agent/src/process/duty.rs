@@ -67,7 +67,10 @@ impl Hooks {
             Ok(called) => called
                 .map(drop)
                 .map_err(|why| format!("the hook /{name} failed: {why}")),
-            Err(_) => Err(format!("the hook /{name} has not responded within {:?}", self.timeout)),
+            Err(_) => Err(format!(
+                "the hook /{name} has not responded within {:?} (--hook-timeout)",
+                self.timeout
+            )),
         }
     }
 
