@@ -4,9 +4,10 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { expect, type Page } from "@playwright/test";
 import type axe from "axe-core";
-import { DESKTOP, PHONE } from "./browser";
+import { DESKTOP, PHONE, test } from "./browser";
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
+const SCAN_MS = 5_000;
 /** If set, the folder for screenshots of every page at both widths and in both themes. */
 const SCREENSHOTS = process.env.MESHKIT_SCREENSHOTS;
 
@@ -20,6 +21,8 @@ export const LOOKS = (
 ).slice(0, SCREENSHOTS ? 4 : 2);
 
 export async function inspect(page: Page, name: string, look: string): Promise<void> {
+  // A test's deadline grows with the number of pages that it scans.
+  test.setTimeout(test.info().timeout + SCAN_MS);
   await expect(page.locator(".loading")).toHaveCount(0);
   await page.evaluate(`window.axe || ${AXE}`);
   const violations = await page.evaluate(async () => {

@@ -53,7 +53,7 @@ fn three_grow_to_five_and_shrink_again_under_load() {
         grow(&mut mesh, node);
     }
     voters(&mesh, 5);
-    agreed(&mesh);
+    load.paused(|| agreed(&mesh));
 
     // Five voters tolerate the loss of two.
     let led = leader(&mesh);

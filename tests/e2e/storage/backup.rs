@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 fn options() -> Options {
     let often = |name: &str, value: &str| (format!("MESHKIT_{name}"), value.to_owned());
     Options {
-        environment: vec![often("RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS", "500")],
+        environment: vec![often("RETENTION__AUDIT_CHECKPOINT_RECORDS", "10")],
         ..Options::default()
     }
 }
@@ -288,8 +288,7 @@ fn take(mesh: &Mesh) -> Source {
     play(mesh, RUNBOOK, "Take one", &[]);
     play(mesh, RUNBOOK, "Check it", &[]);
     let file = dev_folder(mesh).join("mesh.backup");
-    // The signed checkpoint after a backup takes a revision too. Retries until backup and status have the same
-    // revision. The status is read at once, because the checkpoint follows within half a second.
+    // A checkpoint follows every tenth record, which may be the backup's. The next backup then has the latest revision.
     let (reader, asked) = (client(mesh, "read"), leader(mesh));
     let found = wait_for(SOON, "a backup of what the nodes say they are", || {
         mesh.mesh(["backup", "save", file.to_str().unwrap(), "--force"])

@@ -17,7 +17,7 @@ use harness::{
         audit::verify_audit,
         clients::{caller, client, only, wait},
         nodes::{agreed, follower, leader},
-        records::{register, unique},
+        records::register,
         wire::Wire,
     },
     disks::low_disk_limits,
@@ -64,21 +64,18 @@ fn scrub_finds_a_flip_on_disk_although_the_data_is_cached() {
 
 #[test]
 fn flip_found_by_a_compaction_stops_the_node() {
-    let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 500)])).unwrap();
+    let mut mesh = Mesh::start(low_disk_limits(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 200)])).unwrap();
     let victim = follower(&mesh);
     let data = mesh.node(victim).unwrap().data.clone();
     // Flips each new file until there are enough for a compaction. A flip in an already compacted file can stay
     // undetected, because appending rows does not reread it.
     let (mut flipped, mut done) = (0, BTreeSet::new());
     let sdk = client(&mesh, "operate");
-    let (mut changes, mut id) = (0.., String::new());
+    write(&mesh, "p1");
+    let mut changes = CHANGES..;
     wait_until(SOON, "it to stop", || {
-        let n = changes.next().unwrap();
-        if n % CHANGES == 0 {
-            id = unique("peer");
-            register(&mesh, &id);
-        }
-        change(&sdk, &id, n % CHANGES);
+        // One change makes a table that is large enough for a flip, so the rate of writes does not matter.
+        change(&sdk, "p1", changes.next().unwrap());
         flipped += flip_tables(&data, None, &mut done);
         !mesh.is_running(victim).unwrap()
     })
@@ -148,8 +145,8 @@ fn a_flip_in_memory_is_found_by_the_leaders_checkup() {
     mesh.stop().unwrap();
 }
 
-/// Enough changes of one peer to fill several blocks.
-const CHANGES: usize = 40;
+/// Enough changes of one peer to make its record fill three blocks.
+const CHANGES: usize = 64;
 
 /// Registers a peer and changes it [`CHANGES`] times.
 fn write(mesh: &Mesh, id: &str) {
@@ -160,11 +157,11 @@ fn write(mesh: &Mesh, id: &str) {
     }
 }
 
-/// Adds a long label to a peer.
+/// Sets one of a peer's [`CHANGES`] long labels.
 fn change(sdk: &Client, id: &str, number: usize) {
     let patch = PatchPeerRequest {
         id: id.to_owned(),
-        labels: [(format!("n-{number}"), "x".repeat(200))].into(),
+        labels: [(format!("n-{}", number % CHANGES), format!("{number:x<200}"))].into(),
         ..Default::default()
     };
     wait(sdk.patch_peer(patch)).unwrap();

@@ -247,7 +247,12 @@ fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
 /// timeout.
 #[test]
 fn old_connections_are_reset_at_once_after_a_restart() {
-    let mut mesh = Mesh::start(Options::default()).unwrap();
+    // The connections below carry no request, and must stay open until the kill.
+    let mut mesh = Mesh::start(Options {
+        environment: vec![("MESHKIT_API__IDLE_TIMEOUT_ANONYMOUS_MS".to_owned(), "120000".to_owned())],
+        ..Options::default()
+    })
+    .unwrap();
     let (serving, node) = (Serving::start(&mesh), leader(&mesh));
     let client = builder(&mesh, "read").transport(Transport::H3).build().unwrap();
     let options = || CallOptions {
