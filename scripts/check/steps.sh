@@ -48,7 +48,8 @@ run() {
         ! grep -q "^$step"$'\t' "$log/skips" || word=$([[ $passed -eq 0 ]] && echo skipped || echo 'some skipped')
         if [[ $code -ne 0 || $failed -gt 0 ]]; then
             word=FAILED failed=$((failed > 0 ? failed : 1))
-            [[ -f $log/$step.failed ]] || failure "the step $step" "$(cat "$log/$step.repeat" 2>/dev/null || echo "./check $step")"
+            [[ -f $log/$step.failed ]] || failure "the step $step" "$(cat "$log/$step.repeat" 2>/dev/null || echo "./check $step")" \
+                "$([[ $code -ne 124 ]] || echo 'it timed out')"
         fi
         printf '%s\t%s\t%d\t%d\t%d\n' "$step" "$word" $((SECONDS - started)) "$passed" "$failed" >>"$log/results"
     done
@@ -79,6 +80,12 @@ wait_for_lanes() {
         cat "$log/lane-$i"
     done
     lanes=()
+}
+
+# keep_outputs FOLDER: copies what the test runners printed.
+keep_outputs() {
+    mkdir -p "$1"
+    find "$log" -maxdepth 1 -name '*.output' -exec cp {} "$1" \;
 }
 
 has_passed() { ! is_chosen "$1" || grep -q "^$1"$'\t'"ok" "$log/results"; }

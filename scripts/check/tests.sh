@@ -143,7 +143,9 @@ step_browser() {
     MESHKIT_BIN=$PROGRAMS TMPDIR=$log FORCE_COLOR=0 limited scripts/console.sh test 2>&1 | tee "$output" || code=$?
     read -r passed failed skipped < <(awk '/^  [0-9]+ [a-z]+/ { n[$2] = $1 } END { print n["passed"] + 0, n["failed"] + 0, n["skipped"] + 0 }' "$output")
     while read -r _ _ where _ name; do
-        failure "${name%% ─*}" "scripts/console.sh test ${where%:*}"
+        name=${name%% ─*}
+        failure "$name" "scripts/console.sh test ${where%:*}" \
+            "$(grep -EA 2 '^  [0-9]+\) ' "$output" | grep -FA 2 "$name" | sed -n '3s/^ *//p')"
     done < <(sed -n '/^  [0-9]* failed$/,/^  [0-9]/ { /^    \[/p }' "$output")
     while ((skipped-- > 0)); do skip "a test of the console" "see the output of the step browser"; done
     conclude "$code" "$passed" "$failed"

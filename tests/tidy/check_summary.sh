@@ -32,7 +32,7 @@ step_python() {
     limited() { printf '%s\n' 'PASSED a.py::one' 'FAILED a.py::two[x y] - assert 1 - 1' 'ERROR a.py::two[x y]' && false; }
     PATH=/tool:$PATH count_pytest python -m pytest a.py
 }
-step_other() { false; }
+step_other() { MESHKIT_TEST_TIMEOUT=0.1 limited sleep 60 2>&1; }
 run rust python other >/dev/null
 
 diff - <(summarize rust python other | sed '/^== summary/,/^all /d; /^$/d') <<'END'
@@ -42,7 +42,7 @@ FAILED reruns: the cause
     PROPTEST_RNG_SEED=7 cargo test --workspace --test e2e -- --exact reruns
 FAILED a.py::two[x y]: assert 1 - 1
     PATH=/tool:$PATH python -m pytest 'a.py::two[x y]'
-FAILED the step other
+FAILED the step other: it timed out
     ./check other
 3 passed, 4 failed, 0 skipped
 END
