@@ -7,10 +7,9 @@ use harness::{
     Mesh, SOON,
     api::{
         clients::caller,
-        heartbeats::Alive,
         nodes::{admin, follower, leader},
         records::unique,
-        wire::{Caller, Reply, Wire, method},
+        wire::{Reply, Wire, method},
     },
     on_one_mesh,
     presets::stable_leader,
@@ -19,8 +18,7 @@ use harness::{
 use proto::methods::Scope;
 use serde_json::{Value, json};
 
-/// Both forms of the API over HTTP/2 and HTTP/3.
-const WIRES: [Wire; 4] = [Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3];
+use super::placed::{Placed, WIRES};
 
 on_one_mesh! {
     stable_leader;
@@ -30,53 +28,8 @@ on_one_mesh! {
     shard_can_be_read_at_an_earlier_revision,
     differences_and_simulations_change_nothing,
     heavier_peer_gets_the_simulated_shards,
-    a_move_waits_for_its_peers,
     invalid_requests_are_refused_with_a_hint,
     namespace_is_created_reshaped_and_deleted,
-}
-
-/// Two peers in two zones, and an active namespace that uses only them.
-struct Placed {
-    namespace: String,
-    peers: [String; 2],
-}
-
-impl Placed {
-    fn on(mesh: &Mesh, shards: u32) -> Self {
-        let namespace = unique("shards");
-        let peers = ["a", "b"].map(|zone| format!("{namespace}-{zone}"));
-        let at = admin(mesh);
-        for (peer, zone) in peers.iter().zip(["a", "b"]) {
-            let labels = json!({ "of": namespace, "zone": zone });
-            let zone = format!("{namespace}-{zone}");
-            let peer = json!({ "id": peer, "endpoints": ["127.0.0.1:9000"], "zone": zone, "labels": labels });
-            at.call("RegisterPeer", peer).ok();
-        }
-        let made = json!({ "id": namespace, "shards": shards, "selector": format!("of={namespace}") });
-        let made = at.call("CreateNamespace", made).ok();
-        assert_eq!(made.str("phase"), "CREATING");
-        let whole = || at.call("GetNamespace", json!({ "id": namespace })).ok().str("phase") == "ACTIVE";
-        wait_until(SOON, "the shards to be made", whole).unwrap();
-        let operation = at.call("GetOperation", json!({ "id": made.str("operation") })).ok();
-        assert_eq!(
-            (operation.str("state"), &operation.json["done"]),
-            ("SUCCEEDED", &json!(shards))
-        );
-        Self { namespace, peers }
-    }
-
-    fn shard(&self, shard: u32) -> Value {
-        json!({ "namespace": self.namespace, "shard": shard })
-    }
-
-    fn with(&self, shard: u32, more: Value) -> Value {
-        let mut request = self.shard(shard);
-        request
-            .as_object_mut()
-            .unwrap()
-            .extend(more.as_object().unwrap().clone());
-        request
-    }
 }
 
 fn items(list: &Reply) -> Vec<Value> {
@@ -400,80 +353,6 @@ fn heavier_peer_gets_the_simulated_shards(mesh: &Mesh) {
         })
         .unwrap();
     }
-}
-
-/// An exclusive move between two live peers: the target prepares, the source stops, the owner switches. Only these
-/// peers may acknowledge.
-fn a_move_waits_for_its_peers(mesh: &Mesh) {
-    let placed = Placed::on(mesh, 16);
-    let peers = placed.peers.each_ref().map(String::as_str);
-    let alive = Alive::begin(mesh, &peers);
-    for (shard, wire) in (0..).zip(WIRES) {
-        let at = admin(mesh);
-        let before = at.call("GetShard", placed.shard(shard)).ok();
-        let source = before.str("owner").to_owned();
-        let target = peers.into_iter().find(|peer| *peer != source).unwrap();
-        let as_peer = |peer: &str| -> Caller { caller(mesh, leader(mesh), wire, "read").bearer(&alive.tokens[peer]) };
-        let ask = json!({ "to": target, "reason": "closer", "ticket": "T-2" });
-        let moving = at.call("MoveShard", placed.with(shard, ask)).ok();
-        assert_eq!((moving.str("status"), moving.str("owner")), ("MOVING", source.as_str()));
-        assert_eq!(moving.json["moving"]["step"], "PREPARING", "{moving:?}");
-        let said = |step: &str, token: &Value| {
-            let begun = &moving.json["moving"]["begun"];
-            placed.with(shard, json!({ "begun": begun, "step": step, "token": token }))
-        };
-        let token = &before.json["token"];
-        as_peer(&source)
-            .call("AcknowledgeMove", said("PREPARING", token))
-            .refused("not_waited_for");
-        as_peer(target)
-            .call("AcknowledgeMove", said("STOPPING", token))
-            .refused("move_over");
-        let old = json!({ "meshEpoch": 1, "shardEpoch": 0 });
-        let stale = as_peer(target)
-            .call("AcknowledgeMove", said("PREPARING", &old))
-            .refused("stale_token");
-        let current = token["shardEpoch"].as_u64().unwrap();
-        assert_eq!(
-            (stale.str("measured"), stale.str("limit")),
-            ("1.0", format!("1.{current}").as_str()),
-            "{stale:?}"
-        );
-        at.call("PauseShard", placed.shard(shard)).refused("shard_transition");
-        let stopping = as_peer(target).call("AcknowledgeMove", said("PREPARING", token)).ok();
-        assert_eq!(
-            (&stopping.json["moving"]["step"], stopping.str("owner")),
-            (&json!("STOPPING"), source.as_str())
-        );
-        let moved = as_peer(&source).call("AcknowledgeMove", said("STOPPING", token)).ok();
-        assert_eq!(
-            (moved.str("status"), moved.str("owner")),
-            ("ACTIVE", target),
-            "{moved:?}"
-        );
-        assert_eq!(
-            moved.json["token"],
-            json!({ "meshEpoch": 1, "shardEpoch": current + 1 })
-        );
-        // Cancels a second move.
-        let back = at.call("MoveShard", placed.with(shard, json!({ "to": source }))).ok();
-        assert_eq!(back.str("status"), "MOVING");
-        let stays = caller(mesh, leader(mesh), wire, "operate")
-            .call("CancelMove", placed.shard(shard))
-            .ok();
-        assert_eq!((stays.str("status"), stays.str("owner")), ("ACTIVE", target));
-        let over = at.call("CancelMove", placed.shard(shard)).refused("move_over");
-        assert_eq!(over.str("measured"), "no move", "{over:?}");
-    }
-    let counted = || {
-        let text = caller(mesh, leader(mesh), Wire::H2, "observe")
-            .get("/metrics")
-            .ok()
-            .text;
-        let has = |sample: &str| text.lines().any(|line| line.starts_with(sample));
-        has("meshkit_shard_moves_total{end=\"moved\"}") && has("meshkit_shard_moves_total{end=\"cancelled\"}")
-    };
-    wait_until(SOON, "the moves to be counted", counted).unwrap();
 }
 
 fn invalid_requests_are_refused_with_a_hint(mesh: &Mesh) {
