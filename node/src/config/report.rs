@@ -7,6 +7,9 @@ use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, Na
 
 use super::document::{Location, Problem};
 
+/// Maximum number of errors that are shown. Locating one takes a pass over the file.
+const SHOWN_MAX: usize = 50;
+
 /// An invalid configuration, with all its errors.
 #[derive(Debug)]
 pub struct Invalid {
@@ -19,7 +22,7 @@ pub struct Invalid {
 }
 
 impl Invalid {
-    /// Returns all problems on one line, for the log.
+    /// Returns the problems on one line, for the log.
     pub fn one_line(&self) -> String {
         let describe = |problem: &Problem| {
             let place = match &problem.place {
@@ -39,7 +42,12 @@ impl Invalid {
             let help = problem.help.as_ref().map(|help| format!(" ({help})"));
             format!("{place}: {}{}", problem.message, help.unwrap_or_default())
         };
-        self.problems.iter().map(describe).collect::<Vec<_>>().join("; ")
+        Vec::from_iter(self.problems.iter().take(SHOWN_MAX).map(describe).chain(self.omitted())).join("; ")
+    }
+
+    fn omitted(&self) -> Option<String> {
+        let count = self.problems.len();
+        (count > SHOWN_MAX).then(|| format!("these are the first {SHOWN_MAX} of {count} errors"))
     }
 }
 
@@ -51,14 +59,14 @@ impl fmt::Display for Invalid {
             .with_width(120)
             .with_context_lines(1)
             .without_syntax_highlighting();
-        for problem in &self.problems {
+        for problem in self.problems.iter().take(SHOWN_MAX) {
             let shown = ProblemReport {
                 problem,
                 source: NamedSource::new(self.file.to_string_lossy(), self.text.clone()),
             };
             handler.render_report(f, &shown)?;
         }
-        Ok(())
+        self.omitted().map_or(Ok(()), |note| writeln!(f, "{note}"))
     }
 }
 

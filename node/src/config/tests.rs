@@ -22,6 +22,16 @@ fn refused(extra: &str) -> String {
 }
 
 #[test]
+fn report_of_many_errors_shows_the_first_and_counts_the_rest() {
+    let grants = "[[auth.provider.grant]]\nsubjetc = 'ann'\n".repeat(2_000);
+    let report = refused(&format!("[[auth.provider]]\n{grants}"));
+    assert!(
+        report.ends_with("the first 50 of 2000 errors\n") && report.lines().count() < 1_000,
+        "{report}"
+    );
+}
+
+#[test]
 fn print_default_output_parses_to_the_defaults() {
     assert_eq!(parse(&print::defaults(), &[]).unwrap(), Config::default());
 }
