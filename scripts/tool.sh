@@ -5,13 +5,14 @@
 #
 #   - actionlint   lints the workflows
 #   - cargo-deny   enforces deny.toml
+#   - glewlwyd     an OpenID Connect provider, which tests sign-on
 #   - helm         renders and installs the chart
-#   - kubernetes   etcd, kube-apiserver, kube-controller-manager and kubectl, which test the chart
+#   - kubernetes   etcd, kube-apiserver, kube-controller-manager, kube-scheduler and kubectl, which test the chart
 #   - nginx        and traefik, which test the recipes of docs/gateways.md
 #   - prometheus   the server, which tests the printed scrape configuration
 #   - promtool     tests the alert rules and checks the metrics' format
 #
-# nginx and Prometheus' programs are unpacked from Debian's or Ubuntu's packages. The others come from conda-forge, through
+# Glewlwyd, nginx and Prometheus' programs are unpacked from Debian's or Ubuntu's packages. The others come from conda-forge, through
 # micromamba. Without micromamba, cargo-deny is compiled. If a tool is unavailable, the script exits with 1, and the last
 # line on stderr is the reason.
 set -euo pipefail
@@ -24,16 +25,18 @@ cargo-deny) version=0.19.0 packages=("cargo-deny=$version") sources+=(from_crate
 helm) version=4.2.0 packages=("kubernetes-helm=$version") ;;
 kubernetes)
     version=1.34.3 packages=("kubernetes-server=$version" "kubernetes-client=$version" etcd=3.4.16)
-    programs=(etcd kube-apiserver kube-controller-manager kubectl)
+    programs=(etcd kube-apiserver kube-controller-manager kube-scheduler kubectl)
     ;;
 traefik) version=3.7.1 packages=("traefik=$version") ;;
-nginx | prometheus | promtool) sources=(from_debian) remedy='use Debian or Ubuntu, with access to its packages' ;;
+glewlwyd | nginx | prometheus | promtool) sources=(from_debian) remedy='use Debian or Ubuntu, with access to its packages' ;;
 *)
-    echo "tool: unknown tool '$name'; the tools are actionlint, cargo-deny, helm, kubernetes, nginx, prometheus, promtool and traefik" >&2
+    echo "tool: unknown tool '$name'; the tools are actionlint, cargo-deny, glewlwyd, helm, kubernetes, nginx, prometheus, promtool and traefik" >&2
     exit 2
     ;;
 esac
 kept=${MESHKIT_CACHE:-$HOME/.cache/meshkit}/tools/$name${version:+-$version}
+# A folder with fewer programs is from an earlier version of this script.
+[[ ${#programs[@]} -eq 1 ]] || kept+=-${#programs[@]}
 
 # Before 0.18, cargo-deny does not know the licence texts that the tree uses.
 is_recent() {
@@ -56,6 +59,13 @@ from_debian() {
     echo "tool: unpacking the system's package of $name into $kept"
     mkdir -p "$work"/{lists/partial,cache}
     "${apt[@]}" update 2>&1 | grep -v unsandboxed
+    # Glewlwyd also needs its libraries, modules and schema. They are kept in `root`, beside the program.
+    if [[ $name == glewlwyd ]]; then
+        "${apt[@]}" install --download-only --no-install-recommends -o Debug::NoLocking=1 "$name" dbconfig-no-thanks || return 1
+        for package in "$work"/cache/archives/*.deb; do dpkg-deb -x "$package" "$work/root" || return 1; done
+        install -D "$work"/{root/,}usr/bin/glewlwyd && mkdir "$work/kept" && mv "$work/root" "$work/kept"
+        return
+    fi
     # Debian 13 has a package for promtool; earlier releases ship it with the server.
     for package in "$name" prometheus; do
         (cd "$work" && "${apt[@]}" download "$package" 2>/dev/null && dpkg-deb -x "$package"_*.deb .) &&
@@ -76,7 +86,7 @@ install_tool() {
     mkdir -p "$(dirname "$kept")" && work=$(mktemp -d "$kept.download.XXXXXX") || return 1
     trap 'rm -rf "$work"' EXIT
     for source in "${sources[@]}"; do
-        if "$source" && mkdir "$work/kept" && cp -L "${programs[@]/#/$work/usr/bin/}" "$work/kept"; then
+        if "$source" && mkdir -p "$work/kept" && cp -L "${programs[@]/#/$work/usr/bin/}" "$work/kept"; then
             # The rename is atomic. It fails if a concurrent run has finished first.
             mv -T "$work/kept" "$kept" 2>/dev/null || [[ -d $kept ]]
             return

@@ -147,6 +147,7 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
         let exit = commands::run_daemon(&app, cli.command).await;
         return exit.unwrap_or_else(|failure| errors::report(streams, &failure, json));
     }
+    let is_login = matches!(cli.command, commands::Command::Login(_));
     let detach = app.detach_note();
     let reader_gone = app.wait_for_closed_stdout();
     let result = tokio::select! {
@@ -166,7 +167,7 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
         Err(Failure::Problem(error)) => preview::print_rejection(&mut app, &error).and(Err(Failure::Problem(error))),
         other => other,
     };
-    let result = result.map_err(|failure| app.add_login_hint(failure));
+    let result = result.map_err(|failure| if is_login { failure } else { app.add_login_hint(failure) });
     // An error names an expired credential itself.
     if result.is_ok() {
         app.print_credential_warnings();

@@ -1,11 +1,9 @@
 //! A person's login at a sign-on provider: its tokens, their file, and their refresh.
 
-mod browser;
 mod file;
 mod refresh;
 mod session;
 
-pub use browser::{Callback, open_browser};
 pub use file::LoginFile;
 pub use refresh::Refresher;
 pub use session::{Provider, Session, flow_error};

@@ -3,7 +3,7 @@
 import { existsSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { expect } from "@playwright/test";
-import { button, test } from "./support/browser";
+import { test } from "./support/browser";
 import { Mesh } from "./support/mesh";
 import { authenticate, Provider } from "./support/provider";
 import { Terminal } from "./support/terminal";
@@ -71,14 +71,7 @@ test("the code flow opens the browser, ignores a foreign state, and keeps a priv
 });
 
 test("the device flow signs in with a code", async ({ page }) => {
-  const login = terminal.mesh(`login --device --issuer-ca ${provider.caFile}`);
-  const [url = "", code = ""] = await login.prints(/open (\S+) and enter the code (\S+)\n/);
-  await page.goto(url);
-  await page.getByRole("textbox").fill(code);
-  await button(page, "Continue").click();
-  await expect(page.getByText("Confirm Device")).toBeVisible();
-  await button(page, "Continue").click();
-  await authenticate(page, "sam");
+  const login = await terminal.loginOnDevice(provider, page, "sam");
   expect(await login.exits()).toContain("sam@example.com");
   await terminal.waitForExpiry();
   const { refreshes } = provider;

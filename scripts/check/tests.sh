@@ -139,7 +139,7 @@ resize_under_faults() {
 # The tests of the web console, in Chromium.
 step_browser() {
     local code=0 output=$log/browser.output passed failed skipped where name
-    needs console chromium
+    needs console chromium glewlwyd nginx
     MESHKIT_BIN=$PROGRAMS TMPDIR=$log FORCE_COLOR=0 limited scripts/console.sh test 2>&1 | tee "$output" || code=$?
     read -r passed failed skipped < <(awk '/^  [0-9]+ [a-z]+/ { n[$2] = $1 } END { print n["passed"] + 0, n["failed"] + 0, n["skipped"] + 0 }' "$output")
     while read -r _ _ where _ name; do

@@ -44,7 +44,7 @@ pub use self::{
         COPIES_BATCH_MAX, DEADLINE_MS, DRAIN_SELECTOR_BYTES_MAX, FAILOVER_DEADLINE_MS, FREEZE_MS, Handler,
         LIMITED_SCOPES_MAX, MOVES_BATCH_MAX, OBSERVED_MAX, PLANS_KEPT, PLANS_PENDING_MAX, REFUSALS_MAX,
         REVOCATIONS_MAX, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX, SHAPE_BATCH_MAX, check_subject,
-        have_leases_expired, staging,
+        have_leases_expired, is_same_subject, staging,
     },
     model::{
         check::{self, Check, Rule},

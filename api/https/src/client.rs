@@ -2,13 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
-use rustls::{CertificateError, ClientConfig, RootCertStore, pki_types::ServerName};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use http::{Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use rustls::{ClientConfig, RootCertStore};
 
 /// The time limit of a request, from the DNS lookup to the end of the body.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
@@ -37,16 +33,27 @@ impl Error {
 
 /// An HTTPS client.
 #[derive(Clone)]
-pub struct Client {
-    tls: TlsConnector,
-}
+pub struct Client(reqwest::Client);
 
 impl Client {
     /// Creates a client that trusts only the CAs in the PEM text `authorities`, or else those of the system.
+    /// It follows `HTTPS_PROXY` and `NO_PROXY`.
     ///
     /// # Errors
     /// There is no usable CA.
     pub fn new(authorities: Option<&[u8]>) -> Result<Self, String> {
+        Self::build(reqwest::Client::builder(), authorities)
+    }
+
+    /// Creates a client that uses no proxy, for nodes and the Kubernetes API.
+    ///
+    /// # Errors
+    /// As [`Client::new`].
+    pub fn direct(authorities: Option<&[u8]>) -> Result<Self, String> {
+        Self::build(reqwest::Client::builder().no_proxy(), authorities)
+    }
+
+    fn build(builder: reqwest::ClientBuilder, authorities: Option<&[u8]>) -> Result<Self, String> {
         let certificates = match authorities {
             Some(pem) => api_input::pem::certificates(pem).map_err(|problem| problem.to_string())?,
             None => rustls_native_certs::load_native_certs().certs,
@@ -61,9 +68,12 @@ impl Client {
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Self {
-            tls: Arc::new(config).into(),
-        })
+        let builder = builder
+            .tls_backend_preconfigured(config)
+            .redirect(reqwest::redirect::Policy::none())
+            .pool_max_idle_per_host(0)
+            .user_agent(concat!("meshkit/", env!("CARGO_PKG_VERSION")));
+        builder.build().map(Self).map_err(describe)
     }
 
     /// Sends a request with an absolute URL, and returns the response, whatever its status.
@@ -89,36 +99,15 @@ impl Client {
     }
 
     async fn exchange(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, String> {
-        let (mut head, body) = request.into_parts();
-        let authority = head.uri.authority().filter(|_| head.uri.scheme_str() == Some("https"));
-        let authority = authority.cloned().ok_or("the URL must start with https://")?;
-        let host = authority.host().trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-        let tcp = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await;
-        let tls = self.tls.connect(name, tcp.map_err(|error| error.to_string())?).await;
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(tls.map_err(describe_tls_error)?));
-        let (mut sender, connection) = handshake.await.map_err(|error| error.to_string())?;
-
-        let host = HeaderValue::from_str(authority.as_str()).map_err(|error| error.to_string())?;
-        head.headers.insert(header::HOST, host);
-        let agent = HeaderValue::from_static(concat!("meshkit/", env!("CARGO_PKG_VERSION")));
-        head.headers.insert(header::USER_AGENT, agent);
-        head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        let request = Request::from_parts(head, Full::new(Bytes::from(body)));
-        let response = async { read(sender.send_request(request).await.map_err(|error| error.to_string())?).await };
-        // The response reports the connection's errors. The connection ends with this future.
-        let drive = async {
-            connection.await.ok();
-            std::future::pending().await
-        };
-        tokio::select! {
-            response = response => response,
-            never = drive => never,
+        if request.uri().scheme_str() != Some("https") {
+            return Err("the URL must start with https://".to_owned());
         }
+        let response = self.0.execute(request.try_into().map_err(describe)?).await;
+        read(response.map_err(describe)?.into()).await
     }
 }
 
-async fn read(response: Response<hyper::body::Incoming>) -> Result<Response<Vec<u8>>, String> {
+async fn read(response: Response<reqwest::Body>) -> Result<Response<Vec<u8>>, String> {
     let (head, body) = response.into_parts();
     if head.status.is_redirection() {
         return Err(format!(
@@ -143,11 +132,15 @@ pub(crate) fn body_if_ok(url: &str, response: Response<Vec<u8>>) -> Result<Vec<u
     }
 }
 
-fn describe_tls_error(error: std::io::Error) -> String {
-    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "the server's certificate is not from a trusted CA: name the file with its CA".to_owned()
-        }
-        _ => error.to_string(),
+/// Lists the causes of an error, without its URL.
+fn describe(error: reqwest::Error) -> String {
+    let error: &dyn std::error::Error = &error.without_url();
+    let causes = std::iter::successors(error.source().or(Some(error)), |cause| cause.source());
+    let text = Vec::from_iter(causes.map(ToString::to_string)).join(": ");
+    match text.ends_with("UnknownIssuer") || text.ends_with("BadSignature") {
+        true => "the server's certificate is not from a trusted CA: name the file with its CA".to_owned(),
+        false => text
+            .replace("client error (Connect): ", "")
+            .replace("tunnel error", "the proxy failed"),
     }
 }

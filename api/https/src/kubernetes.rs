@@ -35,7 +35,7 @@ impl Api {
         );
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         Ok(Self {
-            client: Client::new(Some(read_credential("ca.crt")?.as_bytes()))?,
+            client: Client::direct(Some(read_credential("ca.crt")?.as_bytes()))?,
             origin: format!("https://{host}:{port}"),
             namespace: read_credential("namespace")?,
         })

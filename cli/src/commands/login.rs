@@ -1,30 +1,28 @@
 //! `mesh login`
 
+mod browser;
+mod flow;
+
 use std::{
     fs::File,
     io::Read as _,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
-use api_client::{Attempt, Builder, Context, Error, context::Credential};
-use api_https::oidc::FlowError;
-use proto::v1::{ListActionsRequest, ListActionsResponse};
+use api_client::{Attempt, Context, Error, context::Credential};
+use proto::v1::ListActionsResponse;
 use serde::Deserialize;
 
+use self::flow::Flow;
 use crate::{
     app::App,
     failure::Failure,
-    login::{Callback, Provider, Session, flow_error, open_browser},
+    login::{Provider, Session},
     output::{Format, json, sanitize, table},
     values,
 };
 
-/// The longest wait for a person to sign in.
-const SIGN_IN_WITHIN: Duration = Duration::from_secs(10 * 60);
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The scope that asks for a refresh token.
-const OFFLINE_ACCESS: &str = "offline_access";
 
 /// Arguments of `mesh login`.
 #[derive(Debug, clap::Args)]
@@ -61,11 +59,15 @@ struct Offer {
     issuer: String,
     client_id: String,
     scopes: Vec<String>,
+    #[serde(default)]
+    claims: Vec<String>,
+    time: Option<u64>,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let context = app.context()?;
-    let builder = Builder::from_context(&context)?;
+    // A broken context must fail before the person signs in.
+    api_client::Builder::from_context(&context)?;
     let no_home = || {
         Failure::usage(
             "cannot keep a login: HOME is not set",
@@ -86,26 +88,20 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         };
         api_https::Client::new(Some(ca.as_bytes())).map_err(unusable)?;
     }
-    let mut offer = choose(offers(&context).await?, args.issuer.as_deref())?;
-    if !offer.scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
-        offer.scopes.push(OFFLINE_ACCESS.to_owned());
-    }
+    let offer = choose(offers(&context).await?, args.issuer.as_deref())?;
     let provider = Provider {
         issuer: offer.issuer,
         client_id: offer.client_id,
         client_secret,
         ca,
+        claims: offer.claims,
+        scopes: offer.scopes,
     };
-    let session = match args.device {
-        true => device_flow(app, provider, &offer.scopes).await,
-        false => code_flow(app, provider, &offer.scopes, &args).await?,
-    };
-    let session = session.map_err(|error| flow_error("sign in", &error))?;
-
-    // A login that the mesh refuses does not replace the earlier one.
-    let client = app.build_client(builder.token(session.id_token.clone().into()))?;
-    let rights = client.list_actions(ListActionsRequest {}).await?.message;
-    file.lock().await?.store(&session)?;
+    let mut flow = Flow::new(provider, offer.time).await?;
+    if !args.device {
+        flow.use_browser(args.port.unwrap_or(0), !args.no_browser).await?;
+    }
+    let (session, rights) = flow.run(app, &file).await?;
     print_rights(app, &session, &rights)?;
     if session.refresh_token.is_none() {
         app.print_note("the provider sent no refresh token, so this login ends with its ID token")?;
@@ -139,7 +135,7 @@ fn read(path: Option<&Path>) -> Result<Option<String>, Failure> {
 
 /// Returns the providers of the first node that responds.
 async fn offers(context: &Context) -> Result<Vec<Offer>, Failure> {
-    let https = api_https::Client::new(context.read_ca()?.as_deref());
+    let https = api_https::Client::direct(context.read_ca()?.as_deref());
     let https = https.map_err(|why| Failure::usage(why, "set `ca` to the mesh's CA certificate"))?;
     let mut attempts = Vec::new();
     for endpoint in &context.endpoints().value {
@@ -174,45 +170,6 @@ fn choose(mut offers: Vec<Offer>, issuer: Option<&str>) -> Result<Offer, Failure
         (Some(_), false) => Err(Failure::usage("cannot sign in: the mesh has several providers", hint)),
         (None, _) => Err(Failure::usage("cannot sign in: the mesh has no such provider", hint)),
     }
-}
-
-async fn device_flow(app: &mut App<'_>, provider: Provider, scopes: &[String]) -> Result<Session, FlowError> {
-    let application = provider.discover().await?;
-    let request = application.begin_device_flow(scopes).await?;
-    let code = request.user_code();
-    let (url, code) = (request.url(), sanitize(&code));
-    app.streams
-        .eprint(&format!("To sign in, open {url} and enter the code {code}"));
-    Session::new(provider, application.finish_device_flow(&request).await?, None)
-}
-
-/// The outer error is this machine's, and the inner one is the provider's.
-async fn code_flow(
-    app: &mut App<'_>,
-    provider: Provider,
-    scopes: &[String],
-    args: &Args,
-) -> Result<Result<Session, FlowError>, Failure> {
-    let callback = Callback::listen(args.port.unwrap_or(0)).await.map_err(|error| {
-        let detail = format!("cannot listen for the browser on 127.0.0.1: {error}");
-        Failure::usage(detail, "choose another --port, or use --device")
-    })?;
-    let flow = async {
-        let application = provider.discover().await?;
-        let (url, request) = application.begin_code_flow(callback.url.clone(), scopes)?;
-        let prompt = format!("To sign in, open this address in a browser on this machine:\n\n  {url}\n");
-        app.streams.eprint(&prompt);
-        if !args.no_browser {
-            open_browser(&url);
-        }
-        let code = callback.code(&request.state).await?;
-        let tokens = application.exchange_code(&request, &code).await?;
-        Session::new(provider, tokens, Some(&request.nonce))
-    };
-    tokio::time::timeout(SIGN_IN_WITHIN, flow).await.map_err(|_| {
-        let detail = "cannot sign in: the browser did not return within 10 minutes";
-        Error::deadline(detail, "if the browser runs on another machine, use --device").into()
-    })
 }
 
 fn print_rights(app: &mut App<'_>, session: &Session, rights: &ListActionsResponse) -> Result<(), Failure> {

@@ -72,33 +72,46 @@ async fn refresh_file(file: &LoginFile) -> Result<Session, Error> {
     if now_ms() < session.refresh_at_ms {
         return Ok(session);
     }
-    let Some(refresh_token) = session.refresh_token.clone() else {
-        return match now_ms() < session.expires_at_ms {
-            true => Ok(session),
-            false => Err(ended("it has expired")),
-        };
-    };
-    match refresh(&session, refresh_token).await {
-        Ok(next) => session = next,
-        Err(error) if matches!(&error, FlowError::Refused { code, .. } if code == "invalid_grant") => {
+    let failure = match refresh(&mut session).await {
+        Ok(true) => None,
+        Ok(false) if now_ms() < session.expires_at_ms => {
+            session.refresh_at_ms = session.expires_at_ms;
+            None
+        }
+        Ok(false) => Some(ended("it has expired, and the provider does not renew its ID token")),
+        Err(error) if error.is("invalid_grant") => {
             (session.refresh_token, session.expires_at_ms) = (None, 0);
-            locked.store(&session)?;
-            return Err(ended(&error.to_string()));
+            Some(ended(&error.to_string()))
         }
         Err(_) if now_ms() < session.expires_at_ms => {
             session.refresh_at_ms = session.expires_at_ms.min(now_ms() + POSTPONE_MS);
+            None
         }
-        Err(error) => return Err(flow_error("refresh the login", &error)),
-    }
+        Err(error) => Some(flow_error("refresh the login", &error)),
+    };
     locked.store(&session)?;
-    Ok(session)
+    failure.map_or(Ok(session), Err)
 }
 
-async fn refresh(session: &Session, refresh_token: String) -> Result<Session, FlowError> {
+/// Returns true if the login has a new ID token. It keeps each new refresh token, even if it then fails.
+async fn refresh(session: &mut Session) -> Result<bool, FlowError> {
+    let Some(refresh_token) = &mut session.refresh_token else {
+        return Ok(false);
+    };
     let application = session.provider.discover().await?;
-    let mut tokens = application.refresh(&refresh_token).await?;
-    tokens.refresh_token.get_or_insert(refresh_token);
-    Session::new(session.provider.clone(), tokens, None)
+    // Some providers send an ID token only if the request names `openid` again. Others refuse scopes in it.
+    for scopes in [Vec::new(), session.provider.scopes.clone()] {
+        let mut tokens = match application.refresh(refresh_token, &scopes).await {
+            Err(FlowError::Refused { .. }) if !scopes.is_empty() => break,
+            result => result?,
+        };
+        *refresh_token = tokens.refresh_token.get_or_insert(refresh_token.clone()).clone();
+        if tokens.id_token.is_some() {
+            *session = Session::new(session.provider.clone(), tokens, None)?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn ended(why: &str) -> Error {

@@ -1,8 +1,7 @@
 //! The content of a login. These types hold secrets, so they have no `Debug`.
 
 use api_client::Error;
-use api_https::oidc::{Application, FlowError, Tokens};
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use api_https::oidc::{Application, FlowError, Tokens, credential};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tonic::Code;
@@ -18,6 +17,12 @@ pub struct Provider {
     pub client_secret: Option<String>,
     /// The provider's CA certificates as PEM, unless the system trusts them.
     pub ca: Option<String>,
+    /// The claims that the mesh needs.
+    #[serde(default)]
+    pub claims: Vec<String>,
+    /// The scopes of the sign-in.
+    #[serde(default)]
+    pub scopes: Vec<String>,
 }
 
 impl Provider {
@@ -32,6 +37,7 @@ impl Provider {
 #[derive(Serialize, Deserialize)]
 pub struct Session {
     pub provider: Provider,
+    /// The bearer token: see [`credential`].
     pub id_token: String,
     pub refresh_token: Option<String>,
     pub refresh_at_ms: i64,
@@ -39,36 +45,37 @@ pub struct Session {
     pub expires_at_ms: i64,
 }
 
-/// The claims that `mesh` reads. It does not verify them: the token came over TLS, and nodes verify it.
-#[derive(Deserialize)]
-struct Claims {
-    iat: f64,
-    exp: f64,
-    nonce: Option<String>,
-}
-
-impl Claims {
-    fn of(id_token: &str) -> Option<Self> {
-        serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(id_token.split('.').nth(1)?).ok()?).ok()
-    }
-}
-
 impl Session {
     /// Creates a login from tokens that were just issued. The ID token must have `nonce`, if one is given.
     pub fn new(provider: Provider, tokens: Tokens, nonce: Option<&str>) -> Result<Self, FlowError> {
         let unusable = |why: &str| FlowError::Unusable(format!("the provider's ID token {why}"));
-        let claims = Claims::of(&tokens.id_token).ok_or_else(|| unusable("is not a JWT with `iat` and `exp`"))?;
-        if nonce.is_some() && claims.nonce.as_deref() != nonce {
+        let id_token = tokens.id_token.ok_or_else(FlowError::no_id_token)?;
+        // The token came over TLS, and nodes verify it.
+        let claims = credential::unverified_claims(&id_token);
+        let time_ms = |name: &str| {
+            i64::try_from(credential::seconds(&claims[name])?)
+                .ok()?
+                .checked_mul(1000)
+        };
+        let expires_ms = time_ms("exp").ok_or_else(|| unusable("is not a JWT with `exp`"))?;
+        if nonce.is_some() && claims["nonce"].as_str() != nonce {
             return Err(unusable("belongs to another sign-in"));
         }
         // The refresh goes by the lifetime, so this machine's clock may be off.
-        let lifetime_ms = ((claims.exp - claims.iat) * 1000.0) as i64;
         let now_ms = now_ms();
+        let mut lifetime_ms = expires_ms - time_ms("iat").unwrap_or(now_ms);
         // A provider may backdate `iat`, so the token can end before its lifetime has passed.
-        let end_ms = now_ms.saturating_add(lifetime_ms).min((claims.exp * 1000.0) as i64);
+        let end_ms = now_ms.saturating_add(lifetime_ms).min(expires_ms);
+        let bearer = credential::join(&id_token, &tokens.access_token, &provider.claims);
+        if let Some(access) = tokens
+            .expires_in
+            .filter(|access| bearer != id_token && !access.is_zero())
+        {
+            lifetime_ms = lifetime_ms.min(access.as_millis().try_into().unwrap_or(i64::MAX));
+        }
         Ok(Self {
             provider,
-            id_token: tokens.id_token,
+            id_token: bearer,
             refresh_token: tokens.refresh_token,
             refresh_at_ms: now_ms.saturating_add(lifetime_ms / 2),
             expires_at_ms: end_ms.saturating_sub(TRANSIT_MS),
@@ -98,6 +105,8 @@ pub fn flow_error(action: &str, error: &FlowError) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+
     use super::*;
 
     fn session(claims: &str, nonce: Option<&str>) -> Result<Session, FlowError> {
@@ -106,10 +115,12 @@ mod tests {
             client_id: "mesh".into(),
             client_secret: None,
             ca: None,
+            claims: Vec::new(),
+            scopes: Vec::new(),
         };
         let tokens = Tokens {
-            id_token: format!("e30.{}.c2ln", BASE64_URL_SAFE_NO_PAD.encode(claims)),
-            refresh_token: None,
+            id_token: Some(format!("e30.{}.c2ln", BASE64_URL_SAFE_NO_PAD.encode(claims))),
+            ..Tokens::default()
         };
         Session::new(provider, tokens, nonce)
     }

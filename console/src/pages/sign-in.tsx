@@ -95,7 +95,7 @@ function Providers({ issuers }: { issuers: string[] }) {
         <a
           key={issuer}
           class="button primary"
-          href={`/meshkit/login/start?${new URLSearchParams({ issuer })}`}
+          href={`/meshkit/login/start?${new URLSearchParams({ issuer, origin: location.origin })}`}
           onClick={rememberPage}
         >
           Sign in with {areHostsDistinct ? hosts[index] : issuer.replace("https://", "")}

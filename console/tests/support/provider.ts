@@ -21,6 +21,17 @@ interface Options {
   idTokenS?: number;
   /** Makes `mesh login` send the client secret, as Google does. */
   cliNeedsSecret?: boolean;
+  /** Further properties of both applications. */
+  client?: Partial<ClientMetadata>;
+}
+
+type Middleware = (context: KoaContextWithOIDC, next: () => Promise<void>) => Promise<void>;
+
+/** Writes `ca.crt`, and `server.crt` and `server.key` for localhost. */
+export async function createCertificates(cwd: string): Promise<void> {
+  const certs = (line: string) => run(join(BIN, "meshkit-node"), ["certs", ...line.split(" ")], { cwd });
+  await certs("ca --mesh id --out ca");
+  await certs("node --ca ca.crt --ca-key ca.key --mesh id --cluster id --node 1 --host localhost --out server");
 }
 
 export class Provider {
@@ -38,15 +49,15 @@ export class Provider {
   refreshes = 0;
   isDown = false;
   issuer = "";
+  /** Imitates the reported behaviour of another provider. */
+  quirk?: Middleware;
 
   private constructor(private readonly options: Options) {}
 
   static async start(options: Options = {}): Promise<Provider> {
     const provider = new Provider(options);
     const cwd = provider.directory;
-    const certs = (line: string) => run(join(BIN, "meshkit-node"), ["certs", ...line.split(" ")], { cwd });
-    await certs("ca --mesh id --out ca");
-    await certs("node --ca ca.crt --ca-key ca.key --mesh id --cluster id --node 1 --host localhost --out server");
+    await createCertificates(cwd);
     writeFileSync(provider.secretFile, `${provider.secret}\n`, { mode: 0o600 });
     const [cert, key] = ["server.crt", "server.key"].map((name) => readFileSync(join(cwd, name)));
     provider.server = createServer({ cert, key }, (request, response) => {
@@ -69,16 +80,17 @@ export class Provider {
   /** Returns the provider's entry in the nodes' `auth.provider`, with these further keys. */
   entry(keys: string): string {
     const files = `ca_file = "${this.caFile}", client_secret_file = "${this.secretFile}"`;
-    const clients = `client_id = "console", cli_client_id = "cli", login_scopes = ["openid", "email", "groups"]`;
+    const clients = `client_id = "console", cli_client_id = "cli", login_scopes = ["openid", "email", "groups", "offline_access"]`;
     return `{ issuer = "${this.issuer}", ${files}, ${clients}, ${keys} }`;
   }
 
-  /** Starts the provider afresh, with the redirect URIs of a mesh. Its key stays. */
-  register(mesh?: Mesh): void {
+  /** Starts the provider afresh, with the redirect URIs of a mesh and its proxies. Its key stays. */
+  register(mesh?: Mesh, ...proxies: string[]): void {
     const nodes = mesh?.file.clusters.flatMap(({ nodes }) => nodes) ?? [];
-    this.oidc = new Oidc(this.issuer, this.configuration(nodes.map(({ api }) => `${api}/meshkit/login/callback`)));
+    const origins = [...nodes.map(({ api }) => api), ...proxies];
+    this.oidc = new Oidc(this.issuer, this.configuration(origins.map((origin) => `${origin}/meshkit/login/callback`)));
     this.oidc.use(async (context, next) => {
-      await next();
+      await (this.quirk ? this.quirk(context as KoaContextWithOIDC, next) : next());
       // The provider's pages would load a font from the internet.
       if (typeof context.body === "string") context.body = context.body.replace(/@import url\(.*?\);/g, "");
     });
@@ -98,11 +110,13 @@ export class Provider {
       ...(this.options.cliNeedsSecret ? { client_secret: this.secret } : { token_endpoint_auth_method: "none" }),
     };
     return {
-      clients: [cli, { client_id: "console", client_secret: this.secret, redirect_uris: redirectUris }],
+      clients: [cli, { client_id: "console", client_secret: this.secret, redirect_uris: redirectUris }].map(
+        (client) => ({ ...client, ...this.options.client }),
+      ),
+      enabledJWA: { idTokenSigningAlgValues: ["RS256", "RS512", "PS256"] },
       jwks: { keys: [this.key] },
       cookies: { keys: [this.secret] },
       claims: { openid: ["sub"], email: ["email", "email_verified"], groups: ["groups"] },
-      conformIdTokenClaims: false,
       features: { deviceFlow: { enabled: true }, revocation: { enabled: true } },
       pkce: { required: () => true },
       // Each refresh token works once. A second use ends the login.
@@ -137,10 +151,16 @@ export class Provider {
   }
 }
 
-/** Fills the provider's form, and gives consent. */
+/** Fills the provider's form, and gives consent as often as it asks. */
 export async function authenticate(page: Page, name: string): Promise<void> {
   await page.getByPlaceholder("Enter any login").fill(name);
   await page.getByPlaceholder("and password").fill("any");
-  await button(page, "Sign-in").click();
-  await button(page, "Continue").click();
+  await advance(page, "Sign-in");
+  for (let round = 0; round < 2 && (await button(page, "Continue").isVisible()); round++)
+    await advance(page, "Continue");
+}
+
+/** Submits a form of the provider, and waits for the next page. */
+export async function advance(page: Page, label: string): Promise<void> {
+  await Promise.all([page.waitForEvent("load"), button(page, label).click()]);
 }

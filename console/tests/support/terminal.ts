@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expect, type Page } from "@playwright/test";
 import { BIN, type Mesh } from "./mesh";
-import { authenticate, type Provider } from "./provider";
+import { advance, authenticate, type Provider } from "./provider";
 
 export class Command {
   /** Standard output and standard error so far. */
@@ -70,6 +70,18 @@ export class Terminal {
     return command;
   }
 
+  /** Starts `mesh login --device`, and enters its code. */
+  async loginOnDevice(provider: Provider, page: Page, name: string, flags = ""): Promise<Command> {
+    const command = this.mesh(`login --device --issuer-ca ${provider.caFile} ${flags}`.trim());
+    const [url = "", code = ""] = await command.prints(/open (\S+) and enter the code (\S+)\n/);
+    await page.goto(url);
+    await page.getByRole("textbox").fill(code);
+    await advance(page, "Continue");
+    await advance(page, "Continue");
+    await authenticate(page, name);
+    return command;
+  }
+
   loginFiles(): string[] {
     const names = readdirSync(this.folder, { recursive: true, encoding: "utf8" });
     return names.filter((name) => name.endsWith(".json")).map((name) => join(this.folder, name));
@@ -77,6 +89,11 @@ export class Terminal {
 
   stored(): { id_token: string; refresh_token: string } {
     return JSON.parse(readFileSync(this.loginFiles()[0] ?? "", "utf8"));
+  }
+
+  /** Makes the next command refresh the login. */
+  makeRefreshDue(fields = {}): void {
+    writeFileSync(this.loginFiles()[0] ?? "", JSON.stringify({ ...this.stored(), refresh_at_ms: 0, ...fields }));
   }
 
   /** Waits until the stored ID token has been expired for this long. */

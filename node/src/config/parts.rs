@@ -262,6 +262,7 @@ impl Config {
             issuer: provider.issuer.clone(),
             client_id: provider.client_id.clone(),
             cli_client_id: provider.cli_client_id.clone(),
+            allowed_clients: provider.allowed_clients.0.clone(),
             client_secret: provider.client_secret_file.as_ref().map(read_secret).transpose()?,
             authorities: provider.ca_file.as_ref().map(read).transpose()?,
             jwks: provider.jwks_file.as_ref().map(read).transpose()?,

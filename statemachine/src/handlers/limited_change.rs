@@ -1,8 +1,8 @@
-//! Moves, splits, merges and drains of callers whose scopes are limited to services or namespaces.
+//! Changes by callers whose scopes are limited to services or namespaces.
 
 use crate::{
     Effects, Handler, LimitedChange, MeshState, PeerId, Rejection, Rule, View,
-    record::{Approvers, Kind, Peer},
+    record::{Approvers, Health, Kind, OperationKind, Peer, PeerStatus},
 };
 
 impl LimitedChange {
@@ -14,19 +14,48 @@ impl LimitedChange {
             Self::DrainMany(command, _) => command,
             Self::Split(command) => command,
             Self::Merge(command) => command,
+            Self::Hold(command) => command,
+            Self::Patch(command) => command,
+            Self::PatchSpec(command) => command,
+            Self::Cancel(command) => command,
+            Self::Undrain(command) => command,
+            Self::Cordon(command) => command,
         }
     }
 
-    /// Returns the strictest `approvals` of the namespaces whose shards the change may move or replace.
-    fn namespace_approvers(&self, mesh: &MeshState) -> Approvers {
+    /// Returns the strictest `approvals` of the namespaces whose shards the change may affect.
+    #[must_use]
+    pub fn namespace_approvers(&self, mesh: &MeshState) -> Approvers {
         let service_of = |id: &PeerId| mesh.peer(id).and_then(Peer::service);
+        let of_peer = |id: &PeerId| (None, Vec::from_iter(service_of(id)));
         let (namespace, services) = match self {
             Self::Move(command) => (Some(&command.id.namespace), Vec::new()),
             Self::Split(command) => (Some(&command.id.namespace), Vec::new()),
             Self::Merge(command) => (Some(&command.left.namespace), Vec::new()),
-            Self::Drain(command) => (None, Vec::from_iter(service_of(&command.id))),
-            Self::DrainWithTerms(command) => (None, Vec::from_iter(service_of(&command.id))),
+            Self::Hold(command) => (Some(&command.id.namespace), Vec::new()),
+            Self::Drain(command) => of_peer(&command.id),
+            Self::DrainWithTerms(command) => of_peer(&command.id),
+            Self::Patch(command) => of_peer(&command.id),
+            Self::PatchSpec(command) => of_peer(&command.attributes.id),
+            Self::Undrain(command) => of_peer(&command.id),
+            Self::Cordon(command) => {
+                let own = service_of(&command.id);
+                let mut others = mesh
+                    .peers_after(None)
+                    .filter(|peer| peer.id != command.id && peer.service() == own);
+                let has_other = others.any(|peer| peer.status == PeerStatus::Active && peer.health == Health::Alive);
+                (None, Vec::from_iter(own.filter(|_| !has_other)))
+            }
             Self::DrainMany(_, services) => (None, Vec::from_iter(services)),
+            Self::Cancel(command) => match mesh.operation(&command.id).map(|operation| &operation.kind) {
+                Some(OperationKind::ShapeNamespace(id)) => (Some(id), Vec::new()),
+                Some(OperationKind::DrainPeer(id)) => of_peer(id),
+                Some(OperationKind::DrainPeers(selection)) => (
+                    None,
+                    selection.peers.iter().filter_map(|one| service_of(&one.peer)).collect(),
+                ),
+                Some(OperationKind::Failover { .. }) | None => (None, Vec::new()),
+            },
         };
         mesh.namespaces_after(None)
             .filter(|one| namespace == Some(&one.id) || services.iter().any(|id| id.as_str() == one.service_name()))
@@ -49,7 +78,20 @@ impl Handler for LimitedChange {
     }
 
     fn min_feature_level(&self) -> u32 {
-        4
+        match self {
+            Self::Move(_)
+            | Self::Drain(_)
+            | Self::DrainWithTerms(_)
+            | Self::DrainMany(..)
+            | Self::Split(_)
+            | Self::Merge(_) => 4,
+            Self::Hold(_)
+            | Self::Patch(_)
+            | Self::PatchSpec(_)
+            | Self::Cancel(_)
+            | Self::Undrain(_)
+            | Self::Cordon(_) => 5,
+        }
     }
 
     fn approvers(&self, mesh: &MeshState) -> Approvers {

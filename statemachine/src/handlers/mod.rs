@@ -57,7 +57,7 @@ pub use self::{
     plans::{PLANS_KEPT, PLANS_PENDING_MAX},
     record_refusals::REFUSALS_MAX,
     regions::{FAILOVER_DEADLINE_MS, FREEZE_MS},
-    revocations::{REVOCATIONS_MAX, check_subject},
+    revocations::{REVOCATIONS_MAX, check_subject, is_same_subject},
     sessions::{LIMITED_SCOPES_MAX, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
     shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, have_leases_expired},
 };

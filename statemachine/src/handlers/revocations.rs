@@ -27,6 +27,12 @@ pub fn check_subject(subject: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// Returns true if a revocation of one subject also covers the other. Capitals in an e-mail address do not count.
+#[must_use]
+pub fn is_same_subject(one: &str, other: &str) -> bool {
+    one == other || one.eq_ignore_ascii_case(other) && one.contains('@')
+}
+
 impl Handler for RevokeCredentials {
     fn action(&self) -> &'static str {
         "credentials.revoke"

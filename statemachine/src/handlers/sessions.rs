@@ -1,6 +1,6 @@
 //! `sessions.begin`, `sessions.end` and `sessions.revoke`: browser sessions.
 
-use super::check_quota;
+use super::{check_quota, is_same_subject};
 use crate::{
     BeginLimitedSession, BeginSession, Effects, EndSessions, Handler, Hash, Record, Rejection, Rule, View, check,
     record::{Approvers, Kind, Meta, Session},
@@ -153,10 +153,14 @@ impl Handler for EndSessions {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let is_subject = |subject: &str| match view.mesh.feature_level() >= 5 {
+            true => is_same_subject(subject, &self.subject),
+            false => subject == self.subject,
+        };
         let ended = view
             .mesh
             .sessions()
-            .filter(|session| session.subject == self.subject && self.id.is_none_or(|id| session.id == id));
+            .filter(|session| is_subject(&session.subject) && self.id.is_none_or(|id| session.id == id));
         Ok(ended.fold(Effects::default(), |effects, session| {
             effects.delete(Kind::Session, session.id.to_string())
         }))

@@ -1,10 +1,10 @@
-//! The keys of token issuers: fetching, rotation, outages and broken discovery.
+//! Token issuers: their keys, outages and broken discovery, and the end of the access that they give.
 
 use std::{
     fs,
     path::PathBuf,
     sync::{Arc, Mutex},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -13,8 +13,10 @@ use harness::{
     Mesh, Options, SOON,
     api::{
         clients::tls,
+        records::register,
         wire::{Caller, Reply, Wire, runtime},
     },
+    operator::shell::sh,
     wait_until,
 };
 use http::{Request, Response, StatusCode};
@@ -107,7 +109,11 @@ impl Issuers {
     }
 
     fn token(&self, name: &str, key_id: &str, key: &KeyPair) -> String {
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        self.token_of_age(0, name, key_id, key)
+    }
+
+    fn token_of_age(&self, age_s: u64, name: &str, key_id: &str, key: &KeyPair) -> String {
+        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() - age_s;
         let claims = json!({
             "iss": format!("{}/{name}", self.origin), "aud": "mesh", "sub": "u1", "iat": now_s, "exp": now_s + 600,
             "email": "ann@example.com", "email_verified": true,
@@ -168,22 +174,32 @@ fn has_stored_keys(mesh: &Mesh, node: u64) -> bool {
 }
 
 #[test]
-fn unknown_key_is_fetched_at_most_once_a_minute_and_a_withdrawn_key_stops_working() {
+fn unknown_key_is_fetched_at_a_limited_rate_and_a_withdrawn_key_stops_working() {
     let issuers = Issuers::start();
     let old = issuers.token("good", "k1", &issuers.rotate("k1"));
     let mesh = issuers.mesh(1, &["good"]);
     wait_until(SOON, "the first fetch", || has_stored_keys(&mesh, 1)).unwrap();
     assert_eq!(who_am_i(&mesh, 1, &old).ok().str("principal"), "good:ann@example.com");
 
-    let key = issuers.rotate("k2");
+    // An expired token does not use up the fetch.
+    let unpublished = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    who_am_i(&mesh, 1, &issuers.token_of_age(3_600, "good", "k0", &unpublished)).refused("unauthenticated");
+    let (key, began) = (issuers.rotate("k2"), Instant::now());
     who_am_i(&mesh, 1, &issuers.token("good", "k2", &key)).ok();
     who_am_i(&mesh, 1, &old).refused("unauthenticated");
     for id in 3..20 {
-        who_am_i(&mesh, 1, &issuers.token("good", &format!("k{id}"), &key)).refused("unauthenticated");
+        let before = issuers.requests("/keys");
+        let reply = who_am_i(&mesh, 1, &issuers.token("good", &format!("k{id}"), &key));
+        // Only a fetch rules a key out. Until then, a starting agent must try again.
+        reply.refused(if issuers.requests("/keys") > before {
+            "unauthenticated"
+        } else {
+            "unavailable"
+        });
     }
     let stranger = who_am_i(&mesh, 1, &issuers.token("unknown", "k2", &key)).refused("unauthenticated");
     assert!(stranger.str("detail").contains("another issuer"), "{stranger:?}");
-    assert_eq!(issuers.requests("/keys"), 2);
+    assert!(issuers.requests("/keys") as u64 <= 2 + began.elapsed().as_secs() / 10);
     assert_eq!(issuers.requests("/unknown/.well-known/openid-configuration"), 0);
 }
 
@@ -238,4 +254,85 @@ fn discovery_that_redirects_hangs_is_huge_or_names_another_issuer_is_refused_wit
         who_am_i(&mesh, 1, &issuers.token("good", "k1", &key)).ok();
     }
     assert_eq!(issuers.requests("/elsewhere"), 0);
+}
+
+/// Returns a caller with the cookie of a new session, which must outlast the token.
+fn begin_session(mesh: &Mesh, token: &str) -> Caller {
+    let caller = Caller::new(&mesh.node(1).unwrap().api, Wire::H2, tls(mesh));
+    let reply = caller
+        .clone()
+        .bearer(token)
+        .send("POST", "/meshkit/session", &json!({}))
+        .ok();
+    let (cookie, attributes) = reply.header("set-cookie").split_once(';').unwrap();
+    assert!(attributes.ends_with("Max-Age=3600"), "{attributes}");
+    caller.with("cookie", cookie)
+}
+
+#[test]
+fn revoking_an_address_in_other_capitals_ends_its_tokens_and_sessions() {
+    let issuers = Issuers::start();
+    let key = issuers.rotate("k1");
+    let mesh = issuers.mesh(1, &["good"]);
+    wait_until(SOON, "the first fetch", || has_stored_keys(&mesh, 1)).unwrap();
+    let session = begin_session(&mesh, &issuers.token("good", "k1", &key));
+    mesh.mesh(["auth", "revoke", "good:Ann@Example.com", "--yes"])
+        .ok()
+        .unwrap();
+    session.get("/meshkit/peers").refused("unauthenticated");
+    // This stands for a refreshed token, which is new but has no time of sign-in.
+    who_am_i(&mesh, 1, &issuers.token("good", "k1", &key)).refused("credential_expired");
+    mesh.mesh(["auth", "lift", "good:ann@example.com", "--yes"])
+        .ok()
+        .unwrap();
+    who_am_i(&mesh, 1, &issuers.token("good", "k1", &key)).ok();
+}
+
+#[test]
+fn watch_and_session_end_with_their_grant_but_outlast_other_changes() {
+    let issuers = Issuers::start();
+    let token = issuers.token("good", "k1", &issuers.rotate("k1"));
+    let mut mesh = Mesh::start(Options {
+        nodes: 1,
+        ..Options::default()
+    })
+    .unwrap();
+    let file = mesh.node(1).unwrap().config.clone();
+    let original = fs::read_to_string(&file).unwrap();
+    let grant_to = |mesh: &mut Mesh, names: &[&str]| {
+        let mut text = format!(
+            "{original}\n[[auth.provider]]\nissuer = '{}/good'\nclient_id = 'mesh'\nca_file = {:?}\n",
+            issuers.origin, issuers.ca_file
+        );
+        for name in names {
+            text += &format!("[[auth.provider.grant]]\nsubject = '{name}@example.com'\nscopes = ['mesh.observe']\n");
+        }
+        fs::write(&file, text).unwrap();
+        let reloads = |mesh: &Mesh| mesh.logs().matches("reloaded tls, auth and log").count();
+        let before = reloads(mesh);
+        mesh.signal(1, rustix::process::Signal::HUP).unwrap();
+        wait_until(SOON, "the reload", || {
+            reloads(mesh) > before && has_stored_keys(mesh, 1)
+        })
+        .unwrap();
+    };
+    grant_to(&mut mesh, &["ann", "bob"]);
+    let session = begin_session(&mesh, &token);
+    let script = "(timeout 100 mesh peers list --watch || echo exit $?) >watch 2>&1 &";
+    sh(&mesh, mesh.scratch(), script, &[("MESH_TOKEN", &token)])
+        .ok()
+        .unwrap();
+    let output = mesh.scratch().join("watch");
+    let shows = |text: &str| fs::read_to_string(&output).is_ok_and(|shown| shown.contains(text));
+
+    grant_to(&mut mesh, &["cy", "ann"]);
+    register(&mesh, "visible");
+    wait_until(SOON, "the watch", || shows("visible")).unwrap();
+    session.get("/meshkit/peers").ok();
+
+    grant_to(&mut mesh, &["cy"]);
+    register(&mesh, "hidden");
+    session.get("/meshkit/peers").refused("credential_expired");
+    wait_until(SOON, "the watch's end", || shows("exit 4")).unwrap();
+    assert!(shows("has no grant") && !shows("hidden"));
 }

@@ -1,15 +1,16 @@
 //! A provider's metadata (OpenID Connect Discovery 1.0).
 
 use oauth2::url::Url;
-use serde::Deserialize;
+use serde::Deserialize as _;
 
+use super::responses::members;
 use crate::{Client, Error};
 
 /// The path of the metadata, below the issuer's URL.
 pub const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// The parts of a provider's metadata that are used here. An issuer for workloads has only the first two.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone)]
 pub struct Metadata {
     /// The `iss` claim of the provider's tokens.
     pub issuer: String,
@@ -19,6 +20,7 @@ pub struct Metadata {
     pub(super) token_endpoint: Option<Url>,
     pub(super) device_authorization_endpoint: Option<Url>,
     pub(super) revocation_endpoint: Option<Url>,
+    pub(super) userinfo_endpoint: Option<Url>,
     pub(super) scopes_supported: Option<Vec<String>>,
     pub(super) token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
@@ -41,13 +43,31 @@ impl Metadata {
         Ok(metadata)
     }
 
-    /// Parses a discovery document.
+    /// Parses a discovery document. An optional member that is malformed counts as absent.
     ///
     /// # Errors
     /// It is not JSON, or lacks the issuer or the keys' URL.
     pub fn parse(document: &[u8]) -> Result<Self, String> {
-        let malformed = |_| "the response is not an OpenID Connect discovery document: check the issuer".to_owned();
-        serde_json::from_slice(document).map_err(malformed)
+        let members = members(document).unwrap_or_default();
+        let text = |name: &str| members.get(name)?.as_str().map(str::to_owned);
+        let url = |name: &str| Url::parse(&text(name)?).ok();
+        let list = |name: &str| {
+            Vec::deserialize(members.get(name)?)
+                .ok()
+                .filter(|list| !list.is_empty())
+        };
+        let malformed = "the response is not an OpenID Connect discovery document: check the issuer";
+        Ok(Self {
+            issuer: text("issuer").ok_or(malformed)?,
+            jwks_uri: text("jwks_uri").ok_or(malformed)?,
+            authorization_endpoint: url("authorization_endpoint"),
+            token_endpoint: url("token_endpoint"),
+            device_authorization_endpoint: url("device_authorization_endpoint"),
+            revocation_endpoint: url("revocation_endpoint"),
+            userinfo_endpoint: url("userinfo_endpoint"),
+            scopes_supported: list("scopes_supported"),
+            token_endpoint_auth_methods_supported: list("token_endpoint_auth_methods_supported"),
+        })
     }
 }
 

@@ -1,27 +1,28 @@
 //! The OAuth 2.0 flows of a relying party, on the `oauth2` crate. The node that receives an ID token verifies it.
 
-use std::{pin::Pin, time::Duration};
+use std::time::Duration;
 
+use http::{Request, header};
 use oauth2::{
-    AsyncHttpClient, AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, DeviceAuthorizationUrl,
-    EndpointNotSet, EndpointSet, ErrorResponseType, ExtraTokenFields, HttpRequest, HttpResponse, PkceCodeChallenge,
-    PkceCodeVerifier, RedirectUrl, RefreshToken, RequestTokenError, RevocationUrl, Scope,
-    StandardDeviceAuthorizationResponse, StandardErrorResponse, StandardRevocableToken, StandardTokenResponse,
-    TokenResponse as _, TokenUrl,
+    AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, DeviceAuthorizationUrl, EndpointNotSet,
+    EndpointSet, ErrorResponseType, ExtraTokenFields, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RefreshToken,
+    RequestTokenError, RevocationUrl, Scope, StandardDeviceAuthorizationResponse, StandardErrorResponse,
+    StandardRevocableToken, StandardTokenResponse, TokenResponse as _, TokenUrl,
     basic::{BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType},
     url::Url,
 };
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::Metadata;
-use crate::{Client, Error};
+use super::{Metadata, credential, responses};
+use crate::{Client, Error, client::body_if_ok};
 
 /// The longest wait for a person to confirm a device code.
 const DEVICE_WITHIN: Duration = Duration::from_secs(15 * 60);
 /// Maximum length of a provider's text in an error.
 const TEXT_CHARS_MAX: usize = 300;
 /// The scope that asks for a refresh token (OpenID Connect Core §11).
-const OFFLINE_ACCESS: &str = "offline_access";
+pub const OFFLINE_ACCESS: &str = "offline_access";
 
 /// A failed step of a flow. It holds no token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +44,18 @@ pub enum FlowError {
 }
 
 impl FlowError {
+    /// Returns the error for a sign-in that has brought no ID token.
+    #[must_use]
+    pub fn no_id_token() -> Self {
+        Self::Unusable("the provider sent no ID token: allow the scope `openid`".to_owned())
+    }
+
+    /// Returns true for a refusal with this OAuth error code.
+    #[must_use]
+    pub fn is(&self, wanted: &str) -> bool {
+        matches!(self, Self::Refused { code, .. } if code == wanted)
+    }
+
     /// Returns a refusal with a provider's text, shortened and without control characters.
     #[must_use]
     pub fn refused(code: &str, description: &str) -> Self {
@@ -75,15 +88,6 @@ where
     }
 }
 
-impl<'c> AsyncHttpClient<'c> for Client {
-    type Error = Error;
-    type Future = Pin<Box<dyn Future<Output = Result<HttpResponse, Error>> + Send + 'c>>;
-
-    fn call(&'c self, request: HttpRequest) -> Self::Future {
-        Box::pin(self.send(request))
-    }
-}
-
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct IdToken {
     id_token: Option<String>,
@@ -106,23 +110,55 @@ type OauthClient<HasTokenUrl> = oauth2::Client<
     HasTokenUrl,
 >;
 
-/// The result of a flow.
-pub struct Tokens {
-    /// The token that nodes accept.
-    pub id_token: String,
-    /// The token that obtains the next ID token. A refresh without one leaves the previous one valid.
-    pub refresh_token: Option<String>,
+/// The parameters of a sign-in.
+pub struct SignIn {
+    /// With `offline_access`, it asks for a refresh token.
+    pub scopes: Vec<String>,
+    /// A node's time, in seconds since 1970. It dates the sign-in if the provider does not.
+    pub now_s: Option<u64>,
+    /// If true, the person must authenticate even if the provider has a session for them.
+    pub is_fresh: bool,
+    /// If true, the provider must ask for consent.
+    pub asks_consent: bool,
 }
 
-impl TryFrom<TokenResponse> for Tokens {
-    type Error = FlowError;
+impl SignIn {
+    fn parameters(&self) -> &'static [(&'static str, &'static str)] {
+        match (self.is_fresh, self.asks_consent) {
+            (true, true) => &[("prompt", "login consent"), ("max_age", "0")],
+            (true, false) => &[("prompt", "login"), ("max_age", "0")],
+            (false, true) => &[("prompt", "consent")],
+            (false, false) => &[],
+        }
+    }
+}
 
-    fn try_from(response: TokenResponse) -> Result<Self, FlowError> {
-        let missing = || FlowError::Unusable("the provider sent no ID token: allow the scope `openid`".to_owned());
-        Ok(Self {
-            id_token: response.extra_fields().id_token.clone().ok_or_else(missing)?,
+/// The result of a flow.
+#[derive(Default)]
+pub struct Tokens {
+    /// The token that nodes verify. A refresh need not bring one.
+    pub id_token: Option<String>,
+    /// The token for the userinfo endpoint.
+    pub access_token: String,
+    /// The token that obtains the next ones. A refresh without one leaves the previous one valid.
+    pub refresh_token: Option<String>,
+    /// The granted scopes. A provider may leave them out if it has granted all.
+    pub scopes: Option<Vec<String>>,
+    /// The lifetime of the access token.
+    pub expires_in: Option<Duration>,
+}
+
+impl From<TokenResponse> for Tokens {
+    fn from(response: TokenResponse) -> Self {
+        Self {
+            id_token: response.extra_fields().id_token.clone(),
+            access_token: response.access_token().secret().clone(),
             refresh_token: response.refresh_token().map(|token| token.secret().clone()),
-        })
+            scopes: response
+                .scopes()
+                .map(|scopes| scopes.iter().map(|scope| scope.to_string()).collect()),
+            expires_in: response.expires_in(),
+        }
     }
 }
 
@@ -134,11 +170,15 @@ pub struct CodeRequest {
     /// The ID token must have this `nonce` claim.
     pub nonce: String,
     verifier: String,
-    redirect_uri: Url,
+    /// The callback's address.
+    pub redirect_uri: Url,
+    /// See [`SignIn::is_fresh`].
+    #[serde(default)]
+    pub is_fresh: bool,
 }
 
 /// A device code that waits for a person's confirmation.
-pub struct DeviceRequest(StandardDeviceAuthorizationResponse);
+pub struct DeviceRequest(StandardDeviceAuthorizationResponse, PkceCodeVerifier);
 
 impl DeviceRequest {
     /// Returns the page on which the person enters the code.
@@ -179,21 +219,18 @@ impl Application {
         if let Some(secret) = client_secret {
             oauth = oauth.set_client_secret(ClientSecret::new(secret.to_owned()));
         }
-        if lacks(
-            metadata.token_endpoint_auth_methods_supported.as_deref(),
-            "client_secret_basic",
-        ) {
+        let methods = metadata.token_endpoint_auth_methods_supported.as_deref();
+        if client_secret.is_none() || lacks(methods, "client_secret_basic") {
             oauth = oauth.set_auth_type(AuthType::RequestBody);
         }
         Ok(Self { https, metadata, oauth })
     }
 
     /// Begins the code flow with PKCE. Returns the URL for the browser, and the secrets for the callback.
-    /// If `scopes` has `offline_access`, it asks for a refresh token.
     ///
     /// # Errors
     /// The provider has no authorization endpoint.
-    pub fn begin_code_flow(&self, redirect_uri: Url, scopes: &[String]) -> Result<(Url, CodeRequest), FlowError> {
+    pub fn begin_code_flow(&self, redirect_uri: Url, sign_in: &SignIn) -> Result<(Url, CodeRequest), FlowError> {
         let url = AuthUrl::from_url(endpoint(
             self.metadata.authorization_endpoint.as_ref(),
             "the code flow",
@@ -201,18 +238,18 @@ impl Application {
         let oauth = self.oauth.clone().set_auth_uri(url);
         let oauth = oauth.set_redirect_uri(RedirectUrl::from_url(redirect_uri.clone()));
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-        let nonce = CsrfToken::new_random().into_secret();
+        let nonce = credential::new_nonce(sign_in.now_s);
         let mut request = oauth
             .authorize_url(CsrfToken::new_random)
-            .add_scopes(self.supported(scopes))
+            .add_scopes(self.supported(&sign_in.scopes))
             .add_extra_param("nonce", nonce.clone())
             .set_pkce_challenge(challenge);
-        if scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
-            request = request.add_extra_param("prompt", "consent");
-            if self.lacks_offline_access() {
-                // Google has this parameter instead of the scope.
-                request = request.add_extra_param("access_type", "offline");
-            }
+        for (name, value) in sign_in.parameters() {
+            request = request.add_extra_param(*name, *value);
+        }
+        if self.lacks_offline_access() && sign_in.scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
+            // Google has this parameter instead of the scope.
+            request = request.add_extra_param("access_type", "offline");
         }
         let (url, state) = request.url();
         let secrets = CodeRequest {
@@ -220,6 +257,7 @@ impl Application {
             nonce,
             verifier: verifier.into_secret(),
             redirect_uri,
+            is_fresh: sign_in.is_fresh,
         };
         Ok((url, secrets))
     }
@@ -229,24 +267,41 @@ impl Application {
     /// # Errors
     /// The provider is unreachable, or refuses the code.
     pub async fn exchange_code(&self, request: &CodeRequest, code: &str) -> Result<Tokens, FlowError> {
-        let redirect = RedirectUrl::from_url(request.redirect_uri.clone());
-        let oauth = self.oauth.clone().set_redirect_uri(redirect);
-        let exchange = oauth
-            .exchange_code(AuthorizationCode::new(code.to_owned()))
-            .set_pkce_verifier(PkceCodeVerifier::new(request.verifier.clone()));
-        exchange.request_async(&self.https).await?.try_into()
+        self.authenticated(|oauth| async {
+            let oauth = oauth.set_redirect_uri(RedirectUrl::from_url(request.redirect_uri.clone()));
+            let exchange = oauth
+                .exchange_code(AuthorizationCode::new(code.to_owned()))
+                .set_pkce_verifier(PkceCodeVerifier::new(request.verifier.clone()));
+            Ok(exchange.request_async(&self.https).await?.into())
+        })
+        .await
     }
 
-    /// Begins the device flow (RFC 8628).
+    /// Begins the device flow (RFC 8628). Some providers demand PKCE in it, and the others ignore that.
     ///
     /// # Errors
     /// The provider is unreachable, or does not offer the flow to this application.
-    pub async fn begin_device_flow(&self, scopes: &[String]) -> Result<DeviceRequest, FlowError> {
+    pub async fn begin_device_flow(&self, sign_in: &SignIn) -> Result<DeviceRequest, FlowError> {
         let url = endpoint(self.metadata.device_authorization_endpoint.as_ref(), "the device flow")?;
-        let oauth = self.oauth.clone();
-        let oauth = oauth.set_device_authorization_url(DeviceAuthorizationUrl::from_url(url));
-        let request = oauth.exchange_device_code().add_scopes(self.supported(scopes));
-        Ok(DeviceRequest(request.request_async(&self.https).await?))
+        self.authenticated(|oauth| async {
+            let id = missing_client_id(&oauth);
+            let oauth = oauth.set_device_authorization_url(DeviceAuthorizationUrl::from_url(url.clone()));
+            let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+            let mut request = oauth
+                .exchange_device_code()
+                .add_scopes(self.supported(&sign_in.scopes))
+                .add_extra_param("nonce", credential::new_nonce(sign_in.now_s))
+                .add_extra_param("code_challenge", challenge.as_str())
+                .add_extra_param("code_challenge_method", "S256");
+            for (name, value) in sign_in.parameters() {
+                request = request.add_extra_param(*name, *value);
+            }
+            if let Some(id) = id {
+                request = request.add_extra_param("client_id", id);
+            }
+            Ok(DeviceRequest(request.request_async(&self.https).await?, verifier))
+        })
+        .await
     }
 
     /// Polls until the person has confirmed the code.
@@ -256,18 +311,28 @@ impl Application {
     pub async fn finish_device_flow(&self, request: &DeviceRequest) -> Result<Tokens, FlowError> {
         let within = request.0.expires_in().min(DEVICE_WITHIN);
         let sleep = |interval: Duration| tokio::time::sleep(interval.clamp(Duration::from_secs(1), DEVICE_WITHIN));
-        let poll = self.oauth.exchange_device_access_token(&request.0);
-        poll.request_async(&self.https, sleep, Some(within)).await?.try_into()
+        self.authenticated(|oauth| async move {
+            let poll = oauth.exchange_device_access_token(&request.0);
+            let mut poll = poll.add_extra_param("code_verifier", request.1.secret());
+            if let Some(id) = missing_client_id(&oauth) {
+                poll = poll.add_extra_param("client_id", id);
+            }
+            Ok(poll.request_async(&self.https, sleep, Some(within)).await?.into())
+        })
+        .await
     }
 
-    /// Obtains a new ID token.
+    /// Obtains new tokens. Without `scopes`, they have those of the sign-in.
     ///
     /// # Errors
     /// The provider is unreachable, or the login has ended.
-    pub async fn refresh(&self, refresh_token: &str) -> Result<Tokens, FlowError> {
-        let token = RefreshToken::new(refresh_token.to_owned());
-        let request = self.oauth.exchange_refresh_token(&token);
-        request.request_async(&self.https).await?.try_into()
+    pub async fn refresh(&self, refresh_token: &str, scopes: &[String]) -> Result<Tokens, FlowError> {
+        self.authenticated(|oauth| async move {
+            let token = RefreshToken::new(refresh_token.to_owned());
+            let request = oauth.exchange_refresh_token(&token).add_scopes(self.supported(scopes));
+            Ok(request.request_async(&self.https).await?.into())
+        })
+        .await
     }
 
     /// Revokes a refresh token (RFC 7009).
@@ -276,13 +341,52 @@ impl Application {
     /// The provider is unreachable, or has no revocation endpoint.
     pub async fn revoke(&self, refresh_token: &str) -> Result<(), FlowError> {
         let url = endpoint(self.metadata.revocation_endpoint.as_ref(), "revoking a login")?;
-        let oauth = self.oauth.clone().set_revocation_url(RevocationUrl::from_url(url));
-        let request = oauth.revoke_token(RefreshToken::new(refresh_token.to_owned()).into());
-        let request = request.map_err(|error| FlowError::Unusable(error.to_string()))?;
-        Ok(request.request_async(&self.https).await?)
+        self.authenticated(|oauth| async {
+            let oauth = oauth.set_revocation_url(RevocationUrl::from_url(url.clone()));
+            let request = oauth.revoke_token(RefreshToken::new(refresh_token.to_owned()).into());
+            let request = request.map_err(|error| FlowError::Unusable(error.to_string()))?;
+            Ok(request.request_async(&self.https).await?)
+        })
+        .await
     }
 
-    fn lacks_offline_access(&self) -> bool {
+    /// Returns the claims at the userinfo endpoint, or null if the provider has none.
+    ///
+    /// # Errors
+    /// The provider is unreachable, or refuses the access token.
+    pub async fn userinfo(&self, access_token: &str) -> Result<Value, FlowError> {
+        let Some(url) = self.metadata.userinfo_endpoint.as_ref().map(Url::as_str) else {
+            return Ok(Value::Null);
+        };
+        let request = Request::get(url).header(header::AUTHORIZATION, format!("Bearer {access_token}"));
+        let request = request.body(Vec::new()).map_err(|error| Error::new(url, error))?;
+        let response = self.https.send(request).await?;
+        if matches!(response.status().as_u16(), 400 | 401 | 403) {
+            return Err(FlowError::refused("invalid_token", ""));
+        }
+        let body = body_if_ok(url, response)?;
+        // The response may be a JWT. TLS has already proved its origin.
+        let signed = || credential::unverified_claims(&String::from_utf8_lossy(&body));
+        Ok(responses::members(&body).map_or_else(signed, Value::Object))
+    }
+
+    /// Makes a call. If the provider refuses the client secret in a header, repeats the call with it in the body.
+    async fn authenticated<T, F>(&self, call: impl Fn(OauthClient<EndpointSet>) -> F) -> Result<T, FlowError>
+    where
+        F: Future<Output = Result<T, FlowError>>,
+    {
+        let is_in_header = matches!(self.oauth.auth_type(), AuthType::BasicAuth);
+        let refusals = ["invalid_client", "unauthorized_client", "invalid_request"];
+        match call(self.oauth.clone()).await {
+            Err(error) if is_in_header && refusals.iter().any(|code| error.is(code)) => {}
+            result => return result,
+        }
+        call(self.oauth.clone().set_auth_type(AuthType::RequestBody)).await
+    }
+
+    /// Returns true if the provider does not know the scope `offline_access`.
+    #[must_use]
+    pub fn lacks_offline_access(&self) -> bool {
         lacks(self.metadata.scopes_supported.as_deref(), OFFLINE_ACCESS)
     }
 
@@ -291,6 +395,11 @@ impl Application {
         let is_supported = |scope: &&String| *scope != OFFLINE_ACCESS || !self.lacks_offline_access();
         scopes.iter().filter(is_supported).cloned().map(Scope::new).collect()
     }
+}
+
+/// Returns the client id if the `oauth2` crate leaves it out of a request's body.
+fn missing_client_id(oauth: &OauthClient<EndpointSet>) -> Option<String> {
+    matches!(oauth.auth_type(), AuthType::BasicAuth).then(|| oauth.client_id().to_string())
 }
 
 /// Returns true if the provider publishes a list, and `wanted` is not in it.

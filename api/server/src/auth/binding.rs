@@ -7,6 +7,7 @@ use statemachine::MeshId;
 use super::{
     Principal, Proof,
     grant::{Grant, check_scope},
+    rule_id::RuleId,
 };
 
 /// One binding of certificates to a subject.
@@ -51,6 +52,7 @@ enum Segment {
 
 /// A parsed binding.
 struct Pattern {
+    id: RuleId,
     segments: Vec<Segment>,
     /// If empty, the matched name is the subject.
     subject: String,
@@ -72,6 +74,7 @@ impl Bindings {
                 why,
             };
             let pattern = Pattern {
+                id: RuleId::of(&[&binding.matches, &binding.subject, &binding.scopes.join(" ")]),
                 segments: parse_segments(mesh.as_str(), &binding.matches).map_err(invalid)?,
                 subject: binding.subject.clone(),
                 scopes: binding.scopes.clone(),
@@ -132,8 +135,13 @@ impl Bindings {
             subject => subject,
         };
         let grant = Grant::resolve(&self.mesh, subject, found.scopes.iter().map(String::as_str))?;
-        let principal = grant.into_principal(subject.to_owned(), Proof::Certificate, issued_s, expires_s);
+        let mut principal = grant.into_principal(subject.to_owned(), Proof::Certificate, issued_s, expires_s);
+        principal.rules.push(found.id);
         Ok(Some(Arc::new(principal)))
+    }
+
+    pub(super) fn rule_ids(&self) -> impl Iterator<Item = RuleId> {
+        self.patterns.iter().map(|pattern| pattern.id)
     }
 }
 

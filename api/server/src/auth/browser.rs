@@ -27,6 +27,14 @@ pub(crate) fn check(proof: Proof, head: &Head) -> Result<(), Error> {
             _ => return reject("Sec-Fetch-Site", "another site"),
         }
     }
+    // The browser's own verdict is enough. A proxy may have rewritten `Host`.
+    if head
+        .headers
+        .get("sec-fetch-site")
+        .is_some_and(|site| site == "same-origin")
+    {
+        return Ok(());
+    }
     let own_origin = own_origin(&head.uri, &head.headers);
     for origin in head.headers.get_all(header::ORIGIN) {
         let origin = origin.to_str().ok().and_then(|origin| origin.parse::<Uri>().ok());

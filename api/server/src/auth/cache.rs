@@ -1,89 +1,97 @@
 //! Cache of token verification results. A signature check costs more than the rest of a small request.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
-use statemachine::{Hash, audit::request_hash};
+use quick_cache::{Weighter, sync::Cache};
 
 use super::Principal;
 use crate::Error;
 
-/// Maximum number of valid tokens, and of rejected ones.
-const TOKENS_MAX: usize = 4096;
+/// The memory for valid tokens, which holds about 20,000 of ServiceAccounts, and that for rejected ones.
+const VALID_BYTES_MAX: u64 = 32 << 20;
+const REJECTED_BYTES_MAX: u64 = 4 << 20;
+/// The estimated size of an entry without its token.
+const ENTRY_BYTES: u64 = 512;
 
 type Verification = Result<Arc<Principal>, Error>;
+/// A result, and the second from which it no longer holds.
+type Entry = (Verification, u64);
+
+#[derive(Clone)]
+struct BySize;
+
+impl Weighter<Box<[u8]>, Entry> for BySize {
+    fn weight(&self, token: &Box<[u8]>, _: &Entry) -> u64 {
+        token.len() as u64 + ENTRY_BYTES
+    }
+}
 
 /// Valid and rejected tokens are stored separately, so that a caller without a key cannot evict a valid one.
-#[derive(Default)]
 pub(super) struct TokenCache {
-    valid: RwLock<HashMap<Box<[u8]>, Arc<Principal>>>,
-    rejected: Mutex<Rejections>,
+    valid: Cache<Box<[u8]>, Entry, BySize>,
+    rejected: Cache<Box<[u8]>, Entry, BySize>,
 }
 
-/// The rejections of one second, by token hash. In the next second a token may be valid (`nbf`).
-#[derive(Default)]
-struct Rejections {
-    at_s: u64,
-    errors: HashMap<Hash, Error>,
-}
-
-fn is_current(principal: &Principal, now_s: u64) -> bool {
-    principal.expires_s.is_none_or(|end| end > now_s)
+impl Default for TokenCache {
+    fn default() -> Self {
+        let cache = |bytes_max: u64| Cache::with_weighter((bytes_max / (4 * ENTRY_BYTES)) as usize, bytes_max, BySize);
+        Self {
+            valid: cache(VALID_BYTES_MAX),
+            rejected: cache(REJECTED_BYTES_MAX),
+        }
+    }
 }
 
 impl TokenCache {
     /// Returns the cached result, if it still holds at `now_s`.
     pub(super) fn get(&self, token: &[u8], now_s: u64) -> Option<Verification> {
-        if let Some(principal) = self.valid.read().get(token).filter(|found| is_current(found, now_s)) {
-            return Some(Ok(Arc::clone(principal)));
-        }
-        let hash = request_hash(&[token]);
-        let rejected = self.rejected.lock();
-        let error = rejected.errors.get(&hash).filter(|_| rejected.at_s == now_s);
-        error.cloned().map(Err)
+        let valid = self.valid.get(token).filter(|(_, until_s)| now_s < *until_s);
+        let rejected = || self.rejected.get(token).filter(|(_, until_s)| now_s + 1 == *until_s);
+        valid.or_else(rejected).map(|(result, _)| result)
     }
 
-    /// Returns the cached result, or runs `verify` and caches its result.
-    pub(super) fn get_or_verify(
-        &self,
-        token: &[u8],
-        now_s: u64,
-        verify: impl FnOnce() -> Result<Principal, Error>,
-    ) -> Verification {
-        self.get(token, now_s).unwrap_or_else(|| {
-            verify()
-                .map(Arc::new)
-                .inspect(|principal| self.put_valid(token, principal, now_s))
-                .inspect_err(|error| self.put_rejected(token, error, now_s))
-        })
+    /// Caches a valid token for at most `seconds`, and a rejection for this second. In the next, `nbf` may have come.
+    pub(super) fn put(&self, token: &[u8], result: Result<Principal, Error>, now_s: u64, seconds: u64) -> Verification {
+        let (cache, until_s) = match &result {
+            Ok(principal) => (
+                &self.valid,
+                now_s
+                    .saturating_add(seconds)
+                    .min(principal.expires_s.unwrap_or(u64::MAX)),
+            ),
+            Err(_) => (&self.rejected, now_s + 1),
+        };
+        let result = result.map(Arc::new);
+        cache.insert(token.into(), (result.clone(), until_s));
+        result
     }
 
     /// Forgets all results.
     pub(super) fn clear(&self) {
-        self.valid.write().clear();
-        self.rejected.lock().errors.clear();
+        self.valid.clear();
+        self.rejected.clear();
     }
+}
 
-    fn put_valid(&self, token: &[u8], principal: &Arc<Principal>, now_s: u64) {
-        let mut tokens = self.valid.write();
-        if tokens.len() >= TOKENS_MAX {
-            tokens.retain(|_, principal| is_current(principal, now_s));
-        }
-        if tokens.len() >= TOKENS_MAX {
-            // No entry has expired. Clearing the cache avoids an eviction policy.
-            tokens.clear();
-        }
-        tokens.insert(token.into(), Arc::clone(principal));
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::{Proof, unauthenticated};
 
-    fn put_rejected(&self, token: &[u8], error: &Error, now_s: u64) {
-        let hash = request_hash(&[token]);
-        let mut rejected = self.rejected.lock();
-        if std::mem::replace(&mut rejected.at_s, now_s) != now_s {
-            rejected.errors.clear();
+    #[test]
+    fn tokens_of_ten_thousand_pods_stay_cached_beside_a_flood_of_bad_ones() {
+        let (cache, token) = (TokenCache::default(), |number: u32| {
+            format!("{number:1200}").into_bytes()
+        });
+        for number in 0..10_000 {
+            cache
+                .put(&token(number), Ok(Principal::new(String::new(), Proof::Jwt)), 1, 60)
+                .unwrap();
+            cache
+                .put(&token(10_000 + number), Err(unauthenticated("")), 1, 60)
+                .unwrap_err();
         }
-        if rejected.errors.len() < TOKENS_MAX {
-            rejected.errors.insert(hash, error.clone());
-        }
+        assert!((0..10_000).all(|number| cache.get(&token(number), 2).is_some()));
+        assert!(cache.rejected.weight() <= REJECTED_BYTES_MAX);
     }
 }

@@ -100,7 +100,8 @@ impl Authenticator {
     ///
     /// # Errors
     /// The reason for the refusal, without the credential.
-    pub fn check_admin(&self, credential: &[u8], now_s: u64) -> Result<(), String> {
+    pub async fn check_admin(&self, credential: &[u8], now_s: u64) -> Result<(), String> {
+        self.consult_provider(credential, now_s).await;
         let principal = match credential.strip_prefix(CERTIFICATE_SCHEME) {
             Some(chain) => self.verify_forwarded_chain(chain, None, now_s),
             None => self.rules.load().verify_bearer(credential, now_s),

@@ -82,18 +82,13 @@ impl Forwarded {
         };
         Some(Self {
             principal: Arc::new(Principal {
-                subject: fields.subject.into_owned(),
                 scope,
                 peer,
-                proof: Proof::parse(&fields.proof)?,
-                // The receiver reads these four from the forwarded credential. A release that does not know limited
-                // scopes therefore grants nothing for them.
-                limited: Vec::new(),
-                service: None,
-                secret_hash: None,
-                issued_s: None,
                 expires_s: fields.expires_s,
                 session: fields.session.map(std::borrow::Cow::into_owned),
+                // The receiver reads the rest from the forwarded credential. A release that does not know limited
+                // scopes therefore grants nothing for them.
+                ..Principal::new(fields.subject.into_owned(), Proof::parse(&fields.proof)?)
             }),
             transport: crate::wire::transport::label(&fields.transport)?,
             address: fields.address,

@@ -99,16 +99,13 @@ impl Grant {
         expires_s: Option<u64>,
     ) -> Principal {
         Principal {
-            subject,
             scope: self.scope,
             limited: self.limited,
             peer: self.peer,
             service: self.service,
-            secret_hash: None,
-            proof,
             issued_s,
             expires_s,
-            session: None,
+            ..Principal::new(subject, proof)
         }
     }
 }

@@ -3,17 +3,14 @@
 //! Identity providers publish keys of several kinds and uses in one set. A key that cannot verify tokens here is
 //! ignored, as RFC 7517 §5 recommends. Otherwise a key rotation at the provider could lock out every caller.
 
+use std::ops::RangeInclusive;
+
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use jsonwebtoken::{Algorithm, DecodingKey};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::token::{Key, algorithm_of};
-
-/// Supported RSA key sizes, in bits.
-const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
-/// Length of a coordinate of P-256, and of an Ed25519 key, in bytes.
-const POINT_BYTES: usize = 32;
 
 /// The keys of a file.
 pub(super) struct KeySet {
@@ -37,10 +34,6 @@ struct Jwk {
     alg: Option<String>,
     kid: Option<String>,
     crv: Option<String>,
-    n: Option<String>,
-    e: Option<String>,
-    x: Option<String>,
-    y: Option<String>,
 }
 
 /// Reads a JWKS file.
@@ -63,7 +56,7 @@ pub(super) fn read(file: &[u8]) -> Result<KeySet, String> {
             Some(id) => format!("key {id:?}"),
             None => format!("key number {} (without `kid`)", index + 1),
         };
-        match parse_key(value) {
+        match parse_key(&value) {
             Ok(key) => key_set.usable.push(key),
             Err(why) => key_set.ignored.push(format!("{name}: {why}")),
         }
@@ -78,9 +71,9 @@ pub(super) fn read(file: &[u8]) -> Result<KeySet, String> {
 }
 
 /// Converts a JWK to a verification key, or returns the reason why it is unusable.
-fn parse_key(value: Value) -> Result<Key, String> {
+fn parse_key(value: &Value) -> Result<Key, String> {
     let jwk = Jwk::deserialize(value).map_err(|error| error.to_string())?;
-    if let Some(purpose) = jwk.purpose.as_deref().filter(|purpose| *purpose != "sig") {
+    if let Some(purpose) = jwk.purpose.as_deref().filter(|purpose| !matches!(*purpose, "sig" | "")) {
         return Err(format!("its `use` is {purpose:?}, not \"sig\""));
     }
     // Some providers write an empty list instead of omitting the member.
@@ -88,57 +81,61 @@ fn parse_key(value: Value) -> Result<Key, String> {
     if operations.is_some_and(|operations| !operations.iter().any(|operation| operation == "verify")) {
         return Err("its `key_ops` do not include \"verify\"".to_owned());
     }
-    let member = |name: &str, value: &Option<String>| {
-        let value = value.as_ref().ok_or_else(|| format!("`{name}` is missing"))?;
-        // RFC 7515 §2 leaves the padding out; some providers write it.
-        let decoded = BASE64_URL_SAFE_NO_PAD.decode(value.trim_end_matches('='));
-        decoded.map_err(|_| format!("`{name}` is not base64url"))
-    };
-    let point = |name: &str, value: &Option<String>| match member(name, value)? {
-        bytes if bytes.len() == POINT_BYTES => Ok(bytes),
-        bytes => Err(format!("`{name}` has {} bytes, not {POINT_BYTES}", bytes.len())),
-    };
-    let (algorithm, key) = match (jwk.kty.as_str(), jwk.crv.as_deref()) {
-        ("OKP", Some("Ed25519")) => (Algorithm::EdDSA, DecodingKey::from_ed_der(&point("x", &jwk.x)?)),
-        ("EC", Some("P-256")) => {
-            // An uncompressed point (SEC 1 §2.3.3).
-            let encoded = [vec![4], point("x", &jwk.x)?, point("y", &jwk.y)?].concat();
-            (Algorithm::ES256, DecodingKey::from_ec_der(&encoded))
-        }
-        ("RSA", _) => {
-            let (modulus, exponent) = (member("n", &jwk.n)?, member("e", &jwk.e)?);
-            let zeros = modulus.iter().take_while(|byte| **byte == 0).count();
-            let bits = (modulus.len() - zeros) * 8;
-            if !RSA_BITS.contains(&bits) {
-                return Err(format!(
-                    "it has {bits} bits, not {} to {}",
-                    RSA_BITS.start(),
-                    RSA_BITS.end()
-                ));
-            }
-            let key = DecodingKey::from_rsa_raw_components(&modulus[zeros..], &exponent);
-            (Algorithm::RS256, key)
-        }
+    let (algorithms, numbers): (&[Algorithm], &[_]) = match (jwk.kty.as_str(), jwk.crv.as_deref()) {
+        ("OKP", Some("Ed25519")) => (&[Algorithm::EdDSA], &[("x", 32..=32)]),
+        ("EC", Some("P-256")) => (&[Algorithm::ES256], &[("x", 32..=32), ("y", 32..=32)]),
+        ("EC", Some("P-384")) => (&[Algorithm::ES384], &[("x", 48..=48), ("y", 48..=48)]),
+        ("RSA", _) => (AlgorithmFamily::Rsa.algorithms(), &[("n", 256..=1024), ("e", 1..=8)]),
         ("OKP" | "EC", Some(curve)) => return Err(format!("the curve {curve:?} is not supported")),
         ("OKP" | "EC", None) => return Err("`crv` is missing".to_owned()),
         (kind, _) => return Err(format!("keys of the type {kind:?} are not supported")),
     };
-    match jwk.alg {
-        Some(stated) if algorithm_of(&stated) != Some(algorithm) => Err(format!(
-            "its `alg` is {stated:?}; a key of this type is used for {algorithm:?} only"
-        )),
-        _ => Ok(Key {
-            id: jwk.kid,
-            algorithm,
-            key,
-        }),
+    let algorithms = match jwk.alg.filter(|stated| !stated.is_empty()) {
+        Some(stated) => match algorithm_of(&stated).filter(|algorithm| algorithms.contains(algorithm)) {
+            Some(algorithm) => vec![algorithm],
+            None => {
+                return Err(format!(
+                    "its `alg` is {stated:?}; a key of this type is used for {algorithms:?} only"
+                ));
+            }
+        },
+        None => algorithms.to_vec(),
+    };
+    let mut clean = json!({ "kty": jwk.kty, "crv": jwk.crv });
+    for (name, lengths) in numbers {
+        clean[name] = clean_number(&value[name], lengths)
+            .map_err(|why| format!("`{name}` {why}"))?
+            .into();
     }
+    let clean = serde_json::from_value(clean).map_err(|error| error.to_string())?;
+    Ok(Key {
+        id: jwk.kid,
+        algorithms,
+        key: DecodingKey::from_jwk(&clean).map_err(|error| error.to_string())?,
+    })
+}
+
+/// Returns a number in the form of RFC 7518. Providers also write standard base64, and add or drop a leading zero.
+fn clean_number(value: &Value, lengths: &RangeInclusive<usize>) -> Result<String, String> {
+    let text = Option::<&str>::deserialize(value)
+        .map_err(|error| format!("has an {error}"))?
+        .ok_or("is missing")?;
+    let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let mut bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| "is not base64url")?;
+    let (least, most) = (*lengths.start(), *lengths.end());
+    let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+    bytes.drain(..zeros.min(bytes.len().saturating_sub(least)));
+    match bytes.len() {
+        length if lengths.contains(&length) => {}
+        length if least < most => return Err(format!("has {} bits, not {} to {}", length * 8, least * 8, most * 8)),
+        length if length + 1 == least => bytes.insert(0, 0),
+        length => return Err(format!("has {length} bytes, not {least}")),
+    }
+    Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn ed(id: &str) -> Value {
@@ -194,6 +191,9 @@ mod tests {
             ("exp", json!("tomorrow")),
             ("use", json!("sig")),
             ("use", json!(null)),
+            ("use", json!("")),
+            ("alg", json!("")),
+            ("x", json!(base64::prelude::BASE64_STANDARD.encode([251; 32]))),
             ("key_ops", json!([])),
             ("key_ops", json!(["verify", "dance"])),
             ("alg", json!("Ed25519")),

@@ -1,6 +1,6 @@
 //! Verifies the tokens of the mesh's own issuer, which carry their scopes.
 
-use jsonwebtoken::{Algorithm, DecodingKey};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use statemachine::MeshId;
 
 use super::{
@@ -61,7 +61,7 @@ impl Verifier {
     /// # Errors
     /// `unauthenticated` or `credential_expired`.
     pub(super) fn verify(&self, token: &Token<'_>, now_s: u64) -> Result<Principal, Error> {
-        if !token.is_signed_by(&self.keys) {
+        if token.access_token.is_some() || !token.is_signed_by(&self.keys) {
             return Err(unauthenticated("the token is not signed by a trusted key"));
         }
         if !token.has_audience(self.mesh.as_str()) {
@@ -86,14 +86,14 @@ fn pem_keys(file: &[u8]) -> Result<Vec<Key>, String> {
 }
 
 fn pem_key(pem: &[u8]) -> Option<Key> {
-    let key = |algorithm, key| Key {
+    let key = |algorithms: &[Algorithm], key| Key {
         id: None,
-        algorithm,
+        algorithms: algorithms.to_vec(),
         key,
     };
     DecodingKey::from_ed_pem(pem)
-        .map(|found| key(Algorithm::EdDSA, found))
-        .or_else(|_| DecodingKey::from_ec_pem(pem).map(|found| key(Algorithm::ES256, found)))
-        .or_else(|_| DecodingKey::from_rsa_pem(pem).map(|found| key(Algorithm::RS256, found)))
+        .map(|found| key(&[Algorithm::EdDSA], found))
+        .or_else(|_| DecodingKey::from_ec_pem(pem).map(|found| key(&[Algorithm::ES256], found)))
+        .or_else(|_| DecodingKey::from_rsa_pem(pem).map(|found| key(AlgorithmFamily::Rsa.algorithms(), found)))
         .ok()
 }

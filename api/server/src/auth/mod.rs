@@ -21,10 +21,12 @@ mod principal;
 pub(crate) mod provider;
 pub(crate) mod revocation;
 pub(crate) mod rights;
+mod rule_id;
 pub(crate) mod session;
 mod token;
 
 use std::{
+    collections::HashSet,
     net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -46,7 +48,7 @@ pub use self::{
     principal::{Principal, Proof},
     provider::{ProviderConfig, ProviderGrant},
 };
-use self::{provider::Provider, token::Token};
+use self::{provider::Provider, rule_id::RuleId, token::Token};
 use crate::Error;
 
 /// Authenticates callers. A server has one, and its configuration can be replaced at runtime.
@@ -62,6 +64,8 @@ struct Rules {
     jwt: Option<jwt::Verifier>,
     providers: Vec<Arc<Provider>>,
     bindings: binding::Bindings,
+    /// The ids of all grants and bindings.
+    ids: HashSet<RuleId>,
     loopback: Option<Arc<Principal>>,
     token_bytes_max: usize,
     verified: Arc<cache::TokenCache>,
@@ -122,23 +126,42 @@ impl Authenticator {
 
     /// Returns true if the request has a token whose verification result is not cached.
     pub(crate) fn needs_signature_check(&self, headers: &HeaderMap, now_s: u64) -> bool {
-        self.rules.load().unverified_token(headers, now_s).is_some()
+        let value = headers.get(header::AUTHORIZATION);
+        value.is_some_and(|value| self.rules.load().unverified_token(value.as_bytes(), now_s).is_some())
     }
 
-    /// Fetches a provider's keys if the request's token names one that this node lacks. It waits a few seconds at most.
-    pub(crate) async fn fetch_unknown_key(&self, headers: &HeaderMap, now_s: u64) {
+    /// Verifies a provider's token that is not cached, and caches the result. It waits a few seconds at most for the
+    /// provider's keys and userinfo.
+    pub(crate) async fn consult_provider(&self, authorization: &[u8], now_s: u64) {
         let provider_token = || {
             let rules = self.rules.load();
             rules.providers.first()?;
-            let token = rules.unverified_token(headers, now_s);
-            let token = token.filter(|token| token.len() <= rules.token_bytes_max)?;
-            let token = Token::parse(token).ok()?;
-            Some((Arc::clone(rules.provider_of(&token)?), token))
-        };
-        if let Some((provider, token)) = provider_token() {
+            let bearer = rules.unverified_token(authorization, now_s);
+            let bearer = bearer.filter(|bearer| bearer.len() <= rules.token_bytes_max)?;
+            let token = Token::parse(bearer).ok()?;
+            let (provider, verified) = (Arc::clone(rules.provider_of(&token)?), Arc::clone(&rules.verified));
             // The box keeps this rare path out of the future of every request.
-            Box::pin(provider.keys.fetch_if_unknown(&token)).await;
+            Some(Box::pin(async move {
+                let (result, seconds) = provider.verify_online(&token, now_s).await;
+                verified.put(bearer, result, now_s, seconds).ok();
+            }))
+        };
+        if let Some(verification) = provider_token() {
+            verification.await;
         }
+    }
+
+    /// Refuses a caller if a grant or binding that it was authenticated under has since been changed or removed.
+    pub(crate) fn check_rules_hold(&self, principal: &Principal) -> Result<(), Error> {
+        if principal.rules.iter().all(|id| self.rules.load().ids.contains(id)) {
+            return Ok(());
+        }
+        let detail = format!("the rights of `{}` have changed", principal.subject);
+        Err(match principal.proof {
+            Proof::Session => Error::new(Code::CredentialExpired, detail).hint("sign in again"),
+            // Other rules may still allow the call.
+            _ => Error::new(Code::Unavailable, detail).hint("repeat the request, or resume the watch with its token"),
+        })
     }
 
     /// Fetches each provider's keys now, and again whenever that is due. It never returns.
@@ -162,23 +185,13 @@ impl Authenticator {
             .collect()
     }
 
-    /// Returns true if the request's token, which has been verified, is from a provider that people sign in through.
-    pub(crate) fn has_sign_in_token(&self, headers: &HeaderMap) -> bool {
-        let token = headers.get(header::AUTHORIZATION);
-        let token = token.and_then(|value| Token::parse(bearer_token(value.as_bytes())?).ok());
-        let rules = self.rules.load();
-        token
-            .and_then(|token| rules.provider_of(&token))
-            .is_some_and(|provider| provider.offers_sign_in())
-    }
-
     /// Returns the providers through which people can sign in.
     pub(crate) fn sign_in_providers(&self) -> Vec<Arc<Provider>> {
         let rules = self.rules.load();
         rules
             .providers
             .iter()
-            .filter(|provider| provider.offers_sign_in())
+            .filter(|provider| provider.config.offers_sign_in())
             .cloned()
             .collect()
     }
@@ -200,7 +213,7 @@ impl Authenticator {
         }
         match &rules.loopback {
             Some(principal) if !conn.tls && is_loopback(conn.peer) => Ok(Arc::clone(principal)),
-            _ if rules.providers.iter().any(|provider| provider.offers_sign_in()) => {
+            _ if rules.providers.iter().any(|provider| provider.config.offers_sign_in()) => {
                 Err(unauthenticated("the request carries no credential").hint("run `mesh login`, or send a token"))
             }
             _ => Err(unauthenticated("the request carries no credential")),
@@ -218,26 +231,22 @@ impl Rules {
             };
             built.map(Arc::new).map_err(|why| InvalidAuth::Provider { number, why })
         });
+        let providers = providers.collect::<Result<_, _>>()?;
+        let bindings = binding::Bindings::new(mesh, &config.bindings)?;
+        let grants = config.providers.iter().flat_map(ProviderConfig::rule_ids);
         Ok(Self {
-            providers: providers.collect::<Result<_, _>>()?,
+            providers,
+            ids: grants.chain(bindings.rule_ids()).collect(),
             jwt: config
                 .jwt
                 .as_ref()
                 .map(|jwt| jwt::Verifier::new(mesh, jwt))
                 .transpose()?,
-            bindings: binding::Bindings::new(mesh, &config.bindings)?,
+            bindings,
             loopback: config.loopback_admin.then(|| {
                 Arc::new(Principal {
-                    subject: "loopback".to_owned(),
                     scope: Some(Scope::Admin),
-                    limited: Vec::new(),
-                    peer: None,
-                    service: None,
-                    secret_hash: None,
-                    proof: Proof::Loopback,
-                    issued_s: None,
-                    expires_s: None,
-                    session: None,
+                    ..Principal::new("loopback".to_owned(), Proof::Loopback)
                 })
             }),
             token_bytes_max: config.token_bytes_max,
@@ -280,21 +289,31 @@ impl Rules {
         let token = bearer_token(value)
             .ok_or_else(|| unauthenticated("the Authorization header is not of the form `Bearer <token>`"))?;
         if token.len() > self.token_bytes_max {
-            return Err(unauthenticated("the token is too long"));
+            return Err(unauthenticated("the token is too long")
+                .hint("have the issuer send fewer claims, or raise `limits.token_bytes_max`"));
         }
         if self.jwt.is_none() && self.providers.is_empty() {
             return Err(unauthenticated("this node accepts no tokens"));
         }
-        self.verified.get_or_verify(token, now_s, || {
-            let token = Token::parse(token)?;
-            match (self.jwt.as_ref().filter(|jwt| jwt.has_issued(&token)), self.provider_of(&token)) {
-                (Some(local), _) => local.verify(&token, now_s),
-                (None, Some(provider)) => provider.verify(&token, now_s),
-                (None, None) => Err(unauthenticated("the token is from another issuer").hint(
-                    "use `mesh login` or a token of this mesh's issuer; an administrator can add an `[[auth.provider]]`",
-                )),
-            }
-        })
+        if let Some(result) = self.verified.get(token, now_s) {
+            return result;
+        }
+        let cache = |result| self.verified.put(token, result, now_s, u64::MAX);
+        let parsed = match Token::parse(token) {
+            Ok(parsed) => parsed,
+            Err(error) => return cache(Err(error)),
+        };
+        match (
+            self.jwt.as_ref().filter(|jwt| jwt.has_issued(&parsed)),
+            self.provider_of(&parsed),
+        ) {
+            (Some(local), _) => cache(local.verify(&parsed, now_s)),
+            // This result lacks the claims at userinfo, so it is not cached.
+            (None, Some(provider)) => provider.verify(&parsed, now_s).map(Arc::new),
+            (None, None) => cache(Err(unauthenticated("the token is from another issuer").hint(
+                "use `mesh login` or a token of this mesh's issuer; an administrator can add an `[[auth.provider]]`",
+            ))),
+        }
     }
 
     fn provider_of(&self, token: &Token<'_>) -> Option<&Arc<Provider>> {
@@ -302,8 +321,8 @@ impl Rules {
     }
 
     /// Returns the request's token if its verification result is not cached.
-    fn unverified_token<'h>(&self, headers: &'h HeaderMap, now_s: u64) -> Option<&'h [u8]> {
-        let token = bearer_token(headers.get(header::AUTHORIZATION)?.as_bytes())?;
+    fn unverified_token<'h>(&self, authorization: &'h [u8], now_s: u64) -> Option<&'h [u8]> {
+        let token = bearer_token(authorization)?;
         (!token.starts_with(peer_secret::PREFIX.as_bytes()) && self.verified.get(token, now_s).is_none())
             .then_some(token)
     }

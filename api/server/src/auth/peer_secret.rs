@@ -60,16 +60,9 @@ impl PeerSecret {
     /// Returns the principal that the secret claims to be. [`check`] verifies the claim.
     pub(crate) fn claimed_principal(&self, mesh: &MeshId) -> Principal {
         Principal {
-            subject: format!("spiffe://{mesh}/peer/{}", self.peer),
-            scope: None,
-            limited: Vec::new(),
             peer: Some(self.peer.clone()),
-            service: None,
             secret_hash: Some(self.hash()),
-            proof: Proof::PeerSecret,
-            issued_s: None,
-            expires_s: None,
-            session: None,
+            ..Principal::new(format!("spiffe://{mesh}/peer/{}", self.peer), Proof::PeerSecret)
         }
     }
 }

@@ -3,7 +3,7 @@
 use proto::methods::Scope;
 use statemachine::{Hash, PeerId, ServiceId};
 
-use super::limited::LimitedScope;
+use super::{limited::LimitedScope, rule_id::RuleId};
 use crate::Error;
 
 /// A caller's authentication method.
@@ -72,9 +72,39 @@ pub struct Principal {
     pub expires_s: Option<u64>,
     /// The session id, if the credential is a session.
     pub session: Option<String>,
+    /// The grants or the binding that the scopes come from.
+    pub(crate) rules: Vec<RuleId>,
+    /// True for a person's token from a provider.
+    pub(crate) is_sign_in: bool,
 }
 
 impl Principal {
+    /// Returns a caller without any rights.
+    pub(crate) fn new(subject: String, proof: Proof) -> Self {
+        Self {
+            subject,
+            scope: None,
+            limited: Vec::new(),
+            peer: None,
+            service: None,
+            secret_hash: None,
+            proof,
+            issued_s: None,
+            expires_s: None,
+            session: None,
+            rules: Vec::new(),
+            is_sign_in: false,
+        }
+    }
+
+    /// Returns true if a scope word is one of the caller's highest scopes.
+    pub(super) fn depends_on(&self, word: &str) -> bool {
+        match Scope::parse(word) {
+            Some(scope) => [self.scope, self.bound_scope()].contains(&Some(scope)),
+            None => LimitedScope::parse(word).is_ok_and(|scope| self.limited.contains(&scope)),
+        }
+    }
+
     /// Returns true if the caller holds the scope.
     #[must_use]
     pub fn has_scope(&self, scope: Scope) -> bool {

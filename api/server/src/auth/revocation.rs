@@ -2,7 +2,7 @@
 
 use api_input::validity::date;
 use proto::codes::Code;
-use statemachine::{Hash, MeshState};
+use statemachine::{Hash, MeshState, is_same_subject};
 
 use super::{Principal, Proof, peer_secret};
 use crate::Error;
@@ -11,10 +11,11 @@ use crate::Error;
 /// `unauthenticated`. It reads only memory.
 pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {
     let (credential, hint) = match principal.proof {
-        Proof::Jwt => (
+        Proof::Jwt if principal.is_sign_in => (
             "token",
-            "get a new token whose `iat` is that time or later; with a provider, sign out there and sign in again",
+            "sign in again; if the provider does not date its sign-ins, end the login there, and then run `mesh auth lift`",
         ),
+        Proof::Jwt => ("token", "get a new token whose `iat` is that time or later"),
         Proof::Certificate => (
             "client certificate",
             "get a new certificate with a new key (`meshkit-node certs client`) and connect again",
@@ -24,7 +25,13 @@ pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error
         Proof::PeerSecret => return peer_secret::check(mesh, principal),
         Proof::Loopback => return Ok(()),
     };
-    let revocation = mesh.revocation(&principal.subject);
+    let revocation = match principal.subject.contains('@') {
+        true => mesh
+            .revocations()
+            .filter(|one| is_same_subject(&one.subject, &principal.subject))
+            .max_by_key(|one| one.not_before_s),
+        false => mesh.revocation(&principal.subject),
+    };
     let Some(revocation) = revocation.filter(|revocation| revocation.covers(principal.issued_s)) else {
         return Ok(());
     };

@@ -20,25 +20,39 @@ use statemachine::{
     record::{Session, SessionScope},
 };
 
-use super::{Principal, Proof, browser, limited::LimitedScope, unauthenticated};
+use super::{Principal, Proof, browser, limited::LimitedScope, rule_id::RuleId, unauthenticated};
 use crate::{Error, wire::headers};
 
 /// The cookie's name. Browsers accept the `__Host-` prefix only over TLS, for exactly this host and all its paths.
 pub(crate) const COOKIE: &str = "__Host-meshkit-session";
 
-/// The session secret, which only the browser stores.
-pub(crate) struct Secret([u8; 32]);
+const RANDOM_BYTES: usize = 32;
+
+/// The session secret, which only the browser stores: random bytes, and then the grants that the session depends on.
+/// The session's id covers both, so a browser cannot leave out a grant.
+pub(crate) struct Secret(Vec<u8>);
 
 impl Secret {
     /// Generates a secret.
     ///
     /// # Errors
     /// The system's random number generator failed.
-    pub(crate) fn random() -> Result<Self, Error> {
-        let mut bytes = [0; 32];
+    pub(crate) fn random(rules: &[RuleId]) -> Result<Self, Error> {
+        let mut bytes = vec![0; RANDOM_BYTES];
         let filled = SystemRandom::new().fill(&mut bytes);
         filled.map_err(|_| Error::internal("cannot generate random bytes"))?;
+        bytes.extend(rules.iter().flat_map(|rule| rule.0));
         Ok(Self(bytes))
+    }
+
+    fn rules(&self) -> Vec<RuleId> {
+        self.0[RANDOM_BYTES..]
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(RuleId)
+            .collect()
     }
 
     /// Returns the secret in a request's session cookie, if there is one.
@@ -52,7 +66,7 @@ impl Secret {
             return Err(unauthenticated("the request has more than one session cookie"));
         }
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(value).ok();
-        let secret = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+        let secret = bytes.filter(|bytes| bytes.len() >= RANDOM_BYTES && bytes.len() % size_of::<RuleId>() == 0);
         secret.map_or_else(|| Err(unknown_session_error()), |secret| Ok(Some(Self(secret))))
     }
 
@@ -76,7 +90,7 @@ impl Secret {
 
     /// Returns a `Set-Cookie` value that lasts for `seconds`.
     pub(crate) fn cookie(&self, seconds: u64) -> String {
-        set_cookie(&BASE64_URL_SAFE_NO_PAD.encode(self.0), seconds)
+        set_cookie(&BASE64_URL_SAFE_NO_PAD.encode(&self.0), seconds)
     }
 }
 
@@ -131,7 +145,7 @@ fn from_session_scope(held: SessionScope) -> Option<Scope> {
 }
 
 /// Returns the principal of a session, or `credential_expired`.
-pub(crate) fn principal(session: &Session, now_ms: u64) -> Result<Arc<Principal>, Error> {
+pub(crate) fn principal(session: &Session, secret: &Secret, now_ms: u64) -> Result<Arc<Principal>, Error> {
     if session.expires_ms <= now_ms {
         return Err(
             Error::new(Code::CredentialExpired, "the session has ended, by this node's clock")
@@ -139,20 +153,16 @@ pub(crate) fn principal(session: &Session, now_ms: u64) -> Result<Arc<Principal>
         );
     }
     Ok(Arc::new(Principal {
-        subject: session.subject.clone(),
         scope: from_session_scope(session.held),
         limited: session
             .limited
             .iter()
             .flat_map(|word| LimitedScope::parse(word))
             .collect(),
-        peer: None,
-        service: None,
-        secret_hash: None,
-        proof: Proof::Session,
-        issued_s: None,
         expires_s: Some(session.expires_ms / 1000),
         session: Some(session.id.to_string()),
+        rules: secret.rules(),
+        ..Principal::new(session.subject.clone(), Proof::Session)
     }))
 }
 
@@ -178,7 +188,7 @@ mod tests {
 
     #[test]
     fn session_cookie_is_found_among_other_cookies() {
-        let secret = Secret::random().unwrap();
+        let secret = Secret::random(&[]).unwrap();
         let cookie = secret.cookie(60);
         let pair = cookie.split(';').next().unwrap();
         for cookies in [
@@ -211,7 +221,7 @@ mod tests {
 
     #[test]
     fn csrf_token_must_match_the_session_cookie() {
-        let (secret, other) = (Secret::random().unwrap(), Secret::random().unwrap());
+        let (secret, other) = (Secret::random(&[]).unwrap(), Secret::random(&[]).unwrap());
         let cookie = secret.cookie(60);
         let mut request = headers(&[cookie.split(';').next().unwrap()]);
         assert!(check_csrf(&request).is_err());

@@ -560,6 +560,8 @@ fn forwarded() -> Forwarded {
             peer: Some(PeerId::new("p1").unwrap()),
             service: None,
             secret_hash: None,
+            rules: Vec::new(),
+            is_sign_in: false,
             proof: Proof::Jwt,
             issued_s: None,
             expires_s: Some(7),

@@ -1,8 +1,9 @@
 //! Parses a JWT, and checks its signature and lifetime.
 
+use api_https::oidc::credential;
 use api_input::validity;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use jsonwebtoken::{Algorithm, DecodingKey};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use proto::codes::Code;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -18,7 +19,7 @@ pub(super) const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
 pub(super) struct Key {
     /// `kid` of a JWKS entry; PEM keys have none and are tried for every token of their algorithm.
     pub(super) id: Option<String>,
-    pub(super) algorithm: Algorithm,
+    pub(super) algorithms: Vec<Algorithm>,
     pub(super) key: DecodingKey,
 }
 
@@ -86,10 +87,11 @@ impl Time {
 pub(super) fn algorithm_of(name: &str) -> Option<Algorithm> {
     match name {
         // RFC 9864 names the curve instead.
-        "EdDSA" | "Ed25519" => Some(Algorithm::EdDSA),
-        "ES256" => Some(Algorithm::ES256),
-        "RS256" => Some(Algorithm::RS256),
-        _ => None,
+        "Ed25519" => Some(Algorithm::EdDSA),
+        _ => name
+            .parse()
+            .ok()
+            .filter(|algorithm| !AlgorithmFamily::Hmac.algorithms().contains(algorithm)),
     }
 }
 
@@ -107,6 +109,8 @@ pub(super) struct Token<'t> {
     algorithm: Algorithm,
     key_id: Option<String>,
     claims: Claims,
+    /// The provider's access token that came with it.
+    pub(super) access_token: Option<&'t str>,
 }
 
 /// The validity of a token, in seconds since 1970.
@@ -120,6 +124,7 @@ pub(super) struct Lifetime {
 impl<'t> Token<'t> {
     pub(super) fn parse(token: &'t [u8]) -> Result<Self, Error> {
         let token = std::str::from_utf8(token).map_err(|_| malformed_error())?;
+        let (token, access_token) = credential::split(token);
         let (message, signature) = token.rsplit_once('.').ok_or_else(malformed_error)?;
         let (header, payload) = message.split_once('.').ok_or_else(malformed_error)?;
         let header: Header = decode_part(header).ok_or_else(malformed_error)?;
@@ -129,7 +134,7 @@ impl<'t> Token<'t> {
             ));
         }
         let algorithm = algorithm_of(&header.alg)
-            .ok_or_else(|| unauthenticated("the token is not signed with EdDSA, ES256 or RS256"))?;
+            .ok_or_else(|| unauthenticated("the token is not signed with EdDSA, ES256, ES384 or RSA"))?;
         let claims = decode_part(payload)
             .ok_or_else(|| unauthenticated("the token is malformed, or lacks one of exp, sub, iss and aud"))?;
         Ok(Self {
@@ -139,6 +144,7 @@ impl<'t> Token<'t> {
             algorithm,
             key_id: header.kid,
             claims,
+            access_token,
         })
     }
 
@@ -180,7 +186,7 @@ impl<'t> Token<'t> {
             (Some(wanted), Some(id)) => wanted == id,
             _ => true,
         };
-        key.algorithm == self.algorithm && id_matches
+        key.algorithms.contains(&self.algorithm) && id_matches
     }
 
     /// Returns true if one of the keys has the token's algorithm and key id.

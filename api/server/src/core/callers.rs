@@ -13,6 +13,7 @@ use crate::{
     auth::{
         NodeIdentity, Principal,
         peer_secret::{self, PeerSecret},
+        provider::Provider,
         revocation,
         session::{self, Secret},
     },
@@ -21,6 +22,9 @@ use crate::{
 
 /// The first feature level at which a forwarded request carries its caller's credential.
 const CREDENTIALS_LEVEL: u32 = 3;
+
+/// The first feature level at which a bearer token may carry an access token, and a session cookie its grants.
+const LONG_CREDENTIALS_LEVEL: u32 = 5;
 
 /// Timeout for the linearizable read that looks up an unknown session or peer secret.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,6 +72,20 @@ impl Core {
         self.handle.view().state().mesh.feature_level() >= CREDENTIALS_LEVEL
     }
 
+    /// Returns true if every member reads the credentials of [`LONG_CREDENTIALS_LEVEL`].
+    pub(crate) fn reads_long_credentials(&self) -> bool {
+        self.handle.view().state().mesh.feature_level() >= LONG_CREDENTIALS_LEVEL
+    }
+
+    /// Returns the claims that nodes read at a provider's userinfo endpoint if an ID token lacks them.
+    pub(crate) fn userinfo_claims<'p>(&self, provider: &'p Provider) -> &'p [String] {
+        if self.reads_long_credentials() {
+            &provider.claim_names
+        } else {
+            &[]
+        }
+    }
+
     /// Returns the principal of a session. If this node does not know the session, it retries with a linearizable read.
     ///
     /// # Errors
@@ -100,7 +118,7 @@ impl Core {
                     .ok_or_else(session::unknown_session_error)?
             }
         };
-        session::principal(&session, self.clock.wall_ms())
+        session::principal(&session, secret, self.clock.wall_ms())
     }
 
     /// Returns the principal of a peer secret.
@@ -196,8 +214,9 @@ impl Core {
         error
     }
 
-    /// Refuses a caller whose credential is revoked or whose session has ended, by this node's state.
+    /// Refuses a caller whose credential is revoked, whose session has ended or whose grant was removed, by this node's state.
     pub(crate) fn check_not_revoked(&self, principal: &Principal) -> Result<(), Error> {
+        self.auth.check_rules_hold(principal)?;
         revocation::check(&self.handle.view().state().mesh, principal)
     }
 

@@ -193,7 +193,10 @@ impl Core {
         let request = {
             let view = self.handle.view();
             let mesh = &view.state().mesh;
-            context.request(call.reach().narrow_command(mesh, command), mesh)
+            context.request(
+                call.reach().narrow_command(mesh, &call.principal.subject, command),
+                mesh,
+            )
         };
         let mutation_result = match options.dry_run {
             true => self.preview(call, request, &response_record, &confirmation).await,

@@ -50,7 +50,9 @@ impl Pipeline {
         head: &mut Head,
     ) -> Result<Caller, Error> {
         let now_s = self.core.clock.wall_ms() / 1000;
-        self.core.auth.fetch_unknown_key(&head.headers, now_s).await;
+        if let Some(value) = head.headers.get(header::AUTHORIZATION) {
+            self.core.auth.consult_provider(value.as_bytes(), now_s).await;
+        }
         if let Some(value) = head.headers.remove(forwarded::HEADER) {
             let member = self.core.member(conn, now_s).map(|node| (node, Hop::Member));
             let sender = member.or_else(|| Some((self.core.remote_node(conn, now_s)?, Hop::Cluster)));

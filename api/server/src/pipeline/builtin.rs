@@ -178,7 +178,13 @@ fn providers(core: &Core) -> Bytes {
     let providers = providers.iter().map(|provider| {
         let config = &provider.config;
         let client_id = config.cli_client_id.as_ref().unwrap_or(&config.client_id);
-        json!({ "issuer": config.issuer, "clientId": client_id, "scopes": config.login_scopes })
+        json!({
+            "issuer": config.issuer,
+            "clientId": client_id,
+            "scopes": config.login_scopes,
+            "claims": core.userinfo_claims(provider),
+            "time": core.clock.wall_ms() / 1000,
+        })
     });
     json!({ "providers": providers.collect::<Vec<_>>() }).to_string().into()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_https::{
     Url, form_urlencoded,
-    oidc::{CodeRequest, FlowError},
+    oidc::{CodeRequest, FlowError, OFFLINE_ACCESS, SignIn, credential},
 };
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -55,11 +55,18 @@ impl Pipeline {
                     .hint("try again, or sign in with a token")
             })?;
             if head.uri.path() == START {
-                return self.start_sign_in(head).await;
+                let issuer = parameter(head, "issuer").unwrap_or_default();
+                return self.start_sign_in(&issuer, callback_url(head)?, false).await;
             }
-            let id_token = self.redeem_code(exchange, head).await;
-            let id_token = id_token.inspect_err(|error| self.count_auth_failure(exchange, error))?;
-            self.begin_session(exchange, connection, head, &id_token).await
+            let redeemed = self.redeem_code(exchange, head).await;
+            let (issuer, request, bearer) = redeemed.inspect_err(|error| self.count_auth_failure(exchange, error))?;
+            match self.begin_session(exchange, connection, head, &bearer).await {
+                // The person's session at the provider is older than a revocation.
+                Err(error) if error.code() == Code::CredentialExpired && !request.is_fresh => {
+                    self.start_sign_in(&issuer, request.redirect_uri, true).await
+                }
+                result => result,
+            }
         };
         result.await.unwrap_or_else(|error| {
             let status = StatusCode::from_u16(error.code().http()).unwrap_or_default();
@@ -67,22 +74,28 @@ impl Pipeline {
         })
     }
 
-    async fn start_sign_in(&self, head: &Head) -> Result<Response<Body>, Error> {
-        let provider = self.provider(&parameter(head, "issuer").unwrap_or_default())?;
-        let callback = browser::own_origin(&head.uri, &head.headers)
-            .and_then(|(host, port)| Url::parse(&format!("https://{host}:{port}{CALLBACK}")).ok())
-            .ok_or_else(|| Error::invalid("Host", "the request names no host"))?;
+    async fn start_sign_in(&self, issuer: &str, callback: Url, is_fresh: bool) -> Result<Response<Body>, Error> {
+        let provider = self.provider(issuer)?;
         // The console needs no refresh token.
-        let mut scopes = provider.config.login_scopes.clone();
-        scopes.retain(|scope| scope != "offline_access");
+        let scopes = provider
+            .config
+            .login_scopes
+            .iter()
+            .filter(|scope| *scope != OFFLINE_ACCESS);
+        let sign_in = SignIn {
+            scopes: scopes.cloned().collect(),
+            now_s: Some(self.core.clock.wall_ms() / 1000),
+            is_fresh,
+            asks_consent: false,
+        };
         let application = provider.application().await.map_err(flow_error)?;
-        let (url, request) = application.begin_code_flow(callback, &scopes).map_err(flow_error)?;
+        let (url, request) = application.begin_code_flow(callback, &sign_in).map_err(flow_error)?;
         let flow = BASE64_URL_SAFE_NO_PAD.encode(json!([provider.config.issuer, request]).to_string());
         redirect(url.as_str(), &[flow_cookie(&flow, FLOW_S)])
     }
 
-    /// Exchanges the callback's code, and returns the ID token. Its signature is not yet verified.
-    async fn redeem_code(&self, exchange: &Exchange, head: &Head) -> Result<String, Error> {
+    /// Exchanges the callback's code, and returns the issuer, the flow and the unverified bearer token.
+    async fn redeem_code(&self, exchange: &Exchange, head: &Head) -> Result<(String, CodeRequest, String), Error> {
         let (issuer, request) = flow_of(head).ok_or_else(|| {
             let detail = "this browser began no such sign-in, or it has expired or was already used";
             Error::new(Code::Unauthenticated, detail).hint("sign in again, in one tab and with cookies allowed")
@@ -100,8 +113,10 @@ impl Pipeline {
         let provider = self.provider(&issuer)?;
         let application = provider.application().await.map_err(flow_error)?;
         let tokens = application.exchange_code(&request, &code).await.map_err(flow_error)?;
-        provider.check_nonce(&tokens.id_token, &request.nonce)?;
-        Ok(tokens.id_token)
+        let id_token = tokens.id_token.ok_or_else(|| flow_error(FlowError::no_id_token()))?;
+        provider.check_nonce(&id_token, &request.nonce)?;
+        let bearer = credential::join(&id_token, &tokens.access_token, self.core.userinfo_claims(&provider));
+        Ok((issuer, request, bearer))
     }
 
     /// Passes the token through the stages as a `POST /meshkit/session`, so that the leader verifies it too.
@@ -110,11 +125,11 @@ impl Pipeline {
         exchange: &mut Exchange,
         connection: &Connection,
         callback: &Head,
-        id_token: &str,
+        bearer: &str,
     ) -> Result<Response<Body>, Error> {
         let request = Request::post("/meshkit/session")
             .version(callback.version)
-            .header(header::AUTHORIZATION, format!("Bearer {id_token}"))
+            .header(header::AUTHORIZATION, format!("Bearer {bearer}"))
             .header(header::CONTENT_TYPE, "application/json")
             .body(());
         let (head, ()) = request
@@ -143,6 +158,17 @@ impl Pipeline {
                 Error::invalid("issuer", "this node has no such provider").hint("choose one on the sign-in page")
             })
     }
+}
+
+/// Returns the redirect URI. The page names its own origin, because a proxy may rewrite `Host`.
+/// A false origin gains nothing: the provider accepts only registered ones, and a code needs this browser's cookie.
+fn callback_url(head: &Head) -> Result<Url, Error> {
+    let addressed =
+        || browser::own_origin(&head.uri, &head.headers).map(|(host, port)| format!("https://{host}:{port}"));
+    let origin = parameter(head, "origin").or_else(addressed);
+    let url = origin.and_then(|origin| Url::parse(&origin).ok()?.join(CALLBACK).ok());
+    url.filter(|url| url.scheme() == "https")
+        .ok_or_else(|| Error::invalid("origin", "the console needs an address that starts with https://"))
 }
 
 fn parameter(head: &Head, name: &str) -> Option<String> {

@@ -9,7 +9,7 @@ use proto::{
 };
 use statemachine::{
     BeginLimitedSession, BeginSession, Command, Conditions, EndSessions, Hash, LiftRevocation, Outcome, Rejection,
-    Revision, check_subject,
+    Revision, check_subject, is_same_subject,
 };
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
@@ -156,6 +156,14 @@ impl AuthService for Api {
     ) -> Result<Response<v1::Revocation>, Status> {
         let command = |v1::LiftRevocationRequest { subject, .. }| {
             check_subject(&subject)?;
+            let view = self.core.handle.view();
+            let mesh = &view.state().mesh;
+            let similar = || mesh.revocations().find(|one| is_same_subject(&one.subject, &subject));
+            let subject = mesh
+                .revocation(&subject)
+                .or_else(similar)
+                .map_or(&subject, |one| &one.subject)
+                .clone();
             Ok(LiftRevocation { subject }.into())
         };
         self.core.mutate(request, command).await
@@ -185,12 +193,14 @@ impl Api {
         let now_ms = self.core.clock.wall_ms();
         let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
         // A provider's ID token proves a sign-in, and may last only minutes.
-        let token_end_s = principal
-            .expires_s
-            .filter(|_| !self.core.auth.has_sign_in_token(&rpc.headers));
+        let token_end_s = principal.expires_s.filter(|_| !principal.is_sign_in);
         let credential_ms = token_end_s.map_or(u64::MAX, |end| end.saturating_mul(1000));
         let expires_ms = now_ms.saturating_add(lifetime_ms).min(credential_ms);
-        let secret = Secret::random()?;
+        let secret = Secret::random(if self.core.reads_long_credentials() {
+            &principal.rules
+        } else {
+            &[]
+        })?;
         let begin = BeginSession {
             id: secret.id(),
             held: session::to_session_scope(principal.scope),

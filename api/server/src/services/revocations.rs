@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::{codes::Code, v1};
-use statemachine::{Record, RevokeCredentials, check_subject};
+use statemachine::{Record, RevokeCredentials, check_subject, is_same_subject};
 use tonic::Response;
 
 use super::{Api, ServiceRequest};
@@ -88,7 +88,7 @@ fn command(message: v1::RevokeCredentialsRequest) -> Result<RevokeCredentials, E
 /// Returns true if the command revokes the credential of its own caller.
 fn locks_out(command: &RevokeCredentials, caller: &Principal) -> bool {
     let is_newer = command.not_before_s.is_some_and(|time| caller.issued_s >= Some(time));
-    caller.subject == command.subject && caller.proof != Proof::Loopback && !is_newer
+    is_same_subject(&caller.subject, &command.subject) && caller.proof != Proof::Loopback && !is_newer
 }
 
 fn lockout_error(subject: &str) -> Error {

@@ -293,6 +293,8 @@ fn build_response(core: &Core, wire: Wire, revision: Revision, watcher: Watcher)
         }
         Wire::Sse => {
             out.insert(header::CONTENT_TYPE, rest::EVENT_STREAM);
+            // Otherwise nginx holds events back until its buffer is full.
+            out.insert("x-accel-buffering", HeaderValue::from_static("no"));
             out.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
     }

@@ -121,8 +121,10 @@ impl Replication for Replicator {
         assert!(self.handle.status().is_leader());
         let remote = Authenticator::new("m1".parse().unwrap(), self.other(), &self.auth).unwrap();
         let now_s = SystemClock::default().wall_ms() / 1000;
-        remote.check_admin(&credential.unwrap(), now_s).unwrap();
-        ready(self.assess(self.other()))
+        Box::pin(async move {
+            remote.check_admin(&credential.unwrap(), now_s).await.unwrap();
+            ready(self.assess(self.other())).await
+        })
     }
 
     fn take_over(&self, request: TakeOver, deadline: Instant) -> Reply<'_, Assessment> {

@@ -16,7 +16,7 @@ section! {
         /// A JWKS file with additional public keys.
         jwks_file: Option<PathBuf> = None;
         /// PEM files with public keys that verify tokens, one or more per file. The key type determines the algorithm:
-        /// ES256 for P-256, EdDSA for Ed25519, RS256 for RSA.
+        /// ES256 for P-256, EdDSA for Ed25519, RS256 to PS512 for RSA.
         key_files: Paths = Paths::default() => within(0, 64);
         /// Maximum duration of a browser session. A session never outlives its token, unless that is a person's
         /// token from a provider.
@@ -57,6 +57,8 @@ section! {
         client_id: String = "" => within(0, 256);
         /// The id of a second application for `mesh login`. Tokens may have this audience too.
         cli_client_id: Option<String> = None => within(1, 256);
+        /// Other applications whose tokens are accepted if they have one of these audiences, by their `azp` claim.
+        allowed_clients: Texts = Texts::default() => within(0, 1_024);
         /// A file with the secret of `client_id`, if the provider requires one for the console's sign-in.
         client_secret_file: Option<PathBuf> = None;
         /// The CAs of the provider's HTTPS certificate. By default, those of the system.
@@ -77,6 +79,7 @@ section! {
 
 section! {
     /// The rights of the tokens that match `subject`, or `claim` and `value`, or all three.
+    /// In `subject` and `value`, `*` stands for any characters.
     pub struct AuthGrant {
         /// The value of the subject claim, such as `ann@example.com` or `system:serviceaccount:shop:orders`.
         subject: String = "" => within(0, 256);

@@ -47,7 +47,7 @@ impl fencing::Host for Host {
     }
 
     fn check_credential(&self, credential: Vec<u8>) -> BoxFuture<'_, Result<(), String>> {
-        std::future::ready(self.auth.check_admin(&credential, self.clock.wall_ms() / 1000)).boxed()
+        async move { self.auth.check_admin(&credential, self.clock.wall_ms() / 1000).await }.boxed()
     }
 
     fn peer_reach(&self, cluster: &ClusterId) -> PeerReach {

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DrainPeer, DrainPeerWithTerms, DrainPeers, MergeShards, MoveShard, SplitShard};
+use super::{
+    CancelOperation, CordonPeer, DrainPeer, DrainPeerWithTerms, DrainPeers, HoldShard, MergeShards, MoveShard,
+    PatchPeer, PatchPeerSpec, SplitShard, UndrainPeer,
+};
 use crate::{
     ApprovalId, Hash, ServiceId,
     model::kinds::{Scope, SessionScope},
@@ -50,7 +53,7 @@ pub struct BeginLimitedSession {
     pub limited: Vec<String>,
 }
 
-/// A move, drain, split or merge whose requester has a limited scope. It also needs the `approvals` of its namespaces.
+/// A change whose requester has a limited scope. It also needs the `approvals` of its namespaces.
 ///
 /// The order is part of the encoding: add at the end, remove nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +70,18 @@ pub enum LimitedChange {
     Split(SplitShard),
     /// Merges two shards.
     Merge(MergeShards),
+    /// Pauses, resumes, disables or enables a shard. This variant and the later ones need feature level 5.
+    Hold(HoldShard),
+    /// Changes a peer's labels and metadata.
+    Patch(PatchPeer),
+    /// Changes a peer's spec.
+    PatchSpec(PatchPeerSpec),
+    /// Cancels an operation.
+    Cancel(CancelOperation),
+    /// Cancels a peer's drain.
+    Undrain(UndrainPeer),
+    /// Cordons a peer. Only the last one that can take its service's shards needs the approvals.
+    Cordon(CordonPeer),
 }
 
 /// Ends one session of a subject, or all of them.

@@ -28,6 +28,7 @@ macro_rules! general {
             detail: format!("there is no {kind} `{id}`"),
             hint: match kind.as_str() {
                 "operation" => "check the id with `mesh operations list`".to_owned(),
+                "revocation" => "check the subject with `mesh auth revocations`".to_owned(),
                 "rebalance-plan" => "`mesh shards rebalance list` shows the plans that are kept".to_owned(),
                 _ => format!("check the id with `mesh {kind}s list`"),
             },

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use statemachine::{
-    BeginLimitedSession, BeginSession, DrainPeer, DrainPeerWithTerms, DrainPeers, LIMITED_SCOPES_MAX, LimitedChange,
-    MoveShard, SetRebalancePolicy,
+    BeginLimitedSession, BeginSession, CancelOperation, CordonPeer, DrainPeer, DrainPeerWithTerms, DrainPeers,
+    HoldAction, HoldShard, LIMITED_SCOPES_MAX, LimitedChange, MoveShard, PatchPeer, SetRebalancePolicy, UndrainPeer,
     codec::{self, Format},
     record::{Approvers, SessionScope, ShardId},
 };
@@ -115,4 +115,37 @@ fn encodings_of_limited_scopes() {
         writeln!(text, "{} {encoded} {}", recorded.unit.action, hex(&recorded.bytes)).unwrap();
     }
     golden("level-4-limited-scopes.txt", &text);
+}
+
+#[test]
+fn encodings_of_limited_changes_at_level_5() {
+    let patch = PatchPeer {
+        id: peer_id(0),
+        labels: [("rack".into(), "1".into())].into(),
+        metadata: [].into(),
+        remove_labels: Vec::new(),
+        remove_metadata: Vec::new(),
+    };
+    let (id, hold) = ("orders/0".parse().unwrap(), HoldAction::Disable);
+    let mut text = String::new();
+    for change in [
+        LimitedChange::Hold(HoldShard { id, hold }),
+        LimitedChange::Patch(patch),
+        LimitedChange::Cancel(CancelOperation {
+            id: "op-1".parse().unwrap(),
+        }),
+        LimitedChange::Undrain(UndrainPeer { id: peer_id(0) }),
+        LimitedChange::Cordon(CordonPeer { id: peer_id(0) }),
+    ] {
+        let command = Command::from(change);
+        writeln!(
+            text,
+            "{} {}",
+            command.handler().action(),
+            hex(&codec::encode(Format::Entry, &command))
+        )
+        .unwrap();
+        assert_eq!(refusal(&mut World::at_level(4), command), "feature_level_too_low");
+    }
+    golden("level-5-limited-scopes.txt", &text);
 }

@@ -1,5 +1,8 @@
 //! Maps the claims of a verified token to a subject and scopes.
 
+use std::collections::BTreeMap;
+
+use api_https::oidc::credential::{claim as lookup, signed_in_s};
 use serde_json::Value;
 use statemachine::MeshId;
 
@@ -14,6 +17,8 @@ use crate::{
     },
 };
 
+const UNVERIFIED: &str = "the token's e-mail address is not verified";
+
 /// Returns the principal of a provider's token.
 ///
 /// # Errors
@@ -27,7 +32,7 @@ pub(super) fn principal(
 ) -> Result<Principal, Error> {
     let name = name(config, claims)?;
     let own_part = name.strip_prefix(SERVICE_ACCOUNT).filter(|_| config.kubernetes);
-    let mut subject = format!("{}{}", config.prefix(), own_part.unwrap_or(&name));
+    let subject = format!("{}{}", config.prefix(), own_part.unwrap_or(&name));
     check_subject(&subject)?;
     let reserved = std::iter::once("spiffe:").chain((!config.kubernetes).then_some(KUBERNETES_PREFIX));
     let mut taken = reserved.chain(foreign_prefixes.iter().map(String::as_str));
@@ -36,27 +41,61 @@ pub(super) fn principal(
         return Err(unauthenticated(detail).hint("an administrator can give this provider its own `subject_prefix`"));
     }
 
-    let is_email = !config.kubernetes && config.subject_claim == "email";
-    let is_match = |grant: &&ProviderGrant| {
-        let is_subject = grant.subject == name || is_email && grant.subject.eq_ignore_ascii_case(&name);
-        (grant.subject.is_empty() || is_subject)
-            && (grant.claim.is_empty() || has_value(lookup(claims, &grant.claim), &grant.value))
-    };
-    let mut words = Vec::new();
-    for grant in config.grants.iter().filter(is_match) {
-        words.extend(grant.scopes.iter().map(String::as_str));
-        if !grant.service.is_empty() {
-            subject = format!("spiffe://{mesh}/service/{}", grant.service);
-            words.push("mesh.join");
-        }
-    }
-    if words.is_empty() {
+    let grants = Vec::from_iter(
+        config
+            .grants
+            .iter()
+            .filter(|grant| is_granted(config, grant, claims, &name)),
+    );
+    if grants.is_empty() {
         return Err(no_grant_error(config, claims, &name));
     }
-    let grant = Grant::resolve(mesh, &subject, words.into_iter()).map_err(unauthenticated)?;
-    // A refreshed token keeps the time of its sign-in, so a revocation also covers a stolen refresh token.
-    let issued_s = lifetime.issued_s.into_iter().chain(claims["auth_time"].as_u64()).min();
-    Ok(grant.into_principal(subject, Proof::Jwt, issued_s, Some(lifetime.end_s)))
+    let mut services = grants
+        .iter()
+        .map(|grant| &grant.service)
+        .filter(|service| !service.is_empty());
+    let service = services.next();
+    if services.any(|other| Some(other) != service) {
+        return Err(unauthenticated(format!("`{name}` is granted two services"))
+            .hint("an administrator has to narrow the patterns of their grants"));
+    }
+    let subject = service.map_or(subject, |service| format!("spiffe://{mesh}/service/{service}"));
+    let words = BTreeMap::from_iter(
+        grants
+            .iter()
+            .flat_map(|grant| grant.words().map(move |word| (word, grant))),
+    );
+    let grant = Grant::resolve(mesh, &subject, words.keys().copied()).map_err(unauthenticated)?;
+
+    // A refresh renews `iat`. So a person's token is as old as its sign-in, and every revocation covers an undated one.
+    let is_sign_in = config.offers_sign_in() && service.is_none();
+    let issued_s = match signed_in_s(claims) {
+        None if is_sign_in => None,
+        signed_in_s => lifetime.issued_s.into_iter().chain(signed_in_s).min(),
+    };
+    let principal = grant.into_principal(subject, Proof::Jwt, issued_s, Some(lifetime.end_s));
+    let needed = words.iter().filter(|(word, _)| principal.depends_on(word));
+    Ok(Principal {
+        rules: needed.map(|(word, grant)| config.rule_id(grant, word)).collect(),
+        is_sign_in,
+        ..principal
+    })
+}
+
+fn is_granted(config: &ProviderConfig, grant: &ProviderGrant, claims: &Value, name: &str) -> bool {
+    let has_email =
+        |pattern: &str| verified_email(claims).is_some_and(|email| matches(&pattern.to_ascii_lowercase(), &email));
+    let has_subject = match grant.subject.as_str() {
+        "" => true,
+        pattern if !config.kubernetes && config.subject_claim == "email" => has_email(pattern),
+        pattern => matches(pattern, name),
+    };
+    has_subject
+        && match grant.claim.as_str() {
+            "" => true,
+            "email" => has_email(&grant.value),
+            claim => has_value(lookup(claims, claim), &grant.value),
+        }
 }
 
 /// Returns the caller's name at the provider.
@@ -73,31 +112,48 @@ fn name(config: &ProviderConfig, claims: &Value) -> Result<String, Error> {
     if claim != "email" {
         return Ok(name.to_owned());
     }
-    if !has_value(&claims["email_verified"], "true") {
-        return Err(unauthenticated("the token's e-mail address is not verified").hint(
-            "verify the address at the provider; if it never sends `email_verified`, use another `subject_claim`",
-        ));
-    }
-    // Other capitals must not make a second person.
-    Ok(name.to_ascii_lowercase())
+    verified_email(claims).ok_or_else(|| {
+        unauthenticated(UNVERIFIED)
+            .hint("verify the address at the provider; if it never sends `email_verified`, use another `subject_claim`")
+    })
 }
 
-/// Returns a claim, or null. A dot leads into an object, unless it is part of a name, as in `kubernetes.io.namespace`.
-fn lookup<'v>(claims: &'v Value, path: &str) -> &'v Value {
-    let nested = || {
-        let mut dots = path.match_indices('.').map(|(at, _)| at);
-        dots.find_map(|at| Some(lookup(claims.get(&path[..at])?, &path[at + 1..])))
-    };
-    claims.get(path).or_else(nested).unwrap_or(&Value::Null)
+/// Returns the address in lower case, because other capitals must not make a second person.
+fn verified_email(claims: &Value) -> Option<String> {
+    let email = claims["email"]
+        .as_str()
+        .filter(|_| has_value(&claims["email_verified"], "true"));
+    email.map(str::to_ascii_lowercase)
 }
 
-fn has_value(claim: &Value, wanted: &str) -> bool {
+fn has_value(claim: &Value, pattern: &str) -> bool {
     match claim {
-        Value::String(text) => text == wanted,
-        Value::Bool(flag) => wanted.parse() == Ok(*flag),
-        Value::Array(items) => items.iter().any(|item| item.as_str() == Some(wanted)),
-        Value::Null | Value::Number(_) | Value::Object(_) => false,
+        Value::String(text) => matches(pattern, text),
+        Value::Bool(_) | Value::Number(_) => matches(pattern, &claim.to_string()),
+        Value::Array(items) => items.iter().any(|item| has_value(item, pattern)),
+        // Providers write a group as `{"name": "sre"}`, and roles as `{"sre": {…}}`.
+        Value::Object(members) => members.iter().any(|(key, value)| match value {
+            Value::String(name) => key == "name" && matches(pattern, name),
+            _ => value.is_object() && matches(pattern, key),
+        }),
+        Value::Null => false,
     }
+}
+
+/// Returns true if the whole text matches a pattern, in which `*` stands for any characters.
+fn matches(pattern: &str, text: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));
+    inner
+        .and_then(|inner| {
+            middle
+                .split('*')
+                .try_fold(inner, |left, part| Some(left.split_once(part)?.1))
+        })
+        .is_some()
 }
 
 fn no_grant_error(config: &ProviderConfig, claims: &Value, name: &str) -> Error {
@@ -108,6 +164,9 @@ fn no_grant_error(config: &ProviderConfig, claims: &Value, name: &str) -> Error 
             format!("; the provider left out `{claim}` because it has too many values")
         }
         Some(claim) => format!("; the token has no `{claim}` claim"),
+        None if verified_email(claims).is_none() && config.grants.iter().any(|grant| grant.claim == "email") => {
+            format!("; {UNVERIFIED}")
+        }
         None => String::new(),
     };
     unauthenticated(format!("`{name}` has no grant in this mesh{cause}")).hint(format!(

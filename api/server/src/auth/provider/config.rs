@@ -1,11 +1,14 @@
 //! A provider's configuration, and its rules.
 
-use std::path::PathBuf;
+use std::{
+    collections::{BTreeSet, HashSet},
+    path::PathBuf,
+};
 
 use secrecy::SecretString;
 use statemachine::ServiceId;
 
-use crate::auth::{grant::check_scope, token::SERVICE_ACCOUNT};
+use crate::auth::{grant::check_scope, rule_id::RuleId, token::SERVICE_ACCOUNT};
 
 /// The default subject prefix of a Kubernetes issuer.
 pub(super) const KUBERNETES_PREFIX: &str = "kubernetes:";
@@ -21,6 +24,8 @@ pub struct ProviderConfig {
     pub client_id: String,
     /// The client id of `mesh login`, if it is another.
     pub cli_client_id: Option<String>,
+    /// Other applications that may obtain tokens for these audiences.
+    pub allowed_clients: Vec<String>,
     /// The console's client secret.
     pub client_secret: Option<SecretString>,
     /// The CAs of the issuer's HTTPS certificate, in PEM. `None` uses those of the system.
@@ -56,6 +61,14 @@ pub struct ProviderGrant {
     pub service: String,
 }
 
+impl ProviderGrant {
+    /// Returns the scope words that it grants.
+    pub(super) fn words(&self) -> impl Iterator<Item = &str> {
+        let join = (!self.service.is_empty()).then_some("mesh.join");
+        self.scopes.iter().map(String::as_str).chain(join)
+    }
+}
+
 impl ProviderConfig {
     /// Returns the provider's name in messages.
     #[must_use]
@@ -72,6 +85,41 @@ impl ProviderConfig {
             "" if self.kubernetes => KUBERNETES_PREFIX,
             prefix => prefix,
         }
+    }
+
+    /// Returns true if people can sign in through this provider.
+    pub(crate) fn offers_sign_in(&self) -> bool {
+        !self.kubernetes && !self.login_scopes.is_empty()
+    }
+
+    /// Returns the names of the claims that decide a caller's subject and rights.
+    pub(super) fn claim_names(&self) -> Vec<String> {
+        let mut names = BTreeSet::from_iter(self.grants.iter().map(|grant| grant.claim.as_str()));
+        names.insert(&self.subject_claim);
+        names.extend(names.contains("email").then_some("email_verified"));
+        names
+            .into_iter()
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Each scope of a grant is a rule of its own, so adding one ends no session.
+    pub(super) fn rule_id(&self, grant: &ProviderGrant, word: &str) -> RuleId {
+        RuleId::of(&[
+            &self.issuer,
+            &grant.subject,
+            &grant.claim,
+            &grant.value,
+            &grant.service,
+            word,
+        ])
+    }
+
+    pub(in crate::auth) fn rule_ids(&self) -> impl Iterator<Item = RuleId> {
+        self.grants
+            .iter()
+            .flat_map(move |grant| grant.words().map(move |word| self.rule_id(grant, word)))
     }
 
     /// Checks this provider, which is one of `all`.
@@ -97,9 +145,15 @@ impl ProviderConfig {
                 "another provider can issue the same subjects: give all but one their own `subject_prefix`".into(),
             );
         }
-        for (index, grant) in self.grants.iter().enumerate() {
-            let checked = self.check_grant(grant);
-            checked.map_err(|why| format!("grant {}: {why}", index + 1))?;
+        let mut joining = HashSet::new();
+        for (grant, number) in self.grants.iter().zip(1..) {
+            self.check_grant(grant)
+                .map_err(|why| format!("grant {number}: {why}"))?;
+            if !grant.service.is_empty() && !joining.insert(&grant.subject) {
+                return Err(format!(
+                    "grant {number}: its subject is granted two services: give each service its own subject"
+                ));
+            }
         }
         Ok(())
     }
@@ -107,6 +161,14 @@ impl ProviderConfig {
     fn check_grant(&self, grant: &ProviderGrant) -> Result<(), String> {
         if grant.claim.is_empty() != grant.value.is_empty() || grant.subject.is_empty() && grant.claim.is_empty() {
             return Err("it needs a `subject`, or a `claim` with a `value`".into());
+        }
+        if [&grant.subject, &grant.value]
+            .iter()
+            .all(|pattern| pattern.trim_matches('*').is_empty())
+        {
+            return Err(
+                "`*` alone would admit every account of the provider: write a pattern such as `*@example.com`".into(),
+            );
         }
         if self.kubernetes && !grant.subject.is_empty() && !grant.subject.starts_with(SERVICE_ACCOUNT) {
             return Err(format!("write `subject` as {SERVICE_ACCOUNT}NAMESPACE:NAME"));
@@ -130,11 +192,7 @@ impl ProviderConfig {
                 if !grant.claim.is_empty() {
                     return Err("a grant of `service` matches only by `subject`: remove `claim` and `value`".into());
                 }
-                let joins = |other: &&ProviderGrant| other.subject == grant.subject && !other.service.is_empty();
-                match self.grants.iter().filter(joins).count() {
-                    1 => Ok(()),
-                    _ => Err("its subject is granted two services: give each service its own subject".into()),
-                }
+                Ok(())
             }
         }
     }

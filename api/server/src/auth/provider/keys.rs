@@ -33,8 +33,10 @@ use crate::{
 
 /// The time between two fetches. It bounds how long a withdrawn key stays valid.
 const REFRESH_AFTER: Duration = Duration::from_secs(600);
-/// The time between two fetches for unknown keys, or after a failure.
+/// The time between two fetches after a failure.
 const REFETCH_AFTER: Duration = Duration::from_secs(60);
+/// The time between two fetches for unknown keys. A joining peer retries for longer.
+const UNKNOWN_KEY_AFTER: Duration = Duration::from_secs(10);
 /// The time between two fetches while there is no key at all.
 const FIRST_RETRY_AFTER: Duration = Duration::from_secs(2);
 /// A request waits this long for a fetch.
@@ -91,6 +93,8 @@ pub(in crate::auth) struct KeyStore {
     source: Source,
     file: PathBuf,
     current: ArcSwapOption<IssuerKeys>,
+    /// The keys before the last change.
+    previous: ArcSwapOption<IssuerKeys>,
     /// The reason why the last fetch failed.
     failure: Mutex<Option<String>>,
     /// A running fetch holds this lock.
@@ -121,6 +125,7 @@ impl KeyStore {
             source,
             file,
             current: ArcSwapOption::from_pointee(keys),
+            previous: ArcSwapOption::empty(),
             failure: Mutex::default(),
             fetches: Arc::default(),
             verified,
@@ -141,13 +146,6 @@ impl KeyStore {
         Some(format!("cannot fetch the keys of {}: {why}", self.name))
     }
 
-    fn has_key_for(&self, token: &Token<'_>) -> bool {
-        self.current
-            .load()
-            .as_ref()
-            .is_some_and(|keys| token.names_one_of(&keys.keys))
-    }
-
     /// # Errors
     /// `unavailable` if the key may be one that this node could not fetch, or else `unauthenticated`.
     pub(super) fn check_signature(&self, token: &Token<'_>) -> Result<(), Error> {
@@ -157,11 +155,10 @@ impl KeyStore {
         }
         let pending = || format!("the keys of {} have not arrived yet", self.name);
         match self.failure().or_else(|| current.is_none().then(pending)) {
-            Some(why) if !self.has_key_for(token) => Err(Error::new(Code::Unavailable, why)
+            Some(why) if !has_key_for(&self.current, token) => Err(Error::new(Code::Unavailable, why)
                 .hint("check the provider and its settings; tokens of local keys and certificates still work")),
             _ => Err(
-                unauthenticated(format!("the token is not signed by a key of {}", self.name))
-                    .hint("get a new token; if the provider has just changed its keys, try again in a minute"),
+                unauthenticated(format!("the token is not signed by a key of {}", self.name)).hint("get a new token"),
             ),
         }
     }
@@ -176,21 +173,34 @@ impl KeyStore {
         self.start_fetch(interval, |times| &mut times.any);
     }
 
-    /// Fetches the keys if the token names an unknown one, at most once a minute.
-    pub(in crate::auth) async fn fetch_if_unknown(self: &Arc<Self>, token: &Token<'_>) {
-        if !self.has_key_for(token) {
-            self.start_fetch(REFETCH_AFTER, |times| &mut times.for_unknown_key);
-            tokio::time::timeout(WAIT_MAX, self.fetches.lock()).await.ok();
+    /// Checks a signature, and fetches the keys if that fails. A provider may also reuse a key's id, or write none.
+    ///
+    /// # Errors
+    /// As [`Self::check_signature`]. An unknown key is `unavailable` unless a fetch after this call has ruled it out.
+    pub(super) async fn check_signature_online(self: &Arc<Self>, token: &Token<'_>) -> Result<(), Error> {
+        let checked = self.check_signature(token);
+        if checked.is_ok() || matches!(self.source, Source::File) {
+            return checked;
         }
+        let has_started = self.start_fetch(UNKNOWN_KEY_AFTER, |times| &mut times.for_unknown_key);
+        let has_ended = tokio::time::timeout(WAIT_MAX, self.fetches.lock()).await.is_ok();
+        let is_known = has_key_for(&self.current, token) || has_key_for(&self.previous, token);
+        if is_known || has_started && has_ended || self.failure().is_some() {
+            return self.check_signature(token);
+        }
+        let detail = format!("the token names a key of {} that this node has not fetched", self.name);
+        Err(Error::new(Code::Unavailable, detail)
+            .with(|problem| problem.retry_after_ms = 1_000)
+            .hint("try again in a few seconds"))
     }
 
-    /// Starts a fetch, unless one is running or the time that `last` selects is less than `interval` ago.
-    fn start_fetch(self: &Arc<Self>, interval: Duration, last: fn(&mut FetchTimes) -> &mut Option<Instant>) {
+    /// Starts a fetch and returns true, unless one is running or the time that `last` selects is less than `interval` ago.
+    fn start_fetch(self: &Arc<Self>, interval: Duration, last: fn(&mut FetchTimes) -> &mut Option<Instant>) -> bool {
         let Ok(mut times) = Arc::clone(&self.fetches).try_lock_owned() else {
-            return;
+            return false;
         };
         if last(&mut times).is_some_and(|last| last.elapsed() < interval) {
-            return;
+            return false;
         }
         *last(&mut times) = Some(Instant::now());
         let store = Arc::clone(self);
@@ -206,6 +216,7 @@ impl KeyStore {
             }
             drop(times);
         });
+        true
     }
 
     async fn fetch(&self) -> Result<(), String> {
@@ -226,7 +237,11 @@ impl KeyStore {
         let keys = IssuerKeys::parse(&metadata.issuer, &key_set.map_err(describe)?);
         let keys = Arc::new(keys.map_err(|why| format!("cannot use the key set: {why}"))?);
         let previous = self.current.swap(Some(Arc::clone(&keys)));
-        if previous.is_none_or(|previous| previous.document != keys.document) {
+        if previous
+            .as_ref()
+            .is_none_or(|previous| previous.document != keys.document)
+        {
+            self.previous.store(previous);
             self.verified.clear();
             tracing::info!(issuer = keys.issuer, keys = keys.keys.len(), "issuer's keys changed");
         }
@@ -236,6 +251,10 @@ impl KeyStore {
         }
         Ok(())
     }
+}
+
+fn has_key_for(set: &ArcSwapOption<IssuerKeys>, token: &Token<'_>) -> bool {
+    set.load().as_ref().is_some_and(|keys| token.names_one_of(&keys.keys))
 }
 
 /// Replaces a file atomically and durably, unless it already has this content.

@@ -28,6 +28,7 @@ impl Issuer {
             client_id: "mesh".to_owned(),
             jwks: Some(keys.to_string().into()),
             subject_claim: "email".to_owned(),
+            login_scopes: vec!["openid".to_owned()],
             grants,
             ..ProviderConfig::default()
         };
@@ -199,14 +200,73 @@ fn issuer_cannot_use_the_key_id_or_the_subjects_of_another() {
 #[test]
 fn refreshed_token_counts_as_issued_at_its_sign_in() {
     let issuer = Issuer::new(ISSUER, vec![by_claim("email_verified", "true", "mesh.read")]);
-    let claims = json!({ "email": "ann@example.com", "email_verified": true, "auth_time": NOW_S - 500 });
-    assert_eq!(issuer.verify(&claims).unwrap().issued_s, Some(NOW_S - 500));
+    for (claim, value, issued_s) in [
+        ("auth_time", json!(500), Some(500)),
+        ("auth_time", json!(500.5), Some(500)),
+        ("auth_time", json!(NOW_S * 1000), Some(NOW_S)),
+        ("nonce", json!("meshkit-700-random"), Some(700)),
+        ("nonce", json!("700-random"), None),
+    ] {
+        let claims = json!({ "email": "ann@example.com", "email_verified": true, claim: value });
+        assert_eq!(issuer.verify(&claims).unwrap().issued_s, issued_s, "{claims}");
+    }
+}
+
+fn by_sub(grant: ProviderGrant) -> Issuer {
+    let mut issuer = Issuer::new(ISSUER, vec![grant]);
+    issuer.config.subject_claim = "sub".to_owned();
+    issuer
+}
+
+#[test]
+fn token_of_another_application_is_refused_unless_that_is_allowed_or_acts_for_itself() {
+    let mut issuer = by_sub(by_claim("sub", "u1", "mesh.read"));
+    issuer.config.allowed_clients = vec!["portal".to_owned()];
+    for claim in ["azp", "client_id", "cid", "appid"] {
+        let verify = |client: &str| issuer.verify(&json!({ "aud": ["mesh", "account"], claim: client }));
+        assert_refused(verify("wiki"), "another application, `wiki`");
+        assert!(["mesh", "portal", "u1"].map(verify).iter().all(Result::is_ok));
+    }
+}
+
+#[test]
+fn grant_on_the_claim_email_needs_a_verified_address() {
+    let issuer = by_sub(by_claim("email", "Ann@example.com", "mesh.read"));
+    let verify =
+        |is_verified: bool| issuer.verify(&json!({ "email": "ann@Example.com", "email_verified": is_verified }));
+    verify(true).unwrap();
+    assert_refused(verify(false), "not verified");
+}
+
+#[test]
+fn pattern_matches_the_whole_value() {
+    for (pattern, value, is_match) in [
+        ("repo:acme/shop:*", json!("repo:acme/shop:ref:refs/heads/main"), true),
+        ("repo:acme/shop:*", json!("repo:acme/shopping:ref"), false),
+        ("*@example.com", json!("a@example.com.example.net"), false),
+        ("a*b*c", json!(["x", "a-b-b-c"]), true),
+        ("a*b*b", json!("ab"), false),
+        ("ab*ba", json!("aba"), false),
+        ("sre", json!([{ "name": "sre" }]), true),
+        ("sre", json!({ "sre": {} }), true),
+        ("sre", json!({ "sre": false, "note": "sre" }), false),
+        ("74", json!(74), true),
+    ] {
+        let result = by_sub(by_claim("job", pattern, "mesh.read")).verify(&json!({ "job": value }));
+        assert_eq!(result.is_ok(), is_match, "{pattern} {value}");
+    }
+    let cluster = Issuer::kubernetes(vec![
+        joins(ORDERS, "orders"),
+        joins("system:serviceaccount:shop:*", "shop"),
+    ]);
+    assert_refused(cluster.verify(&json!({ "aud": "prod", "sub": ORDERS })), "two services");
 }
 
 #[test]
 fn wrong_provider_settings_are_refused_with_their_cure() {
     type Change = fn(&mut ProviderConfig);
-    let cases: [(Change, &str); 9] = [
+    let cases: [(Change, &str); 10] = [
+        (|it| it.grants[0].value = "*".into(), "every account"),
         (|it| it.issuer.clear(), "`issuer` is missing"),
         (|it| it.issuer = "http://id.example.com".into(), "https://"),
         (

@@ -3,21 +3,34 @@
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 use statemachine::{
-    Change, Command, Event, LimitedChange, MeshState, Outcome, PlanId, Record, RecordedUnit, Unit,
-    record::{Guardrail, Kind, PlanBody, Rebalancer},
+    Change, Command, Event, Handler as _, LimitedChange, MeshState, OperationId, Outcome, PeerId, PlanId, Record,
+    RecordedUnit, Unit,
+    record::{Approvers, Guardrail, Kind, PlanBody, Rebalancer},
     selector::Selector,
 };
 
 use super::reach::Reach;
 
 impl Reach {
-    /// Puts a move, split, merge or drain under its namespaces' approvals, and a selector under the caller's services.
-    pub(crate) fn narrow_command(&self, mesh: &MeshState, command: Command) -> Command {
-        let change = match command {
-            _ if !self.is_limited() => return command,
+    /// Puts a change by `actor` under its namespaces' approvals, and a selector under the caller's services.
+    pub(crate) fn narrow_command(&self, mesh: &MeshState, actor: &str, command: Command) -> Command {
+        if !self.is_limited() {
+            return command;
+        }
+        let is_foreign = |id: &OperationId| mesh.operation(id).is_some_and(|operation| operation.actor != actor);
+        let drain_of = |id: &PeerId| mesh.peer(id)?.operation.as_ref();
+        let change = match command.clone() {
             Command::MoveShard(command) => LimitedChange::Move(command),
             Command::SplitShard(command) => LimitedChange::Split(command),
             Command::MergeShards(command) => LimitedChange::Merge(command),
+            Command::HoldShard(command) => LimitedChange::Hold(command),
+            Command::CordonPeer(command) => LimitedChange::Cordon(command),
+            Command::PatchPeer(command) => LimitedChange::Patch(command),
+            Command::PatchPeerSpec(command) => LimitedChange::PatchSpec(command),
+            Command::CancelOperation(command) if is_foreign(&command.id) => LimitedChange::Cancel(command),
+            Command::UndrainPeer(command) if drain_of(&command.id).is_some_and(is_foreign) => {
+                LimitedChange::Undrain(command)
+            }
             Command::DrainPeer(command) => LimitedChange::Drain(command),
             Command::DrainPeerWithTerms(command) => LimitedChange::DrainWithTerms(command),
             Command::DrainPeers(command) => {
@@ -29,9 +42,15 @@ impl Reach {
                 let services: BTreeSet<_> = peers.filter_map(|peer| peer.service().cloned()).collect();
                 LimitedChange::DrainMany(command, services.into_iter().collect())
             }
-            other => return other,
+            _ => return command,
         };
-        change.into()
+        // A change that needs no approval must also work before an upgrade is finalized.
+        match change.min_feature_level() > mesh.feature_level().max(4)
+            && change.namespace_approvers(mesh) == Approvers::None
+        {
+            true => command,
+            false => change.into(),
+        }
     }
 
     /// Returns true if a guardrail names no peer or namespace outside the reach.

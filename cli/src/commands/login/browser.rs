@@ -43,6 +43,8 @@ pub fn open_browser(url: &Url) {
 /// The listener for the provider's redirect.
 pub struct Callback {
     listener: TcpListener,
+    /// The browser whose redirect has arrived. It gets its response once the next step is known.
+    waiting: Option<TcpStream>,
     /// The redirect URI.
     pub url: Url,
 }
@@ -52,11 +54,36 @@ impl Callback {
     pub async fn listen(port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let url = Url::parse(&format!("http://{}{PATH}", listener.local_addr()?)).map_err(io::Error::other)?;
-        Ok(Self { listener, url })
+        Ok(Self {
+            listener,
+            waiting: None,
+            url,
+        })
+    }
+
+    /// Sends the waiting browser to `url`. Returns false if none waits.
+    pub async fn send_browser_to(&mut self, url: &Url) -> bool {
+        let Some(stream) = self.waiting.take() else {
+            return false;
+        };
+        respond(stream, &format!("303 See Other\r\nlocation: {url}"), "").await;
+        true
+    }
+
+    /// Shows the last page to the waiting browser.
+    pub async fn close(self) {
+        if let Some(stream) = self.waiting {
+            respond(
+                stream,
+                "200 OK",
+                "You can close this tab. The terminal shows the result of `mesh login`.",
+            )
+            .await;
+        }
     }
 
     /// Waits for the redirect that has `state`, and returns its code. Other requests get a 400 and change nothing.
-    pub async fn code(self, state: &str) -> Result<String, FlowError> {
+    pub async fn code(&mut self, state: &str) -> Result<String, FlowError> {
         let mut requests = JoinSet::new();
         loop {
             tokio::select! {
@@ -65,7 +92,8 @@ impl Callback {
                     requests.spawn(timeout(REQUEST_WITHIN, serve(accepted.map_err(failed)?.0, state.to_owned())));
                 }
                 Some(served) = requests.join_next() => {
-                    if let Ok(Ok(Some(outcome))) = served {
+                    if let Ok(Ok(Some((outcome, stream)))) = served {
+                        self.waiting = Some(stream);
                         return outcome;
                     }
                 }
@@ -74,8 +102,8 @@ impl Callback {
     }
 }
 
-/// Responds to one request. Returns the outcome of the sign-in, if the request has it.
-async fn serve(mut stream: TcpStream, state: String) -> Option<Result<String, FlowError>> {
+/// Reads one request. Returns the outcome of the sign-in if the request has it, and refuses it otherwise.
+async fn serve(mut stream: TcpStream, state: String) -> Option<(Result<String, FlowError>, TcpStream)> {
     let mut lines = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).lines();
     let request_line = lines.next_line().await.ok()??;
     // Closing a socket with unread headers would reset the connection.
@@ -84,24 +112,23 @@ async fn serve(mut stream: TcpStream, state: String) -> Option<Result<String, Fl
         .await
         .is_ok_and(|line| line.is_some_and(|line| !line.is_empty()))
     {}
-    let outcome = outcome_of(&request_line, &state);
-    let (status, text) = match outcome {
-        Some(_) => (
-            "200 OK",
-            "You can close this tab. The terminal shows the result of `mesh login`.",
-        ),
-        None => (
-            "400 Bad Request",
-            "This is not the sign-in that `mesh login` waits for. Open the address that it printed.",
-        ),
-    };
+    if let Some(outcome) = outcome_of(&request_line, &state) {
+        return Some((outcome, stream));
+    }
+    let text = "This is not the sign-in that `mesh login` waits for. Open the address that it printed.";
+    respond(stream, "400 Bad Request", text).await;
+    None
+}
+
+async fn respond(mut stream: TcpStream, status: &str, text: &str) {
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain; charset=utf-8\r\ncache-control: no-store\r\n\
          connection: close\r\ncontent-length: {}\r\n\r\n{text}",
         text.len()
     );
-    stream.write_all(response.as_bytes()).await.ok();
-    outcome
+    timeout(REQUEST_WITHIN, stream.write_all(response.as_bytes()))
+        .await
+        .ok();
 }
 
 fn outcome_of(request_line: &str, state: &str) -> Option<Result<String, FlowError>> {
