@@ -1,6 +1,7 @@
 //! `mesh <noun> <verb>`: one file for each verb.
 
 mod alarms;
+mod apply;
 mod approvals;
 mod audit;
 mod auth;
@@ -10,10 +11,13 @@ mod completions;
 mod config;
 mod context;
 mod debug;
+mod diff;
+mod export;
 mod history;
 mod leader;
 mod login;
 mod logout;
+mod manifest;
 mod members;
 mod namespaces;
 mod operations;
@@ -62,6 +66,12 @@ pub enum Command {
     /// Show and change the mesh's settings: limits, retention, policies
     #[command(subcommand)]
     Config(config::Verb),
+    /// Print the settings, namespaces and cluster descriptors, as a file for `mesh apply`
+    Export,
+    /// Show what `mesh apply` would change; exit code 1 if there is a difference
+    Diff(manifest::InputArgs),
+    /// Make the settings, namespaces and cluster descriptors match files
+    Apply(apply::Args),
     /// Show and compact the retained history and audit trail
     #[command(subcommand)]
     History(history::Verb),
@@ -153,6 +163,9 @@ pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Comman
         Command::Clusters(verb) => clusters::run(app, verb).await,
         Command::Replication(verb) => replication::run(app, verb).await,
         Command::Config(verb) => config::run(app, verb).await,
+        Command::Export => export::run(app).await,
+        Command::Diff(args) => diff::run(app, &args).await,
+        Command::Apply(args) => apply::run(app, args).await,
         Command::History(verb) => history::run(app, verb).await,
         Command::Audit(verb) => audit::run(app, verb).await,
         Command::Watch(args) => watch::run(app, args).await,

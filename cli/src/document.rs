@@ -89,10 +89,13 @@ fn parse_toml(text: &str) -> Result<Value, String> {
 fn parse_yaml(text: &str) -> Result<Value, String> {
     // With strict booleans, `region: no` is text.
     let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-        let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
-        format!("invalid YAML: {}", one_line(&message))
-    })
+    serde_saphyr::from_str_with_options(text, options)
+        .map_err(|error| format!("invalid YAML: {}", describe_yaml_error(&error)))
+}
+
+/// Returns an error of the YAML parser as one line.
+pub fn describe_yaml_error(error: &serde_saphyr::Error) -> String {
+    one_line(&error.render_with_formatter(&serde_saphyr::UserMessageFormatter))
 }
 
 fn one_line(message: &str) -> String {

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Flags of every mutation.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Change")]
 pub struct MutationArgs {
     /// Show the effects and run all checks, but change nothing

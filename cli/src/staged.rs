@@ -1,8 +1,11 @@
-//! Output for a change that waits for approval. The command succeeds, although nothing has changed yet.
+//! Output for a change that waits for approval. Without `--wait` the command succeeds, although nothing has changed yet.
+
+mod wait;
 
 use api_client::Error;
 use proto::v1::{GetApprovalRequest, approval::Status};
 
+pub use self::wait::until_approved;
 use crate::{
     app::App,
     failure::Failure,

@@ -23,7 +23,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Waiting")]
 pub struct WaitArgs {
-    /// Wait until the operation has ended
+    /// Wait until the change is approved and its operation has ended
     #[arg(long)]
     pub wait: bool,
     /// Maximum time to wait, such as 20s; the operation continues after that

@@ -1,6 +1,6 @@
 //! `mesh clusters …`
 
-mod apply;
+pub(super) mod apply;
 mod demote;
 mod failback;
 mod failover;

@@ -1,12 +1,13 @@
 //! `mesh namespaces …`
 
 mod create;
-mod delete;
+pub(super) mod delete;
 mod get;
 mod list;
 mod policy;
 mod rebalance;
-mod reshape;
+pub(super) mod reshape;
+pub(super) mod spec;
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::{
     failure::Failure,
     listing,
     output::{Format, enum_label, format_count, namespaces, sanitize},
-    values,
+    staged, values,
     wait::{self, WaitArgs},
 };
 
@@ -127,6 +128,29 @@ fn step(text: &str) -> Result<Duration, String> {
         86_400 if step.subsec_nanos() == 0 => Ok(step),
         _ => Err("the step timeout must be between 1s and 24h".to_owned()),
     }
+}
+
+/// Returns the namespace that a change of `id` has produced. Waits for the change's approval, if it needs one.
+async fn once_approved(
+    app: &mut App<'_>,
+    client: &Client,
+    id: &str,
+    wait: &mut WaitArgs,
+    response: api_client::Result<Answer<Namespace>>,
+) -> Result<Namespace, Failure> {
+    let operation = match response {
+        Ok(response) => return Ok(response.message),
+        Err(error) => staged::until_approved(app, client, wait, error).await?,
+    };
+    let current = match client.get_namespace(GetNamespaceRequest { id: id.to_owned() }).await {
+        Err(error) if error.code() == "not_found" => Namespace::default(),
+        response => response?.message,
+    };
+    Ok(Namespace {
+        id: id.to_owned(),
+        operation,
+        ..current
+    })
 }
 
 /// Waits for the operation that a change started, if any, and prints the resulting namespace.

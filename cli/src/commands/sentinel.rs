@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use api_client::{context::Environment, exit_proof};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{app::App, failure::Failure};
 
@@ -24,5 +25,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         None => exit_proof::default_folder(&Environment::from_process())?,
     };
     let log = |line: &str| app.eprint_unless_json(line);
-    Ok(exit_proof::run_sentinel(&folder, args.until_idle, log).await?)
+    // The kernel drops a signal for a container's process 1, unless that has a handler.
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        result = exit_proof::run_sentinel(&folder, args.until_idle, log) => Ok(result?),
+        _ = terminate.recv() => Ok(()),
+    }
 }

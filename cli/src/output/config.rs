@@ -47,6 +47,15 @@ pub fn format_setting(setting: &Setting) -> String {
     }
 }
 
+/// Returns a setting's default as users write it.
+pub fn format_default(setting: &Setting) -> String {
+    match setting.default_choice.as_str() {
+        "" if setting.unit == ADDRESS => "none".to_owned(),
+        "" => format_value(setting.default, &setting.unit),
+        word => word.to_owned(),
+    }
+}
+
 fn source(setting: &Setting) -> Text {
     let text = Text::from(enum_label(setting.source().as_str_name()));
     match setting.source() {

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 const IGNORED_FIELDS: [&str; 5] = ["etag", "changedAt", "changedRevision", "createdAt", "createdRevision"];
 
 /// One field that differs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Difference {
     /// `status`, `labels.zone`
     pub field: String,
@@ -25,9 +25,13 @@ pub struct Difference {
 
 /// Returns the fields that differ between two states of a record. An absent record differs in every non-empty field.
 pub fn between<M: Message + Name>(before: Option<&M>, after: Option<&M>) -> Result<Vec<Difference>, Failure> {
-    let (before, after) = (flatten(before)?, flatten(after)?);
+    Ok(between_fields(&flatten(before)?, &flatten(after)?))
+}
+
+/// Returns the fields that differ between two sets of values.
+pub fn between_fields(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<Difference> {
     let fields: std::collections::BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    Ok(fields
+    fields
         .into_iter()
         .filter(|field| before.get(*field) != after.get(*field))
         .map(|field| Difference {
@@ -35,7 +39,7 @@ pub fn between<M: Message + Name>(before: Option<&M>, after: Option<&M>) -> Resu
             before: before.get(field).cloned(),
             after: after.get(field).cloned(),
         })
-        .collect())
+        .collect()
 }
 
 /// One line for each difference: `  status: active -> cordoned`, `+ zone: a`, `- gpu: yes`.
@@ -43,7 +47,10 @@ pub fn render(differences: &[Difference], colour: bool) -> String {
     let mut out = String::new();
     for difference in differences {
         let field = sanitize(&difference.field);
-        let line = match (&difference.before, &difference.after) {
+        let line = match (
+            difference.before.as_deref().map(sanitize),
+            difference.after.as_deref().map(sanitize),
+        ) {
             (Some(before), Some(after)) => {
                 style::paint(colour, style::YELLOW, &format!("  ~ {field}: {before} -> {after}"))
             }

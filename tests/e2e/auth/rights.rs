@@ -503,3 +503,74 @@ fn resumed_watch_shows_only_own_changes_and_never_misses_a_deletion() {
     let resumed = ann.call("Watch", json!({ "token": token }));
     assert!(resumed.text.contains("a namespace was deleted"), "{resumed:?}");
 }
+
+#[test]
+fn namespace_approvals_also_cover_holds_changes_of_peers_and_the_operations_of_others() {
+    let mesh = start(one_node());
+    run(&mesh, "namespaces policy orders --approvals operator");
+    let both = format!("{ORDERS} {CARTS}");
+    let (ann, bob) = (person(&mesh, "ann", &both), person(&mesh, "bob", ORDERS));
+    for service in ["orders", "carts"] {
+        let change = |rpc: &str, request: Value| {
+            let reply = ann.call(rpc, request).ok();
+            assert_eq!(
+                reply.json["status"] == "PENDING_APPROVAL",
+                service == "orders",
+                "{rpc}: {reply:?}"
+            );
+            reply
+        };
+        // No peer acknowledges a move, so the drain and the reshape keep running.
+        let shard = json!({ "namespace": service, "shard": 0 });
+        let owner = admin(&mesh)
+            .call("GetShard", shard.clone())
+            .ok()
+            .str("owner")
+            .to_owned();
+        change("PatchPeer", json!({ "id": owner, "endpoints": ["elsewhere:80"] }));
+        change("PatchPeer", json!({ "id": owner, "labels": { "rack": "9" } }));
+        let disabling = change(
+            "DisableShard",
+            json!({ "namespace": service, "shard": 1, "confirm": format!("{service}/1") }),
+        );
+        if service == "orders" {
+            bob.call("ApproveApproval", json!({ "id": staged_id(disabling) })).ok();
+        }
+        run(&mesh, &format!("shards enable {service}/1"));
+        let selector = if owner.ends_with('1') { "rack=2" } else { "rack=1" };
+        let reshaping = admin(&mesh)
+            .call(
+                "ReshapeNamespace",
+                json!({ "id": service, "selector": selector, "movedPermilleMax": 1000 }),
+            )
+            .ok();
+        let apply = sh(
+            &mesh,
+            mesh.scratch(),
+            "mesh export | mesh apply -f - --wait --timeout 1s",
+            &[],
+        );
+        assert_eq!(
+            apply.code,
+            Some(7),
+            "an apply without changes still waits for the reshape: {apply:?}"
+        );
+        change("CancelOperation", json!({ "id": reshaping.str("operation") }));
+        run(&mesh, &format!("peers drain {owner} --yes"));
+        change("UndrainPeer", json!({ "id": owner }));
+    }
+}
+
+#[test]
+fn cordon_of_a_services_last_active_peer_needs_its_namespaces_approvals() {
+    let mesh = start(one_node());
+    run(&mesh, "namespaces policy orders --approvals operator");
+    let ann = person(&mesh, "ann", ORDERS);
+    for (id, status) in [
+        ("orders-1", "CORDONED"),
+        ("orders-2", "CORDONED"),
+        ("orders-3", "PENDING_APPROVAL"),
+    ] {
+        assert_eq!(ann.call("CordonPeer", json!({ "id": id })).ok().str("status"), status);
+    }
+}

@@ -67,7 +67,7 @@ pub(super) fn state(text: &str) -> Result<State, String> {
     }
 }
 
-pub(super) fn fencing(text: &str) -> Result<Fencing, String> {
+pub fn fencing(text: &str) -> Result<Fencing, String> {
     match Fencing::from_str_name(&text.to_ascii_uppercase()) {
         Some(fencing) if fencing != Fencing::Unspecified => Ok(fencing),
         _ => Err("write manual or lease".to_owned()),

@@ -12,6 +12,7 @@ use crate::{
     hand_over, listing,
     mutation::{self, MutationArgs, ResultVerb},
     output::{Show as _, enum_label, replication::failover::render_checks, sanitize, shell_quote},
+    staged,
     wait::{self, WaitArgs},
 };
 
@@ -24,7 +25,7 @@ const OUTAGE_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Flags of every failover.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(super) struct FailoverArgs {
     /// Repeat the cluster's id to confirm; a failover is hard to undo
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
@@ -67,6 +68,7 @@ where
         outage = wait_for_outage(app, &client), if !is_emergency => return Err(outage),
     };
     let response = match result {
+        Err(error) if error.approval().is_some() => return wait_for_approval(app, error, args).await,
         Err(mut error) if app.format().is_table() && client.active_cluster().is_some() => {
             if let Some(preview) = error.take_preview() {
                 app.print(&format!(
@@ -114,6 +116,23 @@ where
     let line = format!("{} is {step} (operation {})", cluster.name(), cluster.operation);
     listing::show_response(app, cluster, &cluster.name(), |_| format!("{}\n", sanitize(&line)))?;
     Ok(app.suggest_next(&format!("mesh operations watch {}", cluster.operation))?)
+}
+
+/// With `--wait`, waits for the approval that `error` reports, and then for the failover.
+async fn wait_for_approval(app: &mut App<'_>, error: api_client::Error, args: &FailoverArgs) -> Result<(), Failure> {
+    let (client, mut args) = (app.client()?.in_any_cluster(), args.clone());
+    let id = error
+        .approval()
+        .and_then(|approval| approval.target.strip_prefix("cluster/"))
+        .unwrap_or_default()
+        .to_owned();
+    match staged::until_approved(app, &client, &mut args.wait, error)
+        .await?
+        .as_str()
+    {
+        "" => show_role(app, &client.get_cluster(GetClusterRequest { id }).await?, None),
+        operation => wait_and_show(app, &id, operation, &args).await,
+    }
 }
 
 /// Returns the failure of a planned failover, once a cluster and this machine both find that no cluster serves.

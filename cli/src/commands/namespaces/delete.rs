@@ -29,15 +29,11 @@ pub struct Args {
     mutation: MutationArgs,
 }
 
-pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     // `--force` needs `--confirm`, which the mesh checks, so no prompt is needed.
     let confirmed = args.mutation.yes || args.mutation.dry_run || args.force;
-    let question = format!(
-        "Delete namespace {}? Its shard assignments are deleted, and its keys are no longer served.",
-        sanitize(&args.id)
-    );
-    prompt::confirm(app, confirmed, &question).await?;
+    prompt::confirm(app, confirmed, &question(&args.id)).await?;
     let mut request = DeleteNamespaceRequest {
         id: args.id.clone(),
         force: args.force,
@@ -46,7 +42,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.copy_into(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
-        let changed = client.delete_namespace(request).await?.message;
+        let response = client.delete_namespace(request).await;
+        let changed = super::once_approved(app, &client, &args.id, &mut args.wait, response).await?;
         return super::wait_and_show(app, &client, &changed, &args.wait).await;
     }
     let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
@@ -54,4 +51,12 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let response = mutation::run(app, &args.mutation, ResultVerb::Changed("deleting"), read_current, call).await?;
     super::print_watch_hint(app, &response);
     Ok(())
+}
+
+/// Returns the question that confirms a deletion.
+pub fn question(id: &str) -> String {
+    format!(
+        "Delete namespace {}? Its shard assignments are deleted, and its keys are no longer served.",
+        sanitize(id)
+    )
 }

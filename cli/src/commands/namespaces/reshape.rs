@@ -43,7 +43,7 @@ pub struct Args {
     mutation: MutationArgs,
 }
 
-pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let mut request = ReshapeNamespaceRequest {
         id: args.id.clone(),
@@ -66,7 +66,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     prompt::confirm(app, confirmed, &question).await?;
     args.mutation.copy_into(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
-        let changed = client.reshape_namespace(request).await?.message;
+        let response = client.reshape_namespace(request).await;
+        let changed = super::once_approved(app, &client, &args.id, &mut args.wait, response).await?;
         return super::wait_and_show(app, &client, &changed, &args.wait).await;
     }
     let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
@@ -87,7 +88,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn build_prompt(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
+/// Returns the question that confirms a reshape.
+pub async fn build_prompt(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
     let summary = describe_moves(client, request).await?;
     Ok(format!("Reshape namespace {}? {summary}.", sanitize(&request.id)))
 }

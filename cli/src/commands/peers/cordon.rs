@@ -25,7 +25,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let call = |id| client.cordon_peer(CordonPeerRequest { id, ..request.clone() });
     match args.selector.selection() {
         Selection::Several(selector) => {
-            selection::apply_to_each(app, &client, &selector, &args.mutation, "cordoned", call).await
+            selection::apply_to_each(app, &client, &selector, &args.mutation, "cordoned", call)
+                .await
+                .map(drop)
         }
         Selection::One(id) => {
             mutation::run_on_peer(

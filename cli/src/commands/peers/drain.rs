@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api_client::Client;
-use proto::v1::{DrainPeerRequest, peer::Status};
+use proto::v1::{DrainPeerRequest, GetPeerRequest, peer::Status};
 
 use super::{
     drain_many,
@@ -13,8 +13,8 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::{self, MutationArgs, ResultVerb},
-    output::{enum_label, sanitize},
-    prompt,
+    output::sanitize,
+    prompt, staged,
     wait::{self, WaitArgs},
 };
 
@@ -64,9 +64,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             "--at-once cannot be combined with a peer id",
             "omit it, or select several peers with -l",
         )),
-        Selection::One(id) => drain_one(app, &client, &id, options, &args.wait, &args.mutation).await,
+        Selection::One(id) => drain_one(app, &client, &id, options, args.wait, &args.mutation).await,
         Selection::Several(selector) => {
-            drain_many::run(app, &client, &selector, options, &args.wait, &args.mutation).await
+            drain_many::run(app, &client, &selector, options, args.wait, &args.mutation).await
         }
     }
 }
@@ -76,7 +76,7 @@ async fn drain_one(
     client: &Client,
     id: &str,
     options: DrainOptions,
-    wait: &WaitArgs,
+    mut wait: WaitArgs,
     args: &MutationArgs,
 ) -> Result<(), Failure> {
     let question = format!(
@@ -106,15 +106,24 @@ async fn drain_one(
         }
         return Ok(());
     }
-    let peer = client.drain_peer(request).await?.message;
-    if !peer.operation.is_empty() && peer.status() != Status::Drained {
-        app.eprint_if_terminal(&format!(
-            "{} is {}, operation {}",
-            sanitize(id),
-            enum_label(peer.status().as_str_name()),
-            sanitize(&peer.operation)
-        ));
-        let ended = wait::until_ended(app, client, &peer.operation, wait.timeout, |_, _| Ok(())).await?;
+    let operation = match client.drain_peer(request).await {
+        Ok(response) if response.message.status() == Status::Drained => String::new(),
+        Ok(response) => response.message.operation,
+        Err(error) => match staged::until_approved(app, client, &mut wait, error).await? {
+            // The request may have changed the terms of a drain that was already running.
+            begun if begun.is_empty() => {
+                client
+                    .get_peer(GetPeerRequest { id: id.to_owned() })
+                    .await?
+                    .message
+                    .operation
+            }
+            begun => begun,
+        },
+    };
+    if !operation.is_empty() {
+        app.eprint_if_terminal(&sanitize(&format!("{id} is draining, operation {operation}")));
+        let ended = wait::until_ended(app, client, &operation, wait.timeout, |_, _| Ok(())).await?;
         wait::require_success(&ended)?;
     }
     mutation::show_current_peer(app, client, id).await

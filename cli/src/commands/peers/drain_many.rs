@@ -10,7 +10,7 @@ use crate::{
     listing,
     mutation::{self, MutationArgs},
     output::{Format, sanitize},
-    preview, prompt,
+    preview, prompt, staged,
     wait::{self, WaitArgs},
 };
 
@@ -22,7 +22,7 @@ pub async fn run(
     client: &Client,
     selector: &str,
     options: DrainOptions,
-    wait: &WaitArgs,
+    mut wait: WaitArgs,
     args: &MutationArgs,
 ) -> Result<(), Failure> {
     let mut request = DrainPeersRequest {
@@ -40,13 +40,17 @@ pub async fn run(
     if !args.yes && !options.force {
         confirm_selection(app, client, &mut request).await?;
     }
-    let mut operation = client.drain_peers(request).await?.message;
+    let response = client.drain_peers(request).await;
     if wait.wait {
-        let id = operation.id.clone();
-        operation = wait::until_ended(app, client, &id, wait.timeout, |_, _| Ok(())).await?;
+        let id = match response {
+            Ok(response) => response.message.id,
+            Err(error) => staged::until_approved(app, client, &mut wait, error).await?,
+        };
+        let operation = wait::until_ended(app, client, &id, wait.timeout, |_, _| Ok(())).await?;
         mutation::show_operation(app, &operation, false)?;
         return wait::require_success(&operation);
     }
+    let operation = response?.message;
     mutation::show_operation(app, &operation, false)?;
     app.eprint_if_terminal(&format!(
         "follow it with `mesh operations watch {}`",

@@ -46,6 +46,7 @@ impl PeerSelector {
 }
 
 /// Runs `call` for each selected peer in turn, and continues after a rejection. The peers are selected at one revision.
+/// Returns the requests that wait for approval.
 pub async fn apply_to_each<F>(
     app: &mut App<'_>,
     client: &Client,
@@ -53,7 +54,7 @@ pub async fn apply_to_each<F>(
     args: &MutationArgs,
     done: &str,
     call: impl Fn(String) -> F,
-) -> Result<(), Failure>
+) -> Result<Vec<Error>, Failure>
 where
     F: Future<Output = api_client::Result<Answer<Peer>>>,
 {
@@ -66,7 +67,7 @@ where
     let peers = select_peers(client, selector).await?;
     let mut responses: Vec<Answer<Peer>> = Vec::new();
     let mut refused: Option<(String, Error)> = None;
-    let mut failures = 0_usize;
+    let (mut failures, mut pending) = (0_usize, Vec::new());
     for peer in &peers {
         match call(peer.id.clone()).await {
             Ok(response) if app.format() == Format::Table => {
@@ -81,6 +82,7 @@ where
             Err(error) if error.approval().is_some() => {
                 app.streams
                     .eprint(&format!("peer/{}: {}", sanitize(&peer.id), sanitize(error.detail())));
+                pending.push(error);
             }
             Err(error) => {
                 failures += 1;
@@ -96,7 +98,7 @@ where
     }
     show(app, responses)?;
     match refused {
-        None => Ok(()),
+        None => Ok(pending),
         Some((id, error)) => {
             let detail = format!(
                 "{failures} of {} peers were not {done}; the first is {id}: {}",

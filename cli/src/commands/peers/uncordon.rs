@@ -25,7 +25,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let call = |id| client.uncordon_peer(UncordonPeerRequest { id, ..request.clone() });
     match args.selector.selection() {
         Selection::Several(selector) => {
-            selection::apply_to_each(app, &client, &selector, &args.mutation, "uncordoned", call).await
+            selection::apply_to_each(app, &client, &selector, &args.mutation, "uncordoned", call)
+                .await
+                .map(drop)
         }
         Selection::One(id) => {
             mutation::run_on_peer(

@@ -1,13 +1,16 @@
 //! `mesh peers undrain`
 
 use api_client::Client;
-use proto::v1::{ListNamespacesRequest, ListShardsRequest, Peer, UndrainPeerRequest, namespace::Phase, peer::Status};
+use proto::v1::{
+    GetPeerRequest, ListNamespacesRequest, ListShardsRequest, Peer, UndrainPeerRequest, namespace::Phase, peer::Status,
+};
 
 use super::selection::{self, PeerSelector, Selection};
 use crate::{
     app::App,
     failure::Failure,
     mutation::{self, MutationArgs, ResultVerb},
+    staged,
     wait::{self, WaitArgs},
 };
 
@@ -22,15 +25,18 @@ pub struct Args {
     mutation: MutationArgs,
 }
 
-pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let mut request = UndrainPeerRequest::default();
     args.mutation.copy_into(&mut request);
     let call = |id| client.undrain_peer(UndrainPeerRequest { id, ..request.clone() });
     let id = match args.selector.selection() {
-        // Each undrain is complete when its response arrives, so there is nothing to wait for.
+        // Each undrain is complete when its response arrives, unless it waits for approval.
         Selection::Several(selector) => {
-            selection::apply_to_each(app, &client, &selector, &args.mutation, "undrained", call).await?;
+            let pending = selection::apply_to_each(app, &client, &selector, &args.mutation, "undrained", call).await?;
+            for error in if args.wait.wait { pending } else { Vec::new() } {
+                staged::until_approved(app, &client, &mut args.wait, error).await?;
+            }
             if !args.mutation.dry_run && !app.format().is_json() {
                 explain_refill(app, &client, "shards stay with the peers that took them").await;
             }
@@ -53,7 +59,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    let peer = call(id.clone()).await?.message;
+    let peer = match call(id.clone()).await {
+        Ok(response) => response.message,
+        Err(error) => {
+            staged::until_approved(app, &client, &mut args.wait, error).await?;
+            client.get_peer(GetPeerRequest { id: id.clone() }).await?.message
+        }
+    };
     if !peer.operation.is_empty() {
         wait::until_ended(app, &client, &peer.operation, args.wait.timeout, |_, _| Ok(())).await?;
     }

@@ -21,7 +21,7 @@ use crate::{
     listing,
     mutation::{self, MutationArgs, ResultVerb},
     output::{Format, enum_label, shards},
-    values,
+    staged, values,
     wait::WaitArgs,
 };
 
@@ -40,7 +40,7 @@ pub struct Args {
     mutation: MutationArgs,
 }
 
-pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let mut request = MoveShardRequest {
         namespace: args.shard.namespace.clone(),
@@ -68,7 +68,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    let begun = client.move_shard(request).await?.message;
+    let begun = match client.move_shard(request).await {
+        Ok(response) => response.message,
+        Err(error) => {
+            staged::until_approved(app, &client, &mut args.wait, error).await?;
+            client.get_shard(args.shard.get_request()).await?.message
+        }
+    };
     let ended = match &begun.moving {
         None => begun,
         Some(moving) => wait_for_move(app, &client, &args.shard, moving.begun, args.wait.timeout).await?,
